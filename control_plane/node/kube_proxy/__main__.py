@@ -29,7 +29,10 @@ log = logging.getLogger(__name__)
 
 
 async def clean_up() -> None:
-    """Removes what this proxy wrote in any mode. Raises ``UsageError`` when a program refuses."""
+    """Removes the rules of all proxy modes.
+
+    Raises: UsageError if a command fails.
+    """
     for ipv6 in (False, True):
         try:
             await service_routes.sync((), "", ipv6=ipv6)

@@ -1,7 +1,7 @@
-"""Whose an address and port are when several Services name them. Pure.
+"""Resolves conflicts when several Services use the same address and port.
 
-They are whose they were first. Only a Service's own cluster address is taken back: else somebody could wait
-for it with an external address, and get the traffic of a Service that is yet to come.
+The first Service keeps it, except that a ClusterIP always goes to its own Service. Otherwise, a user could
+claim it in advance as an external IP and intercept a future Service's traffic.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def _others(port: ServicePort) -> Iterable[Frontend]:
 
 
 class Claims:
-    """A frontend has one owner."""
+    """Tracks which Service owns each frontend."""
 
     def __init__(self) -> None:
         self._owners: dict[Frontend, ObjectKey] = {}
@@ -42,8 +42,7 @@ class Claims:
     def settle(
         self, key: ObjectKey, ports: tuple[ServicePort, ...]
     ) -> tuple[tuple[ServicePort, ...], set[ObjectKey]]:
-        """A Service's ports with what they get of what they want, and the Services that have to be looked at
-        again."""
+        """Returns a Service's ports without conflicting frontends, and the Services to reconcile again."""
         own = {_own(port) for port in ports}
         wanted = own.union(*map(_others, ports))
         again: set[ObjectKey] = set()

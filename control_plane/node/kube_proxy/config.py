@@ -1,8 +1,7 @@
-"""KubeProxyConfiguration (kubeproxy.config.k8s.io/v1alpha1), as far as this proxy honours it; the rest is
-refused.
+"""Loads KubeProxyConfiguration (kubeproxy.config.k8s.io/v1alpha1) and rejects unsupported settings.
 
-Everything that a generated default configuration carries is known here, so that ``kubeadm``'s loads. The
-section of the mode counts, those of others do not. An empty value means the default, as upstream.
+All fields of a generated default configuration are known, so kubeadm's file loads. Only the active mode's
+section applies. As upstream, an empty value means the default.
 
 Source: k8s.io/kube-proxy/config/v1alpha1 (types.go), pkg/proxy/apis/config/v1alpha1/defaults.go.
 """
@@ -47,6 +46,8 @@ class _Strict(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="c
 
 
 class ClientConnection(_Strict, frozen=True):
+    """The settings for the API server connection."""
+
     kubeconfig: str = ""
     accept_content_types: str = ""
     content_type: str = ""
@@ -55,6 +56,8 @@ class ClientConnection(_Strict, frozen=True):
 
 
 class NftablesConfiguration(_Strict, frozen=True):
+    """The settings for nftables mode."""
+
     masquerade_bit: int | None = None
     masquerade_all: bool = False
     sync_period: str = "30s"
@@ -62,7 +65,7 @@ class NftablesConfiguration(_Strict, frozen=True):
 
 
 class ConntrackConfiguration(_Strict, frozen=True):
-    """Sizes and timeouts of connection tracking; 0 leaves the kernel's."""
+    """Connection tracking limits and timeouts. 0 keeps the kernel's value."""
 
     max_per_core: int | None = None
     min: int | None = None
@@ -74,12 +77,14 @@ class ConntrackConfiguration(_Strict, frozen=True):
 
 
 class DetectLocal(_Strict, frozen=True):
+    """The interfaces that identify traffic from local pods."""
+
     bridge_interface: str = ""
     interface_name_prefix: str = ""
 
 
 class IptablesConfiguration(_Strict, frozen=True):
-    """``localhost_node_ports``: node ports answer at 127.0.0.1 too; None where the kernel lets them."""
+    """The settings for iptables mode. If unset, ``localhost_node_ports`` is on where the kernel allows it."""
 
     masquerade_bit: int | None = None
     masquerade_all: bool = False
@@ -89,7 +94,7 @@ class IptablesConfiguration(_Strict, frozen=True):
 
 
 class IpvsConfiguration(_Strict, frozen=True):
-    """Timeouts are the kernel's for idle connections; 0 leaves them."""
+    """The settings for IPVS mode. The timeouts apply to idle connections, and 0 keeps the kernel's."""
 
     sync_period: str = ""
     min_sync_period: str = ""
@@ -102,6 +107,8 @@ class IpvsConfiguration(_Strict, frozen=True):
 
 
 class LoggingConfiguration(_Strict, frozen=True):
+    """The log format and verbosity."""
+
     format: str = ""
     flush_frequency: int | str = 0
     verbosity: int = 0
@@ -110,6 +117,8 @@ class LoggingConfiguration(_Strict, frozen=True):
 
 
 class KubeProxyConfiguration(_Strict, frozen=True):
+    """The top level of the configuration file."""
+
     mode: str = ""
     cluster_cidr: str = msgspec.field(default="", name="clusterCIDR")
     bind_address: str = ""
@@ -137,8 +146,11 @@ class KubeProxyConfiguration(_Strict, frozen=True):
 
 
 class VirtualServers(msgspec.Struct, frozen=True, kw_only=True):
-    """What counts in mode ipvs alone. ``excluded``: whose virtual servers are others'. ``timeouts``: of TCP,
-    TCP after a FIN packet and UDP, in seconds; 0 for the kernel's."""
+    """The parsed IPVS settings.
+
+    Virtual servers in ``excluded`` belong to other programs. ``timeouts`` are for TCP, TCP after FIN, and
+    UDP, in seconds. 0 keeps the kernel's value.
+    """
 
     scheduler: str = "rr"
     excluded: tuple[ipaddress.IPv4Network | ipaddress.IPv6Network, ...] = ()
@@ -147,11 +159,11 @@ class VirtualServers(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """What the proxy runs with; periods in seconds.
+    """The validated settings, with periods in seconds.
 
-    ``cluster_cidrs``: the pods' network of each family ("ip", "ip6") that is proxied, "" where unknown.
-    ``pod_interface``: how packets of local pods are told instead of by their network; ``*`` ends a prefix.
-    ``localhost_node_ports``: None for "if the kernel lets us".
+    - ``cluster_cidrs``: the pod CIDR of each proxied family ("ip", "ip6"), or "" if unknown.
+    - ``pod_interface``: identifies local pod traffic instead of the CIDR. A trailing ``*`` marks a prefix.
+    - ``localhost_node_ports``: None enables them if the kernel allows it.
     """
 
     mode: str
@@ -168,7 +180,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     sync_period: float
     min_sync_period: float
     node_port_addresses: tuple[str, ...]
-    #: Without the above: whether every local address answers node ports, or the Node's own.
+    #: Without nodePortAddresses, whether NodePorts use all local addresses or only the Node's.
     node_ports_everywhere: bool
     localhost_node_ports: bool | None
     virtual_servers: VirtualServers
@@ -182,7 +194,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _check(config: KubeProxyConfiguration) -> None:
-    """Raises ``UsageError`` for what this proxy cannot do."""
+    """Rejects invalid and unsupported settings.
+
+    Raises: UsageError.
+    """
     if config.mode not in ("", *MODES):
         raise UsageError(
             f"proxy mode {config.mode!r} is not supported by KubeForge: use {' or '.join(MODES)}"
@@ -214,7 +229,10 @@ def _check(config: KubeProxyConfiguration) -> None:
 
 
 def _pod_interface(config: KubeProxyConfiguration) -> str:
-    """Source: pkg/proxy/util/localdetector.go."""
+    """Returns the interface pattern for detectLocalMode, or an empty string.
+
+    Source: pkg/proxy/util/localdetector.go.
+    """
     match config.detect_local_mode:
         case "" | "ClusterCIDR" | "NodeCIDR":
             return ""
@@ -232,7 +250,7 @@ def _pod_interface(config: KubeProxyConfiguration) -> str:
 
 
 def _cluster_cidrs(config: KubeProxyConfiguration) -> dict[str, str]:
-    """IPv6 costs a cluster of IPv4 alone nothing."""
+    """Returns the pod CIDR of each family in use, so that an IPv4-only cluster runs no IPv6 proxier."""
     found = {"ip6" if ":" in cidr else "ip": cidr for cidr in config.cluster_cidr.split(",") if cidr}
     if not found:
         return {"ip": "", "ip6": ""} if ":" in config.bind_address else {"ip": ""}
@@ -240,7 +258,7 @@ def _cluster_cidrs(config: KubeProxyConfiguration) -> dict[str, str]:
 
 
 def _seconds(name: str, text: str, default: float) -> float:
-    """Zero and nothing mean the default, as upstream."""
+    """Parses a duration. As upstream, zero or an empty value means the default."""
     try:
         return (parse_duration(text) if text else 0.0) or default
     except ValueError as error:
@@ -248,7 +266,7 @@ def _seconds(name: str, text: str, default: float) -> float:
 
 
 def _address(name: str, text: str, host: str, port: int) -> str:
-    """``host:port`` of a server; nothing means the default, a bare address gets the port."""
+    """Normalizes a bind address to ``host:port``, filling in the defaults."""
     if not text:
         return f"{host}:{port}"
     try:
@@ -263,7 +281,10 @@ def _address(name: str, text: str, host: str, port: int) -> str:
 
 
 def _configuration(values: Values) -> KubeProxyConfiguration:
-    """The file, or what the flags say without one. Raises: UsageError."""
+    """Loads the configuration file, or builds the configuration from flags if there is none.
+
+    Raises: UsageError.
+    """
     if values.string("config"):
         return configfile.load(
             values.string("config"),
@@ -310,13 +331,13 @@ def _configuration(values: Values) -> KubeProxyConfiguration:
 
 
 def _given(values: Values, flag: str) -> Any:
-    """None where it is not."""
+    """Returns a flag's value, or None if it was not set."""
     value = values[flag] if flag in values.given else None
     return format_duration(value) if isinstance(value, float) else value
 
 
 def _conntrack(values: Values) -> ConntrackConfiguration:
-    """What is not given is left open, see ``conntrack.wanted``."""
+    """Reads the conntrack flags. ``conntrack.wanted`` supplies the defaults."""
     return ConntrackConfiguration(
         max_per_core=_given(values, "conntrack-max-per-core"),
         min=_given(values, "conntrack-min"),
@@ -329,13 +350,19 @@ def _conntrack(values: Values) -> ConntrackConfiguration:
 
 
 def written(values: Values) -> str:
-    """The configuration as ``--write-config-to`` asks for it. Raises: UsageError."""
+    """Renders the configuration for ``--write-config-to``.
+
+    Raises: UsageError.
+    """
     body = msgspec.to_builtins(_configuration(values))
     return yaml.safe_dump({"apiVersion": API_VERSION, "kind": "KubeProxyConfiguration", **body})
 
 
 def _gates(config: KubeProxyConfiguration) -> list[str]:
-    """Raises: UsageError for a feature that is not there."""
+    """Validates the feature gates and returns warnings.
+
+    Raises: UsageError for an unsupported feature.
+    """
     asked = {gate: str(on).lower() for gate, on in (config.feature_gates or {}).items()}
     try:
         return [f"featureGates: {note}" for note in FLAG_SET.gates.notes(asked)]
@@ -344,7 +371,7 @@ def _gates(config: KubeProxyConfiguration) -> list[str]:
 
 
 def _of_another_mode(values: Values, mode: str) -> list[str]:
-    """Flags that were given and do not concern this mode."""
+    """Returns a warning for each flag that belongs to another mode."""
     count = ("iptables-masquerade-bit",) if mode == IPVS else ()
     return [
         f"--{name} has no effect: the mode is {mode}"
@@ -354,7 +381,10 @@ def _of_another_mode(values: Values, mode: str) -> list[str]:
 
 
 def _virtual_servers(config: IpvsConfiguration) -> VirtualServers:
-    """Raises: UsageError."""
+    """Parses the IPVS section.
+
+    Raises: UsageError.
+    """
     try:
         excluded = tuple(ipaddress.ip_network(cidr, strict=False) for cidr in config.exclude_cidrs or ())
     except ValueError as error:
@@ -375,7 +405,10 @@ def _virtual_servers(config: IpvsConfiguration) -> VirtualServers:
 
 
 def settings_of(values: Values) -> Settings:
-    """Raises ``UsageError`` for anything this proxy cannot do."""
+    """Builds the settings from the flags and configuration file.
+
+    Raises: UsageError for an invalid or unsupported setting.
+    """
     config = _configuration(values)
     _check(config)
     kubeconfig = config.client_connection.kubeconfig or values.string("kubeconfig")
@@ -385,7 +418,7 @@ def settings_of(values: Values) -> Settings:
     for name in ("tcp_established_timeout", "tcp_close_wait_timeout", "udp_timeout", "udp_stream_timeout"):
         _seconds(f"conntrack.{name}", getattr(config.conntrack, name) or "", 0.0)
     mode = config.mode or NFTABLES
-    # What mode ipvs masquerades stands in the section of iptables.
+    # IPVS mode takes its masquerade settings from the iptables section.
     section = config.nftables if mode == NFTABLES else config.iptables
     periods = config.ipvs if mode == IPVS else section
     bit, addresses = section.masquerade_bit, config.node_port_addresses or ()

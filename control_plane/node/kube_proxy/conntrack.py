@@ -1,4 +1,7 @@
-"""Connection-tracking limits, as the configuration asks for them. Source: cmd/kube-proxy/app/conntrack.go."""
+"""Applies the configured connection tracking limits and timeouts.
+
+Source: cmd/kube-proxy/app/conntrack.go.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +15,14 @@ from control_plane.node.kube_proxy.config import ConntrackConfiguration
 log = logging.getLogger(__name__)
 
 _SYSCTL = Path("/proc/sys/net/netfilter")
-#: What the configuration leaves open. A small machine's kernel tracks too few connections for a node, and
-#: forgets half-closed ones before their programs do.
+#: The defaults. On a small machine, the kernel tracks too few connections for a node. It also expires
+#: half-closed connections while applications still use them.
 _PER_CORE, _LEAST = 32 * 1024, 128 * 1024
 _CLOSE_WAIT = "1h"
 
 
 def wanted(config: ConntrackConfiguration, cores: int) -> dict[str, int]:
-    """Kernel settings by name; what is to stay the kernel's is not in it."""
+    """Returns the sysctls to set, by name."""
     found: dict[str, int] = {}
     per_core = _PER_CORE if config.max_per_core is None else config.max_per_core
     if per_core:
@@ -39,8 +42,9 @@ def wanted(config: ConntrackConfiguration, cores: int) -> dict[str, int]:
 
 
 def apply(config: ConntrackConfiguration, folder: Path = _SYSCTL) -> None:
-    """The limit and what nobody asked for are raised only. Where the kernel refuses (a container), it is
-    logged.
+    """Sets the sysctls. The table size and a defaulted timeout are never lowered.
+
+    Failures, as inside a container, are only logged.
     """
     raised = {"nf_conntrack_max"}
     if config.tcp_close_wait_timeout is None:

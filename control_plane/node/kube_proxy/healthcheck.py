@@ -1,5 +1,4 @@
-"""Health for load balancers: the node's own /healthz, and one small server per Service with local-only
-traffic.
+"""Serves load balancer health checks: /healthz and each Service's healthCheckNodePort.
 
 Source: k8s.io/kubernetes/pkg/proxy/healthcheck (proxier_health.go, service_health.go).
 """
@@ -25,7 +24,7 @@ _AUTOSCALER_TAINT = "ToBeDeletedByClusterAutoscaler"
 
 
 def is_eligible(node: v1.Node | None) -> bool:
-    """Load balancers may send new connections here: the node is not on its way out."""
+    """Whether the node may receive new connections, which stops when it is being deleted or scaled down."""
     if node is None:
         return True
     taints = (node.get("spec") or {}).get("taints") or ()
@@ -33,20 +32,25 @@ def is_eligible(node: v1.Node | None) -> bool:
 
 
 class HealthServers:
-    """``run`` keeps the per-Service servers equal to the Services. ``proxiers``: one for each IP family; the
-    node is as healthy as the worst of them, and a pod counts once however many addresses it has."""
+    """Runs the health check servers for the ``proxiers``, one per IP family.
+
+    The node is healthy only if all of them are. A dual-stack pod counts once.
+    """
 
     def __init__(self, proxiers: Sequence[Proxier], settings: Settings, clock: Clock) -> None:
         self._proxiers = tuple(proxiers)
         self._settings = settings
         self._clock = clock
         self._servers: dict[int, tuple[ObjectKey, http.Server]] = {}
-        #: Ports that somebody else has, told once.
+        #: Ports that another process uses. Each is logged once.
         self._taken: set[int] = set()
         self._main = http.Server(self._node)
 
     async def start(self) -> None:
-        """Raises ``UsageError`` when the address cannot be bound."""
+        """Starts the /healthz server.
+
+        Raises: UsageError if the address cannot be bound.
+        """
         host, _, port = self._settings.healthz_bind_address.rpartition(":")
         try:
             await self._main.start(host.strip("[]"), int(port))

@@ -1,4 +1,4 @@
-"""Addresses of the node's interfaces, and the one that only holds addresses of Services.
+"""Lists the node's interface addresses, and manages the dummy interface for IPVS mode.
 
 Source: k8s.io/kubernetes/pkg/proxy/ipvs/netlink_linux.go.
 """
@@ -11,13 +11,15 @@ import msgspec
 
 from control_plane.component_base import subprocesses
 
-#: In mode ipvs; people's tools know the name. Being local there, packets to Services reach the kernel's
-#: virtual servers.
+#: Holds Service addresses, because IPVS handles only local ones. Other tools rely on this name.
 SERVICES: Final = "kube-ipvs0"
 
 
 async def addresses(*, ipv6: bool) -> dict[str, set[str]]:
-    """By interface, those of one family. Raises: CommandError."""
+    """Returns one IP family's addresses by interface.
+
+    Raises: CommandError.
+    """
     output = await subprocesses.run("ip", "-j", "address", "show")
     return {
         str(link["ifname"]): {
@@ -31,11 +33,9 @@ async def addresses(*, ipv6: bool) -> dict[str, set[str]]:
 
 
 async def hold(wanted: set[str], there: set[str] | None) -> None:
-    """Brings the addresses of the Services' interface from what is there to what is wanted. Raises:
-    CommandError.
+    """Changes the dummy interface's addresses from ``there`` to ``wanted``. None creates the interface.
 
-    Args:
-        there: None where the interface is missing.
+    Raises: CommandError.
     """
     if there is None:
         await _unless("File exists", "link", "add", SERVICES, "type", "dummy")
@@ -46,15 +46,17 @@ async def hold(wanted: set[str], there: set[str] | None) -> None:
 
 
 async def remove(*, ipv6: bool) -> None:
-    """Takes one family's addresses off the Services' interface, and the interface with the last ones. Raises:
-    CommandError."""
+    """Removes one family's addresses from the dummy interface, and deletes it once it has none.
+
+    Raises: CommandError.
+    """
     await subprocesses.run("ip", "-6" if ipv6 else "-4", "address", "flush", "dev", SERVICES)
     if not (await addresses(ipv6=not ipv6)).get(SERVICES):
         await _unless("Cannot find device", "link", "del", SERVICES)
 
 
 async def _unless(done: str, *arguments: str) -> None:
-    """``done``: what is said where the other family was faster."""
+    """Runs ``ip``, ignoring the error ``done``, which means that the other family's proxier was first."""
     try:
         await subprocesses.run("ip", *arguments)
     except subprocesses.CommandError as error:

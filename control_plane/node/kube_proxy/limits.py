@@ -19,7 +19,7 @@ NAMESPACE_SERVICE_ENTRIES: Final = 300_000
 
 
 def entries(ports: Iterable[ServicePort], slices: Mapping[str, Sequence[v1.EndpointSlice]]) -> int:
-    """Counts without expanding. ``slices``: the Service's EndpointSlices by port name."""
+    """Counts a Service's entries without building them. ``slices`` is keyed by port name."""
     return sum(
         1
         + len(port.external_ips)

@@ -1,4 +1,4 @@
-"""What a proxy mode has to be able to do: keep the kernel's rules of one IP family equal to the Services."""
+"""The interface that each proxy mode implements."""
 
 from __future__ import annotations
 
@@ -12,18 +12,19 @@ from control_plane.api.meta import ObjectKey
 from control_plane.node.kube_proxy.config import Settings
 from control_plane.node.kube_proxy.services import Backends, ServicePort
 
-#: A service port with what serves it.
+#: A service port and its endpoints.
 Entry = tuple[ServicePort, Backends]
 Entries = Mapping[ObjectKey, tuple[Entry, ...]]
 
 
 class Node(msgspec.Struct, frozen=True, kw_only=True):
-    """What rules depend on beside the Services.
+    """The node settings that rules depend on.
 
-    ``ip``: the node's own address, "" while it is not known. ``pods``: the CIDR of pods, or with
-    ``by_interface`` the interface that they come by (``*`` ends a prefix); "" where packets of pods cannot be
-    told. ``node_port_addresses``: those that answer node ports; None for every local one. ``service_cidrs``:
-    the ranges of ClusterIPs, which do not overlap.
+    - ``ip``: the node's address, or "" while unknown.
+    - ``pods``: the pod CIDR or, with ``by_interface``, the pod interface (a trailing ``*`` marks a prefix).
+      It is "" if pod traffic cannot be detected.
+    - ``node_port_addresses``: the NodePort addresses, or None for all local ones.
+    - ``service_cidrs``: the non-overlapping ClusterIP ranges.
     """
 
     ip: str = ""
@@ -34,9 +35,9 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def allowed_sources(port: ServicePort, node: Node) -> list[str]:
-    """Who may reach a Service by its load balancer's addresses."""
+    """Returns the sources that may connect to a Service's load balancer IPs."""
     allowed = list(port.source_ranges)
-    # The node that announces an address has it, and its own packets to it come from it.
+    # A node that holds a load balancer IP uses it as the source of its own connections to that IP.
     own = ipaddress.ip_address(node.ip) if node.ip else None
     if own and any(own in ipaddress.ip_network(cidr, False) for cidr in allowed):
         allowed += port.load_balancer_ips
@@ -44,29 +45,33 @@ def allowed_sources(port: ServicePort, node: Node) -> list[str]:
 
 
 class Rules(Protocol):
-    """One mode, for one family ("ip" or "ip6")."""
+    """Programs the kernel in one proxy mode, for one IP family ("ip" or "ip6")."""
 
     def __init__(self, settings: Settings, family: str, damaged: Callable[[], None]) -> None:
-        """``damaged`` is called when somebody else has removed rules, between ``start`` and ``close``."""
+        """Takes ``damaged``, which is called if rules are removed externally between ``start`` and
+        ``close``.
+        """
 
     def start(self) -> None: ...
 
     def close(self) -> None: ...
 
     async def are_there(self) -> bool:
-        """A cheap look, also for rules of an earlier process."""
+        """Cheaply checks that rules are installed, including those of an earlier process."""
 
     def renew(self) -> None:
-        """The next ``write`` takes nothing for granted."""
+        """Makes the next ``write`` a full sync."""
 
     async def write(self, services: Entries, changed: Collection[ObjectKey], node: Node) -> None:
-        """Brings the kernel from what was last written to ``services``. Raises: CommandError, after which
-        everything is written anew.
+        """Updates the kernel to match ``services``. ``changed`` lists those modified or deleted since the
+        last call.
 
-        Args:
-            changed: Services that are another, or gone, since the last call.
+        Raises: CommandError, after which the next write is a full sync.
         """
 
     @staticmethod
     async def remove(family: str) -> None:
-        """Takes away what this mode has written, in whatever process. Raises: CommandError."""
+        """Removes this mode's rules, whichever process wrote them.
+
+        Raises: CommandError.
+        """

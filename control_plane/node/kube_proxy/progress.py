@@ -7,18 +7,18 @@ from __future__ import annotations
 
 
 class Progress:
-    """Moments in seconds since 1970; 0 for never."""
+    """Tracks sync times for health checks, in Unix seconds. 0 means never."""
 
     def __init__(self) -> None:
         self.last_synced = 0.0
-        #: Since when the oldest change that is not in force has waited. A failed attempt does not move it.
+        #: When the oldest unapplied change was queued. A failed sync does not reset it.
         self.waiting_since = 0.0
 
     def queued(self, now: float) -> None:
         self.waiting_since = self.waiting_since or now
 
     def synced(self, now: float, *, more: bool) -> None:
-        """``more``: something changed in the meantime."""
+        """Records a successful sync. ``more`` means that further changes are already queued."""
         self.last_synced = now
         self.waiting_since = now if more else 0.0
 

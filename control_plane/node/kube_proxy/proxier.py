@@ -1,9 +1,8 @@
-"""Keeps the kernel's rules equal to the Services: informers mark what changed, the mode writes it.
+"""Syncs the kernel's rules with Services: informers mark changes, and the proxy mode writes them.
 
-A change is applied at once, a burst of changes within ``min_sync_period`` together, and costs what the
-touched Services cost. When that fails, or somebody else damages the rules, everything is written anew;
-connections live on by connection tracking. What only the kernel knows, session affinity and UDP flows,
-outlives both a restart and such a write. Rules that another mode has left go when this one's are in place.
+A single change is applied immediately, and bursts are batched by ``min_sync_period``. Only affected Services
+are processed. A failure or external change triggers a full sync. Connections, session affinity and UDP flows
+survive both a full sync and a restart. Another mode's rules are removed once this mode's are in place.
 
 Source: k8s.io/kubernetes/pkg/proxy/nftables/proxier.go.
 """
@@ -60,13 +59,13 @@ ZONE = "topology.kubernetes.io/zone"
 TRIGGER_TIME = "endpoints.kubernetes.io/last-change-trigger-time"
 
 MODES: Mapping[str, type[Rules]] = {NFTABLES: NftablesRules, IPTABLES: IptablesRules, IPVS: IpvsRules}
-#: How long related changes are awaited, and from how many on ``min_sync_period`` counts.
+#: The seconds to wait for related changes, and the batch size at which ``min_sync_period`` applies.
 _MOMENT = 0.01
 _BURST = 8
 
 
 class Proxier:
-    """One address family ("ip" or "ip6")."""
+    """Runs the sync loop for one IP family ("ip" or "ip6")."""
 
     def __init__(
         self,
@@ -133,7 +132,7 @@ class Proxier:
         )
 
     def health_check_ports(self) -> dict[int, ObjectKey]:
-        """Services that want a health check of their own, by port number."""
+        """Returns the Services by healthCheckNodePort."""
         return {
             port.health_check_node_port: key
             for key, entries in self._ports.items()
@@ -183,7 +182,7 @@ class Proxier:
             self._touch(ObjectKey(namespace_of(item), service))
 
     def _note_trigger(self, item: v1.EndpointSlice) -> None:
-        """Since when the change has been under way, for the metric; each time counts once."""
+        """Records each change trigger time once, for the network programming latency metric."""
         key, trigger = key_of(item), annotations_of(item).get(TRIGGER_TIME, "")
         if self._slices.lister.by_key(key) is None:
             self._triggers.pop(key, None)
@@ -194,7 +193,7 @@ class Proxier:
 
     async def run(self) -> None:
         if await self._rules.are_there():
-            # An earlier process's rules serve until the API answers, however long that takes.
+            # An earlier process's rules keep working while the API server is unavailable.
             self.progress.synced(time.time(), more=False)
         for informer in (self._services, self._slices, self._node):
             await informer.wait_for_sync()
@@ -216,9 +215,7 @@ class Proxier:
             self._rules.close()
 
     async def _wait(self, rest: float) -> None:
-        """Until something changed; a burst of changes is given a moment to complete, never longer than
-        ``rest``.
-        """
+        """Waits for a change or the sync period. A burst of changes is batched for up to ``rest`` seconds."""
         try:
             async with asyncio.timeout(self._settings.sync_period):
                 await self._wake.wait()
@@ -228,7 +225,10 @@ class Proxier:
         await self._clock.sleep(_MOMENT if len(self._dirty) < _BURST else max(rest, _MOMENT))
 
     async def sync(self) -> None:
-        """Brings the kernel up to date. Raises ``CommandError`` when it refuses."""
+        """Brings the kernel's rules up to date.
+
+        Raises: CommandError.
+        """
         start, everything = time.perf_counter(), self._all_dirty
         if self._is_written and everything and not await self._rules.are_there():
             self._rules.renew()
@@ -243,7 +243,7 @@ class Proxier:
         for traffic, count in without_local(self._ports.values()).items():
             metrics.NO_LOCAL_ENDPOINTS.labels(traffic, self._family).set(count)
         for moment in triggered:
-            # What happened before this process was there is no measure of it.
+            # Ignore changes from before this process started.
             if moment >= self._began:
                 metrics.PROGRAMMING_SECONDS.labels(self._family).observe(now - moment)
         metrics.SYNC_SECONDS.labels(self._family).observe(time.perf_counter() - start)
@@ -253,7 +253,7 @@ class Proxier:
             self._unchecked = {}
 
     async def _remove_other_modes(self) -> None:
-        """Until now they have served, or nobody has."""
+        """Removes the other modes' rules, which may have served traffic until now."""
         while self._other_modes:
             try:
                 await self._other_modes[-1].remove(self._family)
@@ -270,7 +270,7 @@ class Proxier:
         return dirty
 
     async def _refresh(self, dirty: set[ObjectKey]) -> Node:
-        """Looks anew at what was touched since the last sync, and at the node."""
+        """Recomputes the changed Services and returns the node settings."""
         zone = labels_of(self.node or {}).get(ZONE, "")
         node_ports, everywhere = await self._node_ports()
         queue = deque(sorted(dirty, key=self._age))
@@ -313,14 +313,15 @@ class Proxier:
                 self._recorder.event(about, "Warning", "Refused", message)
 
     def _age(self, key: ObjectKey) -> tuple[str, ObjectKey]:
-        """After a restart too, an address is whose it was first: nobody gets the cluster's DNS by naming its
-        address as an external one.
+        """Sorts Services by age, so that the oldest keeps a contested address after a restart.
+
+        This prevents hijacking an address, such as cluster DNS, through an external IP.
         """
         service = self._services.lister.by_key(key) or {}
         return str(metadata(service).get("creationTimestamp") or ""), key
 
     def _note_frontends(self, key: ObjectKey, now: stale_udp_flows.Frontends) -> None:
-        """Flows are looked at where another set of endpoints serves than before, or nobody has looked yet."""
+        """Queues new UDP frontends, and those whose endpoints changed, for stale flow cleanup."""
         before = self._frontends.pop(key, {})
         for peer in before.keys() - now.keys():
             self._unchecked.pop(peer, None)
@@ -329,7 +330,7 @@ class Proxier:
             self._frontends[key] = now
 
     def _pod_cidr(self) -> str:
-        """In mode NodeCIDR of this node's pods alone."""
+        """Returns the cluster CIDR, or this node's pod CIDR if detectLocalMode is NodeCIDR."""
         if self._settings.detect_by_node_cidr:
             return node_addresses.of_family(node_addresses.pod_cidrs(self.node or {}), ipv6=self._is_ipv6)
         return self._settings.cluster_cidrs.get(self._family, "")
@@ -354,8 +355,7 @@ class Proxier:
         return tuple(entries)
 
     async def _node_ports(self) -> tuple[list[str], bool]:
-        """Addresses that answer node ports, and whether those are all local ones: the local ones in
-        ``nodePortAddresses``, or what the mode does without."""
+        """Returns the NodePort addresses, and whether all local addresses qualify."""
         texts = self._settings.node_port_addresses
         ranges = [ipaddress.ip_network(cidr) for cidr in texts if (":" in cidr) == self._is_ipv6]
         if not ranges and not self._settings.node_ports_everywhere:

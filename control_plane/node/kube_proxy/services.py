@@ -1,4 +1,4 @@
-"""Service ports and their endpoints as this node sees them: pure functions from API objects to frozen values.
+"""Converts Services and EndpointSlices to the immutable ports and endpoints that this node proxies.
 
 Source: k8s.io/kubernetes/pkg/proxy (serviceport.go, endpointslicecache.go, topology.go).
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import functools
 import ipaddress
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 
 import msgspec
 
@@ -20,7 +20,7 @@ HEADLESS = "service.kubernetes.io/headless"
 
 
 class Endpoint(msgspec.Struct, frozen=True, order=True):
-    """One address behind a service port. ``zones`` and ``nodes``: hints; empty for none."""
+    """One endpoint of a service port. ``zones`` and ``nodes`` are its topology hints."""
 
     ip: str
     port: int
@@ -62,8 +62,11 @@ class ServicePort(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Backends(msgspec.Struct, frozen=True):
-    """Endpoints chosen for each kind of traffic; ``any_endpoints`` tells "none local" from "none at all".
-    ``known``: all there are, in whatever state."""
+    """A port's endpoints for the Cluster and Local traffic policies.
+
+    ``any_endpoints`` distinguishes "no local endpoints" from "no endpoints". ``known`` lists all endpoints in
+    any state.
+    """
 
     cluster: tuple[Endpoint, ...]
     local: tuple[Endpoint, ...]
@@ -73,14 +76,14 @@ class Backends(msgspec.Struct, frozen=True):
 
 def by_policy(port: ServicePort, backends: Backends) -> tuple[tuple[Endpoint, ...], tuple[Endpoint, ...]]:
     """The endpoints that this port's rules lead to under the policies Cluster and Local."""
-    # Who comes by an external address from within the cluster reaches all endpoints under either policy.
+    # In-cluster traffic to an external address reaches all endpoints under either policy.
     needs_cluster = port.is_external or not port.internal_local
     needs_local = port.internal_local or (port.is_external and port.external_local)
     return backends.cluster if needs_cluster else (), backends.local if needs_local else ()
 
 
 def without_local(services: Iterable[Iterable[tuple[ServicePort, Backends]]]) -> dict[str, int]:
-    """How many Services have endpoints, but none here for a policy that wants them here; by traffic."""
+    """Counts the Services with a Local traffic policy and only remote endpoints, by traffic type."""
     found = {"internal": 0, "external": 0}
     for entries in services:
         lacking = [port for port, backends in entries if backends.any_endpoints and not backends.local]
@@ -91,20 +94,26 @@ def without_local(services: Iterable[Iterable[tuple[ServicePort, Backends]]]) ->
 
 @functools.lru_cache(maxsize=1 << 16)
 def canonical(text: str) -> str:
-    """The one spelling of an address; "" for none. Stored objects may have leading zeros, which nft reads as
-    octal numbers, and one text that it refuses would cost every Service its rules."""
+    """Returns the canonical form of an IP address, or "" if it is invalid.
+
+    Stored objects may have leading zeros, which nft reads as octal. One rejected address would fail the
+    transaction for all Services.
+    """
     address = validation_names.parse_ip(text)
     mapped = address.ipv4_mapped if isinstance(address, ipaddress.IPv6Address) else None
     return str(mapped or address or "")
 
 
 def addresses(texts: Iterable[str], *, ipv6: bool) -> tuple[str, ...]:
-    """Those of one family."""
+    """Returns the canonical addresses of one IP family."""
     return tuple(ip for ip in map(canonical, texts) if ip and (":" in ip) == ipv6)
 
 
 def is_proxied(service: v1.Service) -> bool:
-    """Source: proxy util ShouldSkipService."""
+    """Whether a Service has a ClusterIP and is not assigned to another proxy.
+
+    Source: proxy util ShouldSkipService.
+    """
     spec = service["spec"]
     if spec.get("type") == "ExternalName" or spec.get("clusterIP") in (None, "", "None"):
         return False
@@ -183,16 +192,14 @@ def slice_endpoints(slices: Iterable[v1.EndpointSlice], port_name: str, protocol
     return [found[key] for key in sorted(found)]
 
 
-def _endpoint(endpoint: Mapping[str, object], port: int) -> Endpoint | None:
+def _endpoint(endpoint: v1.Endpoint, port: int) -> Endpoint | None:
     texts = endpoint.get("addresses")
-    ip = canonical(str(texts[0])) if isinstance(texts, list) and texts else ""
+    ip = canonical(str(texts[0])) if texts else ""
     if not ip:
         return None
-    conditions = endpoint.get("conditions")
-    state = conditions if isinstance(conditions, dict) else {}
+    state = endpoint.get("conditions") or {}
     ready = state.get("ready") is not False
-    hints = endpoint.get("hints")
-    hinted = hints if isinstance(hints, dict) else {}
+    hinted = endpoint.get("hints") or {}
     return Endpoint(
         ip=ip,
         port=port,
@@ -227,5 +234,5 @@ def _near(ready: list[Endpoint], node_name: str, zone: str) -> list[Endpoint]:
 
 
 def _last_resort(endpoints: list[Endpoint]) -> list[Endpoint]:
-    """Those that still serve while they terminate. Hints say nothing about them."""
+    """Returns the terminating endpoints that are still serving. Topology hints do not apply to them."""
     return [item for item in endpoints if item.serving and item.terminating]

@@ -1,8 +1,7 @@
-"""UDP flows that the kernel still sends to endpoints that do not serve any more are forgotten.
+"""Deletes conntrack entries of UDP flows to endpoints that no longer serve.
 
-Connection tracking keeps a flow's destination for as long as packets come, so one to a vanished endpoint
-would live on. What the kernel tracks is compared with the Services as they are, so that a restart, or a
-change that concerns other endpoints, leaves every good flow alone.
+conntrack keeps a flow's destination for as long as packets arrive. Entries are compared with the current
+Services, so restarts and unrelated changes do not affect valid flows.
 
 Source: k8s.io/kubernetes/pkg/proxy/conntrack/cleanup.go.
 """
@@ -21,15 +20,15 @@ log = logging.getLogger(__name__)
 
 #: An address with a port.
 Peer = tuple[str, int]
-#: Where clients send to → endpoints that may answer them.
+#: Maps each frontend to its serving endpoints.
 Frontends = dict[Peer, frozenset[Peer]]
 
-#: Of the packet that began a flow: where it went; of the answers: where they come from.
+#: Captures a flow's original destination and its reply source.
 _FLOW: Final = re.compile(rb"dst=(\S+) sport=\d+ dport=(\d+) .*?src=(\S+) dst=\S+ sport=(\d+)")
 
 
 def frontends(entries: Iterable[tuple[ServicePort, Backends]], node_addresses: Collection[str]) -> Frontends:
-    """Traffic policies and topology do not matter: they choose for new flows, as with TCP."""
+    """Returns the UDP frontends. As with TCP, traffic policies and topology affect only new flows."""
     found: Frontends = {}
     for port, backends in entries:
         if port.protocol != "udp":
@@ -43,7 +42,7 @@ def frontends(entries: Iterable[tuple[ServicePort, Backends]], node_addresses: C
 
 
 def stale(listing: bytes, wanted: Mapping[Peer, frozenset[Peer]]) -> list[tuple[Peer, Peer]]:
-    """Frontends and who answers there without being meant to, from what ``conntrack -L`` printed."""
+    """Returns the stale (frontend, endpoint) pairs in ``conntrack -L`` output."""
     found = set()
     for match in _FLOW.finditer(listing):
         frontend = match[1].decode(), int(match[2])
@@ -75,6 +74,6 @@ async def _delete(*arguments: str) -> None:
     try:
         await subprocesses.run("conntrack", "-D", *arguments)
     except subprocesses.CommandError as error:
-        # Exit code 1 with "0 flow entries": they ended by themselves.
+        # Exit code 1 with "0 flow entries" means that they have already expired.
         if "0 flow entries" not in error.stderr:
             raise

@@ -1,6 +1,9 @@
-"""The node agent: runs the pods bound to its node through a CRI runtime and reports what became of them.
+"""The node agent: runs the node's pods through a CRI runtime and reports their status.
 
-Layers, each importing only downwards: ``kubelet`` (assembly), ``startup`` -> ``pods`` (sources, workers) ->
-``runtime``, ``volumes``, ``probes``, ``status``, ``node``, ``eviction``, ``certificates``, ``server`` ->
-``cri`` and the pure modules (``pod_actions``, ``environment``, ``resources``, ``pod_util``).
+Each layer imports only those below it:
+
+- ``kubelet``, ``assembly`` and ``startup``
+- ``pods``: pod sources and workers
+- ``runtime``, ``volumes``, ``probes``, ``status``, ``node``, ``eviction``, ``certificates`` and ``server``
+- ``cri`` and the modules without I/O: ``pod_actions``, ``environment``, ``resources`` and ``pod_util``
 """

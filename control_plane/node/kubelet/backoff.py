@@ -1,5 +1,4 @@
-"""Exponential waiting times by key, as upstream's flowcontrol.Backoff: for crash loops, image pulls and
-retries.
+"""Per-key exponential backoff for crash loops, image pulls and retries.
 
 Source: k8s.io/client-go/util/flowcontrol/backoff.go.
 """
@@ -8,10 +7,10 @@ from __future__ import annotations
 
 
 class Backoff:
-    """Seconds to wait after each failure: ``initial``, doubled up to ``maximum``; forgotten after two maxima
-    of quiet.
+    """Doubles a delay from ``initial`` up to ``maximum`` seconds.
 
-    Moments are seconds of one clock, handed in by the caller.
+    The delay resets after twice the maximum without a failure. The caller passes all times in seconds of one
+    clock.
     """
 
     def __init__(self, initial: float, maximum: float) -> None:
@@ -24,19 +23,15 @@ class Backoff:
         return entry[0] if entry else 0.0
 
     def remaining(self, key: str, since: float, now: float) -> float:
-        """Seconds still to wait for a failure that happened at ``since``.
-
-        0 when the next attempt may be made.
-        """
+        """Returns the seconds left to wait after a failure at ``since``, or 0."""
         entry = self._entries.get(key)
         if entry is None or self._expired(entry[1], since):
             return 0.0
         return max(0.0, since + entry[0] - now)
 
     def advance(self, key: str, moment: float, now: float | None = None) -> None:
-        """Counts an attempt after a failure at ``moment``, made ``now`` where that is later.
-
-        Quiet counts from the attempt.
+        """Records an attempt at ``now`` after a failure at ``moment``. The reset period starts at the
+        attempt.
         """
         entry = self._entries.get(key)
         if entry is None or self._expired(entry[1], moment):

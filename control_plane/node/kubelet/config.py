@@ -1,6 +1,6 @@
-"""The kubelet's configuration file: read once, and shown again on /configz.
+"""Loads the KubeletConfiguration file and renders it for /configz.
 
-The form is ``control_plane.component_base.kubelet_configuration``'s.
+The schema is in ``control_plane.component_base.kubelet_configuration``.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ MASKED: Final = "<masked>"
 _TLS: Final[Mapping[str, tuple[Any, ...]]] = {
     "tlsMinVersion": (None, *serving.TLS_VERSIONS),
 }
-"""The values that this kubelet serves with."""
+"""The TLS settings that this kubelet supports."""
 
 _WITHOUT_EFFECT: Final[Mapping[str, str]] = {
     "registryPullQPS": "the runtime limits the rate of image pulls",
@@ -54,16 +54,22 @@ _WITHOUT_EFFECT: Final[Mapping[str, str]] = {
     "enableContentionProfiling": "there are no locks to profile",
     "enableDebugFlagsHandler": "/debug/flags is not served",
 }
-"""Keys that change nothing here, and why that is right. One that is not its default is named at start."""
+"""Settings that have no effect here, with the reason. Non-default values are logged at startup."""
 
 
 def load(text: bytes, path: str) -> KubeletConfiguration:
-    """Raises UsageError: one line with the file, the key and what is wrong with it."""
+    """Parses a configuration file.
+
+    Raises: UsageError, which names the file, the key and the problem.
+    """
     return decode(configfile.parse(text, path), path)
 
 
 def decode(document: object, path: str) -> KubeletConfiguration:
-    """Raises UsageError."""
+    """Validates and decodes a parsed configuration.
+
+    Raises: UsageError.
+    """
     if not isinstance(document, dict):
         raise UsageError(f"{path}: expected a KubeletConfiguration")
     if document.get("apiVersion") != API_VERSION or document.get("kind") != "KubeletConfiguration":
@@ -113,7 +119,7 @@ def without_effect(config: KubeletConfiguration) -> list[str]:
 
 
 def to_object(config: KubeletConfiguration) -> dict[str, Any]:
-    """As /configz shows it: without the values of headers, which may be secrets."""
+    """Renders the configuration for /configz. Header values are masked because they may be secrets."""
 
     def encode(value: Any) -> Any:
         if isinstance(value, Duration):

@@ -1,4 +1,4 @@
-"""Sets of processors as the kernel writes them: ``0-3,8``."""
+"""CPU sets in the kernel's list format, such as ``0-3,8``."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ CpuSet = frozenset[int]
 
 
 def parse(text: str) -> CpuSet:
-    """Raises: ValueError."""
+    """Parses a CPU list.
+
+    Raises: ValueError.
+    """
     found: set[int] = set()
     for part in filter(None, text.strip().split(",")):
         first, dash, last = part.partition("-")
@@ -23,7 +26,7 @@ def parse(text: str) -> CpuSet:
 
 
 def text(cpus: Iterable[int]) -> str:
-    """The shortest form."""
+    """Formats CPUs as the shortest list."""
     ranges: list[list[int]] = []
     for cpu in sorted(cpus):
         if ranges and ranges[-1][1] == cpu - 1:
@@ -34,7 +37,7 @@ def text(cpus: Iterable[int]) -> str:
 
 
 def online(path: str = "/sys/devices/system/cpu/online") -> CpuSet:
-    """The processors that the machine has now."""
+    """Returns the CPUs that are online."""
     with contextlib.suppress(OSError), open(path, encoding="ascii") as stream:
         return parse(stream.read())
     return frozenset(range(os.cpu_count() or 1))

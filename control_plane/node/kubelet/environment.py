@@ -1,4 +1,4 @@
-"""A container's environment, from its spec and the objects it refers to. Pure.
+"""Computes a container's environment variables from its spec and the objects it refers to.
 
 Source: kubernetes pkg/kubelet/kubelet_pods.go (makeEnvironmentVariables), pkg/kubelet/envvars/envvars.go,
 pkg/fieldpath/fieldpath.go, pkg/api/v1/resource/helpers.go (ExtractContainerResourceValue).
@@ -23,17 +23,11 @@ _SUBSCRIPT: Final = re.compile(r"^(metadata\.(?:labels|annotations))\['(.*)'\]$"
 
 
 class EnvironmentFault(Exception):
-    """The environment cannot be made.
-
-    The message is what the pod's status shows (CreateContainerConfigError).
-    """
+    """The environment cannot be built. The pod status shows the message as CreateContainerConfigError."""
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True):
-    """What the environment depends on beyond the pod.
-
-    Addresses of node and pod, and what the node can give.
-    """
+    """The downward API values that are not in the pod spec."""
 
     node_name: str
     host_ips: tuple[str, ...]
@@ -42,7 +36,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Environment(msgspec.Struct, frozen=True):
-    """Bytes of a Secret that are no UTF-8 are in the values as ``surrogateescape`` has them."""
+    """The resolved variables and skipped invalid names. Non-UTF-8 Secret data uses ``surrogateescape``."""
 
     values: dict[str, str]
     skipped: tuple[str, ...] = ()
@@ -51,7 +45,7 @@ class Environment(msgspec.Struct, frozen=True):
 Lookup = Callable[[str, str], meta.Object | None]
 """(kind, name) -> the ConfigMap or Secret of the pod's namespace, None where there is none."""
 FileValue = Callable[[str, str, str], str]
-"""(volume, path, key) -> the variable that a file of a volume has, empty where there is none."""
+"""Reads a variable from an env file, given volume, path and key. A missing one is empty."""
 
 
 def make(
@@ -62,7 +56,10 @@ def make(
     lookup: Lookup,
     file_value: FileValue,
 ) -> Environment:
-    """Raises EnvironmentFault: something referred to is missing and not optional; TooLarge."""
+    """Builds a container's environment.
+
+    Raises: EnvironmentFault if a required reference is missing; TooLarge.
+    """
     links = pod_util.spec_of(pod).get("enableServiceLinks") is not False
     service_values = service_environment(services, meta.namespace_of(pod), links)
     values: dict[str, str] = {}
@@ -95,7 +92,7 @@ def make(
 
 
 def service_environment(services: Iterable[v1.Service], namespace: str, links: bool) -> dict[str, str]:
-    """Variables of the namespace's services (``links``), and always of default/kubernetes."""
+    """Returns the variables for default/kubernetes and, with ``links``, for the namespace's Services."""
     chosen: dict[str, v1.Service] = {}
     for service in services:
         name, home = meta.name_of(service), meta.namespace_of(service)
@@ -159,7 +156,7 @@ def _from_source(pod: v1.Pod, source: v1.EnvFromSource, lookup: Lookup, values: 
 
 
 def data_of(kind: str, obj: meta.Object) -> dict[str, str]:
-    """Text values by key: a ConfigMap's ``data``, a Secret's decoded."""
+    """Returns the data of a ConfigMap or Secret as text."""
     data: dict[str, str] = obj.get("data") or {}
     if kind == "ConfigMap":
         return data
@@ -219,7 +216,10 @@ def _key_value(
 
 
 def field_value(pod: v1.Pod, path: str, facts: Facts) -> str:
-    """A downward API field as text. Raises EnvironmentFault for a path that is not one."""
+    """Returns a downward API field as text.
+
+    Raises: EnvironmentFault for an unsupported path.
+    """
     subscript = _SUBSCRIPT.match(path)
     if subscript:
         owner = meta.labels_of(pod) if subscript[1] == "metadata.labels" else meta.annotations_of(pod)
@@ -252,7 +252,7 @@ def _format_map(values: Mapping[str, str]) -> str:
 def resource_value(
     container: v1.Container, reference: v1.ResourceFieldSelector, most: Mapping[str, str]
 ) -> str:
-    """A request or limit in units of the divisor, rounded up; a missing limit is the ``most`` there is."""
+    """Returns a request or limit divided by the divisor and rounded up. ``most`` supplies missing limits."""
     kind, _, name = str(reference["resource"]).partition(".")
     sides: Mapping[str, Any] = container.get("resources") or {}
     amount = (sides.get(kind) or {}).get(name)

@@ -1,7 +1,7 @@
-"""Keeps the node alive: watches memory, disks and processes, and evicts pods before the kernel must act.
+"""Node-pressure eviction: evicts pods when memory, disk space or PIDs run low.
 
-One pod a pass, the least deserving first; soft thresholds wait for their grace. Pods that use more local
-storage than they may are evicted whatever the node's state.
+Each pass evicts one pod, chosen by ``eviction_order``. Soft thresholds wait for their grace period. Pods that
+exceed their local storage limits are evicted even without node pressure.
 
 Source: kubernetes pkg/kubelet/eviction/eviction_manager.go.
 """
@@ -37,15 +37,15 @@ log = logging.getLogger(__name__)
 _INTERVAL: Final = 10.0
 _AFTER_EVICTION: Final = 1.0
 _CLEANUP: Final = 30.0
-#: Seconds that a pod has for its end when the node cannot wait; Source: immediateEvictionGracePeriodSeconds.
+#: The grace period in seconds for a hard eviction. Source: immediateEvictionGracePeriodSeconds.
 _IMMEDIATE: Final = 1
 
 
 class Effects(msgspec.Struct, frozen=True, kw_only=True):
-    """What eviction may do to the node.
+    """The callbacks through which the eviction manager inspects and changes the node.
 
-    ``evict``: uid, message, seconds of grace, and whether the pod is disrupted: it goes for the node's sake,
-    not for a limit of its own.
+    ``evict`` takes the UID, a message, the grace period in seconds, and whether the cause is node pressure (a
+    disruption) rather than the pod's own limit.
     """
 
     active: Callable[[], Sequence[v1.Pod]]
@@ -59,7 +59,10 @@ class Effects(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EvictionManager:
-    """``image_fs``: a path on the disk of the images; ``container_fs``: of writable layers, if different."""
+    """Monitors eviction signals, sets pressure conditions and evicts pods.
+
+    ``image_fs`` is a path on the imagefs, and ``container_fs`` one on the containerfs if that is separate.
+    """
 
     def __init__(
         self,
@@ -97,7 +100,7 @@ class EvictionManager:
 
     @property
     def reserved(self) -> dict[str, str]:
-        """What pods cannot have: kube and system reservations and the hard eviction thresholds."""
+        """The sum of kubeReserved, systemReserved and the hard eviction thresholds."""
         total: dict[str, str] = {}
         for part in (self._config.kube_reserved, self._config.system_reserved, self._hard_reserve()):
             for name, amount in part.items():
@@ -126,7 +129,7 @@ class EvictionManager:
             await (self._until_gone(evicted) if evicted else self._clock.sleep(_INTERVAL))
 
     async def _until_gone(self, evicted: Sequence[str]) -> None:
-        """What they had is not free before; one more pod would go for nothing."""
+        """Waits for evicted pods to free their resources, so that no further pod is evicted needlessly."""
         deadline = self._clock.monotonic() + _CLEANUP
         while self._clock.monotonic() < deadline:
             await self._clock.sleep(_AFTER_EVICTION)
@@ -148,7 +151,7 @@ class EvictionManager:
         }
 
     def _memory_of_pods(self) -> eviction_thresholds.Observation | None:
-        """Of the cgroup that holds all pods, where it has a limit."""
+        """Observes the memory of the kubepods cgroup, if it has a limit."""
         if self._cgroups is None:
             return None
         found = cgroups.memory(functools.partial(self._cgroups.file, ("kubepods",)), self._cgroups.v2)
@@ -157,7 +160,7 @@ class EvictionManager:
         return eviction_thresholds.Observation(found.limit - found.working_set, found.limit)
 
     async def check(self) -> list[str]:
-        """One pass; the uids of pods that were evicted."""
+        """Runs one pass and returns the UIDs of the evicted pods."""
         seen, now = self.observe(), self._clock.monotonic()
         met = eviction_thresholds.met(self._thresholds, seen, self._due)
         self._first_met = {threshold: self._first_met.get(threshold, now) for threshold in met}
@@ -169,7 +172,7 @@ class EvictionManager:
         first = min(self._due, key=lambda one: eviction_thresholds.SIGNALS[one.signal][1] != "memory")
         resource = eviction_thresholds.SIGNALS[first.signal][1]
         self._effects.record_node("Warning", "EvictionThresholdMet", f"Attempting to reclaim {resource}")
-        # Images that lie elsewhere make no room here.
+        # Removing images helps only if they are on this filesystem.
         if resource in ("ephemeral-storage", "inodes") and self._is_about(first.signal, "imagefs"):
             try:
                 await self._effects.reclaim_disk()
@@ -208,7 +211,7 @@ class EvictionManager:
         return [self._evict(pod, text, grace, threshold.signal)]
 
     def _usage(self, pod: v1.Pod, signal: str) -> int:
-        """What the pod has of the thing that a signal tells the want of."""
+        """Returns the pod's usage of the resource that a signal measures."""
         resource = eviction_thresholds.SIGNALS[signal][1]
         if resource == "memory":
             return self.memory_usage(pod)
@@ -230,7 +233,7 @@ class EvictionManager:
         return {}
 
     def _read(self, pod: v1.Pod) -> Callable[[str, str], str]:
-        """(controller, file) of the pod's cgroup to text."""
+        """Returns a reader for the pod's cgroup files, which takes controller and file name."""
         if self._cgroups is None:
             return lambda _controller, _file: ""
         return functools.partial(self._cgroups.file, cgroups.pod_name(pod))
@@ -249,7 +252,7 @@ class EvictionManager:
         return meta.uid_of(pod)
 
     def _evict_by_local_storage(self) -> list[str]:
-        """Pods over their emptyDir, container or pod limits for local storage."""
+        """Evicts pods that exceed an emptyDir, container or pod storage limit."""
         if not self._config.local_storage_capacity_isolation:
             return []
         evicted = []
@@ -273,7 +276,7 @@ def _has_storage_limit(pod: v1.Pod) -> bool:
 
 
 def storage_violation(pod: v1.Pod, usage: Mapping[str, local_storage.Used]) -> tuple[str, str] | None:
-    """Signal and message of the limit that the pod is over; ``usage`` as ``LocalStorage`` has it."""
+    """Returns the signal and message for an exceeded storage limit. ``usage`` comes from ``LocalStorage``."""
 
     def used(part: str) -> int:
         return usage[part].size if part in usage else 0

@@ -12,10 +12,10 @@ from control_plane.node.kubelet import pod_util, resources
 
 
 def rank(pods: Sequence[v1.Pod], usage: Mapping[str, int], resource: str) -> list[v1.Pod]:
-    """The first goes first: those above their request, then by priority, then by how far above.
+    """Sorts pods for eviction: usage above the request first, then lowest priority, then largest excess.
 
-    ``usage`` of what is scarce, by uid. Nobody requests processes or inodes: of processes the priority alone
-    comes before the number.
+    ``usage`` maps UIDs to the use of the scarce resource. PIDs and inodes have no requests. For PIDs, the
+    order is by priority and then by process count.
     """
 
     def key(pod: v1.Pod) -> tuple[bool, int, int]:

@@ -1,4 +1,4 @@
-"""Eviction thresholds: read from the configuration, compared with what was observed, pods ranked. Pure.
+"""Parses eviction thresholds, compares them with observations and formats eviction messages.
 
 Source: kubernetes pkg/kubelet/eviction/{helpers,types}.go.
 """
@@ -27,13 +27,13 @@ SIGNALS: Final[Mapping[str, tuple[str, str]]] = {
     "containerfs.inodesFree": ("DiskPressure", "inodes"),
     "pid.available": ("PIDPressure", "pids"),
 }
-"""Signal -> the node condition it causes and the resource it starves of."""
+"""Maps each signal to its node condition and resource."""
 
 
 class Threshold(msgspec.Struct, frozen=True, kw_only=True):
-    """``amount`` or ``fraction`` of the capacity, whichever is set; ``grace`` seconds (0: hard).
+    """An eviction threshold with its minimum reclaim.
 
-    So it is with the minimum to reclaim.
+    Each is either an amount or a fraction of capacity. ``grace`` is in seconds, and 0 for a hard threshold.
     """
 
     signal: str
@@ -52,6 +52,8 @@ class Threshold(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Observation(msgspec.Struct, frozen=True):
+    """A measurement of one eviction signal."""
+
     available: int
     capacity: int
 
@@ -62,7 +64,10 @@ def parse(
     soft_grace: Mapping[str, str],
     reclaim: Mapping[str, str],
 ) -> tuple[Threshold, ...]:
-    """Raises UsageError for signals and values that are none."""
+    """Parses the hard and soft thresholds.
+
+    Raises: UsageError for an invalid signal or value.
+    """
     made = [_one(signal, text, reclaim, hard=True, grace=0.0) for signal, text in hard.items()]
     for signal, text in soft.items():
         if signal not in soft_grace:
@@ -74,7 +79,7 @@ def parse(
 
 
 def of_pods(given: Iterable[Threshold]) -> Iterator[Threshold]:
-    """What must stay free of the memory that pods have together: as much as of all memory."""
+    """Derives an allocatableMemory.available threshold from the hard memory.available threshold."""
     for threshold in given:
         if threshold.hard and threshold.signal == "memory.available":
             yield msgspec.structs.replace(threshold, signal="allocatableMemory.available")
@@ -100,7 +105,10 @@ def _one(signal: str, text: str, reclaim: Mapping[str, str], *, hard: bool, grac
 
 
 def _size(text: str) -> tuple[int, float]:
-    """An amount, or a part of the capacity. Raises ValueError."""
+    """Parses a quantity or percentage into an amount and a fraction.
+
+    Raises: ValueError.
+    """
     return (0, float(text[:-1]) / 100) if text.endswith("%") else (quantity.value(text), 0.0)
 
 
@@ -109,10 +117,7 @@ def met(
     seen: Mapping[str, Observation],
     already: Collection[Threshold] = (),
 ) -> tuple[Threshold, ...]:
-    """Thresholds that are crossed.
-
-    One that ``already`` led to evictions stays so until the minimum to reclaim is there again.
-    """
+    """Returns the thresholds that are met. Those in ``already`` stay met until the minimum is reclaimed."""
     crossed = []
     for threshold in thresholds:
         observation = seen.get(threshold.signal)

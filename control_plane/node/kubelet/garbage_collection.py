@@ -1,4 +1,4 @@
-"""Removes what nobody needs: images above the disk threshold, containers of pods that are over.
+"""Image garbage collection by disk usage and age.
 
 Source: kubernetes pkg/kubelet/images/image_gc_manager.go, pkg/kubelet/kuberuntime/kuberuntime_gc.go.
 """
@@ -25,6 +25,8 @@ RecordNode = Callable[[str, str, str], None]
 
 
 class GarbageCollector:
+    """Tracks when images were last used, and removes unused ones."""
+
     def __init__(
         self,
         runtime: client.RuntimeClient,
@@ -35,7 +37,7 @@ class GarbageCollector:
         record_node: RecordNode,
         on_freed: Callable[[Collection[str], datetime], None],
     ) -> None:
-        """``on_freed`` is told which images (ids) are left, and since when that may have changed."""
+        """Takes ``on_freed``, which receives the remaining image IDs and the start time of a collection."""
         self._runtime = runtime
         self._cache = status
         self._clock = clock
@@ -45,7 +47,7 @@ class GarbageCollector:
         self._on_freed = on_freed
         self._first_seen: dict[str, float] = {}
         self._last_used: dict[str, float] = {}
-        #: No container has it, and no registry either, but every new pod.
+        #: No container refers to this image, but every new pod needs it and it may not be pullable.
         self._sandbox_image = ""
 
     async def run(self) -> None:
@@ -61,7 +63,7 @@ class GarbageCollector:
             await self._clock.sleep(_CONTAINER_SECONDS)
 
     async def _mark(self) -> set[str]:
-        """Notes which images are there and which are in use; ids of those in use."""
+        """Records when images were seen and used, and returns the IDs in use."""
         now = self._clock.monotonic()
         used = set(_used(self._cache.all()))
         images = await self._runtime.list_images()
@@ -82,7 +84,7 @@ class GarbageCollector:
         return used
 
     async def collect_images(self) -> None:
-        """Frees disk when it is fuller than the high threshold, down to the low one."""
+        """Removes images down to the low threshold once disk usage reaches the high threshold."""
         await self._free_old()
         disk = machine.disk(self._image_fs)
         percent = 100 - disk.available * 100 // max(disk.capacity, 1)
@@ -98,13 +100,13 @@ class GarbageCollector:
             self._record_node("Warning", "FreeDiskSpaceFailed", text)
 
     async def _free_old(self) -> None:
-        """Removes images that nobody has used for the maximum age, as far as this kubelet can tell."""
+        """Removes images that this kubelet has seen unused for imageMaximumGCAge."""
         age = self._config.image_maximum_gc_age
         if age:
             await self.free(1 << 62, unused_for=age)
 
     async def free(self, wanted: int, unused_for: float = 0.0) -> int:
-        """Removes unused images, the longest unused first, until ``wanted`` bytes are free; bytes freed."""
+        """Frees ``wanted`` bytes of unused images, least recently used first. Returns the bytes freed."""
         used = await self._mark()
         if not self._sandbox_image:
             self._sandbox_image = await self._runtime.sandbox_image()
@@ -133,7 +135,7 @@ class GarbageCollector:
         return freed
 
     async def free_everything(self) -> None:
-        """For disk pressure: dead containers are the workers' matter, unused images go all."""
+        """Removes all unused images under disk pressure. Pod workers remove dead containers."""
         await self.free(1 << 62)
 
 

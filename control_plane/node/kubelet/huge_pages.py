@@ -1,4 +1,4 @@
-"""Huge pages: how many a container may use, and which of them a volume is made of.
+"""Computes containers' huge page limits and the page size of emptyDir volumes.
 
 Source: kubernetes pkg/volume/emptydir/empty_dir.go, pkg/kubelet/kuberuntime/kuberuntime_container_linux.go
 (GetHugepageLimitsFromResources), github.com/opencontainers/runc/libcontainer/cgroups (HugePageSizes).
@@ -19,7 +19,7 @@ _UNITS: Final = ("KB", "MB", "GB")
 
 
 def limits(container: v1.Container, machine: Mapping[str, int]) -> list[cri.HugepageLimit]:
-    """Of all sizes: what a container does not ask for it cannot take."""
+    """Returns a limit for every page size. Sizes that the container does not request get 0."""
     asked = resources.container_limits(container)
     return [
         cri.HugepageLimit(page_size=_kernel_name(name), limit=resources.whole(asked.get(name, Fraction(0))))
@@ -28,7 +28,7 @@ def limits(container: v1.Container, machine: Mapping[str, int]) -> list[cri.Huge
 
 
 def _kernel_name(resource: str) -> str:
-    """``2MB`` of ``hugepages-2Mi``."""
+    """Converts ``hugepages-2Mi`` to ``2MB``."""
     size, unit = quantity.value(resource.removeprefix(_PREFIX)) // 1024, 0
     while size >= 1024 and unit < len(_UNITS) - 1:
         size, unit = size // 1024, unit + 1
@@ -36,9 +36,9 @@ def _kernel_name(resource: str) -> str:
 
 
 def page_size(pod: v1.Pod, medium: str) -> int:
-    """Bytes, for an emptyDir whose medium is ``HugePages`` or ``HugePages-<size>``.
+    """Returns the page size in bytes for the emptyDir medium ``HugePages`` or ``HugePages-<size>``.
 
-    Raises ValueError: the pod does not ask for such pages, or for several sizes.
+    Raises: ValueError if the pod does not request that size, or the size is ambiguous.
     """
     sizes = {
         quantity.value(name.removeprefix(_PREFIX))

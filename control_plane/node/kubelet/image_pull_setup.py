@@ -1,4 +1,4 @@
-"""Puts together what pulls images, as the kubelet's settings have it."""
+"""Builds the components that pull images from the kubelet's settings."""
 
 from __future__ import annotations
 

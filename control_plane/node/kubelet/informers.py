@@ -1,5 +1,4 @@
-"""What a kubelet watches at the API server: its pods, its own Node, all Services, RuntimeClasses
-and CSIDrivers.
+"""Watches the node's pods, its Node, and all Services, RuntimeClasses and CSIDrivers.
 
 Source: kubernetes pkg/kubelet/config/apiserver.go, pkg/kubelet/kubelet.go (NewMainKubelet).
 """
@@ -15,6 +14,8 @@ from control_plane.client import informer, rest
 
 
 class Informers(msgspec.Struct, frozen=True):
+    """The informers that run for the kubelet's whole lifetime."""
+
     pods: informer.Informer[v1.Pod]
     node: informer.Informer[v1.Node]
     services: informer.Informer[v1.Service]

@@ -1,7 +1,8 @@
-"""Runs a kubelet: one task group owns every task.
+"""Starts and runs a kubelet. One task group owns every task.
 
-Order at start: runtime answers -> client certificate (both in ``startup``) -> the parts are made
-(``assembly``) -> what runs already is read -> sources, node and server start. Static pods need no API server.
+``startup`` waits for the runtime and the client certificate, and ``assembly`` builds the components. The
+kubelet then reads the existing containers and starts its pod sources, node updates and server. Static pods
+need no API server.
 
 Source: kubernetes pkg/kubelet/kubelet.go (NewMainKubelet, Run).
 """
@@ -29,7 +30,7 @@ log = logging.getLogger(__name__)
 
 
 class _Stopped(Exception):
-    """Ends the task group in the ordinary way."""
+    """Cancels the task group on a normal shutdown."""
 
 
 async def serve(options: Options, stop: asyncio.Event) -> None:
@@ -98,7 +99,7 @@ async def _run(host: Host, client: rest.Client | None, stop: asyncio.Event) -> N
             base.report.node("Normal", "Starting", "Starting kubelet.")
             app.notify("READY=1")
             await stop.wait()
-            # Pods go on without a kubelet; only our own tasks end.
+            # Only the kubelet's tasks stop. Pods keep running.
             raise _Stopped
     except* _Stopped:
         log.info("stopped")

@@ -9,7 +9,7 @@ from typing import Final
 
 TERMINATION_MESSAGE_BYTES: Final = 4096
 ENV_FILE_BYTES: Final = 1 << 20
-#: Of an HTTP response's body or a command's output; the rest is not read or not kept.
+#: Applies to an HTTP response body or a command's output. The rest is discarded.
 PROBE_OUTPUT_BYTES: Final = 10 * 1024
 PROBE_REDIRECTS: Final = 10
 #: Everything that a server sends in reply to one gRPC probe.

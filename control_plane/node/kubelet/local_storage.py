@@ -1,4 +1,4 @@
-"""What each pod uses of the node's disks: measured now and then, as walking directories is dear.
+"""Measures pods' ephemeral storage usage periodically, because walking directories is expensive.
 
 Source: kubernetes pkg/kubelet/stats/cri_stats_provider.go, volume_stat_calculator.go.
 """
@@ -27,7 +27,7 @@ _SECONDS: Final = 60.0
 
 
 class Used(msgspec.Struct, frozen=True):
-    """``size`` in bytes."""
+    """Disk usage in bytes and inodes."""
 
     size: int = 0
     inodes: int = 0
@@ -54,6 +54,8 @@ def _trees(paths: Mapping[str, str]) -> dict[str, Used]:
 
 
 class LocalStorage:
+    """Caches the disk usage of each pod's volumes, containers and logs."""
+
     def __init__(
         self,
         runtime: client.RuntimeClient,
@@ -77,7 +79,7 @@ class LocalStorage:
             await self._clock.sleep(_SECONDS)
 
     def of(self, pod: v1.Pod) -> Mapping[str, Used]:
-        """By ``volume/<name>``, ``container/<name>`` and ``logs``, as last measured."""
+        """Returns the last measurement, keyed by ``volume/<name>``, ``container/<name>`` and ``logs``."""
         return self._used.get(meta.uid_of(pod), {})
 
     async def refresh(self) -> None:

@@ -1,4 +1,4 @@
-"""Facts about the machine: processors, memory, disks, system, addresses.
+"""Discovers the machine's CPUs, memory, disks, operating system and addresses.
 
 Source: kubernetes pkg/kubelet/nodestatus/setters.go, google/cadvisor machine/info.go.
 """
@@ -32,7 +32,7 @@ _ROOT_STATS: Final = (
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):
-    """``selinux``: see ``volumes.selinux.files_context``."""
+    """Hardware and operating system facts. For ``selinux``, see ``volumes.selinux.files_context``."""
 
     cpus: int
     memory: int
@@ -50,7 +50,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Disk(msgspec.Struct, frozen=True, kw_only=True):
-    """A file system's figures: bytes and inodes."""
+    """A filesystem's capacity and usage, in bytes and inodes."""
 
     capacity: int
     available: int
@@ -60,7 +60,7 @@ class Disk(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Memory(msgspec.Struct, frozen=True, kw_only=True):
-    """``working_set`` is what counts against eviction: used memory without inactive file pages.
+    """The node's memory in bytes. Eviction uses ``working_set``, which excludes inactive file pages.
 
     ``huge_pages`` are set aside: no cgroup accounts for them, and no ordinary allocation can use them.
     """
@@ -94,12 +94,12 @@ def meminfo() -> dict[str, int]:
 
 
 def architecture() -> str:
-    """In Go's words."""
+    """Returns the CPU architecture as a GOARCH name."""
     return _ARCHITECTURES.get(platform.machine(), platform.machine())
 
 
 def huge_pages(folder: str = "/sys/kernel/mm/hugepages") -> dict[str, int]:
-    """Bytes in pages of each size that the processor knows, by resource: ``hugepages-2Mi``."""
+    """Returns the bytes of huge pages by resource name, such as ``hugepages-2Mi``."""
     found = {}
     for name in sorted(os.listdir(folder)) if os.path.isdir(folder) else ():
         size = int(name.removeprefix("hugepages-").removesuffix("kB")) * 1024
@@ -134,14 +134,17 @@ def discover() -> Machine:
 def _selinux() -> str | None:
     if not os.path.exists("/sys/fs/selinux/enforce"):
         return None
-    # Few machines have it.
+    # Imported lazily because few machines use SELinux.
     from control_plane.node.kubelet.volumes import selinux
 
     return selinux.files_context()
 
 
 def disk(path: str) -> Disk:
-    """Raises OSError."""
+    """Measures the filesystem that contains ``path``.
+
+    Raises: OSError.
+    """
     figures = os.statvfs(path)
     usage = shutil.disk_usage(path)
     return Disk(
@@ -178,7 +181,7 @@ def memory(cgroup_root: str = "/sys/fs/cgroup") -> Memory:
 
 
 def pids() -> tuple[int, int]:
-    """(most there can be, running now)."""
+    """Returns the PID limit and the number of PIDs in use."""
     maximum = int(_read("/proc/sys/kernel/pid_max") or 32768)
     threads = _read("/proc/sys/kernel/threads-max")
     if threads:
@@ -189,7 +192,7 @@ def pids() -> tuple[int, int]:
 
 
 def default_address() -> str:
-    """The address that packets to the default gateway leave from; empty where there is no route."""
+    """Returns the source address of the default route, or an empty string."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             # Connecting a datagram socket only asks for the route: nothing is sent.
@@ -200,7 +203,7 @@ def default_address() -> str:
 
 
 def address_of_name(name: str) -> str:
-    """The first address that is not loopback that a host name resolves to, empty for none."""
+    """Resolves a hostname to its first non-loopback address, or an empty string."""
     try:
         found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
     except OSError:

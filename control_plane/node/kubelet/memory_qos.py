@@ -1,4 +1,4 @@
-"""Memory that the kernel leaves to pods, and the mark from which it slows them down (cgroup v2). Pure.
+"""Memory QoS: computes cgroup v2 memory protection and throttling limits.
 
 Source: KEP-2570, kubernetes pkg/kubelet/kuberuntime/kuberuntime_container_linux.go,
 pkg/kubelet/cm/{helpers_linux,qos_container_manager_linux}.go.
@@ -17,7 +17,7 @@ _PAGE: Final = 4096
 
 
 class Protection(NamedTuple):
-    """Bytes: ``least`` are never taken back, ``low`` only when nothing else is left."""
+    """Protected bytes: ``least`` (memory.min) is never reclaimed, and ``low`` only as a last resort."""
 
     least: int
     low: int
@@ -30,8 +30,11 @@ def _request(container: v1.Container) -> int:
 def of_container(
     pod: v1.Pod, container: v1.Container, *, factor: float | None, tiered: bool, allocatable: int
 ) -> dict[str, str]:
-    """Control files. ``factor``: where between request and limit it is slowed down, None for never;
-    ``allocatable``: the node's memory for pods, for containers without a limit."""
+    """Returns a container's cgroup settings.
+
+    ``factor`` places the throttling limit between request and limit, and None disables it. The node's
+    ``allocatable`` memory replaces a missing limit.
+    """
     request = _request(container)
     limit = resources.whole(resources.container_limits(container).get("memory", Fraction(0)))
     guaranteed = pod_util.qos_class(pod) == "Guaranteed"
@@ -40,7 +43,7 @@ def of_container(
         "memory.low": str(request if tiered and not guaranteed else 0),
     }
     if not limit and "memory" in resources.shared_limits(pod):
-        # The pod's own cgroup slows it down.
+        # The pod's cgroup throttles the container.
         return found
     if factor is not None and (request != limit or not request):
         high = int(request + ((limit or allocatable) - request) * factor) // _PAGE * _PAGE
@@ -55,6 +58,6 @@ def of_pod(pod: v1.Pod) -> Protection:
 
 
 def of_all(pods: Iterable[v1.Pod]) -> Protection:
-    """What the cgroups above those of pods need, as nobody is protected more than what it lies in."""
+    """Sums the pods' protection for their parent cgroups, which cap the protection of their children."""
     found = [of_pod(pod) for pod in pods]
     return Protection(sum(one.least for one in found), sum(one.low for one in found))

@@ -180,14 +180,14 @@ _POD_REQUESTS_BY_METHOD: Final = {
 
 @functools.cache
 def operation_type(procedure: str) -> str:
-    """``RunPodSandbox`` as upstream's metrics have it: ``run_podsandbox``."""
+    """Converts an RPC name to upstream's label, such as ``RunPodSandbox`` to ``run_podsandbox``."""
     words = re.sub(r"(?<!^)([A-Z])", r"_\1", procedure).lower()
     return words.replace("pod_sandbox", "podsandbox").removesuffix("_resources")
 
 
 @contextlib.contextmanager
 def runtime_operation(procedure: str) -> Iterator[None]:
-    """Around one call of the container runtime."""
+    """Measures a CRI call."""
     kind = operation_type(procedure)
     _OPERATIONS.labels(kind).inc()
     started = time.perf_counter()
@@ -202,7 +202,7 @@ def runtime_operation(procedure: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def pods_request(version: str, method: str) -> Iterator[None]:
-    """Around one request to the Pods API, to its end."""
+    """Records a Pods API request when it finishes."""
     code = "Canceled"
     try:
         yield
@@ -220,7 +220,7 @@ def pods_request(version: str, method: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def claim_operation(name: str) -> Iterator[None]:
-    """Around all that a pod's claims need at its start or end."""
+    """Measures preparing or unpreparing a pod's ResourceClaims."""
     started, failed = time.perf_counter(), "true"
     try:
         yield
@@ -231,7 +231,7 @@ def claim_operation(name: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def storage_operation(name: str, plugin: str) -> Iterator[None]:
-    """Around the mounting or unmounting of a volume."""
+    """Measures a volume mount or unmount."""
     started, status = time.perf_counter(), "success"
     try:
         yield

@@ -1,8 +1,7 @@
-"""ConfigMaps and Secrets that pods of this node refer to: read once, then watched one by one.
+"""Caches and watches the ConfigMaps and Secrets that this node's pods refer to.
 
-Each object has its own informer (list and watch by name), which is all that the Node authorizer allows.
-Informers of objects nobody refers to linger a minute, so that a stream of like pods does not list again for
-each.
+Each object has its own informer, because the Node authorizer allows only access by name. Unused informers
+stay for a minute, so that a series of similar pods does not cause a list request each.
 
 Source: kubernetes pkg/kubelet/util/manager/watch_based_manager.go.
 """
@@ -39,7 +38,7 @@ class _Entry:
 
 
 class ObjectCache:
-    """``on_change`` is called with the uids of the pods that refer to a changed object."""
+    """Keeps an informer per object. ``on_change`` receives the UIDs of the pods that use a changed one."""
 
     def __init__(
         self,
@@ -55,7 +54,7 @@ class ObjectCache:
         self._entries: dict[Reference, _Entry] = {}
 
     def register(self, pod: v1.Pod) -> None:
-        """Starts to watch what the pod refers to; calling it again after a change of the pod is right."""
+        """Watches the objects that a pod refers to. Call it again when the pod changes."""
         uid, namespace = meta.uid_of(pod), meta.namespace_of(pod)
         wanted = {(kind, namespace, name) for kind, name in payload.references(pod)}
         for reference in wanted:
@@ -97,7 +96,10 @@ class ObjectCache:
             self._on_change(set(entry.users))
 
     async def get(self, kind: str, namespace: str, name: str, uid: str = "") -> meta.Object | None:
-        """The object, None where there is none. Raises CacheTimeout."""
+        """Returns the object, or None if it does not exist.
+
+        Raises: CacheTimeout.
+        """
         entry = self._entry((kind, namespace, name))
         if uid:
             entry.users.add(uid)
@@ -111,7 +113,7 @@ class ObjectCache:
         return entry.informer.lister.get(name, namespace)
 
     def collect(self) -> None:
-        """Stops watching what nobody has referred to for a while."""
+        """Stops the informers that have been unused for a while."""
         now = self._clock.monotonic()
         for reference, entry in list(self._entries.items()):
             if entry.users:

@@ -1,4 +1,4 @@
-"""How the kubelet's flags go over its configuration files.
+"""Merges the kubelet's configuration files and flags. Flags take precedence.
 
 Source: kubernetes cmd/kubelet/app/options/options.go.
 """
@@ -40,7 +40,10 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def parse_taint(text: str) -> dict[str, str]:
-    """``key=value:effect`` or ``key:effect``. Raises UsageError."""
+    """Parses ``key=value:effect`` or ``key:effect``.
+
+    Raises: UsageError.
+    """
     head, _, effect = text.rpartition(":")
     if effect not in ("NoSchedule", "PreferNoSchedule", "NoExecute") or not head:
         raise flags.UsageError(f"kubelet: invalid taint {text!r}: expected key=value:effect")
@@ -63,7 +66,7 @@ def _drop_ins(folder: str) -> Iterator[tuple[str, dict[str, Any]]]:
 
 
 def _merged(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
-    """Mappings are joined, everything else is replaced.
+    """Merges mappings recursively, and replaces all other values.
 
     Source: cmd/kubelet/app/server.go (mergeKubeletConfigurations).
     """
@@ -76,14 +79,17 @@ def _merged(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _with_flags(document: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """A flag's whole value takes the place of the files', be it a mapping; only sections are joined."""
+    """Applies flags. A flag replaces a whole value, even a mapping; only sections are merged."""
     sections = {path.partition(".")[0] for path, _ in command_line.KEYS if "." in path}
     joined = {name: _merged(document.get(name) or {}, given[name]) for name in sections & given.keys()}
     return {**document, **given, **joined}
 
 
 def _configuration(values: flags.Values) -> config.KubeletConfiguration:
-    """The file, then those of the folder, then flags. Raises UsageError naming who says what cannot be."""
+    """Merges the configuration file, the drop-in files and the flags, in that order.
+
+    Raises: UsageError, which names the source of the invalid value.
+    """
     document: dict[str, Any] = {"apiVersion": config.API_VERSION, "kind": "KubeletConfiguration"}
     found = config.decode(document, "kubelet")
     path = values.string("config")
@@ -99,7 +105,10 @@ def _configuration(values: flags.Values) -> config.KubeletConfiguration:
 
 
 def _reserve_cpus(merged: config.KubeletConfiguration) -> config.KubeletConfiguration:
-    """Processors that are named go over the amounts that are reserved. Raises UsageError."""
+    """Lets reservedSystemCPUs override the reserved CPU amounts.
+
+    Raises: UsageError.
+    """
     if not merged.reserved_system_cpus:
         return merged
     try:
@@ -122,7 +131,10 @@ def _masked(values: flags.Values) -> dict[str, str]:
 
 
 def build(values: flags.Values) -> Options:
-    """Raises UsageError for files that cannot be read and values that cannot be used."""
+    """Builds and validates the options.
+
+    Raises: UsageError for an unreadable file or an invalid value.
+    """
     merged = _configuration(values)
     if merged.cgroup_driver not in ("cgroupfs", "systemd"):
         raise flags.UsageError(f"kubelet: invalid cgroupDriver {merged.cgroup_driver!r}: cgroupfs or systemd")

@@ -1,6 +1,4 @@
-"""Chooses who gives containers their processors and memory: by default nobody does, and the managers that
-would are not even loaded.
-"""
+"""Selects the CPU and memory placement. The resource managers are imported only if a policy is set."""
 
 from __future__ import annotations
 
@@ -17,7 +15,7 @@ from control_plane.node.kubelet.options import Options
 from control_plane.node.kubelet.runtime import cache
 
 _STATE_FILES: Final = (("cpu_manager_state", "CPU", "none"), ("memory_manager_state", "memory", "None"))
-"""Each with whose it is, and that one's word for no policy."""
+"""Each checkpoint's file name, manager and default policy name."""
 
 
 def of(
@@ -29,8 +27,13 @@ def of(
     present: Callable[[], Collection[str] | None],
     reserved: Mapping[str, str],
 ) -> Placement:
-    """``present``: the pods that hold resources, None while that is not known yet; ``reserved``: what pods
-    cannot have of the machine. Raises: UsageError."""
+    """Builds the placement for the configured policies.
+
+    ``present`` returns the UIDs of the active pods, or None until they are known. ``reserved`` is unavailable
+    to pods.
+
+    Raises: UsageError.
+    """
     config = options.config
     policies = config.cpu_manager_policy, config.memory_manager_policy, config.topology_manager_policy
     if {policy.lower() for policy in policies} == {"none"}:
@@ -42,7 +45,10 @@ def of(
 
 
 def _check_leftovers(root_dir: str) -> None:
-    """Containers that ran under a policy are still where it has put them. Raises: UsageError."""
+    """Rejects checkpoints of a previous policy, whose containers may still be pinned.
+
+    Raises: UsageError.
+    """
     for name, kind, policy in _STATE_FILES:
         path = os.path.join(root_dir, name)
         if os.path.exists(path):

@@ -1,7 +1,6 @@
-"""Decides what must happen to a pod now: the sandbox to make, containers to start and to kill. Pure, level-
-triggered.
+"""Decides whether a pod needs a new sandbox, and which containers to start or kill.
 
-The pod worker asks again after every action, so a decision need only be right for the moment it was made.
+The decision is level-triggered and does no I/O. The pod worker recomputes it after every action.
 
 Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_manager.go (computePodActions),
 kuberuntime_container.go (computeInitContainerActions), pkg/kubelet/container/helpers.go
@@ -21,9 +20,9 @@ from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStat
 
 
 class Health(msgspec.Struct, frozen=True):
-    """Latest probe results by container id; a missing id means that nothing is known yet.
+    """The latest probe results by container ID. A missing ID has no result yet.
 
-    ``resized``: ids of containers that come to their new resources by a restart.
+    ``resized`` holds the IDs of the containers that must restart to apply a resize.
     """
 
     liveness: Mapping[str, bool]
@@ -42,7 +41,7 @@ class Kill(msgspec.Struct, frozen=True):
 
 
 class PodActions(msgspec.Struct, frozen=True, kw_only=True):
-    """``restart_all``: all containers go, for the pod to begin anew in its sandbox; nothing else then."""
+    """The next actions for a pod. ``restart_all`` removes all containers and excludes other actions."""
 
     restart_all: bool = False
     kill_pod: bool = False
@@ -56,7 +55,7 @@ class PodActions(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def starts(self) -> bool:
-        """Whether something is started, which needs volumes and all else that the pod refers to."""
+        """Whether the plan starts anything, which requires the pod's volumes and referenced objects."""
         return bool(self.create_sandbox or self.init_to_start or self.ephemeral_to_start or self.to_start)
 
     @property
@@ -80,7 +79,7 @@ class _InitPlan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def sandbox_changed(pod: v1.Pod, status: PodRuntimeStatus) -> tuple[bool, int, str]:
-    """Whether a new sandbox is needed, the attempt number of the one to use, the id of the present one."""
+    """Returns whether a new sandbox is needed, the attempt number to use and the current sandbox ID."""
     if not status.sandboxes:
         return True, 0, ""
     newest: SandboxStatus = status.sandboxes[0]
@@ -106,7 +105,7 @@ def should_restart(pod: v1.Pod, container: v1.Container, status: ContainerStatus
 
 
 def restart_askers(pod: v1.Pod, status: PodRuntimeStatus) -> set[str]:
-    """Containers whose exit asks, by a rule of theirs, for a new start of all (KEP-5532)."""
+    """Returns the containers whose exit code matches a RestartAllContainers rule (KEP-5532)."""
     found = set()
     for container in (*pod_util.init_containers(pod), *pod_util.containers(pod)):
         current = status.find(container["name"])
@@ -118,7 +117,7 @@ def restart_askers(pod: v1.Pod, status: PodRuntimeStatus) -> set[str]:
 
 
 def compute(pod: v1.Pod, status: PodRuntimeStatus, health: Health) -> PodActions:
-    """What to do now for a pod that shall run."""
+    """Returns the next actions for a pod that should be running."""
     if restart_askers(pod, status):
         return PodActions(restart_all=True)
     changed, attempt, sandbox_id = sandbox_changed(pod, status)
@@ -175,9 +174,7 @@ def _with_new_sandbox(pod: v1.Pod, status: PodRuntimeStatus, attempt: int, sandb
 
 
 def _stays_ended(pod: v1.Pod, container: v1.Container, status: ContainerStatus | None) -> bool:
-    """A container that has done its work under OnFailure (or its own Never) does not run again in a new
-    sandbox.
-    """
+    """Whether the restart policy keeps an exited container from running in a new sandbox."""
     if status is None or status.state is not State.EXITED:
         return False
     return not pod_util.restarts_after(pod, container, status.exit_code)
@@ -196,7 +193,7 @@ def _plan_main(
             if should_restart(pod, container, current):
                 starts.append(name)
                 if current is not None and current.state is State.UNKNOWN:
-                    # A container nobody can tell the state of must be gone before its successor starts.
+                    # A container in an unknown state must be killed before its replacement starts.
                     kills.append(
                         Kill(current.id, name, f'Container is in "{current.state}" state, try killing it')
                     )
@@ -231,7 +228,7 @@ def _sick(
 
 
 def is_initialized(pod: v1.Pod, status: PodRuntimeStatus) -> bool:
-    """Whether a main container has been made in the present sandbox: then init containers are over."""
+    """Whether a main container has run in the current sandbox, which means that initialization is done."""
     sandbox_id = status.sandboxes[0].id if status.sandboxes else ""
     mains = {container["name"] for container in pod_util.containers(pod)}
     return any(
@@ -296,7 +293,7 @@ def _plan_init(pod: v1.Pod, status: PodRuntimeStatus, health: Health, sandbox_id
 
 
 def _init_container(pod: v1.Pod, container: v1.Container, current: ContainerStatus) -> str:
-    """done, wait, again or failed."""
+    """Classifies an init container as ``done``, ``wait``, ``again`` or ``failed``."""
     if current.state is State.RUNNING:
         return "wait"
     if current.state is State.EXITED and current.exit_code == 0:

@@ -1,8 +1,7 @@
-"""Keys and certificates of pods, for projected volumes: asked for by PodCertificateRequest, renewed in time.
+"""Obtains and renews the certificates of podCertificate projected volumes.
 
-A pod's sync asks for the credentials of each podCertificate source of its volumes, and that moves the source
-on: a request is made, its answer read, a new request made when it is time. The answer wakes the pod. Nothing
-is kept over a restart: all pods get new certificates then.
+Each pod sync advances a source: it creates a PodCertificateRequest, reads the result or starts a renewal. A
+result wakes the pod worker. Nothing is persisted, so all pods get new certificates after a kubelet restart.
 
 Source: kubernetes pkg/kubelet/podcertificate/podcertificatemanager.go, KEP-4317.
 """
@@ -30,7 +29,7 @@ log = logging.getLogger(__name__)
 _SYNC_SECONDS: Final = 10.0
 _MAX_JITTER: Final = 300.0
 _LOST_SECONDS: Final = 600.0
-"""A request that is not seen for so long has been deleted."""
+"""A request that is missing from the cache for this long is considered deleted."""
 _OVERDUE_SECONDS: Final = 600.0
 _STATES: Final = Gauge(
     "kubelet_podcertificate_states",
@@ -43,7 +42,7 @@ Record = Callable[[v1.Pod, str, str, str, str], None]
 
 
 class Credentials(msgspec.Struct, frozen=True, kw_only=True):
-    """PEM texts; the moments are seconds since 1970."""
+    """A PEM key and certificate chain. Times are Unix seconds."""
 
     key: str
     chain: str
@@ -52,7 +51,7 @@ class Credentials(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """The signer's last word: ``kind`` is Denied or Failed."""
+    """A signer's final rejection. ``kind`` is Denied or Failed."""
 
     kind: str
     reason: str
@@ -60,9 +59,9 @@ class Refusal(msgspec.Struct, frozen=True):
 
 
 def answer(request: meta.Object, key: str, jitter: float) -> Credentials | Refusal | None:
-    """What a PodCertificateRequest has led to; None while it waits for its signer.
+    """Returns the result of a PodCertificateRequest, or None while it is pending.
 
-    ``jitter``: seconds added to the beginning of renewal, so that pods that started together part.
+    ``jitter`` delays the renewal by some seconds, to spread out pods that started together.
     """
     status = request.get("status") or {}
     for condition in status.get("conditions") or ():
@@ -79,7 +78,7 @@ def answer(request: meta.Object, key: str, jitter: float) -> Credentials | Refus
 
 
 def complaints(held: Credentials, now: float) -> dict[str, str]:
-    """Events, message by reason, about credentials that should have been renewed by now."""
+    """Returns event messages by reason for overdue or expired credentials."""
     found = {}
     if now > held.begin_refresh + _OVERDUE_SECONDS:
         found["CertificateOverdueForRefresh"] = "PodCertificate refresh overdue"
@@ -95,7 +94,7 @@ class _Pending(msgspec.Struct, frozen=True):
 
 
 class _Source(msgspec.Struct):
-    """How far one podCertificate source of one pod is."""
+    """The state of one podCertificate source of a pod."""
 
     signer: str
     held: Credentials | None = None
@@ -104,7 +103,7 @@ class _Source(msgspec.Struct):
     told: set[str] = msgspec.field(default_factory=set)
 
     def state(self, now: float) -> str:
-        """As the metric has it."""
+        """Returns the state's metric label."""
         if self.refusal is not None:
             return self.refusal.kind.lower()
         if self.held is None:
@@ -114,7 +113,7 @@ class _Source(msgspec.Struct):
 
 
 class PodCertificates:
-    """``wake`` is called with the uids of pods whose request has changed; ``node`` gives the own Node."""
+    """Manages the node's PodCertificateRequests. ``wake`` receives the UIDs of pods whose request changed."""
 
     def __init__(
         self,
@@ -146,9 +145,9 @@ class PodCertificates:
     async def credentials(
         self, pod: v1.Pod, volume: str, index: int, source: v1.PodCertificateProjection
     ) -> Credentials:
-        """Of the podCertificate ``source`` that stands at ``index`` in a projected volume.
+        """Returns the credentials for the source at ``index`` in a projected volume.
 
-        Raises VolumeError: there are none yet, or there never will be.
+        Raises: VolumeError if they are not issued yet or were rejected.
         """
         await self._watch()
         key = (meta.uid_of(pod), volume, index)
@@ -194,7 +193,7 @@ class PodCertificates:
             raise VolumeError("PodCertificateRequest informer has not yet synced") from error
 
     def _look(self, pod: v1.Pod, state: _Source, pending: _Pending, now: float) -> None:
-        """Takes over what the signer has answered."""
+        """Records the result of a pending request."""
         request = self._requests.lister.get(pending.name, meta.namespace_of(pod))
         if request is None:
             if now > pending.lost_at:
@@ -211,7 +210,10 @@ class PodCertificates:
                 state.refusal, state.pending = refusal, None
 
     async def _ask(self, pod: v1.Pod, source: v1.PodCertificateProjection, now: float) -> _Pending:
-        """Makes a key and a request. Raises StatusError, Unavailable, KeyFault."""
+        """Generates a key and creates a request.
+
+        Raises: StatusError, Unavailable, KeyFault.
+        """
         namespace = meta.namespace_of(pod)
         account = (pod.get("spec") or {}).get("serviceAccountName") or "default"
         found = await self._client.get(resources.SERVICE_ACCOUNTS, account, namespace)

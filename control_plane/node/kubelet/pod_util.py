@@ -1,4 +1,4 @@
-"""Questions about a pod's spec that many parts of the kubelet ask. Pure.
+"""Accessors and predicates for pods, shared across the kubelet.
 
 Source: kubernetes pkg/api/v1/pod/util.go, pkg/kubelet/types/pod_update.go,
 pkg/apis/core/v1/helper/qos/qos.go.
@@ -60,7 +60,7 @@ def find_container_status(status: v1.PodStatus, name: str) -> v1.ContainerStatus
 
 
 def field_path(pod: v1.Pod, name: str) -> str:
-    """``spec.containers{name}``, for the events of one container."""
+    """Returns a container's field path for events, such as ``spec.containers{name}``."""
     fields = (
         ("containers", containers(pod)),
         ("initContainers", init_containers(pod)),
@@ -73,14 +73,14 @@ def field_path(pod: v1.Pod, name: str) -> str:
 
 
 def back_off_text(pod: v1.Pod, container: str, seconds: float) -> str:
-    """Why a container that crashed does not run yet."""
+    """Formats the CrashLoopBackOff status message."""
     minutes, rest = divmod(int(seconds), 60)
     delay = f"{minutes}m{rest}s" if minutes else f"{rest}s"
     return f"back-off {delay} restarting failed container={container} pod={display(pod)}"
 
 
 def without_claimed(pod: v1.Pod) -> v1.Pod:
-    """A pod that does not ask for the extended resources that a claim of devices stands for."""
+    """Returns the pod without the extended resources that a ResourceClaim provides."""
     if not resource_claims.extended_claim_name(pod):
         return pod
 
@@ -100,12 +100,12 @@ def without_claimed(pod: v1.Pod) -> v1.Pod:
 
 
 def is_sidecar(container: v1.Container) -> bool:
-    """An init container that keeps running beside the main ones."""
+    """Whether an init container is a sidecar."""
     return container.get("restartPolicy") == "Always"
 
 
 def lasting_containers(pod: v1.Pod) -> list[v1.Container]:
-    """Those that run as long as the pod does: main containers, then sidecars."""
+    """Returns the main containers followed by the sidecars."""
     return [*containers(pod), *filter(is_sidecar, init_containers(pod))]
 
 
@@ -118,7 +118,7 @@ def restart_policy(pod: v1.Pod) -> str:
 
 
 def restart_action(container: v1.Container, exit_code: int) -> str | None:
-    """``Restart`` or ``RestartAllContainers`` when one of the container's rules speaks of that exit code."""
+    """Returns the action of the first restart rule that matches the exit code, or None."""
     for rule in container.get("restartPolicyRules") or ():
         codes = rule.get("exitCodes") or {}
         inside = exit_code in (codes.get("values") or ())
@@ -136,10 +136,7 @@ def may_restart_all(pod: v1.Pod) -> bool:
 
 
 def restarts_after(pod: v1.Pod, container: v1.Container, exit_code: int) -> bool:
-    """Whether a main container that ended with ``exit_code`` runs again.
-
-    Its rules, its policy, then the pod's.
-    """
+    """Whether a container restarts after ``exit_code``, by its rules, its policy, then the pod's policy."""
     if restart_action(container, exit_code) is not None:
         return True
     policy = container.get("restartPolicy") or restart_policy(pod)
@@ -164,7 +161,7 @@ def is_critical(pod: v1.Pod) -> bool:
 
 
 def full_name(pod: v1.Pod) -> str:
-    """``<name>_<namespace>``: how static pods and their mirrors are matched."""
+    """Returns ``<name>_<namespace>``, which matches a static pod to its mirror pod."""
     return f"{meta.name_of(pod)}_{meta.namespace_of(pod)}"
 
 
@@ -191,7 +188,7 @@ def qos_class(pod: v1.Pod) -> str:
     known = (pod.get("status") or {}).get("qosClass")
     if known:
         return str(known)
-    # Where no API server has filled them in, requests are the limits.
+    # Requests default to limits, which the API server has not applied to static pods.
     return qos.of_resources(
         [
             {**one, "requests": {**(one.get("limits") or {}), **(one.get("requests") or {})}}
@@ -218,7 +215,10 @@ def expand(text: str, values: Mapping[str, str]) -> str:
 
 
 def expand_all(texts: Iterable[str], values: Mapping[str, str]) -> list[str]:
-    """``expand`` for the words of a command line. Raises TooLarge."""
+    """Expands each word of a command line.
+
+    Raises: TooLarge.
+    """
     expanded, length = [], 0
     for text in texts:
         expanded.append(expand(text, values))
@@ -229,8 +229,9 @@ def expand_all(texts: Iterable[str], values: Mapping[str, str]) -> list[str]:
 
 
 def substitute(text: str, value_of: Callable[[str], str]) -> str:
-    """``expand`` with a value for every name. Raises TooLarge.
+    """Like ``expand``, but gets every value from ``value_of``.
 
+    Raises: TooLarge.
     Source: kubernetes third_party/forked/golang/expansion/expand.go.
     """
     if "$" not in text:

@@ -1,5 +1,4 @@
-"""The parts of projected volumes that the API server gives to one pod alone: tokens, trust anchors and
-certificates.
+"""Supplies ServiceAccount tokens, ClusterTrustBundles and pod certificates to projected volumes.
 
 Source: kubernetes pkg/volume/projected/projected.go (collectData).
 """
@@ -17,6 +16,8 @@ from control_plane.node.kubelet.volumes import payload
 
 
 class Projections:
+    """Routes each projected source to the manager for its type."""
+
     def __init__(
         self,
         token_manager: tokens.TokenManager,
@@ -30,9 +31,9 @@ class Projections:
     async def texts(
         self, pod: v1.Pod, volume: str, index: int, part: v1.VolumeProjection
     ) -> Mapping[str, str] | None:
-        """Files by path of the part at ``index`` of a projected volume; None for a part of another kind.
+        """Returns the files by path for the source at ``index``, or None for other source types.
 
-        Raises VolumeError.
+        Raises: VolumeError.
         """
         if part.get("serviceAccountToken"):
             token = part["serviceAccountToken"]
@@ -65,7 +66,7 @@ def build(
     wake: Callable[[set[str]], None],
     record: pod_certificates.Record,
 ) -> Projections:
-    """``wake`` is called with the uids of pods whose files may have changed; ``node`` gives the own Node."""
+    """Builds the managers. ``wake`` receives the UIDs of the pods whose files may have changed."""
     certificates = pod_certificates.PodCertificates(
         client, group, clock, node_name=node_name, node=node, wake=wake, record=record
     )

@@ -15,7 +15,7 @@ log = logging.getLogger(__name__)
 
 
 class Reporter:
-    """``target``: the object of the API that stands for a pod, see ``MirrorClient``."""
+    """Records pod and node events. ``target`` returns a pod's API object (see ``MirrorClient``)."""
 
     def __init__(
         self,
@@ -28,7 +28,7 @@ class Reporter:
         self._target = target
 
     def pod(self, pod: v1.Pod, kind: str, reason: str, message: str, field: str) -> None:
-        """About a pod (about its mirror, for a static one)."""
+        """Records an event on a pod, or on a static pod's mirror."""
         if self._recorder is None:
             log.info("%s %s/%s: %s: %s", kind, meta.namespace_of(pod), meta.name_of(pod), reason, message)
             return

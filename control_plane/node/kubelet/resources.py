@@ -1,4 +1,4 @@
-"""Requests and limits as the kernel wants them: shares, quotas, bytes, OOM scores, cgroup names. Pure.
+"""Converts requests and limits to CPU shares, quotas, bytes, OOM scores and cgroup names.
 
 Source: kubernetes pkg/kubelet/cm/helpers_linux.go, pkg/kubelet/qos/policy.go,
 pkg/kubelet/cm/cgroup_manager_linux.go, pkg/api/v1/resource/helpers.go,
@@ -45,12 +45,12 @@ def cpu_shares(milli: int) -> int:
 
 
 def cpu_quota(milli: int, period: int = QUOTA_PERIOD) -> int:
-    """Microseconds of CPU a period; 0 for no limit."""
+    """Returns the microseconds of CPU time per period, or 0 for no limit."""
     return max(MIN_QUOTA, milli * period // 1000) if milli > 0 else 0
 
 
 def weight_of_shares(shares: int) -> int:
-    """cgroup v2's cpu.weight (1..10000) of v1's shares (2..262144)."""
+    """Converts cgroup v1 shares (2..262144) to cgroup v2 cpu.weight (1..10000)."""
     return 1 + ((shares - 2) * 9999) // 262142
 
 
@@ -59,7 +59,7 @@ def _parsed(amounts: Mapping[str, str] | None) -> dict[str, Fraction]:
 
 
 def container_requests(container: v1.Container) -> dict[str, Fraction]:
-    """Requests, where a limit without a request counts as one."""
+    """Returns a container's requests, which default to its limits."""
     resources = container.get("resources") or {}
     return _parsed({**(resources.get("limits") or {}), **(resources.get("requests") or {})})
 
@@ -69,13 +69,13 @@ def container_limits(container: v1.Container) -> dict[str, Fraction]:
 
 
 def shared_limits(pod: v1.Pod) -> dict[str, str]:
-    """What the pod's containers may use together, where the pod says so as a whole."""
+    """Returns the non-zero pod-level limits."""
     limits: dict[str, str] = (pod_util.spec_of(pod).get("resources") or {}).get("limits") or {}
     return {name: amount for name, amount in limits.items() if quantity.parse(amount)}
 
 
 def effective(pod: v1.Pod, own: v1.ResourceRequirements) -> v1.ResourceRequirements:
-    """A container's resources, with the pod's limits where it has none: the kernel wants one for each."""
+    """Returns a container's resources, with pod-level limits filling in for missing ones."""
     shared = shared_limits(pod)
     if not shared:
         return own
@@ -119,10 +119,7 @@ def _aggregate(pod: v1.Pod, of: Literal["requests", "limits"]) -> dict[str, Frac
 
 
 def pod_requests(pod: v1.Pod) -> dict[str, Fraction]:
-    """What the pod counts for on its node.
-
-    The larger of its main containers and its init phase, plus overhead.
-    """
+    """Returns the pod's effective requests: the larger of its main and init phases, plus overhead."""
     return _aggregate(pod, "requests")
 
 
@@ -141,7 +138,7 @@ def whole(amount: Fraction) -> int:
 def pod_cgroup_limits(
     pod: v1.Pod, *, enforce_cpu: bool, pids: int = -1, period: int = QUOTA_PERIOD
 ) -> CgroupLimits:
-    """Limits of the pod's own cgroup: a limit holds only where every container has one."""
+    """Returns the pod's cgroup limits. A limit applies if the pod or every container sets one."""
     requests, limits = pod_requests(pod), pod_limits(pod)
     everyone = [*pod_util.containers(pod), *pod_util.init_containers(pod)]
     pod_level = (pod_util.spec_of(pod).get("resources") or {}).get("limits") or {}
@@ -160,7 +157,7 @@ def pod_cgroup_limits(
 
 
 def room_for(one: CgroupLimits, other: CgroupLimits) -> CgroupLimits:
-    """Limits that hold both: a container's must never exceed its pod's, while one after the other changes."""
+    """Returns the larger of each limit, so that no container exceeds its pod during a resize."""
 
     def larger(first: int | None, second: int | None) -> int | None:
         return None if first is None or second is None else max(first, second)
@@ -184,10 +181,12 @@ def burstable_shares(pods: Iterable[v1.Pod]) -> int:
 
 
 def oom_score_adj(pod: v1.Pod, container: v1.Container, memory_capacity: int) -> int:
-    """How readily the kernel kills the container.
+    """Returns a container's OOM score adjustment.
 
-    Guaranteed pods and those critical to the node last, best-effort ones first; a sidecar never before all
-    main containers. Source: kubernetes pkg/kubelet/qos/{policy,helpers}.go.
+    BestEffort pods are killed first, and Guaranteed and node-critical pods last. A sidecar is never killed
+    before all main containers.
+
+    Source: kubernetes pkg/kubelet/qos/{policy,helpers}.go.
     """
     qos, priority_class = pod_util.qos_class(pod), pod_util.spec_of(pod).get("priorityClassName")
     if qos == "Guaranteed" or (pod_util.is_critical(pod) and priority_class == "system-node-critical"):
@@ -206,7 +205,7 @@ def _memory_request(container: v1.Container) -> int:
 
 
 def _unclaimed_memory(pod: v1.Pod, container: v1.Container) -> int:
-    """The container's part of what the pod asks for as a whole and no container does."""
+    """Returns the container's share of the pod-level memory request that no container requests."""
     spec, inits = pod_util.spec_of(pod), pod_util.init_containers(pod)
     wanted = _parsed((spec.get("resources") or {}).get("requests")).get("memory")
     if not wanted:
@@ -233,10 +232,10 @@ def cgroupfs_path(name: tuple[str, ...]) -> str:
 
 
 def systemd_slice(name: tuple[str, ...]) -> str:
-    """``kubepods-burstable-pod<uid>.slice``; dashes inside a part become underscores."""
+    """Returns a slice name such as ``kubepods-burstable-pod<uid>.slice``, escaping dashes as underscores."""
     return "-".join(part.replace("-", "_") for part in name) + ".slice"
 
 
 def systemd_path(name: tuple[str, ...]) -> str:
-    """The slice with its parents, as it lies in the file system."""
+    """Returns a slice's path in the cgroup filesystem."""
     return "/" + "/".join(systemd_slice(name[: depth + 1]) for depth in range(len(name)))

@@ -1,4 +1,4 @@
-"""Ends pods in order while the machine goes down: those of low priority first, each group in its time.
+"""Graceful node shutdown: terminates pods in priority groups, lowest first.
 
 Source: kubernetes pkg/kubelet/nodeshutdown/nodeshutdown_manager_linux.go, KEP-2000, KEP-2712.
 """
@@ -26,11 +26,11 @@ _LOOK_SECONDS: Final = 0.1
 _RETRY_SECONDS: Final = 5.0
 
 End = Callable[[str, tuple[str, str], int], None]
-"""(uid, reason and message, seconds of grace)"""
+"""Terminates a pod, given its UID, a reason and message, and a grace period in seconds."""
 
 
 def periods(config: KubeletConfiguration) -> tuple[ShutdownPeriod, ...]:
-    """Low priorities first; none: the machine goes down without asking."""
+    """Returns the grace periods, lowest priority first. An empty result disables graceful shutdown."""
     if config.shutdown_grace_period_by_pod_priority:
         return tuple(sorted(config.shutdown_grace_period_by_pod_priority, key=lambda one: one.priority))
     whole, critical = config.shutdown_grace_period, config.shutdown_grace_period_critical_pods
@@ -43,7 +43,7 @@ def periods(config: KubeletConfiguration) -> tuple[ShutdownPeriod, ...]:
 
 
 def groups(given: Sequence[ShutdownPeriod], pods: Collection[v1.Pod]) -> list[tuple[int, list[v1.Pod]]]:
-    """Seconds, and the pods that end within them: those from a priority on, below the next one."""
+    """Groups pods by priority range, and returns each group with its grace period in seconds."""
     found: list[tuple[int, list[v1.Pod]]] = [(one.shutdown_grace_period_seconds, []) for one in given]
     for pod in pods:
         priority = int(pod_util.spec_of(pod).get("priority") or 0)
@@ -53,16 +53,17 @@ def groups(given: Sequence[ShutdownPeriod], pods: Collection[v1.Pod]) -> list[tu
 
 
 def _connect(clock: Clock) -> Logind:
-    # Only now: the D-Bus library stays out of the memory of kubelets that do not need it.
+    # Imported lazily to save memory on nodes that do not need D-Bus.
     from control_plane.node.kubelet.node import logind
 
     return logind.Logind(clock)
 
 
 class Shutdown:
-    """``active``: the pods; ``gone``: whether nothing of these is left, volumes neither.
+    """Delays a system shutdown until the ``active`` pods have terminated.
 
-    ``changed`` is called when the node is not ready any more, or again.
+    ``gone`` returns whether pods have stopped and unmounted their volumes. ``changed`` is called when the
+    node's readiness changes.
     """
 
     def __init__(

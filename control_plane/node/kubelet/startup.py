@@ -1,6 +1,6 @@
-"""What a kubelet needs before it runs pods: a fitting host, a runtime that answers, a client certificate.
+"""Checks the host, and waits for the container runtime and the client certificate.
 
-Each step waits as long as it takes, and ends early when the kubelet is told to stop.
+The waits have no timeout, and return early when the kubelet is stopped.
 
 Source: kubernetes cmd/kubelet/app/server.go (run, buildKubeletClientConfig), pkg/kubelet/kubelet.go
 (PreInitRuntimeService), KEP-4033 (KubeletCgroupDriverFromCRI).
@@ -42,14 +42,17 @@ _T = TypeVar("_T")
 
 
 class RuntimeIdentity(msgspec.Struct, frozen=True):
-    """``version`` is the node status' form: ``containerd://2.1.0``."""
+    """The runtime's name and its containerRuntimeVersion, such as ``containerd://2.1.0``."""
 
     name: str
     version: str
 
 
 def node_addresses(options: Options) -> tuple[str, ...]:
-    """The addresses given by flag, else the one found. Raises UsageError."""
+    """Returns the --node-ip addresses, or else a detected address.
+
+    Raises: UsageError.
+    """
     if options.node_ips:
         return options.node_ips
     found = machine.address_of_name(options.node_name) or machine.default_address()
@@ -59,7 +62,10 @@ def node_addresses(options: Options) -> tuple[str, ...]:
 
 
 def check_host(config: kubelet_config.KubeletConfiguration) -> None:
-    """Raises UsageError for a host the kubelet must not run on."""
+    """Checks that the host meets the configuration's requirements.
+
+    Raises: UsageError.
+    """
     if config.fail_swap_on and machine.discover().swap > 0:
         raise UsageError(
             "running with swap on is not supported, please disable swap or set failSwapOn to false"
@@ -73,7 +79,10 @@ def check_host(config: kubelet_config.KubeletConfiguration) -> None:
 
 
 def _check_kernel(folder: str = "/proc/sys") -> None:
-    """Raises UsageError: the kernel does not behave as a node's should (protectKernelDefaults)."""
+    """Checks the sysctls that protectKernelDefaults requires.
+
+    Raises: UsageError.
+    """
     wrong = []
     for name, wanted in _KERNEL.items():
         with open(os.path.join(folder, name), encoding="ascii") as stream:
@@ -89,7 +98,7 @@ def _check_kernel(folder: str = "/proc/sys") -> None:
 async def runtime_identity(
     runtime: cri_client.RuntimeClient, endpoint: str, clock: Clock, stop: asyncio.Event
 ) -> RuntimeIdentity | None:
-    """Who answers at the runtime's endpoint; None when ``stop`` comes first."""
+    """Waits for the runtime and returns its identity, or None if ``stop`` is set first."""
     told = False
     while not stop.is_set():
         try:
@@ -109,10 +118,7 @@ async def runtime_identity(
 async def credentials(
     options: Options, clock: Clock, stop: asyncio.Event
 ) -> client_config.ClientConfig | None:
-    """How to reach the API server.
-
-    None for a kubelet on its own. Waits for a certificate to be signed.
-    """
+    """Returns the API client configuration, or None in standalone mode. It waits for TLS bootstrapping."""
     if not options.kubeconfig:
         return None
     try:
@@ -131,7 +137,7 @@ async def credentials(
 
 
 async def cgroup_driver(runtime: cri_client.RuntimeClient, configured: str) -> str:
-    """The runtime's cgroup driver where it tells it (KubeletCgroupDriverFromCRI), else the configured one."""
+    """Returns the cgroup driver that the runtime reports, or else the configured one."""
     try:
         answer = await runtime.runtime_config()
     except cri_client.RuntimeCallError as error:
@@ -142,7 +148,7 @@ async def cgroup_driver(runtime: cri_client.RuntimeClient, configured: str) -> s
 
 
 async def image_folder(runtime: cri_client.RuntimeClient, root_dir: str) -> str:
-    """Where the runtime keeps its images: their disk may be one of its own."""
+    """Returns the runtime's image directory, which may be on a separate filesystem."""
     try:
         found = (await runtime.image_fs_info()).image_filesystems
     except cri_client.RuntimeCallError as error:
@@ -153,7 +159,10 @@ async def image_folder(runtime: cri_client.RuntimeClient, root_dir: str) -> str:
 
 
 async def container_folder(runtime: cri_client.RuntimeClient) -> str:
-    """Where the runtime keeps writable layers; empty if that is with the images. Source: KEP-4191."""
+    """Returns the runtime's directory for writable layers, or an empty string if they share the imagefs.
+
+    Source: KEP-4191.
+    """
     try:
         found = (await runtime.image_fs_info()).container_filesystems
     except cri_client.RuntimeCallError:

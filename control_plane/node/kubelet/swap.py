@@ -1,4 +1,4 @@
-"""Swap for containers: who may use how much, and what is used. cgroup v2 alone can divide it.
+"""Computes containers' swap limits and usage. Only cgroup v2 can limit swap separately.
 
 Source: KEP-2400, kubernetes pkg/kubelet/kuberuntime/kuberuntime_container_linux.go.
 """
@@ -15,16 +15,16 @@ from control_plane.node.kubelet import machine, pod_util, resources
 
 
 class Swap(NamedTuple):
-    """Bytes."""
+    """Used and available swap in bytes."""
 
     used: int
     available: int
 
 
 def limit(pod: v1.Pod, container: v1.Container, memory: int, swap: int) -> int:
-    """With LimitedSwap: a container's share of the machine's swap is its request's share of the memory.
+    """Returns a container's LimitedSwap limit, in proportion to its share of the node's memory.
 
-    None for pods that are Guaranteed, BestEffort or critical, nor where the request is the limit.
+    It is 0 for Guaranteed, BestEffort and critical pods, and if the request equals the limit.
     """
     if pod_util.qos_class(pod) != "Burstable" or pod_util.is_critical(pod):
         return 0
@@ -35,7 +35,7 @@ def limit(pod: v1.Pod, container: v1.Container, memory: int, swap: int) -> int:
 
 
 def is_counted(root: str = "/sys/fs/cgroup", own: str = "/proc/self/cgroup") -> bool:
-    """Whether the kernel can keep containers from swap."""
+    """Whether the kernel has swap accounting, which swap limits require."""
     if os.path.exists(os.path.join(root, "memory", "memory.memsw.limit_in_bytes")):
         return True
     with open(own, encoding="ascii") as stream:
@@ -44,14 +44,14 @@ def is_counted(root: str = "/sys/fs/cgroup", own: str = "/proc/self/cgroup") -> 
 
 
 def of_machine() -> Swap | None:
-    """None: it has none."""
+    """Returns the node's swap usage, or None if it has no swap."""
     facts = machine.meminfo()
     total, free = facts.get("SwapTotal", 0), facts.get("SwapFree", 0)
     return Swap(total - free, free) if total else None
 
 
 def of_container(read: Callable[[str, str], str], whole: Swap) -> Swap | None:
-    """``read``: its control files of cgroup v2. None where they do not tell."""
+    """Reads a container's swap usage from its cgroup v2 files, or returns None if they lack it."""
     used, most = (read("memory", f"memory.swap.{file}").strip() for file in ("current", "max"))
     if not used.isdigit():
         return None

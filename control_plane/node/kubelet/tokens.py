@@ -1,5 +1,4 @@
-"""Service-account tokens for projected volumes, by TokenRequest; renewed at 80 % of their life or after a
-day.
+"""Requests ServiceAccount tokens, and renews them at 80% of their lifetime or after a day.
 
 Source: kubernetes pkg/kubelet/token/token_manager.go.
 """
@@ -21,7 +20,7 @@ _DEFAULT_EXPIRATION: Final = 3600
 
 
 class Token(msgspec.Struct, frozen=True):
-    """``expiration`` is ``expires`` as the API server wrote it."""
+    """An issued token. ``expiration`` is ``expires`` in the API server's format."""
 
     value: str
     expires: float
@@ -36,13 +35,18 @@ class Token(msgspec.Struct, frozen=True):
 
 
 class TokenManager:
+    """Caches TokenRequest results by pod, audience and lifetime."""
+
     def __init__(self, client: rest.Client, clock: Clock) -> None:
         self._client = client
         self._clock = clock
         self._cache: dict[tuple[str, str, tuple[str, ...], int], Token] = {}
 
     async def token(self, pod: v1.Pod, source: v1.ServiceAccountTokenProjection) -> Token:
-        """Raises StatusError or Unavailable when there is no valid token and none can be had."""
+        """Returns a token for a pod, renewing it when due.
+
+        Raises: StatusError or Unavailable if the request fails and no valid token is cached.
+        """
         uid = meta.uid_of(pod)
         account = (pod.get("spec") or {}).get("serviceAccountName") or "default"
         expiration = int(source.get("expirationSeconds") or _DEFAULT_EXPIRATION)

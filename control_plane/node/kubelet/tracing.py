@@ -1,4 +1,4 @@
-"""Spans of pods' syncs, and in them of calls to the runtime, which is told to go on with the trace.
+"""Traces pod syncs and CRI calls, and propagates the trace context to the runtime.
 
 Source: kubernetes pkg/kubelet/kubelet.go (SyncPod, SyncTerminatingPod, SyncTerminatedPod),
 k8s.io/cri-client/pkg/remote_runtime.go, OpenTelemetry's conventions for gRPC.
@@ -23,7 +23,7 @@ _STATUS = "rpc.response.status_code"
 
 
 class Spans:
-    """Without a provider there are none."""
+    """Creates OpenTelemetry spans. Without a provider, it does nothing."""
 
     def __init__(self, provider: TracerProvider | None = None) -> None:
         self._provider = provider
@@ -31,7 +31,7 @@ class Spans:
 
     @contextlib.contextmanager
     def pod(self, name: str, pod: v1.Pod, update_type: str = "") -> Iterator[None]:
-        """Around a piece of work for a pod."""
+        """Wraps an operation on a pod in a span."""
         if self._tracer is None:
             yield
             return
@@ -47,7 +47,7 @@ class Spans:
 
     @contextlib.contextmanager
     def call(self, path: str) -> Iterator[Metadata]:
-        """Around a call by gRPC, which takes the metadata along."""
+        """Wraps a gRPC call in a span, and yields the metadata to send with it."""
         if self._tracer is None:
             yield ()
             return
@@ -67,13 +67,16 @@ class Spans:
             span.set_attribute(_STATUS, "OK")
 
     def close(self) -> None:
-        """Sends what is left. Blocks for some seconds at most."""
+        """Flushes pending spans. It blocks for a few seconds at most."""
         if self._provider is not None:
             tracing.close(self._provider)
 
 
 def build(wanted: Tracing | None, host_name: str) -> Spans:
-    """Raises: UsageError: OpenTelemetry is not installed."""
+    """Sets up tracing if it is configured.
+
+    Raises: UsageError if OpenTelemetry is not installed.
+    """
     if wanted is None:
         return Spans()
     resource = {"service.name": "kubelet", "host.name": host_name}

@@ -23,9 +23,11 @@ _SYNC_SECONDS: Final = 10.0
 
 
 def choose(source: v1.ClusterTrustBundleProjection, bundles: Iterable[meta.Object]) -> list[meta.Object]:
-    """The bundles that a clusterTrustBundle source means: one by name, or a signer's with certain labels.
+    """Selects bundles by name, or by signer and labels.
 
-    No selector matches nothing, an empty one everything. Raises VolumeError: none, and it is not optional.
+    A missing selector matches nothing, and an empty one matches everything.
+
+    Raises: VolumeError if nothing matches and the source is not optional.
     """
     name = source.get("name")
     if name is not None:
@@ -46,13 +48,13 @@ def choose(source: v1.ClusterTrustBundleProjection, bundles: Iterable[meta.Objec
 
 
 def anchors(bundles: Iterable[meta.Object], salt: bytes) -> str:
-    """Every certificate once, in an order that only ``salt`` decides, so that nobody relies on one."""
+    """Returns the unique certificates, shuffled by ``salt`` so that applications cannot rely on the order."""
     found = {block for bundle in bundles for block in pem.contents(bundle["spec"]["trustBundle"])}
     return pem.certificates(sorted(found, key=lambda block: hashlib.sha256(salt + block).digest()))
 
 
 class TrustBundles:
-    """``on_change`` is called with the uids of the pods that use bundles, whenever one changes."""
+    """Watches ClusterTrustBundles. On a change, ``on_change`` receives the UIDs of the pods that use any."""
 
     def __init__(
         self,
@@ -69,7 +71,10 @@ class TrustBundles:
         self._salt = secrets.token_bytes(16)
 
     async def anchors(self, uid: str, source: v1.ClusterTrustBundleProjection) -> str:
-        """The file of a clusterTrustBundle source in a pod's volume. Raises VolumeError."""
+        """Returns the file content for a clusterTrustBundle source.
+
+        Raises: VolumeError.
+        """
         if self._task is None:
             self._task = self._group.create_task(self._informer.run(), name="watch-clustertrustbundles")
         try:

@@ -1,9 +1,8 @@
-"""User namespaces (``hostUsers: false``): each such pod has a range of the machine's user and group ids.
+"""Allocates a range of host UIDs and GIDs to each pod with ``hostUsers: false``.
 
-    pods/<uid>/userns    the pod's range; it is free again when the pod's folder goes
-
-Ranges lie in what /etc/subuid and /etc/subgid give to the user ``kubelet``, or from the length of one on.
-Imported for the first pod that wants one.
+The range is stored in ``pods/<uid>/userns`` and freed with the pod's directory. Ranges come from the
+``kubelet`` user's entries in /etc/subuid and /etc/subgid, or else start one range length above 0. The module
+is imported for the first such pod.
 
 Source: kubernetes pkg/kubelet/userns/userns_manager.go, pkg/kubelet/kubelet_pods.go (getKubeletMappings).
 """
@@ -23,7 +22,7 @@ from control_plane.component_base import subprocesses
 from control_plane.lib.files import atomic_write
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 
-#: Ranges are made of such units: what a file system's owner can be.
+#: A range's length is a multiple of this, which covers all 16-bit file owners.
 UNIT: Final = 65536
 _USER: Final = "kubelet"
 _FILE: Final = "userns"
@@ -47,7 +46,7 @@ class _File(msgspec.Struct, frozen=True):
 
 
 class UserNamespaces:
-    """``length``: ids for each pod."""
+    """Allocates ranges of ``length`` IDs to pods."""
 
     def __init__(self, root_dir: str, length: int, max_pods: int, run: Run = subprocesses.run) -> None:
         self._folder = os.path.join(root_dir, "pods")
@@ -55,7 +54,10 @@ class UserNamespaces:
         self._range: range | None = None
 
     async def of(self, uid: str) -> cri.UserNamespace:
-        """The same at each call, as long as the pod's folder is there. Raises UsersFault."""
+        """Returns the pod's ID mapping, which is stable while its directory exists.
+
+        Raises: UsersFault.
+        """
         if self._range is None:
             self._range = await self._given()
         try:
@@ -96,14 +98,17 @@ class UserNamespaces:
         atomic_write.write(path, msgspec.json.encode(_File(mappings, mappings)))
 
     async def _given(self) -> range:
-        """First ids of all ranges. Raises UsersFault."""
+        """Returns the first ID of each possible range.
+
+        Raises: UsersFault.
+        """
         text = await self._subordinate()
         if not text:
             return range(self._length, self._length * (self._max_pods + 1), self._length)
         return ranges(text, self._length, self._max_pods)
 
     async def _subordinate(self) -> str:
-        """What the machine gives to the user, empty if there is none."""
+        """Returns the ``kubelet`` user's subordinate IDs from getsubids, or an empty string."""
         with contextlib.suppress(KeyError):
             pwd.getpwnam(_USER)
             if shutil.which("getsubids"):
@@ -122,7 +127,10 @@ class UserNamespaces:
 
 
 def ranges(text: str, length: int, max_pods: int) -> range:
-    """Of ``getsubids``' answer: ``0: kubelet 65536 7208960``. Raises UsersFault."""
+    """Splits getsubids output, such as ``0: kubelet 65536 7208960``, into per-pod ranges.
+
+    Raises: UsersFault.
+    """
     lines = text.split("\n")
     fields = lines[0].split()
     if len([line for line in lines if line.strip()]) != 1 or len(fields) != 4:

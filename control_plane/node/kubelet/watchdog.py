@@ -1,6 +1,4 @@
-"""Tells systemd that the kubelet lives, where its unit wants to know that (``WatchdogSec``).
-
-Without a sign of life systemd starts it anew.
+"""Sends systemd watchdog notifications (``WatchdogSec``), so that systemd restarts a stuck kubelet.
 
 Source: sd_watchdog_enabled(3), kubernetes pkg/kubelet/watchdog/watchdog_linux.go.
 """
@@ -21,7 +19,7 @@ _MICROSECONDS: Final = 1_000_000
 
 
 def period(environment: Mapping[str, str]) -> float:
-    """Seconds between two signs of life; 0: nobody waits for any."""
+    """Returns the seconds between notifications, or 0 if the watchdog is disabled."""
     limit, of = environment.get("WATCHDOG_USEC", ""), environment.get("WATCHDOG_PID", "")
     if not limit.isdigit() or of not in ("", str(os.getpid())):
         return 0.0
@@ -31,7 +29,7 @@ def period(environment: Mapping[str, str]) -> float:
 async def run(
     seconds: float, clock: Clock, problem: Callable[[], str], notify: Callable[[str], None] = app.notify
 ) -> None:
-    """``problem``: why the kubelet is not healthy, empty while it is."""
+    """Notifies the watchdog periodically while ``problem`` returns an empty string."""
     while True:
         found = problem()
         if found:

@@ -1,1 +1,1 @@
-"""Mode iptables: upstream's chains in the tables that iptables has."""
+"""The iptables proxy mode, which uses upstream's chains."""

@@ -1,6 +1,6 @@
-"""Names of upstream's chains, the fixed ones with their rules, and the way into them. Pure.
+"""Defines the chain names, the static rules and the jumps from built-in chains.
 
-People's tools know these names, so they are upstream's to the letter, with the hashes and comments.
+Other tools rely on the names, hashes and comments, so they match upstream's exactly.
 
 Source: k8s.io/kubernetes/pkg/proxy/iptables/proxier.go.
 """
@@ -20,9 +20,9 @@ POSTROUTING: Final = "KUBE-POSTROUTING"
 MARK: Final = "KUBE-MARK-MASQ"
 FORWARD: Final = "KUBE-FORWARD"
 FIREWALL: Final = "KUBE-PROXY-FIREWALL"
-#: Whoever flushes the tables deletes it, which tells that the rules are gone.
+#: A table flush deletes this chain, which signals that the rules are gone.
 CANARY: Final = "KUBE-PROXY-CANARY"
-#: Upstream's kubelet makes the same chain with the same rule, so that it is never removed.
+#: Upstream's kubelet creates the same chain and rule, so it is never removed.
 LOCALHOST: Final = "KUBE-FIREWALL"
 
 CLUSTER_POLICY: Final = "KUBE-SVC-"
@@ -30,10 +30,10 @@ LOCAL_POLICY: Final = "KUBE-SVL-"
 EXTERNAL: Final = "KUBE-EXT-"
 SOURCE_RANGES: Final = "KUBE-FW-"
 ENDPOINT: Final = "KUBE-SEP-"
-#: Of chains that belong to one Service; all are in the table nat.
+#: Prefixes of the per-Service chains, which are all in the nat table.
 PREFIXES: Final = (CLUSTER_POLICY, LOCAL_POLICY, EXTERNAL, SOURCE_RANGES, ENDPOINT)
 
-#: By table, chains that rules of all Services share or that have fixed ones.
+#: The shared and static chains, by table.
 COMMON: Final = {
     "mangle": (CANARY,),
     "filter": (SERVICES, EXTERNAL_SERVICES, FORWARD, NODE_PORTS, FIREWALL, CANARY),
@@ -42,13 +42,13 @@ COMMON: Final = {
 
 
 def name(prefix: str, service_port: str, protocol: str, endpoint: str = "") -> str:
-    """Of a Service's chain; ``service_port`` is its namespace/name:port."""
+    """Returns a per-Service chain name. ``service_port`` is namespace/name:port."""
     digest = hashlib.sha256(f"{service_port}{protocol}{endpoint}".encode()).digest()
     return prefix + base64.b32encode(digest)[:16].decode()
 
 
 class Jump(msgspec.Struct, frozen=True):
-    """From one of the kernel's chains into one of ours."""
+    """A jump from a built-in chain to a kube-proxy chain."""
 
     table: str
     source: str
@@ -66,7 +66,7 @@ class Jump(msgspec.Struct, frozen=True):
 _PORTALS: Final = "kubernetes service portals"
 _EXTERNALLY: Final = "kubernetes externally-visible service portals"
 _BALANCER: Final = "kubernetes load balancer firewall"
-#: Each goes before what is there, so that the last one here is the first in its chain.
+#: Each jump is inserted at the top, so the last one listed comes first in its chain.
 JUMPS: Final = (
     Jump("filter", "INPUT", EXTERNAL_SERVICES, _EXTERNALLY),
     Jump("filter", "FORWARD", EXTERNAL_SERVICES, _EXTERNALLY),
@@ -81,7 +81,7 @@ JUMPS: Final = (
     Jump("nat", "PREROUTING", SERVICES, _PORTALS, new_only=False),
     Jump("nat", "POSTROUTING", POSTROUTING, "kubernetes postrouting rules", new_only=False),
 )
-#: Two of them tell whether the tables were flushed.
+#: The two jumps that are checked to detect a flush.
 ENTRANCES: Final = tuple(
     jump for jump in JUMPS if (jump.source, jump.target) in (("PREROUTING", SERVICES), ("FORWARD", FORWARD))
 )
@@ -92,12 +92,11 @@ LOCALHOST_JUMPS: Final = (
 
 
 def fixed(*, mark: int, drop_invalid: bool, localhost_node_ports: bool) -> dict[str, dict[str, list[str]]]:
-    """The common chains by table, with the rules that they have without any Service.
+    """Returns the shared chains and their static rules, by table.
 
-    Args:
-        drop_invalid: a packet that connection tracking cannot place would reach its sender as the endpoint's,
-            which resets the connection.
-        localhost_node_ports: the kernel routes packets to 127.0.0.0/8 from elsewhere, so they are stopped.
+    ``drop_invalid`` drops packets that conntrack marks as invalid. They would reach the client with the
+    endpoint's address and reset the connection. ``localhost_node_ports`` blocks remote traffic to
+    127.0.0.0/8, which route_localnet would otherwise allow.
     """
     found: dict[str, dict[str, list[str]]] = {
         table: {chain: [] for chain in names} for table, names in COMMON.items()

@@ -1,4 +1,4 @@
-"""What of ours stands in the kernel, from what ``iptables-save`` prints. Pure."""
+"""Finds kube-proxy's chains and jumps in ``iptables-save`` output."""
 
 from __future__ import annotations
 
@@ -13,8 +13,11 @@ _RULE = re.compile(r"-A (\S+) .*?(?:-j|-g) (\S+)")
 
 
 class Standing(msgspec.Struct, frozen=True):
-    """By table: chains of ours, the rules of the kernel's own chains, and which of ours the chains of other
-    programs lead into."""
+    """The installed rules, by table.
+
+    ``ours`` lists kube-proxy's chains, ``entrances`` the rules of built-in chains, and ``used`` the
+    kube-proxy chains that other programs jump to.
+    """
 
     ours: dict[str, list[str]]
     entrances: dict[str, list[str]]
@@ -25,7 +28,7 @@ class Standing(msgspec.Struct, frozen=True):
         return [jump for jump in jumps if (jump.table, jump.source, jump.target) not in there]
 
     def removal(self) -> str:
-        """Input for ``iptables-restore --noflush`` that takes all of it away."""
+        """Returns ``iptables-restore --noflush`` input that removes the chains that no other program uses."""
         text = ""
         for table, names in self.ours.items():
             gone = [name for name in names if name not in self.used[table]]

@@ -1,4 +1,4 @@
-"""Node ports at 127.0.0.1, for which the kernel has to route packets between that address and others.
+"""Enables NodePorts on 127.0.0.1, which requires the route_localnet sysctl.
 
 Source: k8s.io/kubernetes/pkg/proxy/iptables/proxier.go (NewProxier), util/nodeport_addresses.go.
 """
@@ -19,7 +19,7 @@ _SWITCH: Final = Path("/proc/sys/net/ipv4/conf/all/route_localnet")
 
 
 def is_asked_for(settings: Settings) -> bool:
-    """Pure."""
+    """Whether the settings include loopback among the NodePort addresses."""
     ranges = [cidr for cidr in settings.node_port_addresses if ":" not in cidr]
     loopback = ipaddress.ip_network("127.0.0.0/8")
     included = any(ipaddress.ip_network(cidr, False).overlaps(loopback) for cidr in ranges)
@@ -29,7 +29,10 @@ def is_asked_for(settings: Settings) -> bool:
 
 
 def may_answer(settings: Settings, switch: Path = _SWITCH) -> bool:
-    """Sets the kernel so where it is asked for. Raises: UsageError where that was said and cannot be."""
+    """Sets route_localnet if needed, and returns whether localhost NodePorts work.
+
+    Raises: UsageError if they were explicitly enabled and the sysctl cannot be set.
+    """
     if not is_asked_for(settings):
         return False
     try:

@@ -1,7 +1,6 @@
-"""The rules in the kernel: only chains that changed are written, by one ``iptables-restore``.
+"""Writes changed chains with a single ``iptables-restore``, which commits each table atomically.
 
-It puts each table into force as a whole. After a failure, or where somebody has flushed the tables, all
-chains are written anew, and those of Services that are no more are found by ``iptables-save``.
+After a failure or an external flush, all chains are rewritten, and ``iptables-save`` finds the stale ones.
 
 Source: k8s.io/kubernetes/pkg/proxy/iptables (proxier.go, cleanup.go), pkg/util/iptables (Monitor).
 """
@@ -26,15 +25,15 @@ from control_plane.node.kube_proxy.mode import Entries, Node
 log = logging.getLogger(__name__)
 
 _PROGRAMS: Final = {"ip": "iptables", "ip6": "ip6tables"}
-#: Seconds. Thousands of Services take a busy kernel a while, which comes to its end even unattended.
+#: Seconds. Thousands of Services take long on a busy kernel, and a timeout would not stop the work.
 _PATIENCE: Final = 600.0
-#: From so many endpoints on their rules have no comments.
+#: With at least this many endpoints, endpoint rules omit their comments.
 _MANY: Final = 1000
 _BE_LIBERAL: Final = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal")
 
 
 class IptablesRules:
-    """One address family ("ip" or "ip6"); see ``mode.Rules``."""
+    """The iptables implementation of ``mode.Rules`` for one IP family."""
 
     def __init__(self, settings: Settings, family: str, damaged: Callable[[], None]) -> None:
         self._family = family
@@ -49,9 +48,9 @@ class IptablesRules:
         self._jumps = (*chains.JUMPS, *(chains.LOCALHOST_JUMPS if self._localhost else ()))
         self._node = Node()
         self._parts: dict[ObjectKey, ruleset.Part] = {}
-        #: Common chains as they stand in the kernel; None where nobody knows what does.
+        #: The shared chains as last written, or None if the kernel's state is unknown.
         self._common: ruleset.Tables | None = None
-        # The kernel tells the end of a chain as it tells that of a table, by name.
+        # The kernel reports a deleted chain by name, as it does a deleted table.
         self._watch = TableWatch(chains.CANARY, damaged, family=family, kind="chain")
 
     def start(self) -> None:
@@ -61,7 +60,7 @@ class IptablesRules:
         self._watch.stop()
 
     async def are_there(self) -> bool:
-        """Whoever flushes tables takes the ways into our chains along."""
+        """Checks the jumps into kube-proxy's chains, which a flush removes."""
         for jump in chains.ENTRANCES:
             try:
                 await subprocesses.run(self._program, "-w", "-t", jump.table, "-C", *shlex.split(jump.rule))
@@ -133,7 +132,7 @@ async def _restore(program: str, script: str) -> None:
 
 
 def _is_liberal() -> bool:
-    """Whether connection tracking takes packets outside the window for valid ones."""
+    """Whether conntrack accepts out-of-window TCP packets."""
     try:
         return _BE_LIBERAL.read_text().strip() != "0"
     except OSError:

@@ -1,9 +1,7 @@
-"""Service ports and backends as rules of iptables, and the input of ``iptables-restore`` that leads from one
-set of rules to another. Pure.
+"""Compiles Services to iptables rules, and rule changes to ``iptables-restore`` input.
 
-A packet to a Service meets its rule in KUBE-SERVICES (or KUBE-NODEPORTS), goes to the chain of that service
-port, which picks the chain of an endpoint, which rewrites the destination. What has no endpoint is rejected
-in the table filter.
+A packet matches in KUBE-SERVICES or KUBE-NODEPORTS and jumps to the service port's chain. That picks an
+endpoint chain, which applies DNAT. The filter table rejects traffic to Services without endpoints.
 
 Source: k8s.io/kubernetes/pkg/proxy/iptables/proxier.go.
 """
@@ -20,13 +18,12 @@ from control_plane.node.kube_proxy.iptables import chains
 from control_plane.node.kube_proxy.mode import Entry, Node, allowed_sources
 from control_plane.node.kube_proxy.services import Backends, Endpoint, ServicePort, by_policy
 
-#: Chains with their rules, by table. None: rules that are there and that we do not know.
+#: Rules by table and chain. None marks an existing chain with unknown rules.
 Tables = Mapping[str, Mapping[str, tuple[str, ...] | None]]
 
 
 class Part(msgspec.Struct, frozen=True):
-    """One Service. ``shared``: rules in common chains, each with table and chain. ``own``: its own chains, in
-    the table nat."""
+    """One Service's rules. ``shared`` holds (table, chain, rule) entries, and ``own`` its nat chains."""
 
     shared: tuple[tuple[str, str, str], ...]
     own: Mapping[str, tuple[str, ...]]
@@ -37,7 +34,7 @@ def _comment(text: str) -> str:
 
 
 class _Port:
-    """What the rules of one service port name again and again."""
+    """The chain names and matches that a service port's rules share."""
 
     def __init__(self, port: ServicePort) -> None:
         self.protocol = f"-m {port.protocol} -p {port.protocol}"
@@ -58,8 +55,7 @@ class _Port:
 
 
 class Compiler:
-    """Builds the part of a Service. ``comments``: say at endpoints whose they are, which costs much where
-    there are many."""
+    """Compiles one Service. ``comments`` annotates endpoint rules, which is expensive in large clusters."""
 
     def __init__(self, *, node: Node, masquerade_all: bool, comments: bool = True) -> None:
         self._masquerade_all = masquerade_all
@@ -154,7 +150,9 @@ class Compiler:
         )
 
     def _firewall(self, port: ServicePort, names: _Port) -> tuple[str, ...]:
-        """What is not let on here is not rewritten, and dropped for that by KUBE-PROXY-FIREWALL."""
+        """Allows the load balancer's source ranges. Other traffic skips DNAT, and KUBE-PROXY-FIREWALL drops
+        it.
+        """
         comment = _comment(f"{port.key} loadbalancer IP")
         return (
             *(f"{comment} -s {source} -j {names.external}" for source in allowed_sources(port, self._node)),
@@ -180,14 +178,14 @@ class Compiler:
             )
 
     def _masquerade(self, port: ServicePort, names: _Port) -> tuple[str, ...]:
-        """Traffic to cluster IPs from elsewhere than pods, as its answers have to come back this way."""
+        """Masquerades non-pod traffic to the ClusterIP, so that replies return through this node."""
         to_cluster_ip = names.to("cluster IP", port.cluster_ip)
         if self._masquerade_all:
             return (f"{to_cluster_ip} -j {chains.MARK}",)
         return (f"{to_cluster_ip} ! {self._pods} -j {chains.MARK}",) if self._pods else ()
 
     def _choose(self, port: ServicePort, endpoints: tuple[Endpoint, ...]) -> Iterable[str]:
-        """Affinity first, then one of the endpoints at random."""
+        """Yields rules that select an endpoint by session affinity, or else at random."""
         targets = [
             (
                 f"{_comment(f'{port.key} -> {_target(endpoint)}')} " if self._comments else "",
@@ -205,7 +203,7 @@ class Compiler:
 
 
 def _unserved(backends: Backends) -> tuple[str, str]:
-    """Comment and verdict: endpoints elsewhere are none for this traffic, and it may be sent again."""
+    """Returns the comment and verdict without usable endpoints. DROP lets a retry reach another node."""
     return ("has no local endpoints", "DROP") if backends.any_endpoints else ("has no endpoints", "REJECT")
 
 
@@ -221,7 +219,9 @@ _LAST: Final = _comment("kubernetes service nodeports; NOTE: this must be the la
 
 
 def node_ports(node: Node, *, ipv6: bool, localhost: bool) -> tuple[str, ...]:
-    """The end of KUBE-SERVICES: which addresses answer node ports. ``localhost``: whether 127.0.0.1 may."""
+    """Returns the final KUBE-SERVICES rules, which match NodePort addresses. ``localhost`` allows
+    127.0.0.1.
+    """
     if node.node_port_addresses is None:
         loopback = " ! -d ::1/128" if ipv6 else "" if localhost else " ! -d 127.0.0.0/8"
         return (f"{_LAST} -m addrtype --dst-type LOCAL{loopback} -j {chains.NODE_PORTS}",)
@@ -235,7 +235,7 @@ def node_ports(node: Node, *, ipv6: bool, localhost: bool) -> tuple[str, ...]:
 def common(
     fixed: Mapping[str, Mapping[str, Iterable[str]]], parts: Iterable[Part], last: tuple[str, ...]
 ) -> dict[str, dict[str, tuple[str, ...]]]:
-    """The chains that all Services share. ``last``: the end of KUBE-SERVICES."""
+    """Builds the shared chains. ``last`` is appended to KUBE-SERVICES."""
     tables = {table: {name: list[str]() for name in found} for table, found in fixed.items()}
     for part in parts:
         for table, chain, rule in part.shared:
@@ -248,7 +248,7 @@ def common(
 
 
 def with_own(tables: Tables, own: Mapping[str, tuple[str, ...]]) -> Tables:
-    """The common chains and those of Services."""
+    """Adds the per-Service chains to the shared ones."""
     return {**tables, "nat": {**tables["nat"], **own}}
 
 
@@ -263,7 +263,7 @@ def transaction(old: Tables, new: Tables, jumps: Iterable[chains.Jump] = ()) -> 
         missing = [jump.rule for jump in jumps if jump.table == table]
         if changed or gone or missing:
             lines = [f"*{table}"]
-            # iptables sorts them by going through its list for each, and is at once done with the first name.
+            # iptables inserts each chain into a sorted list by linear search, so reverse order is fastest.
             lines += [f":{chain} - [0:0]" for chain in sorted((*changed, *gone), reverse=True)]
             lines += [f"-A {chain} {rule}" for chain, rules in changed.items() for rule in rules]
             lines += [f"-I {rule}" for rule in missing]

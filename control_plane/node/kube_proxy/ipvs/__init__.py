@@ -1,1 +1,1 @@
-"""Mode ipvs: the kernel's virtual servers, with a table of nftables for what they cannot do."""
+"""The IPVS proxy mode, with an nftables table for filtering and masquerading."""

@@ -1,4 +1,4 @@
-"""What the kernel needs for virtual servers: the module, a scheduler, settings.
+"""Checks the kernel's IPVS and scheduler modules, and sets the required sysctls.
 
 Source: k8s.io/kubernetes/pkg/proxy/ipvs (supported.go; proxier.go, NewProxier).
 """
@@ -14,22 +14,25 @@ from control_plane.component_base.flags import UsageError
 from control_plane.node.kube_proxy.config import VirtualServers
 
 _SYSCTL: Final = Path("/proc/sys/net")
-#: Of a network for documentation (RFC 5737): nobody's Service is there.
+#: A documentation address (RFC 5737), which no Service uses.
 _TRIAL: Final = ("-t", "198.51.100.0:20000")
 _SETTINGS: Final = {
-    # Without it, nothing that virtual servers have rewritten is masqueraded.
+    # Required for masquerading IPVS traffic.
     "ipv4/vs/conntrack": 1,
-    # Who talks to a real server that is gone is sent to another one.
+    # Redirect the clients of a removed real server.
     "ipv4/vs/expire_nodest_conn": 1,
     "ipv4/vs/expire_quiescent_template": 1,
     "ipv4/ip_forward": 1,
 }
-#: Addresses of Services are on every node, and none may tell others that they are its own.
+#: Every node holds the Service addresses, so none may announce them by ARP.
 _STRICT_ARP: Final = {"ipv4/conf/all/arp_ignore": 1, "ipv4/conf/all/arp_announce": 2}
 
 
 async def prepare(settings: VirtualServers, folder: Path = _SYSCTL) -> None:
-    """Raises: UsageError with the cause where this kernel cannot do it."""
+    """Prepares the kernel for IPVS mode.
+
+    Raises: UsageError if the kernel does not support it.
+    """
     await _try(settings.scheduler)
     for name, value in (_SETTINGS | (_STRICT_ARP if settings.strict_arp else {})).items():
         path = folder / name
@@ -39,7 +42,7 @@ async def prepare(settings: VirtualServers, folder: Path = _SYSCTL) -> None:
         except OSError as error:
             raise UsageError(f"mode ipvs needs {path} to be {value}: {error.strerror}") from error
     if any(settings.timeouts):
-        # Zero leaves the kernel's.
+        # Zero keeps the kernel's value.
         timeouts = [str(math.ceil(seconds)) for seconds in settings.timeouts]
         try:
             await subprocesses.run("ipvsadm", "--set", *timeouts)
@@ -48,7 +51,7 @@ async def prepare(settings: VirtualServers, folder: Path = _SYSCTL) -> None:
 
 
 async def _try(scheduler: str) -> None:
-    """Makes a virtual server; the kernel loads the scheduler for it."""
+    """Creates a test virtual server, which makes the kernel load the scheduler."""
     try:
         await subprocesses.run("ipvsadm", "-A", *_TRIAL, "-s", scheduler)
     except subprocesses.CommandError as error:

@@ -1,7 +1,7 @@
-"""Virtual servers, their addresses and the table beside them, in the kernel.
+"""Writes the IPVS virtual servers, their addresses and the companion nftables table.
 
-What is there is looked at each time, so that whatever others do to the virtual servers is mended by the next
-write. All of the family are ours, but those at excluded addresses.
+Every write lists the virtual servers first, and so reverts external changes. kube-proxy owns all virtual
+servers of the IP family outside excludeCIDRs.
 
 Source: k8s.io/kubernetes/pkg/proxy/ipvs (proxier.go, cleanup.go).
 """
@@ -25,12 +25,12 @@ from control_plane.node.kube_proxy.mode import Entries, Node
 
 log = logging.getLogger(__name__)
 
-#: Seconds. Thousands of Services take a busy kernel a while, which comes to its end even unattended.
+#: Seconds. Thousands of Services take long on a busy kernel, and a timeout would not stop the work.
 _PATIENCE: Final = 600.0
 
 
 class IpvsRules:
-    """One address family ("ip" or "ip6"); see ``mode.Rules``."""
+    """The IPVS implementation of ``mode.Rules`` for one IP family."""
 
     def __init__(self, settings: Settings, family: str, damaged: Callable[[], None]) -> None:
         self._family = family
@@ -38,7 +38,7 @@ class IpvsRules:
         self._settings = settings
         self._node = Node()
         self._parts: dict[ObjectKey, ruleset.Part] = {}
-        #: The table's fixed part and the rest, as they stand in the kernel; None where nobody knows.
+        #: The table's static and dynamic parts as last written, or None if unknown.
         self._applied: tuple[str, nftables.Ruleset] | None = None
         self._watch = TableWatch(TABLE, damaged, family=family)
 
@@ -58,10 +58,10 @@ class IpvsRules:
         self._compile(services, changed, node)
         interfaces_here = await interfaces.addresses(ipv6=self._is_ipv6)
         held = interfaces_here.pop(interfaces.SERVICES, None)
-        # An external address may be the node's own, whose other ports are none of ours.
+        # An external IP may be the node's own address, whose other ports must keep working.
         addresses = set[str]().union(*(part.addresses for part in self._parts.values()))
         addresses -= set[str]().union(*interfaces_here.values())
-        # First who may come in, then where they go, and then the addresses by which they come.
+        # Write the filters first, then the virtual servers, and last the addresses that attract traffic.
         await self._write_table(addresses)
         await self._write_servers()
         await interfaces.hold(addresses, held)
@@ -115,7 +115,9 @@ class IpvsRules:
 
     @staticmethod
     async def remove(family: str) -> None:
-        """Virtual servers are somebody else's where the Services' interface is missing."""
+        """Removes IPVS mode's state. Without the dummy interface, any virtual servers belong to other
+        programs.
+        """
         is_ipv6 = family == "ip6"
         if interfaces.SERVICES in await interfaces.addresses(ipv6=is_ipv6):
             if shutil.which("ipvsadm"):
@@ -143,7 +145,10 @@ async def _listed(is_ipv6: bool) -> dict[servers.Frontend, servers.Listed]:
 
 
 async def _restore(lines: Collection[str]) -> None:
-    """Raises: CommandError, also where ipvsadm tells of a line that failed and is content all the same."""
+    """Runs ``ipvsadm --restore``.
+
+    Raises: CommandError, also if ipvsadm reports a failed line but exits with 0.
+    """
     if not lines:
         return
     script = "\n".join((*lines, "")).encode()

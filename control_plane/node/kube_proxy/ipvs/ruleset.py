@@ -1,6 +1,6 @@
-"""Service ports and backends as virtual servers, and as what the table beside them has to know. Pure.
+"""Compiles Services to IPVS virtual servers and entries of the companion nftables table.
 
-Each address and port of a Service is a virtual server of its own, each node address with a node port too.
+There is one virtual server per Service address and port, and one per node address and NodePort.
 
 Source: k8s.io/kubernetes/pkg/proxy/ipvs/proxier.go.
 """
@@ -20,7 +20,7 @@ from control_plane.node.kube_proxy.services import Backends, Endpoint, ServicePo
 
 
 class Part(msgspec.Struct, frozen=True):
-    """One Service. ``addresses``: those that have to be local on this node."""
+    """One Service's virtual servers and rules. ``addresses`` must be local to the node."""
 
     servers: Mapping[servers.Frontend, servers.Wanted]
     addresses: frozenset[str]
@@ -28,7 +28,7 @@ class Part(msgspec.Struct, frozen=True):
 
 
 class Compiler:
-    """Builds the part of a Service."""
+    """Compiles one Service to a ``Part``."""
 
     def __init__(self, *, family: str, node: Node, node_name: str, scheduler: str) -> None:
         self._family = family
@@ -72,7 +72,7 @@ class Compiler:
     def _frontends(
         self, port: ServicePort, backends: Backends
     ) -> Iterable[tuple[str, int, tuple[Endpoint, ...], str]]:
-        """Addresses with their ports, where packets to them go, and which rules they meet."""
+        """Yields each frontend's address, port, endpoints and nftables verdict."""
         yield port.cluster_ip, port.port, *_internal(port, backends)
         endpoints, verdict = _external(port, backends)
         for ip in (*port.external_ips, *port.load_balancer_ips):
@@ -82,23 +82,25 @@ class Compiler:
 
 
 def _is_reachable(ip: str) -> bool:
-    """The kernel has no virtual servers at addresses that only one machine or link knows."""
+    """Whether IPVS can serve an address, which excludes loopback and IPv6 link-local ones."""
     address = ipaddress.ip_address(ip)
     return not address.is_loopback and not (address.version == 6 and address.is_link_local)
 
 
 def _internal(port: ServicePort, backends: Backends) -> tuple[tuple[Endpoint, ...], str]:
-    """Of the cluster IP."""
+    """Returns the endpoints and verdict for the ClusterIP."""
     endpoints = backends.local if port.internal_local else backends.cluster
     if endpoints:
         return endpoints, "goto cluster-ip"
-    # Endpoints elsewhere are none for this traffic, and it may be sent again.
+    # If there are only remote endpoints, drop the packet so that the client retries.
     return (), "drop" if backends.any_endpoints else "goto reject-chain"
 
 
 def _external(port: ServicePort, backends: Backends) -> tuple[tuple[Endpoint, ...], str]:
-    """Of all other addresses. Without an endpoint on this node those elsewhere still serve the node itself
-    and its pods."""
+    """Returns the endpoints and verdict for external addresses.
+
+    Without local endpoints, remote ones still serve traffic from this node and its pods.
+    """
     if not backends.any_endpoints:
         return (), "goto reject-chain"
     if not port.external_local:

@@ -1,8 +1,7 @@
-"""Virtual servers as ``ipvsadm`` lists and takes them, and the way from those that are there to those that
-are wanted. Pure.
+"""Parses ``ipvsadm`` output and computes the commands that reach the desired virtual servers.
 
-A real server that does not serve any more gets no new connection and is removed when its last one has ended.
-Datagrams have none to wait for: their next one goes to another real server.
+A removed real server is drained: it gets no new connections, and is deleted after its last one closes.
+Datagram protocols are not drained, so the next packet goes to another real server.
 
 Source: ipvsadm(8), k8s.io/kubernetes/pkg/proxy/ipvs (proxier.go, graceful_termination.go).
 """
@@ -24,7 +23,7 @@ _REAL: Final = re.compile(r" +-> (\S+) +\w+ +(\d+) +(\d+) +(\d+)")
 
 
 class Balancing(msgspec.Struct, frozen=True):
-    """``affinity``: for how many seconds a client stays with its real server; 0: for one connection."""
+    """A virtual server's scheduler and its session ``affinity`` in seconds, or 0 for none."""
 
     scheduler: str
     affinity: int = 0
@@ -37,20 +36,22 @@ class Balancing(msgspec.Struct, frozen=True):
 
 
 class Wanted(msgspec.Struct, frozen=True):
-    """``real``: addresses with ports."""
+    """A desired virtual server. ``real`` lists its real servers as address:port."""
 
     balancing: Balancing
     real: tuple[str, ...]
 
 
 class Real(msgspec.Struct, frozen=True):
-    """``connections``: those that still go there, or have ended a moment ago."""
+    """An installed real server. ``connections`` counts active and recently closed ones."""
 
     weight: int
     connections: int
 
 
 class Listed(msgspec.Struct, frozen=True):
+    """A virtual server that is installed in the kernel."""
+
     balancing: Balancing
     real: dict[str, Real]
 
@@ -60,7 +61,7 @@ def target(ip: str, port: int) -> str:
 
 
 def listed(text: str, *, ipv6: bool) -> dict[Frontend, Listed]:
-    """One family's, from what ``ipvsadm -Ln`` prints."""
+    """Parses one IP family's virtual servers from ``ipvsadm -Ln``."""
     found: dict[Frontend, Listed] = {}
     real: dict[str, Real] = {}
     for line in text.splitlines():
@@ -77,7 +78,7 @@ def listed(text: str, *, ipv6: bool) -> dict[Frontend, Listed]:
 
 
 def transition(there: Mapping[Frontend, Listed], wanted: Mapping[Frontend, Wanted]) -> list[str]:
-    """Input for ``ipvsadm --restore``; what is not wanted goes last."""
+    """Returns the input for ``ipvsadm --restore``, with deletions last."""
     lines: list[str] = []
     for frontend, server in wanted.items():
         name, before = _name(frontend), there.get(frontend)

@@ -1,8 +1,7 @@
-"""The fixed part of the nftables table beside the virtual servers. Pure.
+"""The static part of the nftables table for IPVS mode.
 
-The kernel's virtual servers take packets to local addresses after the hook ``input``, and the node's own in
-``output``. Both come here first, with the address that the client has asked: what is refused ends here, and
-what has to come back this way gets a mark, by which it is masqueraded on its way out.
+IPVS handles incoming packets after the ``input`` hook and local ones in ``output``. This table sees both
+first, with their original destination. It filters them, and marks those that must be masqueraded.
 
 Source: k8s.io/kubernetes/pkg/proxy/ipvs (proxier.go, ipset.go); net/netfilter/ipvs/ip_vs_core.c (the hooks).
 """
@@ -18,11 +17,7 @@ TABLE: Final = "kube-proxy-ipvs"
 
 
 def base_table(*, family: str, mark: int, node: Node, masquerade_all: bool) -> str:
-    """Takes the place of whatever table of the name there is.
-
-    Args:
-        family: "ip" or "ip6".
-    """
+    """Returns a script that replaces the table. ``family`` is "ip" or "ip6"."""
     address = "ipv6_addr" if family == "ip6" else "ipv4_addr"
     served = f"{address} . inet_proto . inet_service"
     asked = f"{family} daddr . meta l4proto . th dport"

@@ -1,1 +1,1 @@
-"""Mode nftables: a table of our own."""
+"""The nftables proxy mode, which uses a dedicated table."""

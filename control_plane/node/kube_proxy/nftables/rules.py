@@ -1,7 +1,6 @@
-"""The table in the kernel: what changes is written as one transaction.
+"""Writes changes to the nftables table in a single transaction.
 
-When a transaction fails, or somebody else damages the table, everything is written anew in one transaction,
-so that there is no moment without rules.
+After a failure or an external change, the whole table is rewritten atomically, so rules are never missing.
 
 Source: k8s.io/kubernetes/pkg/proxy/nftables/proxier.go.
 """
@@ -24,13 +23,13 @@ from control_plane.node.kube_proxy.nftables import ruleset, table
 
 log = logging.getLogger(__name__)
 
-#: The parts of node-port addresses and of what an earlier process left, beside those of Services.
+#: Pseudo-Service keys for the node's rules and for an earlier process's leftovers.
 _NODE = ObjectKey("", "")
 _LEFT = ObjectKey("", "left")
 
 
 class NftablesRules:
-    """One address family ("ip" or "ip6"); see ``mode.Rules``."""
+    """The nftables implementation of ``mode.Rules`` for one IP family."""
 
     def __init__(self, settings: Settings, family: str, damaged: Callable[[], None]) -> None:
         self._family = family
@@ -39,7 +38,7 @@ class NftablesRules:
         self._node = Node()
         self._wanted: dict[ObjectKey, ruleset.Ruleset] = {}
         self._applied: dict[ObjectKey, ruleset.Ruleset] | None = None
-        #: Whether affinity sets that are there may stay when everything is written anew.
+        #: Whether a full sync may keep the existing affinity sets.
         self._keep = True
         self._watch = TableWatch(table.TABLE, damaged, family=family)
 
@@ -75,7 +74,7 @@ class NftablesRules:
             if script:
                 await self._watch.apply(script)
         except subprocesses.CommandError:
-            # What is kept may be what the kernel refuses.
+            # If a full sync failed, the kept sets may be the cause.
             self._keep = self._applied is not None
             self._applied = None
             raise
@@ -87,7 +86,7 @@ class NftablesRules:
                 applied.pop(key, None)
 
     def _compile(self, services: Entries, changed: Collection[ObjectKey], node: Node) -> set[ObjectKey]:
-        """What is another than last time."""
+        """Recompiles the changed Services and returns the keys to write."""
         dirty = set(changed)
         if node != self._node:
             self._node = node

@@ -1,9 +1,8 @@
-"""Service ports and backends, compiled to nftables: chains, verdict maps, sets. Pure.
+"""Compiles Services to nftables chains, verdict maps and sets.
 
-The shape follows upstream's nftables proxier, so that people who know it find their way: packets to a Service
-are looked up once in a verdict map and go to the chain of that service port, which picks an endpoint chain,
-which rewrites the destination. A ``Ruleset`` is a value; ``transaction`` turns the difference of two into one
-atomic ``nft -f`` script, so that a change costs what it changes, not what there is.
+The layout follows upstream's. One verdict map lookup leads to the service port's chain, which picks an
+endpoint chain that applies DNAT. ``transaction`` turns the difference between two rulesets into an atomic
+``nft -f`` script, so the cost is proportional to the change.
 
 Source: k8s.io/kubernetes/pkg/proxy/nftables (proxier.go, README.md).
 """
@@ -25,8 +24,11 @@ _FEW: Final = 32
 
 
 class Ruleset(msgspec.Struct, frozen=True):
-    """``chains``: rules by chain name. ``maps``: elements (key text → value text) by map name; the values of
-    sets are empty. ``affinity``: names of the dynamic affinity sets with their timeouts in seconds."""
+    """An immutable set of nftables objects.
+
+    ``chains`` holds rules by chain name, and ``maps`` elements by map name, with empty values for sets.
+    ``affinity`` holds the dynamic sets' timeouts in seconds.
+    """
 
     chains: Mapping[str, tuple[str, ...]]
     maps: Mapping[str, Mapping[str, str]]
@@ -38,14 +40,14 @@ def _digest(text: str) -> str:
 
 
 def chain_name(kind: str, port: ServicePort, tail: str = "") -> str:
-    """Chain names carry a hash for uniqueness and the names for people; nft allows 127 characters."""
+    """Returns a readable chain name with a hash for uniqueness. nft allows 127 characters."""
     text = f"{port.namespace}/{port.name}/{port.protocol}/{port.port_name}{tail}"
     safe = f"{kind}-{_digest(text)}-{text}".replace(":", ".").replace("[", "").replace("]", "")
     return safe[:120]
 
 
 def _element(ip: str, port: ServicePort) -> str:
-    """How maps name a port at one of its Service's addresses."""
+    """Returns the map key for a Service address and port."""
     return f"{ip} . {port.protocol} . {port.port}"
 
 
@@ -64,7 +66,7 @@ class Compiler:
 
     def __init__(self, *, family: str, node: Node, masquerade_all: bool) -> None:
         self._family = family
-        # Traffic to cluster IPs from elsewhere than pods is masqueraded.
+        # Non-pod traffic to ClusterIPs is masqueraded.
         self._local, self._not_local = pods(family, node)
         self._masquerade_all = masquerade_all
         self._node = node
@@ -163,7 +165,7 @@ class Compiler:
         return ()
 
     def _choose(self, port: ServicePort, endpoints: tuple[Endpoint, ...]) -> tuple[str, ...]:
-        """Affinity first, then one of the endpoints at random."""
+        """Returns rules that select an endpoint by session affinity, or else at random."""
         names = [chain_name("endpoint", port, f"__{item.ip}/{item.port}") for item in endpoints]
         rules: list[str] = []
         if port.affinity_seconds and len(names) > 1:
@@ -188,10 +190,10 @@ class Compiler:
 
 
 def _one_of(chains: list[str]) -> list[str]:
-    """Each as often as the others.
+    """Returns rules that pick one of the chains with equal probability.
 
-    A map within a rule makes the kernel look through the whole transaction: thousands of them took it half a
-    minute. So a few chains are chosen from one by one, which only a connection's first packet does.
+    Each anonymous map makes the kernel scan the whole transaction, and thousands took half a minute. So short
+    lists use sequential rules, which only a connection's first packet traverses.
     """
     if len(chains) > _FEW:
         choices = ", ".join(f"{number} : goto {name}" for number, name in enumerate(chains))
@@ -203,12 +205,12 @@ def _one_of(chains: list[str]) -> list[str]:
 
 
 def _affinity_name(port: ServicePort, chain: str) -> str:
-    """The time-out is part of the name, since that of an existing set cannot be changed."""
+    """Names an affinity set. The name includes the timeout, which cannot be changed on an existing set."""
     return f"affinity-{port.affinity_seconds}-{chain.removeprefix('endpoint-')}"[:120]
 
 
 def pods(family: str, node: Node) -> tuple[str, str]:
-    """Matches of packets that do and do not come from pods; empty where that cannot be told."""
+    """Returns the matches for pod and non-pod traffic. Both are empty if it cannot be detected."""
     if not node.pods:
         return "", ""
     if node.by_interface:
@@ -220,7 +222,7 @@ EMPTY = Ruleset({}, {}, {})
 
 
 def merge(parts: Iterable[Ruleset]) -> Ruleset:
-    """The union; of two elements with one key the first counts."""
+    """Merges rulesets. For duplicate map keys, the first element wins."""
     chains: dict[str, tuple[str, ...]] = {}
     maps: dict[str, dict[str, str]] = {}
     affinity: dict[str, int] = {}
@@ -235,7 +237,7 @@ def merge(parts: Iterable[Ruleset]) -> Ruleset:
 
 
 def node_ports(addresses: Iterable[str]) -> Ruleset:
-    """The addresses that answer node ports."""
+    """Builds the set of NodePort addresses."""
     return Ruleset({}, {"nodeport-ips": dict.fromkeys(addresses, "")}, {})
 
 

@@ -1,7 +1,7 @@
-"""The fixed part of the nftables table, and what of an earlier process's table stays. Pure.
+"""The static part of the nftables table.
 
-Session affinity lives in the kernel alone, in dynamic sets. So a table that is there is not deleted but
-emptied of everything else, in the same transaction that writes it anew.
+Session affinity exists only in the kernel's dynamic sets. An existing table is therefore cleared of
+everything else and rewritten in one transaction, instead of being deleted.
 
 Source: k8s.io/kubernetes/pkg/proxy/nftables (proxier.go, setupNFTables).
 """
@@ -32,8 +32,7 @@ SETS: Final = {
 
 
 class Standing(msgspec.Struct, frozen=True):
-    """Names in a table that is there. ``affinity``: the sets of session affinity, with their timeouts in
-    seconds."""
+    """The objects in an existing table. ``affinity`` maps session affinity sets to timeouts in seconds."""
 
     chains: tuple[str, ...] = ()
     maps: tuple[str, ...] = ()
@@ -42,7 +41,7 @@ class Standing(msgspec.Struct, frozen=True):
 
 
 def standing(listings: list[dict[str, Any]]) -> Standing:
-    """From what ``nft -j`` lists of a family's chains, maps and sets."""
+    """Parses the ``nft -j`` listings of a family's chains, maps and sets."""
     found: dict[str, list[str]] = {"chain": [], "map": [], "set": []}
     for item in listings:
         for kind, names in found.items():
@@ -58,7 +57,7 @@ def standing(listings: list[dict[str, Any]]) -> Standing:
 
 
 def _emptied(table: str, there: Standing | None) -> str:
-    """What goes first; None deletes the whole table."""
+    """Returns the commands that clear the table, or delete it if ``there`` is None."""
     if there is None:
         return f"add table {table}\ndelete table {table}\n"
     lines = [f"add table {table}", f"flush table {table}"]
@@ -69,11 +68,9 @@ def _emptied(table: str, there: Standing | None) -> str:
 
 
 def base_table(*, family: str, mark: int, there: Standing | None) -> str:
-    """The fixed part of the table: hooks, maps, marking and masquerading.
+    """Returns the script for the hooks, maps, marking and masquerading of ``family`` ("ip" or "ip6").
 
-    Args:
-        family: "ip" or "ip6".
-        there: what stands already; its affinity sets stay. None: whatever stands goes.
+    The affinity sets in ``there`` are kept. If it is None, the whole table is replaced.
     """
     ip = "ipv6" if family == "ip6" else "ipv4"
     bit = f"0x{mark:x}"

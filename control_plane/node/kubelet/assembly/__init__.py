@@ -1,6 +1,6 @@
-"""The parts of a kubelet, each made of those before it: ``base``, ``plugins``, ``storage``, ``node``,
-``pods``, ``server``, ``membership``. ``parts`` is the whole, ``loops`` what it does.
+"""Builds the kubelet's components and connects them.
 
-Nothing calls what is made after it. What changes is told to ``Base.workers`` and ``Base.node_changed``, which
-are there from the beginning.
+The order is ``base``, ``plugins``, ``storage``, ``node``, ``pods``, ``server``, ``membership``. ``parts``
+holds the result, and ``loops`` lists its background tasks. A component never calls one that is built later:
+it signals changes through ``Base.workers`` and ``Base.node_changed``.
 """

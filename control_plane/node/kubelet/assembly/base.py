@@ -1,4 +1,4 @@
-"""What all other parts are made with: the runtime, the API server, the workers of pods."""
+"""Builds the shared dependencies: the runtime cache, API access and the pod worker registry."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ from control_plane.node.kubelet.tracing import Spans
 
 
 class Host(msgspec.Struct, frozen=True, kw_only=True):
-    """What is there before any part. ``addresses``: the node's; ``image_fs``: a path on the images' disk."""
+    """The options and host facts that are known at startup. ``image_fs`` is a path on the imagefs."""
 
     options: Options
     clock: Clock
     machine: machine.Machine
     addresses: tuple[str, ...]
     image_fs: str
-    #: A path on the disk of the containers' writable layers; empty: that of the images.
+    #: A path on the filesystem of the writable layers. It is empty if they share the imagefs.
     container_fs: str = ""
     runtime: RuntimeClient
     identity: startup.RuntimeIdentity
@@ -39,7 +39,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ApiServer(msgspec.Struct, frozen=True, kw_only=True):
-    """All ways to the API server; a kubelet on its own has none."""
+    """The clients of the API server. A standalone kubelet has none."""
 
     client: rest.Client
     informers: informers.Informers
@@ -48,7 +48,7 @@ class ApiServer(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Base(msgspec.Struct, frozen=True, kw_only=True):
-    """``node_changed`` is set when something is different that the node's status tells."""
+    """The dependencies that all components share. Setting ``node_changed`` triggers a node status update."""
 
     host: Host
     group: asyncio.TaskGroup
@@ -83,7 +83,7 @@ def _cgroups(host: Host) -> CgroupManager | None:
         return None
     if driver != "systemd":
         return CgroupManager(driver, parent=config.cgroup_root)
-    # Only now: the D-Bus library stays out of the memory of kubelets that do not need it.
+    # Imported lazily to save memory on nodes that do not need D-Bus.
     from control_plane.node.kubelet.node import systemd
 
     return CgroupManager(driver, systemd.Manager(), parent=config.cgroup_root)

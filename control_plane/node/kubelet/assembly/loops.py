@@ -1,4 +1,4 @@
-"""Everything that a kubelet does all the time, by name."""
+"""Lists the kubelet's background loops by name."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _MIRRORS_SECONDS: Final = 5.0
 
 Loops = dict[str, Callable[[], Coroutine[Any, Any, None]]]
 StaticPods = dict[str, dict[str, v1.Pod]]
-"""By the kind of their source, and uid."""
+"""Static pods by source kind and UID."""
 
 
 def of(parts: Parts) -> Loops:
@@ -35,7 +35,7 @@ def of(parts: Parts) -> Loops:
 
 
 def _own(parts: Parts) -> Loops:
-    """What needs no API server."""
+    """Returns the loops that also run in standalone mode."""
     base, storage, node = parts.base, parts.storage, parts.node
     options, workers = base.host.options, base.workers
     pod_resources = PodResources(
@@ -102,7 +102,10 @@ async def _enforce_allocatable(base: Base, cgroups: CgroupManager) -> None:
 
 
 async def _follow_static_pods(base: Base, pods: Pods, source: static.Source, found: StaticPods) -> None:
-    """Of what runs already, the mirrors tell how well it does: that is worth a short wait."""
+    """Follows a static pod source.
+
+    If pods are already running, it first waits briefly for the mirror pods, which hold their last status.
+    """
 
     def tell(own: dict[str, v1.Pod]) -> None:
         found[source.kind] = own

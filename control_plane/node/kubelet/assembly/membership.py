@@ -1,4 +1,4 @@
-"""What makes the machine a node of its cluster: its Node object, its lease and its certificates."""
+"""Builds the components that maintain the Node object, its Lease and its certificates."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ from control_plane.node.kubelet.volumes.csi.plugin import CsiPlugin
 
 
 class Membership(msgspec.Struct, frozen=True, kw_only=True):
+    """The components that exist only when the kubelet has an API server."""
+
     api: ApiServer
     csi: CsiPlugin
     keeper: NodeKeeper

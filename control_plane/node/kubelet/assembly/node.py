@@ -1,4 +1,4 @@
-"""What the machine has for pods, and which of them it takes."""
+"""Builds pod admission and the components that track the node's resources."""
 
 from __future__ import annotations
 
@@ -25,6 +25,8 @@ _NO_ROOM: Final = (
 
 
 class Node(msgspec.Struct, frozen=True, kw_only=True):
+    """Admits pods and resizes, and preempts pods for critical ones."""
+
     base: Base
     storage: Storage
     placement: Placement
@@ -41,7 +43,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
         )
         spec = pod_util.spec_of(pod)
         return lacking or admission.check(
-            # ``prepare`` looks at these.
+            # ``prepare`` checks these two fields.
             {**pod, "spec": {**spec, "nodeSelector": {}, "affinity": {}}},
             self.base.own_node(),
             others,
@@ -54,8 +56,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
         return await self._attracts(pod) or await self._make_room(pod)
 
     async def _attracts(self, pod: v1.Pod) -> admission.Rejection | None:
-        """Whether the node is one that the pod wants. It may have been bound for a label that is so new that
-        it has not been heard of here."""
+        """Checks node affinity. On a mismatch it rereads the Node, because the cached labels may be stale."""
         api, node = self.base.api, self.base.own_node()
         if api is None or node is None or pod_util.is_static(pod):
             return None
@@ -68,7 +69,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
             return refusal
 
     async def _make_room(self, pod: v1.Pod) -> admission.Rejection | None:
-        """Ends other pods where a critical one has no room beside them."""
+        """Preempts other pods if a critical pod does not fit."""
         if not pod_util.is_critical(pod):
             return None
         workers, others = self.base.workers, self.base.workers.beside(meta.uid_of(pod))
@@ -86,14 +87,17 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
         return None
 
     def fits(self, pod: v1.Pod) -> admission.Rejection | None:
-        """Whether there is room for another size of a pod that runs."""
+        """Returns why a resized pod does not fit, or None."""
         others = [other for other in self.base.workers.active() if meta.uid_of(other) != meta.uid_of(pod)]
         problem = self.placement.resize_problem(pod)
         return admission.resize(pod, others, self.facts.allocatable(), problem)
 
 
 def build(base: Base, plugins: Plugins, storage: Storage) -> Node:
-    """Raises: UsageError."""
+    """Builds the shutdown manager, the resource managers and the node status inputs.
+
+    Raises: UsageError.
+    """
     host, workers = base.host, base.workers
     options, clock = host.options, host.clock
     down = shutdown.Shutdown(

@@ -1,4 +1,4 @@
-"""A whole kubelet, of which nothing runs yet."""
+"""Builds a complete kubelet without starting it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from control_plane.node.kubelet.server.listener import Listener
 
 
 class Parts(msgspec.Struct, frozen=True, kw_only=True):
-    """``membership`` None: without an API server."""
+    """All components of a kubelet. ``membership`` is None in standalone mode."""
 
     base: base.Base
     plugins: plugins.Plugins
@@ -24,7 +24,10 @@ class Parts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def build(host: base.Host, client: rest.Client | None, group: asyncio.TaskGroup) -> Parts:
-    """``client`` None: there is no API server; ``group`` will own the tasks. Raises: UsageError."""
+    """Builds all components. ``client`` is None in standalone mode, and ``group`` owns the tasks.
+
+    Raises: UsageError.
+    """
     first = base.build(host, client, group)
     given = plugins.build(first)
     disks = storage.build(first, given)

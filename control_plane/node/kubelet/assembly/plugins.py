@@ -1,4 +1,4 @@
-"""What plug-ins give to pods: devices that pods ask for by number, and those that they claim."""
+"""Builds the managers for device plugins and Dynamic Resource Allocation (DRA)."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from control_plane.node.kubelet.resource_claims.manager import ClaimManager
 
 
 class Plugins(msgspec.Struct, frozen=True, kw_only=True):
+    """The two managers that provide devices to pods."""
+
     devices: DeviceManager
     claims: ClaimManager
 

@@ -1,4 +1,4 @@
-"""What runs pods."""
+"""Builds the components that run pods."""
 
 from __future__ import annotations
 
@@ -21,12 +21,14 @@ from control_plane.node.kubelet.status.manager import StatusManager
 
 
 class Pods(msgspec.Struct, frozen=True, kw_only=True):
+    """The managers that run pods and report their status."""
+
     manager: PodManager
     status: StatusManager
 
 
 def _runtime_node(base: Base, node: Node) -> translate.Node:
-    """What the containers' configuration tells of the node."""
+    """Collects the node settings that affect container configuration."""
     config, machine, v2 = base.host.options.config, base.host.machine, cgroups.is_v2()
     return translate.Node(
         name=base.host.options.node_name,

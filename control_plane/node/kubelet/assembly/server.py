@@ -1,4 +1,4 @@
-"""What answers others: the server of port 10250."""
+"""Builds the kubelet's HTTPS server (port 10250)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from control_plane.node.kubelet.server import cadvisor, listener, stats, system_
 
 
 def auth(client: rest.Client, config: KubeletConfiguration, clock: Clock) -> delegated_auth.DelegatedAuth:
-    """Who a caller is, and what it may do."""
+    """Builds the delegated authentication and authorization."""
     return delegated_auth.DelegatedAuth(
         client,
         anonymous=config.authentication.anonymous.enabled,

@@ -1,4 +1,4 @@
-"""What lies on the node's disks: volumes, images, logs, and who keeps room for them."""
+"""Builds the components that manage volumes, images, logs and disk space."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ from control_plane.node.kubelet.volumes.manager import VolumeManager
 
 
 class Storage(msgspec.Struct, frozen=True, kw_only=True):
+    """The components that use or reclaim the node's disk space."""
+
     images: images.ImageManager
     pull_records: pull_records.PullRecords
     csi: CsiPlugin | None

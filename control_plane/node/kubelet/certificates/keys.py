@@ -1,8 +1,7 @@
-"""Makes keys, signing requests and self-signed certificates, in a process of its own.
+"""Generates keys, CSRs and self-signed certificates in a subprocess.
 
-The library that does it would stay in the kubelet's memory for something done once in months; so this module
-is run as ``python -m`` with a JSON request on standard input, and answers with JSON on standard output.
-Nothing secret is in its arguments.
+This is rarely needed, so the cryptography library is kept out of the kubelet's memory. The module runs with
+``python -m`` and exchanges JSON on stdin and stdout, which keeps secrets out of its arguments.
 
 Source: RFC 2986, RFC 5280.
 """
@@ -18,7 +17,7 @@ import msgspec
 
 
 class KeyPair(msgspec.Struct, frozen=True):
-    """PEM texts; ``document`` is the signing request or the certificate."""
+    """A PEM private key with its CSR or certificate (``document``)."""
 
     key: str
     document: str
@@ -43,7 +42,7 @@ async def self_signed(common_name: str, names: tuple[str, ...], addresses: tuple
 
 
 async def stub_request(key_type: str) -> KeyPair:
-    """A key as pods ask for it (ECDSAP256, ...), and an empty signing request, which proves who has it."""
+    """Generates a pod's key, such as ECDSAP256, and an empty CSR as proof of possession."""
     return await _ask({"kind": "stub", "type": key_type})
 
 

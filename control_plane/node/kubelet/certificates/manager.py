@@ -1,7 +1,7 @@
-"""Gets the client certificate at the first start and renews client and serving certificates in time.
+"""Performs TLS bootstrapping, and rotates the client and serving certificates.
 
-Source: kubernetes pkg/kubelet/certificate/{bootstrap/bootstrap,kubelet}.go, k8s.io/client-
-go/util/certificate.
+Source: kubernetes pkg/kubelet/certificate/{bootstrap/bootstrap,kubelet}.go,
+k8s.io/client-go/util/certificate.
 """
 
 from __future__ import annotations
@@ -44,10 +44,9 @@ def server_store(directory: str) -> store.CertificateStore:
 async def client_credentials(
     kubeconfig: str, bootstrap: str, directory: str, node_name: str, clock: Clock
 ) -> client_config.ClientConfig:
-    """The kubeconfig's credentials; with a bootstrap kubeconfig they are got first where they are missing.
+    """Loads the kubeconfig, after TLS bootstrapping if that is configured and credentials are missing.
 
-    Raises:
-        ConfigError: a kubeconfig cannot be used.
+    Raises: ConfigError if a kubeconfig cannot be used.
     """
     certificates, now = client_store(directory), clock.now()
     certificates.repair(now)
@@ -59,7 +58,7 @@ async def client_credentials(
     cluster = client_config.load_kubeconfig(bootstrap)
     if not certificates.usable(now):
         await _bootstrap(cluster, certificates, node_name, clock)
-    # One that leads there already may be somebody else's care.
+    # Keep a kubeconfig that already points to this cluster: another tool may manage it.
     if present is None or (present.server, present.ca) != (cluster.server, cluster.ca):
         write_kubeconfig(kubeconfig, cluster, certificates.current)
     return client_config.load_kubeconfig(kubeconfig)
@@ -83,7 +82,7 @@ async def _bootstrap(
 async def until_done(
     attempt: Callable[[], Awaitable[None]], clock: Clock, what: str, errors: Gauge | None = None
 ) -> None:
-    """``errors`` counts failures."""
+    """Retries ``attempt`` until it succeeds, and counts failures in ``errors``."""
     pause = _FIRST_RETRY
     while True:
         try:
@@ -115,7 +114,7 @@ async def _obtain_client(
 
 
 def write_kubeconfig(path: str, cluster: client_config.ClientConfig, certificate: str) -> None:
-    """A kubeconfig for the cluster of the bootstrap one, with the certificate by its file (mode 0600)."""
+    """Writes a kubeconfig (mode 0600) for the bootstrap cluster that refers to the certificate file."""
     import base64
 
     section: dict[str, Any] = {"server": cluster.server}
@@ -147,10 +146,10 @@ def write_kubeconfig(path: str, cluster: client_config.ClientConfig, certificate
 
 
 class Rotation:
-    """Renews while the kubelet runs. ``on_serving`` is told the file of a new serving certificate.
+    """Renews the client and serving certificates before they expire.
 
-    ``identity`` gives (DNS names, addresses) for the serving certificate once the node is registered, else
-    None.
+    ``on_serving`` receives the path of a new serving certificate. ``identity`` returns its DNS names and IP
+    addresses, or None until the node is registered.
     """
 
     def __init__(
@@ -188,7 +187,7 @@ class Rotation:
                 group.create_task(self._keep_serving(), name="rotate-serving")
 
     def _left(self, certificates: store.CertificateStore | None) -> float:
-        """Seconds of a certificate's life; infinite for one that is not the kubelet's own care."""
+        """Returns the seconds until expiry, or infinity if the kubelet does not manage the certificate."""
         found = certificates.validity() if certificates is not None else None
         return (found.not_after - self._clock.now()).total_seconds() if found is not None else math.inf
 
@@ -210,7 +209,7 @@ class Rotation:
         certificates = server_store(self._directory)
         if certificates.usable(self._clock.now()):
             self._on_serving(certificates.current)
-            # One for the machine's former address is of no use to who verifies it.
+            # A certificate for the node's previous address fails verification, so renew it at once.
             if certificates.names((await self._registered())[1]):
                 await self._sleep_until_due(certificates)
         while True:
@@ -237,7 +236,7 @@ class Rotation:
         return identity
 
     async def _sleep_until_due(self, certificates: store.CertificateStore) -> None:
-        """Sleeps until 70 to 90 % of the certificate's life are over."""
+        """Sleeps until 70% to 90% of the certificate's lifetime has passed."""
         found = certificates.validity()
         if found is None:
             return
@@ -246,5 +245,5 @@ class Rotation:
             left = (due - self._clock.now()).total_seconds()
             if left <= 0:
                 return
-            # In steps, so that a clock that is set forward does not let the certificate run out.
+            # Sleep in steps, so that a clock jump cannot make the certificate expire unnoticed.
             await self._clock.sleep(min(left, 600.0))

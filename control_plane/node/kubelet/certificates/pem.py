@@ -1,4 +1,4 @@
-"""PEM blocks without the library for certificates, which would stay in the kubelet's memory.
+"""Reads and writes PEM blocks without loading the cryptography library, to save memory.
 
 Source: RFC 7468, encoding/pem.
 """
@@ -17,9 +17,9 @@ _HEADER: Final = re.compile(r"^[^:\n]*:.*$", re.MULTILINE)
 
 
 def contents(text: str) -> list[bytes]:
-    """What is inside the blocks, without their headers; what stands between blocks is left out.
+    """Decodes all PEM blocks, ignoring headers and the text between blocks.
 
-    Raises ValueError: a block is no Base64.
+    Raises: ValueError for invalid Base64.
     """
     found = []
     for block in _BLOCK.finditer(text):
@@ -31,5 +31,5 @@ def contents(text: str) -> list[bytes]:
 
 
 def certificates(found: Iterable[bytes]) -> str:
-    """A CERTIFICATE block for each."""
+    """Encodes DER certificates as PEM."""
     return "".join(map(ssl.DER_cert_to_PEM_cert, found))

@@ -1,4 +1,4 @@
-"""One CertificateSigningRequest, from its creation to the certificate.
+"""Submits a CertificateSigningRequest and waits for the certificate.
 
 Source: k8s.io/client-go/util/certificate/csr/csr.go.
 """
@@ -28,10 +28,9 @@ class RequestRefused(Exception):
 
 
 async def obtain(client: rest.Client, signer: str, request: str) -> str:
-    """The PEM certificate for a PEM signing request; waits for as long as it takes.
+    """Submits a PEM CSR and returns the PEM certificate. There is no timeout.
 
-    Raises:
-        RequestRefused, StatusError, Unavailable.
+    Raises: RequestRefused, StatusError, Unavailable.
     """
     made = await client.create(
         resources.CERTIFICATE_SIGNING_REQUESTS,
@@ -73,7 +72,10 @@ async def obtain(client: rest.Client, signer: str, request: str) -> str:
 
 
 def _result(request: meta.Object) -> str:
-    """The certificate, empty while there is none yet. Raises RequestRefused."""
+    """Returns the issued certificate, or an empty string while the request is pending.
+
+    Raises: RequestRefused.
+    """
     status = request.get("status") or {}
     for condition in status.get("conditions") or ():
         if condition.get("type") in ("Denied", "Failed"):

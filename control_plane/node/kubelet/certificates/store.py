@@ -1,4 +1,4 @@
-"""The certificate directory: pairs by time stamp, and a link to the one in use.
+"""Stores timestamped certificate and key pairs, with a symlink to the current one.
 
 Source: k8s.io/client-go/util/certificate/certificate_store.go.
 """
@@ -18,7 +18,7 @@ log = logging.getLogger(__name__)
 
 
 class CertificateStore:
-    """``name``: kubelet-client or kubelet-server."""
+    """The files of one certificate. ``name`` is kubelet-client or kubelet-server."""
 
     def __init__(self, directory: str, name: str) -> None:
         self._directory = directory
@@ -29,7 +29,7 @@ class CertificateStore:
         return os.path.join(self._directory, f"{self._name}-current.pem")
 
     def validity(self) -> validity.Validity | None:
-        """Of the pair in use; None where there is none that can be read."""
+        """Returns the current certificate's validity period, or None if it is missing or unreadable."""
         return _validity(self.current)
 
     def repair(self, now: datetime) -> None:
@@ -50,7 +50,7 @@ class CertificateStore:
         return found is not None and found.not_before <= now < found.not_after
 
     def names(self, addresses: Iterable[str]) -> bool:
-        """Whether the pair in use is for all of them."""
+        """Whether the current certificate covers all of the addresses."""
         try:
             with open(self.current, encoding="ascii") as stream:
                 return validity.names(stream.read(), addresses)
@@ -58,7 +58,7 @@ class CertificateStore:
             return False
 
     def save(self, certificate: str, key: str) -> str:
-        """Writes the pair (mode 0600) and makes it the current one; the path of the link."""
+        """Writes a pair (mode 0600), makes it current and returns the symlink's path."""
         os.makedirs(self._directory, mode=0o750, exist_ok=True)
         stamp = datetime.now(UTC).strftime("%Y-%m-%d-%H-%M-%S")
         path = os.path.join(self._directory, f"{self._name}-{stamp}.pem")

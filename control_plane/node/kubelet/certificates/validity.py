@@ -1,4 +1,4 @@
-"""Reads validity and addresses of a PEM certificate: the few bytes of DER that this takes.
+"""Reads a certificate's validity period and IP addresses with a minimal DER parser.
 
 Source: RFC 5280 section 4.1, ITU-T X.690.
 """
@@ -18,11 +18,13 @@ _IP_ADDRESS = 0x87
 
 
 class Validity(msgspec.Struct, frozen=True):
+    """A certificate's validity period."""
+
     not_before: datetime
     not_after: datetime
 
     def fraction(self, part: float) -> datetime:
-        """The moment when ``part`` of the life is over."""
+        """Returns the time at which the fraction ``part`` of the lifetime has passed."""
         return self.not_before + (self.not_after - self.not_before) * part
 
 
@@ -42,7 +44,10 @@ def names(text: str, addresses: Iterable[str]) -> bool:
 
 
 def of_pem(text: str) -> Validity:
-    """Of the first certificate in ``text``. Raises ValueError."""
+    """Returns the validity period of the first certificate in ``text``.
+
+    Raises: ValueError.
+    """
     der = _first(text)
     try:
         _, certificate, _ = _element(der, 0)
@@ -63,7 +68,7 @@ def of_pem(text: str) -> Validity:
 
 
 def _element(data: bytes, position: int) -> tuple[int, bytes, int]:
-    """(tag, content, position after it)"""
+    """Reads a DER element and returns its tag, its content and the next position."""
     tag, length = data[position], data[position + 1]
     position += 2
     if length & 0x80:

@@ -1,4 +1,1 @@
-"""The container runtime interface.
-
-Generated messages, a client, and the runtime's state in our own frozen values.
-"""
+"""The Container Runtime Interface (CRI): generated messages, a client and immutable state types."""

@@ -1,6 +1,6 @@
-"""Calls the container runtime over its unix socket (CRI v1, gRPC).
+"""Calls the container runtime over its Unix socket (CRI v1, gRPC).
 
-One method a remote procedure; every call has a deadline. Errors of the transport become ``RuntimeCallError``.
+Each RPC has one method and a deadline. Transport errors become ``RuntimeCallError``.
 
 Source: k8s.io/cri-api/pkg/apis/runtime/v1, k8s.io/cri-client/pkg/remote_runtime.go (deadlines).
 """
@@ -29,10 +29,7 @@ _Event = TypeVar("_Event", bound=Message)
 
 
 class RuntimeCallError(Exception):
-    """A remote procedure that failed.
-
-    ``code`` is gRPC's name of the status, ``details`` the runtime's own words.
-    """
+    """A CRI call failed. ``code`` is the gRPC status name and ``details`` the runtime's message."""
 
     def __init__(self, procedure: str, code: str, details: str) -> None:
         super().__init__(RpcError(Code[code], details).told)
@@ -65,7 +62,10 @@ class RuntimeClient:
     def __init__(
         self, endpoint: str, *, image_endpoint: str = "", timeout: float = 120.0, spans: Spans | None = None
     ) -> None:
-        """Raises ValueError: an endpoint is of no known form."""
+        """Creates the channels.
+
+        Raises: ValueError for a malformed endpoint.
+        """
         self._channel = Channel(_target(endpoint))
         same = not image_endpoint or image_endpoint == endpoint
         self._images = self._channel if same else Channel(_target(image_endpoint))
@@ -114,7 +114,7 @@ class RuntimeClient:
         return reply
 
     async def sandbox_image(self) -> str:
-        """The image of pods' sandboxes, empty where the runtime does not tell: it pins it then."""
+        """Returns the sandbox image. It is empty for runtimes that pin the image instead of reporting it."""
         request = cri.StatusRequest(verbose=True)
         reply: cri.StatusResponse = await self._call(_RUNTIME + "Status", request, cri.StatusResponse, 30)
         try:
@@ -211,7 +211,7 @@ class RuntimeClient:
         await self._call(_RUNTIME + "ReopenContainerLog", request, cri.ReopenContainerLogResponse)
 
     async def checkpoint_container(self, container_id: str, location: str, timeout: int) -> None:
-        """Writes an archive; ``timeout`` in seconds, 0 for the runtime's own."""
+        """Writes a checkpoint archive. ``timeout`` is in seconds, and 0 uses the runtime's default."""
         request = cri.CheckpointContainerRequest(
             container_id=container_id, location=location, timeout=timeout
         )
@@ -222,7 +222,7 @@ class RuntimeClient:
     async def exec_sync(
         self, container_id: str, command: Sequence[str], timeout: int
     ) -> cri.ExecSyncResponse:
-        """Runs a command to its end. ``timeout`` in seconds; 0 waits for ever."""
+        """Runs a command to completion. ``timeout`` is in seconds, and 0 waits for up to a day."""
         request = cri.ExecSyncRequest(container_id=container_id, cmd=command, timeout=timeout)
         deadline = timeout + self._timeout if timeout else 24 * 3600.0
         reply: cri.ExecSyncResponse = await self._call(
@@ -242,18 +242,18 @@ class RuntimeClient:
 
     # ---- events and statistics
     async def container_events(self) -> AsyncIterator[cri.ContainerEventResponse]:
-        """The runtime's events, without end.
+        """Streams CRI container events.
 
-        Raises RuntimeCallError (unimplemented before containerd 1.7).
+        Raises: RuntimeCallError (unimplemented before containerd 1.7).
         """
         path = _RUNTIME + "GetContainerEvents"
         async for event in self._follow(path, cri.GetEventsRequest(), cri.ContainerEventResponse):
             yield event
 
     async def containerd_task_events(self) -> AsyncIterator[str]:
-        """Topics of containerd's own task events in the CRI namespace, without end.
+        """Streams the topics of containerd's task events in the CRI namespace.
 
-        Raises RuntimeCallError: unimplemented when the runtime is not containerd.
+        Raises: RuntimeCallError (unimplemented) if the runtime is not containerd.
         """
         request = containerd.SubscribeRequest(
             filters=['namespace==k8s.io,topic~="^/tasks/(exit|delete|oom)"']

@@ -1,5 +1,4 @@
-"""Labels and annotations the kubelet puts on sandboxes and containers: how it knows them again after a
-restart.
+"""The labels and annotations that identify sandboxes and containers after a kubelet restart.
 
 Source: kubernetes pkg/kubelet/types/labels.go, pkg/kubelet/kuberuntime/labels.go.
 """
@@ -35,7 +34,7 @@ def pod_labels(pod: v1.Pod) -> dict[str, str]:
 
 
 def sandbox_labels(pod: v1.Pod) -> dict[str, str]:
-    """The pod's own labels with the kubelet's over them."""
+    """Merges the pod's labels with the kubelet's, which take precedence."""
     return {**meta.labels_of(pod), **pod_labels(pod)}
 
 

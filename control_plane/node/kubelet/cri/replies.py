@@ -1,4 +1,4 @@
-"""What the runtime answers, as the frozen values of ``state``."""
+"""Converts CRI responses to the immutable types in ``state``."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def state_of(value: int) -> State:
 def container_status(
     status: cri.ContainerStatus, sandbox_id: str, *, runtime: str, message: str = ""
 ) -> ContainerStatus:
-    """``message`` replaces the runtime's own: the termination message, where there is one."""
+    """Converts a container status. A termination ``message`` replaces the runtime's message."""
     annotations = status.annotations
     linux = status.resources.linux if status.HasField("resources") else cri.LinuxContainerResources()
     user = None
@@ -55,7 +55,7 @@ def container_status(
 
 
 def sandbox_status(status: cri.PodSandboxStatus, *, ipv6_first: bool) -> SandboxStatus:
-    """``ipv6_first``: the order of addresses is the node's, and not the runtime's own."""
+    """Converts a sandbox status, ordering its IPs by the node's primary IP family."""
     host_network = status.linux.namespaces.options.network == cri.NODE
     ips: tuple[str, ...] = ()
     if not host_network and status.network.ip:

@@ -1,4 +1,4 @@
-"""What the runtime says about a pod, in frozen values of our own: everything above decides on these.
+"""Immutable snapshots of a pod's runtime state, on which the kubelet bases its decisions.
 
 Source: kubernetes pkg/kubelet/container/runtime.go (PodStatus, Status).
 """
@@ -12,6 +12,8 @@ import msgspec
 
 
 class State(StrEnum):
+    """A container's CRI lifecycle state."""
+
     CREATED = "created"
     RUNNING = "running"
     EXITED = "exited"
@@ -19,7 +21,7 @@ class State(StrEnum):
 
 
 class ContainerStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """One container of the runtime; the moments are nanoseconds since 1970, 0 where there is none."""
+    """A container's runtime status. Times are Unix nanoseconds, or 0 if unset."""
 
     id: str
     name: str
@@ -46,11 +48,13 @@ class ContainerStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def container_id(self) -> str:
-        """As pods show it: ``containerd://…``."""
+        """The ID as the pod status shows it, such as ``containerd://…``."""
         return f"{self.runtime}://{self.id}"
 
 
 class SandboxStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """A pod sandbox's runtime status."""
+
     id: str
     ready: bool
     attempt: int = 0

@@ -1,5 +1,5 @@
-"""Devices of the machine that plug-ins offer to pods, such as GPUs.
+"""Device plugin support, for hardware such as GPUs.
 
-``registration`` takes plug-ins in → ``plugin`` asks one → ``manager`` gives devices to pods and remembers
-whose they are (``book``) → ``pod_resources`` tells monitoring agents.
+``registration`` accepts plugins, ``plugin`` calls them, ``manager`` allocates devices, ``allocations``
+checkpoints the result, and ``pod_resources`` serves it to monitoring agents.
 """

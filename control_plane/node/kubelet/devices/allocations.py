@@ -16,14 +16,14 @@ log = logging.getLogger(__name__)
 
 
 class Given(msgspec.Struct, frozen=True):
-    """What a container has of one resource; ``answer`` is what the plug-in said of its use."""
+    """A container's devices of one resource. ``answer`` is the plugin's Allocate response."""
 
     devices: tuple[str, ...]
     answer: bytes
 
 
 Containers = dict[str, dict[str, Given]]
-"""By the container's name, then by resource."""
+"""Allocations by container name and resource."""
 
 
 class _File(msgspec.Struct, frozen=True):
@@ -33,10 +33,10 @@ class _File(msgspec.Struct, frozen=True):
 
 
 class Book:
-    """``resources`` are those that plugins have offered before.
+    """The checkpoint of device allocations and of the ``resources`` that plugins have offered.
 
-    ``unknown``: UIDs of pods whose allocations were lost with a damaged checkpoint. ``pods_on_disk`` lists
-    the pods that this can affect.
+    ``unknown`` holds the UIDs of pods whose allocations were lost with a damaged checkpoint. ``pods_on_disk``
+    lists the pods that this can affect.
     """
 
     def __init__(self, path: str, pods_on_disk: Callable[[], Iterable[str]] = tuple) -> None:
@@ -57,13 +57,16 @@ class Book:
             return _File(unknown=frozenset(pods_on_disk()))
 
     def save(self, resources: Collection[str]) -> None:
-        """Raises: OSError."""
+        """Writes the checkpoint.
+
+        Raises: OSError.
+        """
         names = tuple(sorted(resources))
         atomic_write.write(self._path, msgspec.json.encode(_File(names, self._pods, self.unknown)))
         self.resources = names
 
     def of(self, uid: str) -> Mapping[str, Mapping[str, Given]]:
-        """A pod's containers with devices."""
+        """Returns a pod's allocations by container and resource."""
         return self._pods.get(uid, {})
 
     def give(self, uid: str, container: str, resource: str, given: Given) -> None:
@@ -74,7 +77,7 @@ class Book:
         self.unknown -= {uid}
 
     def keep(self, uids: Collection[str]) -> None:
-        """Of all others the devices are free again."""
+        """Frees the devices of all pods except ``uids``."""
         self.unknown &= frozenset(uids)
         for uid in [uid for uid in self._pods if uid not in uids]:
             del self._pods[uid]
@@ -83,7 +86,7 @@ class Book:
         return {device for given in self._all(resource) for device in given.devices}
 
     def holders(self, resource: str) -> set[str]:
-        """The pods that have something of a resource."""
+        """Returns the UIDs of the pods that hold devices of a resource."""
         return {uid for uid, pod in self._pods.items() if any(resource in one for one in pod.values())}
 
     def _all(self, resource: str) -> Iterator[Given]:

@@ -1,4 +1,4 @@
-"""Gives devices to pods: when a pod comes to the node, each container gets its own, and keeps them.
+"""Allocates devices to containers at pod admission. Allocations last for the pod's lifetime.
 
 Source: kubernetes pkg/kubelet/cm/devicemanager/manager.go.
 """
@@ -28,7 +28,7 @@ from control_plane.node.kubelet.volumes.csi.registration import RegistrationFail
 
 log = logging.getLogger(__name__)
 
-#: How long a plug-in may be away before its devices are no longer the node's.
+#: How long a plugin may be disconnected before its devices are removed from the node's capacity.
 _GRACE_SECONDS: Final = 300.0
 _FILE: Final = "allocations.json"
 _LOST: Final = "a damaged checkpoint: it is unknown which {} devices pod {}/{} has; delete that pod"
@@ -36,7 +36,7 @@ _NONE_HEALTHY: Final = "no healthy devices present; cannot allocate unhealthy de
 
 
 class _Resource(msgspec.Struct):
-    """``plugin`` None: it has gone, at ``gone``."""
+    """A resource's devices. If ``plugin`` is None, it disconnected at the time ``gone``."""
 
     plugin: Plugin | None = None
     gone: float = 0.0
@@ -48,11 +48,11 @@ class _Resource(msgspec.Struct):
 
 
 Reusable = dict[str, set[str]]
-"""By resource, devices of the pod's containers that are over when the next one starts."""
+"""Devices of init containers that later containers can reuse, by resource."""
 
 
 class Access(msgspec.Struct, frozen=True, kw_only=True):
-    """How a container comes to its devices."""
+    """The container settings that expose its allocated devices."""
 
     environment: dict[str, str] = {}
     mounts: tuple[cri.Mount, ...] = ()
@@ -62,9 +62,11 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DeviceManager:
-    """``present``: the pods that hold resources, None while that is not known yet. ``changed`` is called when
-    the node has other devices than before, and ``touched`` with the pods that this concerns. ``active`` lists
-    the pods themselves."""
+    """Tracks device plugins and allocates their devices.
+
+    ``active`` lists the pods that hold resources, and ``present`` their UIDs, or None until the sources have
+    synced. When devices change, ``changed`` is called and ``touched`` receives the affected pods.
+    """
 
     def __init__(
         self,
@@ -88,10 +90,13 @@ class DeviceManager:
         self._lock = asyncio.Lock()
         self._newcomers: asyncio.Queue[tuple[str, Plugin]] = asyncio.Queue()
 
-    # ---- plug-ins
+    # ---- plugins
 
     async def register(self, name: str, endpoint: str, versions: Sequence[str]) -> None:
-        """Takes a plug-in whose socket lies among those of drivers. Raises: RegistrationFailed."""
+        """Registers a plugin that was discovered in the plugin registration directory.
+
+        Raises: RegistrationFailed.
+        """
         for version in versions:
             request = api.RegisterRequest(version=version, resource_name=name)
             if not registration.refusal(request):
@@ -102,13 +107,13 @@ class DeviceManager:
         )
 
     async def forget(self, name: str, endpoint: str = "") -> None:
-        """The registration socket of the plugin at ``endpoint`` (empty: any) is gone."""
+        """Disconnects a plugin whose registration socket was removed. An empty ``endpoint`` matches any."""
         plugin = self._resources[name].plugin if name in self._resources else None
         if plugin is not None and endpoint in ("", plugin.socket):
             await plugin.close()
 
     async def run(self) -> None:
-        """Plug-ins see that the kubelet's socket is made anew, and register again."""
+        """Serves registrations. Plugins register again when they see the kubelet's socket recreated."""
         serving = registration.serving(self._folder, self._newcomers.put_nowait)
         async with tasks.IsolatingTaskGroup() as group, serving:
             group.create_task(self._look(), name="lost-device-plugins")
@@ -117,7 +122,7 @@ class DeviceManager:
                 group.create_task(self._follow(name, plugin), name=f"device-plugin-{name}")
 
     async def _look(self) -> None:
-        """Devices of plug-ins that stay away go from the node."""
+        """Triggers periodic node status updates, which drop the devices of disconnected plugins."""
         while True:
             await self._clock.sleep(_GRACE_SECONDS)
             self._changed()
@@ -156,7 +161,7 @@ class DeviceManager:
         self._touched(self._book.holders(resource))
 
     def offered(self) -> dict[str, tuple[int, int]]:
-        """For each resource the devices that there are, and those that can be had."""
+        """Returns each resource's capacity and allocatable count."""
         found = {}
         for name, resource in self._resources.items():
             away = resource.plugin is None and self._clock.monotonic() - resource.gone >= _GRACE_SECONDS
@@ -166,7 +171,7 @@ class DeviceManager:
     # ---- pods
 
     async def admit(self, pod: v1.Pod) -> tuple[str, str] | None:
-        """Gives all containers what they ask for. Returns reason and message when that cannot be."""
+        """Allocates devices to all containers. Returns a reason and message on failure."""
         if not any(self.wanted(one) for one in containers_of(pod)):
             return None
         try:
@@ -179,7 +184,7 @@ class DeviceManager:
 
     @contextlib.asynccontextmanager
     async def giving(self, pod: v1.Pod) -> AsyncIterator[Reusable]:
-        """While inside, the containers of a new pod get their devices; all of them, or none.
+        """Wraps a new pod's allocations in an all-or-nothing transaction.
 
         Raises: PluginFailed, OSError.
         """
@@ -203,9 +208,11 @@ class DeviceManager:
     async def give(
         self, pod: v1.Pod, container: v1.Container, reusable: Reusable, near: int | None = None
     ) -> None:
-        """Init containers are over when the others start, which get the same devices; but for sidecars.
+        """Allocates a container's devices, reusing those of init containers other than sidecars.
 
-        ``near``: a mask of the nodes (NUMA) whose devices come first. Raises: PluginFailed.
+        ``near`` is a mask of the preferred NUMA nodes.
+
+        Raises: PluginFailed.
         """
         for name, count in self.wanted(container).items():
             self._check_holders_known(name)
@@ -222,17 +229,23 @@ class DeviceManager:
             reusable[name] = before - chosen if lasting else before | chosen
 
     def _check_holders_known(self, name: str) -> None:
-        """Raises PluginFailed while a pod may hold devices that the checkpoint does not list."""
+        """Blocks allocation while a pod may hold devices that the checkpoint does not list.
+
+        Raises: PluginFailed.
+        """
         for pod in self._active() if self._book.unknown else ():
             if meta.uid_of(pod) in self._book.unknown and resources.pod_requests(pod).get(name):
                 raise PluginFailed(_LOST.format(name, meta.namespace_of(pod), meta.name_of(pod)))
 
     def free(self, name: str) -> set[str]:
-        """Devices of a resource that can be had."""
+        """Returns a resource's healthy, unallocated devices."""
         return self._resources[name].healthy - self._book.in_use(name)
 
     async def _choose(self, name: str, count: int, reusable: set[str], near: int | None) -> set[str]:
-        """Raises: PluginFailed."""
+        """Selects ``count`` devices, reusable ones first.
+
+        Raises: PluginFailed.
+        """
         resource = self._resources[name]
         healthy = resource.healthy
         if not healthy:
@@ -264,7 +277,10 @@ class DeviceManager:
         return chosen
 
     async def access(self, pod: v1.Pod, container: str) -> Access:
-        """For a start of a container. Raises: PluginFailed."""
+        """Returns the device settings for a container that is about to start.
+
+        Raises: PluginFailed.
+        """
         if meta.uid_of(pod) in self._book.unknown:
             # The list of resources was lost too, so any extended resource may be a device.
             for name in resources.container_requests(pod_util.find_container(pod, container) or {}):
@@ -301,10 +317,13 @@ class DeviceManager:
             cdi_devices=tuple(dict.fromkeys(names)),
         )
 
-    # ---- what others are told
+    # ---- queries
 
     def health(self, uid: str) -> dict[str, list[v1.ResourceStatus]]:
-        """For the status of each container that has devices. Source: KEP-4680."""
+        """Returns the device health for each container's status.
+
+        Source: KEP-4680.
+        """
         return {
             container: [
                 {
@@ -334,12 +353,12 @@ class DeviceManager:
 
 
 def containers_of(pod: v1.Pod) -> Iterator[v1.Container]:
-    """In the order in which they get what they ask for, without what claims stand for."""
+    """Yields the containers in allocation order, without the extended resources that DRA provides."""
     pod = pod_util.without_claimed(pod)
     yield from pod_util.init_containers(pod)
     yield from pod_util.containers(pod)
 
 
 def nodes_mask(device: api.Device) -> int:
-    """The parts of the machine's memory that a device is near to, a bit for each; 0: it does not tell."""
+    """Returns a device's NUMA nodes as a bit mask, or 0 if it reports none."""
     return sum(1 << node for node in {one.ID for one in device.topology.nodes})

@@ -1,6 +1,6 @@
-"""Which processors and which memory containers may use: all of them, unless a policy parts the machine.
+"""The default CPU and memory placement, which lets containers use the whole machine.
 
-``control_plane.node.kubelet.managers`` has one that does.
+``control_plane.node.kubelet.managers`` overrides it when a resource manager policy is set.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from control_plane.node.kubelet.devices.manager import DeviceManager
 
 
 class Block(msgspec.Struct):
-    """Memory that a container has: bytes of a resource, of nodes that give them together."""
+    """Bytes of one memory resource that a container is allocated from a group of NUMA nodes."""
 
     nodes: list[int] = msgspec.field(name="numaAffinity")
     type: str = ""
@@ -23,28 +23,28 @@ class Block(msgspec.Struct):
 
 
 class Placement:
-    """Every pod comes by ``admit`` before a container of it starts."""
+    """Allocates only devices. Every pod passes ``admit`` before its containers start."""
 
     def __init__(self, devices: DeviceManager) -> None:
         self._devices = devices
 
     async def admit(self, pod: v1.Pod) -> tuple[str, str] | None:
-        """Gives the pod's containers what is theirs alone; reason and message where that cannot be."""
+        """Allocates the pod's exclusive resources. Returns a reason and message on failure."""
         return await self._devices.admit(pod)
 
     def place(self, pod: v1.Pod, name: str, linux: cri.LinuxContainerResources) -> None:
-        """Adds to what a container is made with."""
+        """Adds the container's CPU and memory pinning to ``linux``."""
 
     def is_exclusive(self, pod: v1.Pod) -> bool:
-        """Whether a container of it has processors alone: its time on them is not limited."""
+        """Whether a container has exclusive CPUs, which disables the CPU quota."""
         return False
 
     def resize_problem(self, pod: v1.Pod) -> str:
-        """Why the resources of a running pod cannot be changed in place; empty where they can."""
+        """Returns why the pod cannot be resized in place, or an empty string."""
         return ""
 
     async def run(self) -> None:
-        """Containers move as the processors that they share change."""
+        """Updates containers' cpusets when the shared pool changes."""
 
     @property
     def moves(self) -> bool:
@@ -52,7 +52,7 @@ class Placement:
         return False
 
     def cpus_of(self, uid: str, name: str) -> Collection[int]:
-        """What a container has alone."""
+        """Returns a container's exclusive CPUs."""
         return ()
 
     def memory_of(self, uid: str, name: str) -> Sequence[Block]:

@@ -1,4 +1,4 @@
-"""Asks one device plug-in over its socket.
+"""The gRPC client for a device plugin.
 
 Source: k8s.io/kubelet/pkg/apis/deviceplugin/v1beta1, kubernetes pkg/kubelet/cm/devicemanager/endpoint.go.
 """
@@ -22,11 +22,11 @@ _Answer = TypeVar("_Answer", bound=Message)
 
 
 class PluginFailed(Exception):
-    """A plug-in refused, failed, or did not answer."""
+    """A plugin call was rejected, failed or timed out."""
 
 
 class Plugin:
-    """Each method raises PluginFailed. ``options`` are there after ``learn``."""
+    """A connection to one device plugin. Calls raise PluginFailed."""
 
     def __init__(self, socket: str) -> None:
         self.options = api.DevicePluginOptions()
@@ -37,11 +37,11 @@ class Plugin:
         await self._channel.close()
 
     async def learn(self) -> None:
-        """What else it wants to be asked."""
+        """Fetches ``options``, which lists the optional calls that the plugin supports."""
         self.options = await self._ask("GetDevicePluginOptions", api.Empty(), api.DevicePluginOptions)
 
     async def devices(self) -> AsyncIterator[list[api.Device]]:
-        """All of them, whenever one has changed."""
+        """Yields the full device list whenever it changes."""
         stream = self._channel.stream(f"{_SERVICE}ListAndWatch", b"", end=True)
         try:
             while (told := await stream.read()) is not None:
@@ -52,7 +52,7 @@ class Plugin:
             stream.cancel()
 
     async def allocate(self, devices: Collection[str]) -> api.ContainerAllocateResponse:
-        """What a container needs to use these devices."""
+        """Returns the settings that a container needs to use these devices."""
         one = api.ContainerAllocateRequest(devices_ids=sorted(devices))
         request = api.AllocateRequest(container_requests=[one])
         answer = await self._ask("Allocate", request, api.AllocateResponse)
@@ -61,7 +61,7 @@ class Plugin:
         return answer.container_responses[0]
 
     async def preferred(self, available: Collection[str], required: Collection[str], count: int) -> list[str]:
-        """Which of the available ones go best together."""
+        """Returns the plugin's preferred selection of the available devices."""
         one = api.ContainerPreferredAllocationRequest(
             available_deviceIDs=sorted(available),
             must_include_deviceIDs=sorted(required),
@@ -72,7 +72,7 @@ class Plugin:
         return [device for response in answer.container_responses for device in response.deviceIDs]
 
     async def prepare(self, devices: Collection[str]) -> None:
-        """Before each start of a container, where the plug-in wants to be told."""
+        """Calls PreStartContainer, which some plugins require before each container start."""
         request = api.PreStartContainerRequest(devices_ids=sorted(devices))
         await self._ask("PreStartContainer", request, api.PreStartContainerResponse)
 

@@ -1,4 +1,4 @@
-"""Tells monitoring agents whose devices, processors and memory are whose: ``pod-resources/kubelet.sock``.
+"""Serves the PodResources API for monitoring agents at ``pod-resources/kubelet.sock``.
 
 Source: kubernetes pkg/kubelet/apis/podresources (server_v1.go, server_v1alpha1.go).
 """
@@ -24,14 +24,14 @@ from control_plane.node.kubelet.resource_claims.manager import Claim, ClaimManag
 
 _SERVICE: Final = "/{}.PodResourcesLister/{}"
 _METHODS: Final = {"List": "list", "Get": "get", "GetAllocatableResources": "get_allocatable"}
-"""And their names in metrics."""
+"""Maps each RPC to its name in metrics."""
 _PREFIX: Final = "kubelet_pod_resources_endpoint"
 _TOLD_BY: Final = "Broken down by server api version."
 _LABELS: Final = ("server_api_version",)
 _ALL: Final = Counter(
     f"{_PREFIX}_requests", f"Cumulative number of requests to the PodResource endpoint. {_TOLD_BY}", _LABELS
 )
-# Counters that upstream names as no counter may be named here.
+# These are gauges because upstream's names lack the ``_total`` suffix that counters get.
 _REQUESTS: Final = {
     method: Gauge(
         f"{_PREFIX}_requests_{name}",
@@ -51,7 +51,7 @@ _ERRORS: Final = {
 
 
 def _method(version: str, name: str, answer: Method) -> tuple[str, Method]:
-    """Its path, and the same with what counts its calls."""
+    """Returns an RPC's path and its handler, wrapped to count calls."""
 
     async def counted(message: bytes) -> bytes:
         _ALL.labels(version).inc()
@@ -66,7 +66,7 @@ def _method(version: str, name: str, answer: Method) -> tuple[str, Method]:
 
 
 class PodResources:
-    """``pods``: those that hold resources."""
+    """Reports the devices, CPUs and memory that are allocated to the active ``pods``."""
 
     def __init__(
         self,
@@ -87,7 +87,7 @@ class PodResources:
         server = Server(
             dict(
                 [
-                    # Old agents know no other, nor the fields that came later.
+                    # Old agents use only this version, and ignore the newer fields.
                     _method("v1alpha1", "List", self._list),
                     _method("v1", "List", self._list),
                     _method("v1", "Get", self._get),
@@ -180,7 +180,7 @@ def _claimed(claim: Claim, devices: Iterable[Device]) -> api.DynamicResource:
 
 
 def _entries(name: str, devices: Iterable[plugins.Device]) -> Iterator[api.ContainerDevices]:
-    """One for each device, and for each part of the machine's memory that it is near to."""
+    """Yields one entry per device and NUMA node."""
     for device in devices:
         nodes: list[int | None] = [one.ID for one in device.topology.nodes]
         for node in nodes or [None]:

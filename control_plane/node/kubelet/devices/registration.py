@@ -1,4 +1,4 @@
-"""Where device plug-ins introduce themselves: the socket ``kubelet.sock`` beside theirs.
+"""Serves ``kubelet.sock``, where device plugins register.
 
 Source: kubernetes pkg/kubelet/cm/devicemanager/plugin/v1beta1/server.go.
 """
@@ -24,7 +24,10 @@ _VERSION: Final = "v1beta1"
 
 @contextlib.asynccontextmanager
 async def serving(folder: str, register: Callable[[tuple[str, Plugin]], None]) -> AsyncIterator[None]:
-    """``register`` is called with a resource and its plug-in. Raises: OSError."""
+    """Serves registrations, and passes each resource name and plugin to ``register``.
+
+    Raises: OSError.
+    """
 
     async def answer(message: bytes) -> bytes:
         request = api.RegisterRequest.FromString(message)
@@ -46,7 +49,7 @@ async def serving(folder: str, register: Callable[[tuple[str, Plugin]], None]) -
 
 
 def refusal(request: api.RegisterRequest) -> str:
-    """Why a plug-in is not taken; empty when it is."""
+    """Returns why a registration is rejected, or an empty string."""
     if request.version != _VERSION:
         return (
             f'requested API version "{request.version}" is not supported by kubelet. Supported version is '

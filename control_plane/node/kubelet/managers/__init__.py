@@ -1,4 +1,4 @@
-"""Parts of the machine that containers have for themselves: processors, memory, all of them near each other.
+"""The CPU Manager, Memory Manager and Topology Manager.
 
-Loaded only where a policy asks for it; ``control_plane.node.kubelet.placement`` is what holds without.
+``control_plane.node.kubelet.placement`` imports them only if a policy is configured.
 """

@@ -1,4 +1,4 @@
-"""Which processors a container gets of those that are free: whole parts of the machine first. Pure.
+"""Selects exclusive CPUs, preferring whole sockets, NUMA nodes and cores.
 
 Source: kubernetes pkg/kubelet/cm/cpumanager/cpu_assignment.go, KEP-2902 (spread over nodes).
 """
@@ -15,11 +15,11 @@ from control_plane.node.kubelet.managers.topology import Level, Topology
 
 
 class NotEnough(Exception):
-    """There are fewer free processors than wanted."""
+    """Fewer CPUs are free than requested."""
 
 
 class _Taking:
-    """``free`` shrinks and ``taken`` grows until nothing more is ``needed``."""
+    """Moves CPUs from ``free`` to ``taken`` until none are ``needed``."""
 
     def __init__(self, machine: Topology, free: Iterable[int], needed: int) -> None:
         self.machine, self.free, self.needed = machine, set(free), needed
@@ -34,12 +34,12 @@ class _Taking:
         self.needed -= len(taken)
 
     def _sorted(self, level: Level, inside: Iterable[int]) -> list[int]:
-        """Parts that have a processor ``inside``: those with the fewest free ones first."""
+        """Sorts the groups that have a CPU in ``inside``, fewest free CPUs first."""
         sizes = self.machine.groups(level, self.free)
         return sorted(self.machine.groups(level, inside), key=lambda part: (len(sizes[part]), part))
 
     def order(self, level: Level) -> list[int]:
-        """All parts of a level: those of one larger part of the machine stay together."""
+        """Orders a topology level's groups, keeping those with the same parent together."""
         outer, inner = self.levels
         if level == outer:
             return self._sorted(outer, self.free)
@@ -49,14 +49,14 @@ class _Taking:
         return list(dict.fromkeys(found))
 
     def take_whole(self, level: Level) -> None:
-        """Parts that are wholly free, as long as a whole one is needed."""
+        """Takes entirely free groups while a whole group is still needed."""
         parts, free = self.machine.groups(level, self.machine.cpus), frozenset(self.free)
         for part in self.order(level):
             if parts[part] <= free and self.needed >= len(parts[part]):
                 self.take(parts[part])
 
     def take_part_of_cache(self) -> None:
-        """All the rest from behind one cache, where that can be."""
+        """Takes the remaining CPUs from a single uncore cache, if possible."""
         threads = self.machine.cpus_per_core
         for cache in self.order("cache"):
             inside = self.machine.groups("cache", self.free).get(cache, set())
@@ -76,7 +76,10 @@ class _Taking:
 
 
 def packed(machine: Topology, free: Collection[int], count: int, *, by_cache: bool = False) -> CpuSet:
-    """As close together as can be. ``by_cache``: behind as few caches as can be. Raises: NotEnough."""
+    """Packs CPUs as tightly as possible. ``by_cache`` minimizes the number of uncore caches.
+
+    Raises: NotEnough.
+    """
     if count > len(free):
         text = f"not enough cpus available to satisfy request: requested={count}, available={len(free)}"
         raise NotEnough(text)
@@ -96,7 +99,10 @@ def packed(machine: Topology, free: Collection[int], count: int, *, by_cache: bo
 
 
 def spread(machine: Topology, free: Collection[int], count: int, group: int = 1) -> CpuSet:
-    """Evenly over as few nodes as can be, in groups of processors. Raises: NotEnough."""
+    """Distributes CPUs evenly over the fewest NUMA nodes, in multiples of ``group``.
+
+    Raises: NotEnough.
+    """
     if count <= 0 or count > len(free) or count % group:
         return packed(machine, free, count)
     taking = _Taking(machine, free, count)
@@ -124,7 +130,7 @@ def spread(machine: Topology, free: Collection[int], count: int, group: int = 1)
 def _best(
     machine: Topology, free: Collection[int], nodes: Sequence[int], size: int, count: int, group: int
 ) -> tuple[tuple[int, ...], tuple[int, ...]] | None:
-    """Which nodes, and which of them for what is left over: then all nodes are the most alike."""
+    """Picks the NUMA nodes, and those that supply the remainder, that leave free CPUs best balanced."""
     there = {node: len(cpus) for node, cpus in machine.groups("node", free).items()}
     each = count // size // group * group
     best, found = math.inf, None

@@ -1,7 +1,7 @@
-"""The files ``cpu_manager_state`` and ``memory_manager_state``: what is whose survives the kubelet.
+"""Reads and writes the ``cpu_manager_state`` and ``memory_manager_state`` checkpoints.
 
-They have upstream's form and its checksums, so that either kubelet goes on with what the other has left. A
-checksum is taken of how Go would print the value: names of fields and types are part of it.
+The format and checksums match upstream's, so either kubelet can resume from the other's files. A checksum
+covers Go's debug print of the value, including field and type names.
 
 Source: kubernetes pkg/kubelet/cm/{cpumanager,memorymanager}/state, pkg/kubelet/checkpointmanager/checksum,
 k8s.io/utils/dump.
@@ -26,7 +26,7 @@ _CORRUPT: Final = "checkpoint is corrupted"
 
 
 class _CpuFile(msgspec.Struct, rename="camel", omit_defaults=True, kw_only=True):
-    """``data`` is the same once more, as text: what counts for kubelets since 1.37."""
+    """The CPU checkpoint. ``data`` repeats it as text, which is authoritative since Kubernetes 1.37."""
 
     policy_name: str
     default_cpu_set: str = msgspec.field(name="defaultCpuSet")
@@ -101,7 +101,10 @@ def _memory_text(file: _MemoryFile) -> str:
 
 
 def check_policy(path: str, kind: str, configured: str) -> None:
-    """Raises: StateMismatch: the file is of a kubelet with another policy."""
+    """Checks that a checkpoint was written under the configured policy.
+
+    Raises: StateMismatch.
+    """
     try:
         with open(path, "rb") as stream:
             found = msgspec.json.decode(stream.read(), type=dict[str, Any]).get("policyName")
@@ -122,7 +125,10 @@ def _lost(path: str, kind: str, why: str) -> StateMismatch:
 
 
 def read_cpus(path: str) -> tuple[cpuset.CpuSet, cpus.Given]:
-    """What is shared, and what is given. Raises: StateMismatch."""
+    """Reads the shared pool and the exclusive CPU assignments.
+
+    Raises: StateMismatch.
+    """
     check_policy(path, "CPU", "static")
     try:
         with open(path, "rb") as stream:
@@ -145,7 +151,10 @@ def read_cpus(path: str) -> tuple[cpuset.CpuSet, cpus.Given]:
 
 
 def read_memory(path: str) -> tuple[memory.Nodes, memory.Given]:
-    """Raises: StateMismatch."""
+    """Reads the NUMA node state and the memory assignments.
+
+    Raises: StateMismatch.
+    """
     check_policy(path, "memory", "Static")
     try:
         with open(path, "rb") as stream:
@@ -163,7 +172,10 @@ def read_memory(path: str) -> tuple[memory.Nodes, memory.Given]:
 
 
 def write_cpus(path: str, manager: cpus.CpuManager) -> None:
-    """Raises: OSError."""
+    """Writes the CPU Manager's checkpoint.
+
+    Raises: OSError.
+    """
     entries = {
         uid: {name: cpuset.text(given) for name, given in sorted(containers.items())}
         for uid, containers in sorted(manager.given.items())
@@ -176,7 +188,10 @@ def write_cpus(path: str, manager: cpus.CpuManager) -> None:
 
 
 def write_memory(path: str, manager: memory.MemoryManager) -> None:
-    """Raises: OSError."""
+    """Writes the Memory Manager's checkpoint.
+
+    Raises: OSError.
+    """
     file = _MemoryFile(policy_name="Static", machine_state=manager.nodes, entries=manager.given)
     file.checksum = checksum(_memory_text(file))
     atomic_write.write(path, msgspec.json.encode(file))

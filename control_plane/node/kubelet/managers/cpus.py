@@ -1,7 +1,7 @@
-"""The static CPU manager: containers of guaranteed pods that ask for whole processors have them alone.
+"""The CPU Manager's static policy: exclusive CPUs for Guaranteed pods with integer requests.
 
-All others share the rest, reserved processors among them. Pure: ``placement`` writes it down and tells the
-runtime.
+Other containers share the remaining CPUs, including reserved ones. ``placement`` checkpoints and applies the
+result.
 
 Source: kubernetes pkg/kubelet/cm/cpumanager/policy_static.go.
 """
@@ -20,11 +20,11 @@ from control_plane.node.kubelet.managers.hints import Hint
 from control_plane.node.kubelet.managers.topology import Topology, masks
 
 Given = dict[str, dict[str, CpuSet]]
-"""By the pod's uid, then by the container's name."""
+"""Exclusive CPUs by pod UID and container name."""
 
 
 def wanted(pod: v1.Pod, container: v1.Container) -> int:
-    """How many processors a container shall have alone."""
+    """Returns the number of exclusive CPUs that a container is entitled to."""
     if pod_util.qos_class(pod) != "Guaranteed" or pod_util.spec_of(pod).get("resources"):
         return 0
     amount = resources.container_requests(container).get("cpu", Fraction(0))
@@ -32,12 +32,12 @@ def wanted(pod: v1.Pod, container: v1.Container) -> int:
 
 
 def wanted_by_pod(pod: v1.Pod) -> int:
-    """At any one time."""
+    """Returns the pod's peak number of exclusive CPUs."""
     return pod_total(pod, lambda container: wanted(pod, container))
 
 
 def pod_total(pod: v1.Pod, of: Callable[[v1.Container], int]) -> int:
-    """Init containers run one after the other, beside the sidecars before them."""
+    """Returns the pod's peak demand. Each init container runs alongside the sidecars before it."""
     sidecars = most = 0
     for container in pod_util.init_containers(pod):
         if pod_util.is_sidecar(container):
@@ -48,7 +48,10 @@ def pod_total(pod: v1.Pod, of: Callable[[v1.Container], int]) -> int:
 
 
 class CpuManager:
-    """``options`` are those that are switched on. Raises: ValueError for a reservation that cannot be."""
+    """Tracks the shared pool and exclusive CPUs. ``options`` holds the enabled policy options.
+
+    Raises: ValueError for an invalid reservation.
+    """
 
     def __init__(
         self, machine: Topology, amount: Fraction, reserved: CpuSet, options: Collection[str] = ()
@@ -82,7 +85,10 @@ class CpuManager:
         return self.shared - self.reserved
 
     def restore(self, shared: CpuSet, given: Given) -> None:
-        """What an earlier kubelet has given. Raises: StateMismatch."""
+        """Validates and restores checkpointed assignments.
+
+        Raises: StateMismatch.
+        """
         if not shared and not given:
             return
         if not shared:
@@ -115,17 +121,17 @@ class CpuManager:
     # ---- pods
 
     def keep(self, uids: Collection[str]) -> None:
-        """The processors of all other pods go back to those that are shared."""
+        """Returns the CPUs of all pods except ``uids`` to the shared pool."""
         for uid in [uid for uid in self.given if uid not in uids]:
             self.shared = self.shared.union(*self.given.pop(uid).values())
 
     def begin(self, uid: str) -> None:
-        """A pod comes, of which nothing runs yet."""
+        """Starts the allocation for a new pod."""
         self.keep([one for one in self.given if one != uid])
         self._reusable = frozenset()
 
     def hints(self, count: int) -> Mapping[str, list[Hint]]:
-        """Where ``count`` processors can be had."""
+        """Returns the topology hints for ``count`` CPUs."""
         if not count:
             return {}
         machine, found = self._machine, []
@@ -140,7 +146,7 @@ class CpuManager:
         return {"cpu": [Hint(mask, mask.bit_count() == least) for mask in found]}
 
     def give(self, uid: str, name: str, count: int, near: int | None, *, lasting: bool) -> None:
-        """``lasting``: the container runs beside those after it, which cannot have the same.
+        """Allocates exclusive CPUs. With ``lasting``, later containers of the pod cannot reuse them.
 
         Raises: Refused.
         """

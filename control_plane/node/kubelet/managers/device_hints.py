@@ -1,4 +1,4 @@
-"""Where the devices of plug-ins can be had.
+"""Computes topology hints for device plugin resources.
 
 Source: kubernetes pkg/kubelet/cm/devicemanager/topology_hints.go.
 """
@@ -15,7 +15,7 @@ from control_plane.node.kubelet.managers.topology import masks
 
 
 def wanted(devices: DeviceManager, pod: v1.Pod) -> dict[str, int]:
-    """Of each resource, what a pod needs at any one time."""
+    """Returns the pod's peak demand for each device resource."""
     total: dict[str, int] = {}
     for container in pod_util.containers(pod):
         for name, count in devices.wanted(container).items():
@@ -32,7 +32,7 @@ def of(
     reusable: Mapping[str, Collection[str]],
     nodes: Collection[int],
 ) -> Hints:
-    """``reusable``: the pod's own that it can have once more."""
+    """Returns the hints by resource. ``reusable`` holds the devices of the pod's init containers."""
     found: dict[str, list[Hint] | None] = {}
     for name, count in counts.items():
         near = {device: nodes_mask(one) for device, one in devices.all_devices()[name].items()}
@@ -48,7 +48,7 @@ def of(
 def _hints(
     count: int, every: Collection[int], own: Collection[int], free: Collection[int], nodes: Collection[int]
 ) -> list[Hint]:
-    """Devices are masks of the nodes that they are near to."""
+    """Computes one resource's hints. Each device is given as its NUMA node mask."""
     if len(own) + len(free) < count:
         return []
     least, found = len(nodes), []

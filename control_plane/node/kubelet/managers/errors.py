@@ -1,10 +1,13 @@
-"""Why a pod cannot be had, and why a kubelet cannot start. Source: kubernetes pkg/kubelet/cm/admission."""
+"""Admission and startup errors of the resource managers.
+
+Source: kubernetes pkg/kubelet/cm/admission.
+"""
 
 from __future__ import annotations
 
 
 class Refused(Exception):
-    """A container cannot have what it asks for; ``reason`` and message are the pod's."""
+    """An allocation failed. The ``reason`` and message appear in the pod's status."""
 
     def __init__(self, message: str, reason: str = "UnexpectedAdmissionError") -> None:
         if reason == "UnexpectedAdmissionError":
@@ -14,4 +17,4 @@ class Refused(Exception):
 
 
 class StateMismatch(Exception):
-    """What is written down of earlier containers does not go with the machine or the configuration."""
+    """A checkpoint does not match the machine or the configuration."""

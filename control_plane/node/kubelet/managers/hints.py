@@ -1,5 +1,4 @@
-"""Where a container's things may lie, so that they are near each other: the hints of all who give something,
-merged into one. Pure.
+"""The Topology Manager's policies, which merge all providers' hints into one NUMA affinity.
 
 Source: kubernetes pkg/kubelet/cm/topologymanager (policy*.go, numa_info.go, bitmask).
 """
@@ -18,7 +17,7 @@ Policy = Literal["none", "best-effort", "restricted", "single-numa-node"]
 
 
 class Hint(msgspec.Struct, frozen=True):
-    """``nodes``: a mask, None for any. ``preferred``: no fewer nodes would do on an idle machine."""
+    """A NUMA node mask, or None for any. It is ``preferred`` if it would be minimal on an idle machine."""
 
     nodes: int | None
     preferred: bool
@@ -26,14 +25,14 @@ class Hint(msgspec.Struct, frozen=True):
 
 ANYWHERE: Final = Hint(None, True)
 UNASKED: Final = Hint(None, False)
-"""What holds where nobody merges hints."""
+"""The hint that is used without a Topology Manager policy."""
 
 Hints = Mapping[str, Sequence[Hint] | None]
-"""By resource. None: it does not matter where; no hints: it can be had nowhere."""
+"""Hints by resource. None means no preference, and an empty list means that no placement works."""
 
 
 class Merger:
-    """``closest``: of sets of nodes that are as large, the one with the shortest ways."""
+    """Merges hints under a policy. ``closest`` breaks ties between equal sizes by NUMA distance."""
 
     def __init__(self, machine: Topology, policy: Policy, *, closest: bool = False) -> None:
         self._machine, self._policy = machine, policy
@@ -41,7 +40,7 @@ class Merger:
         self._closest = closest and policy != "single-numa-node"
 
     def merge(self, givers: Iterable[Hints]) -> tuple[Hint, bool]:
-        """The best place, and whether the policy takes a pod with it."""
+        """Returns the best hint and whether the policy admits the pod."""
         dimensions = [one for hints in givers for one in _dimensions(hints)]
         if self._policy == "single-numa-node":
             dimensions = [[hint for hint in one if _is_single(hint)] for one in dimensions]
@@ -51,7 +50,7 @@ class Merger:
         return best, best.preferred or self._policy == "best-effort"
 
     def _best(self, dimensions: Sequence[Sequence[Hint]]) -> Hint | None:
-        """One hint of each resource after the other: what leads to the same is followed once only."""
+        """Combines hints one resource at a time, deduplicating intermediate results."""
         reached: dict[tuple[int, int | None, bool], None] = {(self._all, None, True): None}
         for hints in dimensions:
             further: dict[tuple[int, int | None, bool], None] = {}
@@ -61,7 +60,7 @@ class Merger:
                     if hint.nodes is None:
                         further[nodes, first if good else None, good] = None
                     elif nodes & hint.nodes:
-                        # Only things at the very same place are preferred together.
+                        # A merged hint is preferred only if all masks are identical.
                         good = good and first in (None, hint.nodes)
                         further[nodes & hint.nodes, hint.nodes if good else None, good] = None
             reached = further
@@ -73,7 +72,7 @@ class Merger:
         return best
 
     def _better(self, current: Hint, candidate: Hint, least: int) -> Hint:
-        """``least``: nodes that the resource needs which needs the most; no preferred place is smaller."""
+        """Picks the better hint. ``least`` is the minimum node count of the most demanding resource."""
         if current.preferred != candidate.preferred:
             return current if current.preferred else candidate
         have, other = _size(current), _size(candidate)
@@ -92,7 +91,7 @@ class Merger:
         return min(current, candidate, key=key)
 
     def _way(self, mask: int) -> Fraction:
-        """The average from each node to each."""
+        """Returns the average distance between the NUMA nodes of a mask."""
         nodes = nodes_of(mask)
         ways = [self._machine.nodes[one].distances[other] for one in nodes for other in nodes]
         return Fraction(sum(ways), len(ways))

@@ -1,7 +1,7 @@
-"""The static memory manager: containers of guaranteed pods have their memory from as few nodes as can be.
+"""The Memory Manager's Static policy: pins Guaranteed pods' memory to the fewest NUMA nodes.
 
-A node gives either to containers that need no other, or to those that share it with the same others: its
-``cells``. Pure: ``placement`` writes it down and tells the runtime.
+A NUMA node serves either single-node allocations or one fixed group of nodes (its ``cells``). ``placement``
+checkpoints and applies the result.
 
 Source: kubernetes pkg/kubelet/cm/memorymanager/policy_static.go, KEP-1769.
 """
@@ -21,11 +21,11 @@ from control_plane.node.kubelet.managers.hints import Hint
 from control_plane.node.kubelet.managers.topology import Topology, mask_of, masks, nodes_of
 
 Reserved = Mapping[int, Mapping[str, int]]
-"""Bytes for the system, by node and by resource."""
+"""Reserved bytes by NUMA node and resource."""
 
 
 class Table(msgspec.Struct, rename="camel"):
-    """Bytes of one resource of one node."""
+    """The accounting of one memory resource on one NUMA node, in bytes."""
 
     total: int
     system_reserved: int
@@ -35,7 +35,7 @@ class Table(msgspec.Struct, rename="camel"):
 
 
 class NodeState(msgspec.Struct, rename="camel"):
-    """``cells``: the node, with those that it gives memory together with."""
+    """A NUMA node's memory state. ``cells`` lists its allocation group, including itself."""
 
     number_of_assignments: int
     memory_map: dict[str, Table]
@@ -58,7 +58,7 @@ def wanted(pod: v1.Pod, container: v1.Container) -> dict[str, int]:
 
 
 def wanted_by_pod(pod: v1.Pod) -> dict[str, int]:
-    """At any one time, of what its main containers have."""
+    """Returns the pod's peak demand for each memory resource that its main containers request."""
     names = {name for container in pod_util.containers(pod) for name in wanted(pod, container)}
 
     def total(name: str) -> int:
@@ -68,7 +68,7 @@ def wanted_by_pod(pod: v1.Pod) -> dict[str, int]:
 
 
 def fresh(machine: Topology, reserved: Reserved) -> Nodes:
-    """A machine that has given nothing yet."""
+    """Returns the state of a machine without allocations."""
     nodes = {}
     for number, node in machine.nodes.items():
         kept = reserved.get(number, {})
@@ -108,6 +108,8 @@ def _give_back(nodes: Nodes, block: Block) -> None:
 
 
 class MemoryManager:
+    """Tracks memory and huge page allocations per NUMA node."""
+
     def __init__(self, machine: Topology, reserved: Reserved) -> None:
         self._fresh = fresh(machine, reserved)
         self.nodes = fresh(machine, reserved)
@@ -115,7 +117,10 @@ class MemoryManager:
         self._reusable: dict[tuple[int, str], int] = {}
 
     def restore(self, nodes: Nodes, given: Given) -> None:
-        """What an earlier kubelet has given. Raises: StateMismatch."""
+        """Validates and restores checkpointed assignments.
+
+        Raises: StateMismatch.
+        """
         if not nodes and not given:
             return
         if not nodes:
@@ -157,7 +162,7 @@ class MemoryManager:
         self._reusable = {}
 
     def hints(self, sizes: Mapping[str, int]) -> Mapping[str, list[Hint]]:
-        """The same for every kind of memory."""
+        """Returns the topology hints, which are the same for all memory resources."""
         least, found = len(self.nodes), []
         for mask in masks(self.nodes) if sizes else ():
             tables = {name: self._tables(mask, name) for name in sizes}
@@ -176,7 +181,7 @@ class MemoryManager:
         return [one[name] for one in maps if name in one]
 
     def _mixes(self, mask: int) -> bool:
-        """Whether a node of them already gives in another way."""
+        """Whether a NUMA node in the mask already belongs to a different group."""
         group = nodes_of(mask)
         if len(group) == 1:
             return len(self.nodes[group[0]].cells) > 1
@@ -195,7 +200,10 @@ class MemoryManager:
         *,
         lasting: bool,
     ) -> None:
-        """``earlier``: init containers that are over when this one starts. Raises: Refused."""
+        """Allocates a container's memory. ``earlier`` names the init containers that finish before it starts.
+
+        Raises: Refused.
+        """
         if not sizes:
             return
         mask = self._place(sizes, near)
@@ -207,7 +215,7 @@ class MemoryManager:
         self.given.setdefault(uid, {})[name] = blocks
 
     def _place(self, sizes: Mapping[str, int], near: Hint) -> int:
-        """The nodes near the container's other things, and more of them where those have too little."""
+        """Returns the hinted NUMA nodes, extended if they have too little memory."""
         hints, preferred, mask = self.hints(sizes).get("memory", []), near.preferred, near.nodes
         if mask is None:
             best = _best(hints)
@@ -235,7 +243,7 @@ class MemoryManager:
         self._reusable[mask, block.type] = max(0, there - block.size) if lasting else max(there, block.size)
 
     def _take_over(self, uid: str, block: Block, earlier: Iterable[str]) -> None:
-        """What a container has of earlier ones is written down once: the sum is what the pod has."""
+        """Deducts reused memory from the init containers' blocks, so that it is counted only once."""
         left = block.size
         for name in earlier:
             for other in self.given.get(uid, {}).get(name, ()):
@@ -246,7 +254,7 @@ class MemoryManager:
 
 
 def _best(hints: Iterable[Hint]) -> Hint | None:
-    """A preferred one, on few nodes with low numbers."""
+    """Picks a hint: preferred first, then fewest nodes, then lowest node numbers."""
 
     def key(hint: Hint) -> tuple[bool, int, int]:
         return not hint.preferred, (hint.nodes or 0).bit_count(), hint.nodes or 0
@@ -255,7 +263,7 @@ def _best(hints: Iterable[Hint]) -> Hint | None:
 
 
 def _summary(nodes: Nodes) -> dict[int, object]:
-    """What must be as expected: within a group of nodes it may lie otherwise."""
+    """Reduces the state to comparable values. The distribution within a group may differ."""
     found: dict[int, object] = {}
     for number, node in nodes.items():
         group = [nodes[one].memory_map for one in node.cells if one in nodes]

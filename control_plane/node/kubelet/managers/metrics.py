@@ -57,7 +57,7 @@ def show_cpus(shared: int, given: Mapping[str, Mapping[str, Collection[int]]]) -
 
 @contextlib.contextmanager
 def pinning(counters: Pinning, wanted: object) -> Iterator[None]:
-    """Around the giving of something that is then a container's alone, if anything is ``wanted``."""
+    """Counts a pinning request, if anything is ``wanted``, and its failure."""
     if wanted:
         counters[0].inc()
     try:

@@ -1,5 +1,6 @@
-"""Gives each container of a new pod its devices, processors and memory, near each other where the policy says
-so; writes down whose they are, and has the runtime move the containers that share the rest.
+"""Allocates NUMA-aligned devices, CPUs and memory at pod admission.
+
+It also checkpoints the assignments and updates the cpusets of containers in the shared pool.
 
 Source: kubernetes pkg/kubelet/cm/topologymanager/scope*.go, pkg/kubelet/cm/cpumanager/cpu_manager.go,
 pkg/kubelet/cm/internal_container_lifecycle_linux.go.
@@ -42,7 +43,7 @@ _MISALIGNED: Final = Refused("Resources cannot be allocated with Topology locali
 
 
 class ManagedPlacement(plain.Placement):
-    """``reserved``: what pods cannot have of the machine; ``root``: where the kernel tells of it."""
+    """Coordinates the resource managers. ``reserved`` is unavailable to pods, and ``root`` is in sysfs."""
 
     def __init__(
         self,
@@ -55,7 +56,10 @@ class ManagedPlacement(plain.Placement):
         reserved: Mapping[str, str],
         root: str = topology.ROOT,
     ) -> None:
-        """Raises: UsageError."""
+        """Reads the topology and restores the checkpoints.
+
+        Raises: UsageError.
+        """
         super().__init__(device_manager)
         self._options = options
         self._config = options.config
@@ -108,7 +112,10 @@ class ManagedPlacement(plain.Placement):
         return f"; drain this node and delete {path} before restarting the kubelet"
 
     def _save(self) -> None:
-        """Raises: UsageError: a restart would give away what containers have."""
+        """Writes the checkpoints, without which a restart would allocate resources twice.
+
+        Raises: UsageError.
+        """
         try:
             if self._cpus is not None:
                 checkpoint.write_cpus(self._path(checkpoint.CPU_FILE), self._cpus)
@@ -147,7 +154,7 @@ class ManagedPlacement(plain.Placement):
             manager.begin(uid)
 
     def _collect(self, uid: str = "") -> None:
-        """What pods had that are over can be had again."""
+        """Frees the allocations of terminated pods."""
         present = self._present()
         if present is not None:
             for manager in self._managers:
@@ -159,7 +166,10 @@ class ManagedPlacement(plain.Placement):
             self._begin(uid)
 
     async def _give(self, pod: v1.Pod, reusable: devices.Reusable) -> None:
-        """Raises: Refused, PluginFailed."""
+        """Allocates resources to each container of a pod.
+
+        Raises: Refused, PluginFailed.
+        """
         whole = self._config.topology_manager_scope == "pod"
         place = self._merge(self._hints_of_pod(pod)) if whole else hints.UNASKED
         earlier: list[str] = []
@@ -179,7 +189,10 @@ class ManagedPlacement(plain.Placement):
                 earlier.append(name)
 
     def _merge(self, given: Iterator[hints.Hints]) -> hints.Hint:
-        """Raises: Refused."""
+        """Merges hints, and rejects an alignment that the policy does not admit.
+
+        Raises: Refused.
+        """
         if self._merger is None:
             return hints.UNASKED
         place, good = self._merger.merge(given)
@@ -219,7 +232,7 @@ class ManagedPlacement(plain.Placement):
             self._end_earlier(pod, name)
 
     def _end_earlier(self, pod: v1.Pod, name: str) -> None:
-        """Memory of init containers that are over is for other pods."""
+        """Frees the memory of the init containers that have finished before container ``name``."""
         assert self._memory is not None
         for container in pod_util.init_containers(pod):
             if container["name"] == name:
@@ -262,7 +275,7 @@ class ManagedPlacement(plain.Placement):
         )
 
     async def _move(self) -> None:
-        """Tells the runtime where running containers belong, if it is elsewhere than they were told."""
+        """Updates the cpuset of each running container whose assignment has changed."""
         assert self._cpus is not None
         for uid in self._present() or ():
             for container in self._status.get(uid).running:
@@ -278,7 +291,7 @@ class ManagedPlacement(plain.Placement):
                 else:
                     self._told[key] = mine
 
-    # ---- what others are told
+    # ---- queries
 
     def cpus_of(self, uid: str, name: str) -> Collection[int]:
         return self._cpus.given.get(uid, {}).get(name, ()) if self._cpus is not None else ()

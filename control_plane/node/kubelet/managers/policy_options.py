@@ -1,4 +1,4 @@
-"""What the configuration says of the managers, read with upstream's rules.
+"""Parses and validates the resource managers' options by upstream's rules.
 
 Source: kubernetes pkg/kubelet/cm/{cpumanager,topologymanager}/policy_options.go,
 pkg/kubelet/cm/memorymanager/memory_manager.go (validateReservedMemory).
@@ -35,7 +35,10 @@ def _switch(name: str, text: str) -> bool:
 
 
 def of_cpus(given: Mapping[str, str]) -> frozenset[str]:
-    """Those that are switched on. Raises: ValueError."""
+    """Returns the enabled CPU Manager policy options.
+
+    Raises: ValueError.
+    """
     for name in given:
         if name in _CPUS_ALPHA:
             raise ValueError(
@@ -53,7 +56,10 @@ def of_cpus(given: Mapping[str, str]) -> frozenset[str]:
 
 
 def merger(config: KubeletConfiguration, machine: Topology) -> hints.Merger | None:
-    """None: no policy asks for things to be near each other. Raises: ValueError."""
+    """Builds the hint merger, or returns None for the Topology Manager policy ``none``.
+
+    Raises: ValueError.
+    """
     if config.topology_manager_policy == "none":
         return None
     closest, most = False, _MOST_NODES
@@ -76,7 +82,10 @@ def merger(config: KubeletConfiguration, machine: Topology) -> hints.Merger | No
 def reserved_memory(
     config: KubeletConfiguration, machine: Topology, reserved: Mapping[str, str]
 ) -> memory.Reserved:
-    """``reserved``: in all, which must be what the nodes keep back together. Raises: ValueError."""
+    """Parses reservedMemory, whose sum over all NUMA nodes must equal ``reserved``.
+
+    Raises: ValueError.
+    """
     kept: dict[int, dict[str, int]] = {}
     total = {name: "0" for name in reserved if _is_memory(name)}
     for node, name, amount in _reservations(config):

@@ -1,6 +1,6 @@
-"""The machine as its processors and its memory lie: read once from ``/sys/devices/system``.
+"""Reads the CPU and NUMA topology from ``/sys/devices/system``.
 
-A *node* is a part of the memory with the processors that are near to it (NUMA). Sets of nodes are bit masks.
+In this package, "node" means NUMA node. Sets of nodes are bit masks.
 
 Source: google/cadvisor utils/sysinfo/sysinfo.go, kubernetes pkg/kubelet/cm/cpumanager/topology/topology.go.
 """
@@ -25,7 +25,7 @@ Level = Literal["node", "socket", "core", "cache"]
 
 
 class Cpu(msgspec.Struct, frozen=True):
-    """``core``: the lowest number of the processors that share one; ``cache``: the last one before memory."""
+    """A logical CPU's location. ``core`` is its lowest sibling's ID, and ``cache`` its last-level cache."""
 
     core: int
     socket: int
@@ -34,7 +34,7 @@ class Cpu(msgspec.Struct, frozen=True):
 
 
 class Node(msgspec.Struct, frozen=True, kw_only=True):
-    """``memory`` and ``pages``, which are huge ones by the resource's name, in bytes."""
+    """A NUMA node. ``memory`` and ``pages`` (huge pages by resource name) are in bytes."""
 
     memory: int = 0
     pages: Mapping[str, int] = {}
@@ -42,6 +42,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Topology(msgspec.Struct, frozen=True):
+    """The machine's logical CPUs and NUMA nodes by ID."""
+
     cpus: Mapping[int, Cpu]
     nodes: Mapping[int, Node]
 
@@ -54,14 +56,14 @@ class Topology(msgspec.Struct, frozen=True):
         return len(self.cpus) // len(self.groups("core", self.cpus))
 
     def groups(self, level: Level, cpus: Iterable[int]) -> dict[int, set[int]]:
-        """Processors by what they belong to."""
+        """Groups CPUs by a topology level."""
         found: dict[int, set[int]] = {}
         for cpu in cpus:
             found.setdefault(getattr(self.cpus[cpu], level), set()).add(cpu)
         return found
 
     def near(self, mask: int, cpus: Iterable[int]) -> CpuSet:
-        """Those that belong to one of the nodes."""
+        """Returns the CPUs that belong to the NUMA nodes in ``mask``."""
         return frozenset(cpu for cpu in cpus if mask >> self.cpus[cpu].node & 1)
 
 
@@ -74,14 +76,14 @@ def nodes_of(mask: int) -> list[int]:
 
 
 def masks(nodes: Iterable[int]) -> Iterator[int]:
-    """All sets of nodes but the empty one, small ones first."""
+    """Yields all non-empty sets of nodes, smallest first."""
     known = sorted(nodes)
     for size in range(1, len(known) + 1):
         yield from map(mask_of, combinations(known, size))
 
 
 def read(memory: int, root: str = ROOT) -> Topology:
-    """``memory`` in bytes, for a kernel that does not part it."""
+    """Reads the topology. ``memory`` is the size in bytes to use if the kernel reports no NUMA nodes."""
     system = pathlib.Path(root)
     near: dict[int, int] = {}
     nodes: dict[int, Node] = {}
@@ -122,7 +124,7 @@ def _cache(folder: pathlib.Path, socket: int) -> int:
 
 
 def _read(path: pathlib.Path) -> str:
-    """Empty where the kernel does not tell."""
+    """Reads a sysfs file, or returns an empty string if it is unavailable."""
     with contextlib.suppress(OSError):
         return path.read_text(encoding="ascii", errors="replace").strip()
     return ""

@@ -1,1 +1,1 @@
-"""The Node object and its Lease: what this machine is, can give, and how it does."""
+"""Node-level duties: the Node object and Lease, pod admission, and systemd integration."""

@@ -1,4 +1,4 @@
-"""Whether a pod bound to this node may run here. Pure.
+"""Decides whether a pod that is bound to this node may run here.
 
 Source: kubernetes pkg/kubelet/lifecycle/predicate.go, pkg/kubelet/eviction/eviction_manager.go (Admit),
 pkg/kubelet/sysctl (allowlist.go, safe_sysctls.go).
@@ -13,9 +13,9 @@ from control_plane.api import meta, node_affinity, quantity, tolerations, v1
 from control_plane.node.kubelet import pod_util, resources
 
 Rejection = tuple[str, str]
-"""reason, message"""
+"""The reason and message."""
 
-#: Kernel settings that one pod can have of its own without harm to others.
+#: Sysctls that a pod can set without affecting other pods.
 SAFE_SYSCTLS = (
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -41,8 +41,11 @@ def check(
     pressure: Mapping[str, bool],
     unsafe_sysctls: Sequence[str] = (),
 ) -> Rejection | None:
-    """None for yes. ``others``: the pods that already run here; ``unsafe_sysctls``: names, or beginnings with
-    a ``*``, that are allowed beside the safe ones."""
+    """Returns why a pod is rejected, or None.
+
+    ``others`` are the pods already admitted. ``unsafe_sysctls`` lists further allowed names, or prefixes
+    ending in ``*``.
+    """
     critical = pod_util.is_critical(pod)
     chosen_by = None if pod_util.is_static(pod) else node
     return (
@@ -57,7 +60,7 @@ def check(
 
 
 def lacking(pod: v1.Pod, *, strict_groups: bool, apparmor: bool) -> Rejection | None:
-    """Protection that a pod asks for, and that runtime or kernel would leave out without a word."""
+    """Rejects a pod whose security settings the runtime or kernel would silently ignore."""
     context = pod_util.spec_of(pod).get("securityContext") or {}
     if context.get("supplementalGroupsPolicy") == "Strict" and not strict_groups:
         text = "SupplementalGroupsPolicy=Strict is not supported in this node"
@@ -72,7 +75,7 @@ def lacking(pod: v1.Pod, *, strict_groups: bool, apparmor: bool) -> Rejection | 
 def resize(
     pod: v1.Pod, others: Sequence[v1.Pod], allocatable: Mapping[str, str], problem: str = ""
 ) -> Rejection | None:
-    """Whether a running pod may have the resources it asks for now; ``problem``: why it may have none.
+    """Returns why a resize is deferred or infeasible, or None. A ``problem`` makes it infeasible.
 
     Source: allocation/handlers.go.
     """
@@ -158,7 +161,7 @@ def _fits(pod: v1.Pod, others: Sequence[v1.Pod], allocatable: Mapping[str, str])
         for name, amount in resources.pod_requests(pod_util.without_claimed(other)).items():
             used[name] = used.get(name, Fraction(0)) + amount
     for name, amount in resources.pod_requests(pod_util.without_claimed(pod)).items():
-        # What the node does not know (an extended resource of the cluster's) is not its to refuse.
+        # Ignore resources that the node does not advertise, such as cluster-level extended resources.
         if name in room and amount > 0 and amount + used.get(name, Fraction(0)) > room[name]:
             return _out_of(name, amount, used.get(name, Fraction(0)), room[name])
     return None

@@ -44,7 +44,7 @@ BUS: Final = Object("org.freedesktop.DBus", "/org/freedesktop/DBus", "org.freede
 
 
 class Message(msgspec.Struct, frozen=True):
-    """``reply_to``: the serial of the call that it answers. ``values``: its arguments."""
+    """A decoded message with its arguments (``values``). ``reply_to`` is the serial of the call."""
 
     kind: int
     member: str
@@ -105,7 +105,10 @@ def decode(data: bytes) -> tuple[Message, int] | None:
 
 
 def _system_bus() -> str:
-    """The address of its socket. Raises: DBusError."""
+    """Returns the address of the system bus socket.
+
+    Raises: DBusError.
+    """
     address = os.environ.get("DBUS_SYSTEM_BUS_ADDRESS") or _SYSTEM_BUS
     try:
         return str(bus.get_bus(address))
@@ -167,7 +170,7 @@ class Bus:
             raise DBusError(f"{self._path} refused the connection: {line.decode(errors='replace')}")
 
     async def call(self, to: Object, member: str, signature: str = "", body: bytes = b"") -> Message:
-        """The reply. Signals that arrive meanwhile are kept for ``signals``."""
+        """Calls a method and returns the reply. Signals that arrive meanwhile are queued for ``signals``."""
         self._serial += 1
         request = call(self._serial, to, member, signature, body)
         async with self._deadline(member):

@@ -1,8 +1,7 @@
-"""Keeps within what the node has for them (``enforceNodeAllocatable``) all pods together, the services of the
-system, and Kubernetes' own.
+"""Applies ``enforceNodeAllocatable`` to the cgroups of pods, system daemons and Kubernetes daemons.
 
-Without the first, pods get no more of busy processors than any one service of the system, and memory that is
-reserved for the system is theirs until eviction begins.
+Without it, all pods together get the CPU weight of one system service, and can use reserved memory until
+eviction starts.
 
 Source: kubernetes pkg/kubelet/cm/node_container_manager_linux.go.
 """
@@ -27,7 +26,9 @@ _PODS: Final = ("kubepods",)
 def limits(
     cpus: int, memory: int, reserved: Mapping[str, Fraction], *, enforced: bool
 ) -> resources.CgroupLimits:
-    """``reserved``: for the system and the kubelet; eviction keeps memory beyond that free."""
+    """Returns the kubepods limits. ``reserved`` covers system and kube reservations, not eviction
+    thresholds.
+    """
     kept = reserved if enforced else {}
     milli = resources.milli(cpus - kept.get("cpu", Fraction(0)))
     left = resources.whole(memory - kept.get("memory", Fraction(0)))
@@ -43,7 +44,7 @@ def reserved(*parts: Mapping[str, str]) -> dict[str, Fraction]:
 
 
 def of_services(kept: Mapping[str, str], *, compressible: bool) -> resources.CgroupLimits:
-    """What is reserved, as limits. ``compressible``: of processors alone, for whose want nobody dies."""
+    """Converts a reservation to cgroup limits. ``compressible`` limits only CPU, which kills no process."""
     amounts = {name: quantity.parse(text) for name, text in kept.items()}
     shares = resources.cpu_shares(resources.milli(amounts["cpu"])) if "cpu" in amounts else None
     memory, pids = (
@@ -56,7 +57,10 @@ def of_services(kept: Mapping[str, str], *, compressible: bool) -> resources.Cgr
 async def limit_services(
     config: KubeletConfiguration, manager: cgroups.CgroupManager, record: Callable[[str, str, str], None]
 ) -> None:
-    """Raises: UsageError: a cgroup is not there, or cannot be limited."""
+    """Limits the system-reserved and kube-reserved cgroups.
+
+    Raises: UsageError if a cgroup is missing or cannot be limited.
+    """
     manager = manager.on_top()
     for kind, kept, path in (
         ("system", config.system_reserved, config.system_reserved_cgroup),
@@ -83,7 +87,7 @@ async def enforce(
     clock: Clock,
     record: Callable[[str, str, str], None],
 ) -> None:
-    """Returns when it is done. Pods that use more than they shall have are evicted first."""
+    """Limits the kubepods cgroup. It retries, because eviction may first have to reduce the usage."""
     told = ""
     while True:
         try:

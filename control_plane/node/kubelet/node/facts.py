@@ -1,4 +1,4 @@
-"""Gathers what the node is and can give from the parts of the kubelet that know it.
+"""Collects the inputs of the node status from the kubelet's components.
 
 Source: kubernetes pkg/kubelet/kubelet_node_status.go (defaultNodeStatusFuncs).
 """
@@ -23,12 +23,14 @@ from control_plane.node.kubelet.runtime.health import RuntimeHealth
 log = logging.getLogger(__name__)
 
 _MAX_NAMES: Final = 5
-#: A runtime that says nothing is a reason to tell of the node, and not to be silent too.
+#: An unresponsive runtime must not block node status updates.
 _IMAGES_SECONDS: Final = 10.0
 
 
 class NodeFacts:
-    """``problems``: why the node is not ready; ``own_node``: its object as last seen."""
+    """Builds ``status.Input``. ``problems`` returns why the node is not ready, and ``own_node`` the cached
+    Node.
+    """
 
     def __init__(
         self,
@@ -64,7 +66,7 @@ class NodeFacts:
             most = min(most, config.pods_per_core * self._machine.cpus)
         return status.Input(
             name=options.node_name,
-            # Which of them a cloud's machine goes by is its controller's to say, or the operator's.
+            # With an external cloud provider, its controller or the administrator chooses the addresses.
             addresses=self._addresses if options.node_ips or not options.external_cloud else (),
             hostname=options.node_name,
             machine=self._machine,
@@ -89,7 +91,10 @@ class NodeFacts:
         )
 
     def check(self) -> None:
-        """Raises: UsageError: more is reserved than there is."""
+        """Checks that the reservations do not exceed the capacity.
+
+        Raises: UsageError.
+        """
         if excess := status.excess(self._now(())):
             raise UsageError(f"kubelet: invalid Node Allocatable configuration. {excess}")
 
@@ -97,7 +102,7 @@ class NodeFacts:
         return status.allocatable(self._now(()))
 
     async def with_images(self, old_conditions: Sequence[v1.NodeCondition]) -> status.Input:
-        """All that the node's status tells."""
+        """Returns the status inputs with a refreshed image list."""
         most = self._options.config.node_status_max_images
         try:
             async with asyncio.timeout(_IMAGES_SECONDS):

@@ -1,4 +1,4 @@
-"""The node's Lease in kube-node-lease: the heartbeat that the control plane looks at.
+"""Maintains the node's heartbeat Lease in kube-node-lease.
 
 Source: k8s.io/component-helpers/apimachinery/lease/controller.go.
 """
@@ -22,7 +22,7 @@ _MAX_RETRY = 7.0
 
 
 class LeaseKeeper:
-    """Renews every quarter of the duration; ``node_uid`` gives the owner's uid once it is known."""
+    """Renews the Lease every quarter of its duration. ``node_uid`` returns the owner's UID once known."""
 
     def __init__(
         self, client: rest.Client, clock: Clock, name: str, duration_seconds: int, node_uid: Callable[[], str]
@@ -40,7 +40,7 @@ class LeaseKeeper:
             await self._clock.sleep(self._duration * 0.25 * random.uniform(1.0, 1.04))
 
     async def renew(self) -> None:
-        """As often as it takes."""
+        """Renews the Lease, retrying until it succeeds."""
         pause = _FIRST_RETRY
         while True:
             try:

@@ -1,4 +1,4 @@
-"""Delays a shutdown of the machine, and learns of it, through systemd-logind.
+"""Detects and delays a system shutdown through systemd-logind.
 
 Source: systemd's inhibitor locks (org.freedesktop.login1(5)), kubernetes pkg/kubelet/nodeshutdown/systemd.
 """
@@ -26,7 +26,7 @@ _TRIES, _PAUSE = 20, 0.1
 
 
 class Logind:
-    """Each method raises OSError; a connection that has failed is closed."""
+    """A logind client. Its methods raise OSError, and a failed connection is closed."""
 
     def __init__(self, clock: Clock, *, bus: str = "", drop_in: str = _DROP_IN) -> None:
         self._clock, self._drop_in = clock, drop_in
@@ -42,7 +42,7 @@ class Logind:
         await self._bus.call(dbus.BUS, "AddMatch", "s", dbus.strings(match))
 
     async def longest(self) -> float:
-        """Seconds that logind waits for locks at most."""
+        """Returns logind's maximum inhibitor delay in seconds."""
         arguments = dbus.strings(_LOGIND.interface, "InhibitDelayMaxUSec")
         answer = await self._bus.call(_PROPERTIES, "Get", "ss", arguments)
         _, microseconds = answer.values[0]
@@ -64,7 +64,7 @@ class Logind:
         return longest
 
     async def hold(self) -> None:
-        """From now on a shutdown waits for ``let_go``."""
+        """Takes an inhibitor lock, which delays shutdown until ``let_go``."""
         arguments = dbus.strings("shutdown", "kubelet", "Kubelet needs time to handle node shutdown", "delay")
         await self._bus.call(_LOGIND, "Inhibit", "ssss", arguments)
         self.let_go()
@@ -77,7 +77,7 @@ class Logind:
             self._lock = -1
 
     async def shutdowns(self) -> AsyncIterator[bool]:
-        """True: the machine goes down; False: it does not any more."""
+        """Yields True when a shutdown starts and False when it is cancelled."""
         async for signal in self._bus.signals():
             if signal.member == "PrepareForShutdown":
                 yield bool(signal.values[0])

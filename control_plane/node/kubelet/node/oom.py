@@ -1,6 +1,6 @@
-"""Tells when the kernel has killed a process because the whole machine was out of memory.
+"""Reports system-wide OOM kills as node events.
 
-A container that is over its own limit is no business of the node's: its end says OOMKilled.
+A container that exceeds its own limit is not reported here. Its status shows OOMKilled.
 
 Source: kubernetes pkg/kubelet/oom/oom_watcher_linux.go, google/cadvisor utils/oomparser; /dev/kmsg:
 Documentation/ABI/testing/dev-kmsg.
@@ -23,13 +23,13 @@ _KILLED: Final = re.compile(r"Out of memory(?: \([^)]*\))?: Killed process (\d+)
 
 
 def victim(record: str) -> tuple[str, int] | None:
-    """Name and id of the process that a record of the kernel's log tells the end of."""
+    """Returns the name and PID of the killed process in a kernel log record, or None."""
     found = _KILLED.match(record.partition(";")[2])
     return (found[2], int(found[1])) if found else None
 
 
 class OomWatcher:
-    """``record``: an event about the node."""
+    """Watches the kernel log for OOM kills and passes node events to ``record``."""
 
     def __init__(self, record: Callable[[str, str, str], None]) -> None:
         self._record = record
@@ -60,7 +60,7 @@ class OomWatcher:
             except BlockingIOError:
                 return
             except BrokenPipeError:
-                # Records were overwritten before we came to them: the next read gives the oldest there is.
+                # Unread records were overwritten. The next read returns the oldest remaining one.
                 continue
             killed = victim(record)
             if killed is not None:

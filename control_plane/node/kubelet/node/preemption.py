@@ -1,6 +1,6 @@
-"""Which pods must end for a critical one that has no room. Pure.
+"""Chooses the pods to preempt when a critical pod does not fit.
 
-As few as will do, and with as small requests; BestEffort pods before Burstable ones, Guaranteed ones last.
+It prefers few victims with small requests, in the order BestEffort, Burstable, Guaranteed.
 
 Source: kubernetes pkg/kubelet/preemption/preemption.go.
 """
@@ -21,7 +21,7 @@ Amounts = dict[str, Fraction]
 
 
 class NoVictims(Exception):
-    """Whoever ended, there would be no room."""
+    """No set of preemptible pods would free enough resources."""
 
 
 def _requests(pod: v1.Pod) -> Amounts:
@@ -29,7 +29,7 @@ def _requests(pod: v1.Pod) -> Amounts:
 
 
 def missing(pod: v1.Pod, others: Sequence[v1.Pod], allocatable: Mapping[str, str]) -> Amounts:
-    """How much of each resource the node has too little for the pod beside the others."""
+    """Returns the shortfall of each resource if the pod were added to ``others``."""
     used = [_requests(other) for other in others]
     found = {}
     for name, wanted in _requests(pod).items():
@@ -40,13 +40,16 @@ def missing(pod: v1.Pod, others: Sequence[v1.Pod], allocatable: Mapping[str, str
 
 
 def victims(pod: v1.Pod, others: Sequence[v1.Pod], short: Amounts) -> list[v1.Pod]:
-    """``short``: what is ``missing``. Raises: NoVictims."""
+    """Returns the pods to preempt to cover the shortfall ``short``.
+
+    Raises: NoVictims.
+    """
     weaker = [other for other in others if _may_end_for(pod, other)]
     if left := _after(short, weaker):
         raise NoVictims(f"no set of running pods found to reclaim resources: {', '.join(left)}")
     chosen: list[v1.Pod] = []
     for rank, qos in enumerate(_CLASSES):
-        # Only what the lesser classes cannot give together.
+        # Take from this QoS class only what the lower classes cannot free.
         lesser = [other for other in weaker if pod_util.qos_class(other) in _CLASSES[rank + 1 :]]
         mine = [other for other in weaker if pod_util.qos_class(other) == qos]
         chosen += _nearest(mine, _after(short, [*lesser, *chosen]))
@@ -61,7 +64,7 @@ def _may_end_for(pod: v1.Pod, other: v1.Pod) -> bool:
 
 
 def _after(short: Amounts, gone: Sequence[v1.Pod]) -> Amounts:
-    """What is still missing when these pods have ended."""
+    """Returns the shortfall that remains after removing these pods."""
     freed = [_requests(one) for one in gone]
     left = {
         name: amount - sum((one.get(name, Fraction(0)) for one in freed), Fraction(0))
@@ -71,7 +74,7 @@ def _after(short: Amounts, gone: Sequence[v1.Pod]) -> Amounts:
 
 
 def _nearest(pods: Sequence[v1.Pod], short: Amounts) -> list[v1.Pod]:
-    """Those that come nearest to what is missing, one after the other until nothing is."""
+    """Repeatedly picks the pod whose requests are closest to the shortfall, until it is covered."""
     left, chosen = list(pods), []
 
     def distance(pod: v1.Pod) -> tuple[Fraction, Fraction, Fraction]:

@@ -1,5 +1,4 @@
-"""The Node object: computed (pure) from facts, registered once, its status sent when it changes and now and
-then.
+"""Computes the Node object and its status. ``status_updater`` sends them to the API server.
 
 Source: kubernetes pkg/kubelet/kubelet_node_status.go, pkg/kubelet/nodestatus/setters.go.
 """
@@ -20,7 +19,7 @@ from control_plane.node.kubelet import machine as machines
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 
 VERSION: Final = "v1.37.0"
-#: What this kubelet can do beyond the oldest one that its cluster may have (KEP-5328).
+#: Features that the oldest kubelet within the version skew may lack (KEP-5328).
 DECLARED_FEATURES: Final = (
     "InPlacePodLevelResourcesVerticalScaling",
     "InPlacePodVerticalScalingInitContainers",
@@ -31,13 +30,18 @@ _HEARTBEAT_FIELDS: Final = ("lastHeartbeatTime",)
 
 
 class Image(msgspec.Struct, frozen=True):
+    """A container image on the node, with its size in bytes."""
+
     names: tuple[str, ...]
     size: int
 
 
 class Input(msgspec.Struct, frozen=True, kw_only=True):
-    """All that a node's status says. ``devices``: of each resource, how many there are, and can be had.
-    ``strict_groups``: whether the runtime knows pods' ``supplementalGroupsPolicy``."""
+    """The inputs of the node status.
+
+    ``devices`` holds capacity and allocatable by resource. ``strict_groups`` is whether the runtime supports
+    ``supplementalGroupsPolicy``.
+    """
 
     name: str
     addresses: tuple[str, ...]
@@ -94,13 +98,13 @@ def capacity(given: Input) -> dict[str, str]:
 
 
 def extended(node: v1.Node | None) -> dict[str, str]:
-    """Resources that somebody has written into the node's capacity: what they say stands."""
+    """Returns the extended resources in the node's capacity, which status updates must preserve."""
     capacity_ = ((node or {}).get("status") or {}).get("capacity") or {}
     return {name: amount for name, amount in capacity_.items() if validation_names.is_extended_resource(name)}
 
 
 def excess(given: Input) -> str:
-    """What is reserved and not there."""
+    """Describes the reservations that exceed the capacity."""
     there = capacity(given)
     return " ".join(
         f'Resource "{name}" has a reservation of {kept} but capacity of {there[name]}. '
@@ -117,7 +121,7 @@ def allocatable(given: Input) -> dict[str, str]:
     for name, amount in capacity(given).items():
         reserved = given.reserved.get(name)
         if name == "memory" and pages:
-            # Nobody else can have it, used or not.
+            # Huge pages are unavailable as regular memory, even when unused.
             reserved = str(math.ceil(quantity.parse(reserved or "0")) + pages)
         if reserved is None:
             result[name] = amount
@@ -157,7 +161,7 @@ def status(given: Input) -> v1.NodeStatus:
         },
         "images": [{"names": list(image.names), "sizeBytes": image.size} for image in given.images],
         "declaredFeatures": list(DECLARED_FEATURES),
-        # None takes the field away.
+        # In a patch, None removes the field.
         "volumesInUse": cast("list[str]", list(given.volumes_in_use) or None),
     }
     result["features"] = {"supplementalGroupsPolicy": given.strict_groups}
@@ -167,7 +171,7 @@ def status(given: Input) -> v1.NodeStatus:
 
 
 def handlers(found: Mapping[str, cri.RuntimeHandlerFeatures]) -> tuple[v1.NodeRuntimeHandler, ...]:
-    """What the runtime tells of its handlers; the default one has no name."""
+    """Converts the runtime handlers' features. The default handler has an empty name."""
     return tuple(
         {
             "name": name,
@@ -231,7 +235,7 @@ def changed(old: v1.NodeStatus, new: v1.NodeStatus) -> bool:
 
 
 def label_of_host(name: str) -> str:
-    """Scheduling tells nodes by this label. Its value has at most 63 characters, a node's name 253."""
+    """Shortens a node name (up to 253 characters) to a unique hostname label (up to 63)."""
     if len(name) <= _MAX_LABEL:
         return name
     digest = hashlib.sha256(name.encode()).hexdigest()[:8]
@@ -241,7 +245,7 @@ def label_of_host(name: str) -> str:
 def node_object(
     given: Input, labels: Mapping[str, str], taints: Sequence[v1.Taint], annotations: Mapping[str, str]
 ) -> v1.Node:
-    """What this node registers as."""
+    """Builds the Node object to register."""
     base = {
         "beta.kubernetes.io/arch": given.machine.architecture,
         "beta.kubernetes.io/os": "linux",

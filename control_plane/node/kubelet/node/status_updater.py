@@ -1,7 +1,7 @@
-"""Registers the node and keeps its status in the API true.
+"""Registers the node and keeps its status up to date.
 
-The status is computed every few seconds, at once when something important changes, and sent when it differs
-from what was sent last or when the report is due.
+The status is computed every few seconds and on important changes. It is sent if it has changed or a periodic
+report is due.
 
 Source: kubernetes pkg/kubelet/kubelet_node_status.go (registerWithAPIServer, tryUpdateNodeStatus).
 """
@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 _FIRST_RETRY: Final = 0.2
 _MAX_RETRY: Final = 2.0
-#: Reasons of the events that tell of a condition's new status.
+#: Event reasons for condition transitions.
 _EVENTS: Final = {
     ("MemoryPressure", "True"): "NodeHasInsufficientMemory",
     ("MemoryPressure", "False"): "NodeHasSufficientMemory",
@@ -36,8 +36,11 @@ _EVENTS: Final = {
 
 
 class NodeKeeper:
-    """``compute`` gathers the facts; ``changed`` is set when something that the status shows is different.
-    ``provided_ips``: what a cloud's controller shall take for the node's first addresses."""
+    """Registers the Node and patches its status.
+
+    ``compute`` collects the inputs, and setting ``changed`` triggers an update. ``provided_ips`` are the
+    primary addresses for a cloud controller to use.
+    """
 
     def __init__(
         self,
@@ -73,15 +76,15 @@ class NodeKeeper:
         self._changed = changed
         self.registered = False
         self.uid = ""
-        """The Node object's, as last registered."""
+        """The Node's UID at the last registration."""
 
     def updated(self, old: v1.Node, new: v1.Node) -> None:
-        """The Node object has changed in the API."""
+        """Triggers a status update if the Node's extended resources have changed."""
         if node_status.extended(old) != node_status.extended(new):
             self._changed.set()
 
     def deleted(self, _: v1.Node) -> None:
-        """The Node object has gone from the API: register again."""
+        """Triggers a new registration after the Node was deleted."""
         self.registered = False
         self._changed.set()
 
@@ -141,7 +144,7 @@ class NodeKeeper:
         self._on_registered(node)
 
     async def _fix_metadata(self, node: v1.Node) -> None:
-        """What follows from the machine is put right on a node that is there already."""
+        """Updates the kubelet's default labels and annotations on an existing Node."""
         facts = await self._compute(())
         wanted = node_status.node_object(facts, {}, (), {})["metadata"]["labels"]
         patch = {
@@ -155,7 +158,7 @@ class NodeKeeper:
         facts = await self._compute(self._sent.get("conditions") or ())
         fresh = node_status.status(facts)
         if facts.external_cloud and self._sent.get("addresses"):
-            # The cloud's controller knows them better.
+            # The cloud controller owns the addresses.
             fresh["addresses"] = self._sent["addresses"]
         now = self._clock.monotonic()
         due = now - self._sent_at >= self._report_seconds or not self._sent_at
@@ -165,7 +168,7 @@ class NodeKeeper:
             key: value for key, value in fresh.items() if key != "conditions" and self._sent.get(key) != value
         }
         for side in ("capacity", "allocatable"):
-            # An extended resource that was taken from the capacity goes from both.
+            # Remove a deleted extended resource from both capacity and allocatable.
             gone = self._sent[side].keys() - fresh[side].keys() if self._sent.get(side) else ()
             if gone:
                 patch[side] = {**fresh[side], **dict.fromkeys(gone)}
@@ -185,7 +188,7 @@ class NodeKeeper:
 
 
 def news(name: str, before: v1.NodeStatus, now: v1.NodeStatus) -> list[tuple[str, str, str]]:
-    """Events (type, reason, message) for what two statuses of the node tell differently."""
+    """Returns events (type, reason, message) for the changes between two statuses."""
     found = []
     boot_id, known = now["nodeInfo"]["bootID"], (before.get("nodeInfo") or {}).get("bootID")
     if known and known != boot_id:
@@ -199,7 +202,7 @@ def news(name: str, before: v1.NodeStatus, now: v1.NodeStatus) -> list[tuple[str
 
 
 def _annotations(provided_ips: Sequence[str]) -> dict[str, str | None]:
-    """None takes one away."""
+    """Returns the kubelet's Node annotations. None removes an annotation."""
     return {
         "volumes.kubernetes.io/controller-managed-attach-detach": "true",
         "alpha.kubernetes.io/provided-node-ip": ",".join(provided_ips) or None,

@@ -1,5 +1,6 @@
-"""Keeps the system's own processes in cgroups: the kubelet (``kubeletCgroups``), and whatever is in none
-(``systemCgroups``), but for the kernel's threads and init.
+"""Moves the kubelet into ``kubeletCgroups``, and processes in the root cgroup into ``systemCgroups``.
+
+Kernel threads and init are not moved.
 
 Source: kubernetes pkg/kubelet/cm/container_manager_linux.go (ensureSystemCgroups,
 ensureProcessInContainerWithOOMScore).
@@ -27,7 +28,7 @@ _PROCESSES: Final = "cgroup.procs"
 
 
 class OwnCgroups:
-    """``kubelet``, ``system``: paths of cgroups, empty for none."""
+    """Keeps processes in the ``kubelet`` and ``system`` cgroups. An empty path disables either."""
 
     def __init__(
         self, kubelet: str, system: str, clock: Clock, root: str = "/sys/fs/cgroup", proc: str = "/proc"
@@ -37,7 +38,7 @@ class OwnCgroups:
         self._clock = clock
         self._root = root
         self._proc = proc
-        # Whatever driver pods have: these are no units of systemd's.
+        # These cgroups are not systemd units, whichever driver pods use.
         self._manager = cgroups.CgroupManager("cgroupfs", root=root)
 
     async def run(self) -> None:
@@ -54,7 +55,10 @@ class OwnCgroups:
             await self._clock.sleep(_LOOK_SECONDS)
 
     async def keep(self) -> None:
-        """Raises: CgroupError, OSError."""
+        """Moves the processes into their cgroups.
+
+        Raises: CgroupError, OSError.
+        """
         if self._system:
             for _ in range(_ROUNDS):
                 loose = self._loose()
@@ -65,13 +69,15 @@ class OwnCgroups:
             await self._join(self._kubelet, [os.getpid()])
 
     def _loose(self) -> list[int]:
-        """Processes in the topmost cgroup. 0 is one that this process cannot see, and to the kernel we
-        ourselves."""
+        """Lists the user processes in the root cgroup.
+
+        PID 0 stands for a process in another PID namespace. Writing it would move the kubelet itself.
+        """
         words = self._manager.at("devices", "/", _PROCESSES).split()
         return [pid for pid in map(int, words) if pid > 1 and not self._is_kernels(pid)]
 
     def _is_kernels(self, pid: int) -> bool:
-        """Or has ended."""
+        """Whether a process is a kernel thread or has exited."""
         try:
             os.readlink(f"{self._proc}/{pid}/exe")
         except FileNotFoundError:
@@ -93,6 +99,6 @@ class OwnCgroups:
 def _move(pids: Iterable[int], place: str) -> None:
     os.makedirs(place, exist_ok=True)
     for pid in pids:
-        # It may have ended.
+        # The process may have exited.
         with contextlib.suppress(ProcessLookupError), open(f"{place}/{_PROCESSES}", "a") as stream:
             stream.write(f"{pid}\n")

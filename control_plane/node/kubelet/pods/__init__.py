@@ -1,1 +1,1 @@
-"""Pods of this node: where they come from (``static``), and the task that runs each of them (``worker``)."""
+"""Pod sources, and the workers that run each pod."""

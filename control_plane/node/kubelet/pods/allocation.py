@@ -1,9 +1,8 @@
-"""What resources a pod has been given on this node, and how its running containers come to them.
+"""Tracks in-place pod resize through its desired, allocated and actuated stages.
 
-Three stages, each of which may lag behind the one before: the spec *asks*, the node *allocates* when there
-is room, and containers *get* it: in place, or by a restart where their resizePolicy says so. The last two
-survive a restart of the kubelet in a file of the pod's folder. Pods without resources cannot be resized and
-have no such file.
+The node allocates the desired resources when they fit. They are then actuated in place, or by a restart if
+the resizePolicy requires one. The last two stages are checkpointed in the pod's directory. Pods without
+resources cannot be resized and have no checkpoint.
 
 Source: kubernetes pkg/kubelet/allocation (allocation_manager.go, state), pkg/kubelet/kuberuntime
 (computePodResizeAction, doPodResizeAction), pkg/apis/core/types.go (PodResizePending, PodResizeInProgress).
@@ -28,17 +27,18 @@ log = logging.getLogger(__name__)
 
 _FILE: Final = "allocation.json"
 POD: Final = ""
-"""The key of the pod's own resources; the others are containers' names."""
+"""The key for pod-level resources. All other keys are container names."""
 
 Resources = dict[str, v1.ResourceRequirements]
 Fits = Callable[[v1.Pod], admission.Rejection | None]
-"""Why a pod, as it wants to be, cannot be had now: (Deferred or Infeasible, message)."""
+"""Returns why a resize does not fit (Deferred or Infeasible, and a message), or None."""
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True):
-    """``allocated`` is promised by the node, ``actuated`` is what the containers have.
+    """The checkpoint of allocated and actuated resources.
 
-    ``bounds``: the pod's own resources that a container goes by already, while others have those before."""
+    During a resize, ``bounds`` holds the pod-level resources already applied to each container.
+    """
 
     allocated: Resources
     actuated: Resources
@@ -69,7 +69,7 @@ def _reported(pod: v1.Pod) -> Resources:
 
 
 def with_resources(pod: v1.Pod, given: Resources) -> v1.Pod:
-    """The pod with other resources than its spec asks for."""
+    """Returns a copy of the pod with the ``given`` resources."""
     spec = pod_util.spec_of(pod).copy()
     for field in ("containers", "initContainers"):
         if spec.get(field):
@@ -83,7 +83,7 @@ def with_resources(pod: v1.Pod, given: Resources) -> v1.Pod:
 
 
 def same(left: v1.ResourceRequirements, right: v1.ResourceRequirements) -> bool:
-    """Whether two resources are equal by amount: 1000m of CPU are 1."""
+    """Compares resources by value, so that 1000m equals 1."""
     return _amounts(left) == _amounts(right)
 
 
@@ -98,7 +98,7 @@ def _amounts(given: v1.ResourceRequirements) -> dict[tuple[str, str], object]:
 def needs_restart(
     container: v1.Container, before: v1.ResourceRequirements, after: v1.ResourceRequirements
 ) -> bool:
-    """Whether a resource changes that the container's resizePolicy wants a restart for."""
+    """Whether the resizePolicy requires a restart for a changed resource."""
     old, new = _amounts(before), _amounts(after)
     changed = {
         name for side, name in old.keys() | new.keys() if old.get((side, name)) != new.get((side, name))
@@ -114,7 +114,7 @@ def _effective(of_pod: v1.ResourceRequirements, own: v1.ResourceRequirements) ->
 
 
 class Allocation:
-    """One pod's. ``adopt`` is called at the start of a sync, which then works with what it returns."""
+    """One pod's resource allocation. Each sync starts with ``adopt`` and uses the pod that it returns."""
 
     def __init__(self, pod: v1.Pod, folder: str) -> None:
         self._path = os.path.join(folder, _FILE)
@@ -128,7 +128,7 @@ class Allocation:
         return any(not same(asked[name], self._record.allocated.get(name, {})) for name in asked)
 
     def adopt(self, pod: v1.Pod, fits: Fits) -> v1.Pod:
-        """Allocates what the pod asks for if the node has it; the pod as it may run now."""
+        """Allocates the desired resources if they fit, and returns the pod with its allocation."""
         self.pending = fits(pod) if self._differs(pod) else None
         if self.pending is None and self._differs(pod):
             self._record = msgspec.structs.replace(self._record, allocated=resources_of(pod))
@@ -136,7 +136,7 @@ class Allocation:
         return self.view(pod)
 
     def view(self, pod: v1.Pod) -> v1.Pod:
-        """The pod with the resources that it has been given."""
+        """Returns the pod with its allocated resources."""
         return with_resources(pod, self._record.allocated) if self._differs(pod) else pod
 
     # ---- containers
@@ -147,7 +147,7 @@ class Allocation:
         return any(not same(wanted, actuated.get(name, {})) for name, wanted in allocated.items())
 
     def before(self, pod: v1.Pod) -> v1.Pod | None:
-        """The pod with the resources that its containers still have, while they differ."""
+        """Returns the pod with its actuated resources while a resize is in progress."""
         return with_resources(pod, self._record.actuated) if self.in_progress else None
 
     @property
@@ -157,7 +157,7 @@ class Allocation:
     def changes(
         self, pod: v1.Pod, runtime: state.PodRuntimeStatus
     ) -> tuple[dict[str, v1.Container], dict[str, str]]:
-        """Running containers to change in place, and names of those that must start anew; both by id."""
+        """Returns the containers to resize in place and the names of those to restart, both by ID."""
         in_place, restart = {}, {}
         for container in (*pod_util.containers(pod), *pod_util.init_containers(pod)):
             name = container["name"]
@@ -174,17 +174,17 @@ class Allocation:
         return in_place, restart
 
     def has(self, *names: str) -> None:
-        """These containers have got what is allocated to them."""
+        """Marks these containers' allocations as actuated."""
         given = {name: self._record.allocated[name] for name in names if name in self._record.allocated}
         bounds = {**self._record.bounds, **dict.fromkeys(given, self._record.allocated[POD])}
         actuated = {**self._record.actuated, **given}
         self._record = msgspec.structs.replace(self._record, actuated=actuated, bounds=bounds)
 
     def settle(self) -> None:
-        """Everything that runs has what is allocated; what starts later gets it anyway."""
+        """Marks the resize as complete. Containers that start later get the allocated resources."""
         self._record = msgspec.structs.replace(self._record, actuated=self._record.allocated, bounds={})
 
-    # ---- the file
+    # ---- checkpoint
 
     @property
     def unsaved(self) -> bool:

@@ -1,7 +1,7 @@
-"""Which pods this node runs: gathers them from the API and the static sources and keeps a worker for each.
+"""Keeps a worker for each pod from the API server and the static sources.
 
-Invariants: one worker for each uid; a static pod waits until its predecessor of the same name has stopped;
-what runs in the runtime without a worker is killed once all sources have synced.
+There is one worker per UID. A static pod waits until its predecessor of the same name has stopped. Once all
+sources have synced, pods in the runtime without a worker are killed.
 
 Source: kubernetes pkg/kubelet/kubelet.go (HandlePod*, HandlePodCleanups), pkg/kubelet/pod_workers.go.
 """
@@ -30,20 +30,22 @@ from control_plane.node.kubelet.volumes.payload import VolumeError
 log = logging.getLogger(__name__)
 
 HOUSEKEEPING_SECONDS: Final = 2.0
-#: Nobody can tell any more what these pods were promised.
+#: The original grace period of an orphaned pod is unknown.
 _ORPHANS_GRACE_SECONDS: Final = 1
 
 
 class Node(Protocol):
-    """Whether pods may run here."""
+    """The admission checks that the pod manager needs."""
 
     def admit(self, pod: v1.Pod, others: Sequence[v1.Pod]) -> admission.Rejection | None: ...
 
     async def prepare(self, pod: v1.Pod) -> admission.Rejection | None:
-        """Returns when a pod that was admitted can start, or why it cannot after all."""
+        """Waits until an admitted pod can start, or returns a late rejection."""
 
 
 class PodManager:
+    """Admits pods, starts and stops their workers, and cleans up orphans."""
+
     def __init__(
         self,
         workers: PodWorkers,
@@ -79,7 +81,7 @@ class PodManager:
             return
         worker = self._workers.get(meta.uid_of(pod))
         if worker is not None:
-            # A forced deletion leaves the containers a second, whatever they had been promised.
+            # A forced deletion shortens the grace period to one second.
             grace = meta.metadata(pod).get("deletionGracePeriodSeconds")
             worker.end(removed=True, grace=None if grace is None else max(int(grace), 1))
         self._services.status.forget(meta.uid_of(pod))
@@ -141,7 +143,7 @@ class PodManager:
         self._group.create_task(self._run(worker, admitted, predecessors), name=f"pod-{name}")
 
     async def _run(self, worker: PodWorker, admitted: bool, predecessors: Sequence[PodWorker]) -> None:
-        """``admitted``: the pod is new to the node, and has nothing allocated yet."""
+        """Runs a worker. ``admitted`` means that the pod is new to the node and has no allocations yet."""
         try:
             for earlier in predecessors:
                 await earlier.stopped.wait()
@@ -154,7 +156,7 @@ class PodManager:
             worker.stopped.set()
             self._workers.remove(worker.uid)
             self._services.status.forget(worker.uid)
-            # What it held may be what a deferred resize waits for.
+            # The freed resources may unblock a deferred resize.
             self._workers.wake_many({other.uid for other in self._workers if other.resize_pending})
 
     def _admit(self, pod: v1.Pod, others: Sequence[v1.Pod]) -> admission.Rejection | None:
@@ -193,7 +195,7 @@ class PodManager:
                     log.info("cannot delete the mirror pod %s: %s", pod_util.full_name(mirror), error)
 
     def _count(self) -> None:
-        """For the metrics."""
+        """Updates the pod, container and volume gauges."""
         pods = self._services.cache.all()
         metrics.RUNNING_PODS.set(sum(any(box.ready for box in pod.sandboxes) for pod in pods))
         states = Counter(container.state for pod in pods for container in pod.containers)
@@ -224,11 +226,11 @@ class PodManager:
                 await services.cgroups.remove(name)
 
     def _is_orphan(self, uid: str) -> bool:
-        """Nobody knows the pod any more, and nothing of it is in the runtime."""
+        """Whether a pod has neither a worker nor anything in the runtime."""
         return uid not in self._workers and uid not in self._services.cache.uids()
 
     async def _release_orphan(self, uid: str) -> None:
-        """Takes down what a pod left that ended without this kubelet; one failure holds up no other."""
+        """Unmounts an orphaned pod's volumes. A failure does not block other pods."""
         try:
             await self._services.volumes.unmount_pod(uid)
         except (VolumeError, OSError) as error:
@@ -242,7 +244,7 @@ class PodManager:
                 self._group.create_task(self._kill_orphan(status), name=name)
 
     async def _kill_orphan(self, status: state.PodRuntimeStatus) -> None:
-        """A pod that nobody knows of any more: it was deleted while no kubelet ran."""
+        """Kills a pod that was deleted while the kubelet was down."""
         pod: v1.Pod = {
             "apiVersion": "v1",
             "kind": "Pod",
@@ -262,6 +264,6 @@ class PodManager:
 
 
 def _unexpected(pod: v1.Pod, error: Exception) -> admission.Rejection:
-    """A fault of ours leaves no pod pending for ever, and holds up no other."""
+    """Turns an internal error into a rejection, so that the pod neither stays Pending nor blocks others."""
     log.error("%s: unexpected failure during admission", pod_util.display(pod), exc_info=error)
     return "UnexpectedAdmissionError", f"{type(error).__name__}: {error}"

@@ -1,4 +1,4 @@
-"""Mirror pods: what the API shows of static pods.
+"""Maintains the mirror pods that represent static pods in the API.
 
 Source: kubernetes pkg/kubelet/pod/mirror_client.go.
 """
@@ -33,21 +33,21 @@ class MirrorClient:
         self._mirrors.pop(pod_util.full_name(mirror), None)
 
     def of(self, pod: v1.Pod) -> v1.Pod | None:
-        """The mirror that shows this very version of the static pod."""
+        """Returns the mirror pod for this version of a static pod, or None."""
         mirror = self._mirrors.get(pod_util.full_name(pod))
         if mirror is None or meta.is_deleting(mirror) or not _matches(mirror, pod):
             return None
         return mirror
 
     def target(self, pod: v1.Pod) -> v1.Pod | None:
-        """The object of the API that stands for a pod: itself, or a static one's mirror (None: none)."""
+        """Returns a pod's API object: the pod itself, or a static pod's mirror if it exists."""
         return self.of(pod) if pod_util.is_static(pod) else pod
 
     def orphans(self, full_names: set[str]) -> list[v1.Pod]:
         return [mirror for name, mirror in self._mirrors.items() if name not in full_names]
 
     async def ensure(self, pod: v1.Pod) -> None:
-        """Makes the mirror, or replaces one of an older version; failures are left to the next sync."""
+        """Creates the mirror pod or replaces an outdated one. The next sync retries a failure."""
         if self._client is None or not self._node_uid or self.of(pod) is not None:
             return
         stale = self._mirrors.get(pod_util.full_name(pod))
@@ -70,12 +70,15 @@ class MirrorClient:
             self.observed(await self._client.create(resources.PODS, body))
         except (errors.StatusError, rest.Unavailable) as error:
             if errors.is_already_exists(error):
-                # Made before a restart of ours: the watch is about to tell.
+                # It was created before the kubelet restarted, and the watch will deliver it.
                 return
             log.warning("cannot create the mirror pod of %s: %s", pod_util.display(pod), error)
 
     async def delete(self, mirror: v1.Pod) -> None:
-        """Raises StatusError, Unavailable."""
+        """Deletes a mirror pod.
+
+        Raises: StatusError, Unavailable.
+        """
         if self._client is None:
             return
         try:

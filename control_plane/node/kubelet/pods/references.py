@@ -1,6 +1,4 @@
-"""What a pod refers to in the API: ConfigMaps, Secrets, claims and their volumes, and what is made for it
-alone. A kubelet on its own refuses all of it.
-"""
+"""Resolves a pod's ConfigMaps, Secrets, PVCs and projected credentials. They need an API server."""
 
 from __future__ import annotations
 
@@ -19,7 +17,7 @@ _PROJECTED = ("serviceAccountToken", "clusterTrustBundle", "podCertificate")
 
 
 class References:
-    """``lookup``, ``claim`` and ``projected`` are the sources of volumes."""
+    """Supplies API objects to the volume manager and to pod syncs."""
 
     def __init__(
         self, client: rest.Client | None, objects: ObjectCache | None, projections: Projections | None
@@ -30,7 +28,7 @@ class References:
         self._claims: dict[tuple[str, str], tuple[meta.Object, meta.Object]] = {}
 
     def register(self, pod: v1.Pod) -> None:
-        """Its ConfigMaps and Secrets are watched from now on."""
+        """Starts watching the pod's ConfigMaps and Secrets."""
         if self._objects is not None:
             self._objects.register(pod)
 
@@ -48,7 +46,10 @@ class References:
             self._objects.collect()
 
     async def all(self, pod: v1.Pod) -> dict[tuple[str, str], meta.Object | None]:
-        """Its ConfigMaps and Secrets by kind and name. Raises CacheTimeout."""
+        """Returns the pod's ConfigMaps and Secrets by kind and name.
+
+        Raises: CacheTimeout.
+        """
         if self._objects is None:
             return {}
         references = sorted(payload.references(pod))
@@ -76,9 +77,9 @@ class References:
         return None
 
     async def claim(self, pod: v1.Pod, name: str) -> tuple[meta.Object, meta.Object]:
-        """A bound claim and its volume; as last seen when the API server is away, so that pods go on.
+        """Returns a bound PVC and its PV. Cached copies are used while the API server is unavailable.
 
-        Raises VolumeError.
+        Raises: VolumeError.
         """
         if self._client is None:
             raise payload.VolumeError(_NO_API)
@@ -86,7 +87,7 @@ class References:
         try:
             claim = await self._client.get(resources.PERSISTENT_VOLUME_CLAIMS, name, meta.namespace_of(pod))
             if meta.is_deleting(claim) and _IN_USE not in (meta.metadata(claim).get("finalizers") or ()):
-                # Nobody has it any more, and its volume may go at any moment.
+                # Without the protection finalizer, the volume can be deleted at any time.
                 raise payload.VolumeError(f'persistentvolumeclaim "{name}" is being deleted')
             bound = (claim.get("spec") or {}).get("volumeName") or ""
             if not bound or (claim.get("status") or {}).get("phase") != "Bound":

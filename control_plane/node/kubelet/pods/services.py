@@ -1,5 +1,4 @@
-"""What a pod worker needs of the node, gathered in one place: the worker itself knows no API client and no
-files.
+"""Bundles a pod worker's dependencies, so that the worker needs no API client or file access.
 
 Source: kubernetes pkg/kubelet/kubelet.go (the fields of Kubelet that SyncPod uses).
 """
@@ -49,6 +48,8 @@ class SyncFailed(Exception):
 
 
 class PodServices:
+    """Prepares a pod's volumes, cgroup and referenced objects, and exposes the shared managers."""
+
     def __init__(
         self,
         *,
@@ -76,8 +77,7 @@ class PodServices:
         handlers: Callable[[], Mapping[str, cri.RuntimeHandlerFeatures]],
         spans: Spans,
     ) -> None:
-        """``fits``: whether the node has room for another size of a pod, see ``admission.resize``.
-        ``handlers``: the runtime's, and what each can do."""
+        """Takes ``fits``, which admits a resize, and ``handlers``, which returns runtime handler features."""
         self.clock = clock
         self.runtime = runtime
         self.cache = cache
@@ -112,19 +112,18 @@ class PodServices:
         log_files.remove_pod(folder, meta.name_of(pod), meta.namespace_of(pod))
 
     def device_health(self, pod: v1.Pod) -> dict[str, list[v1.ResourceStatus]]:
-        """Of the devices that its containers have, from plug-ins and by claims."""
+        """Returns the health of each container's device plugin and DRA devices."""
         found = self.devices.health(meta.uid_of(pod))
         for container, told in self.claims.health(pod).items():
             found[container] = [*found.get(container, ()), *told]
         return found
 
     async def gather_context(self, pod: v1.Pod, before: v1.Pod | None = None) -> containers.PodContext:
-        """Everything a start of containers may need; volumes are mounted when this returns.
+        """Mounts the volumes and collects everything needed to start containers.
 
-        ``before``: the pod with the resources that its containers still have, while they are being changed.
+        During a resize, ``before`` is the pod with its actuated resources.
 
-        Raises:
-            MountFailed, CgroupError, SyncFailed, CacheTimeout.
+        Raises: MountFailed, CgroupError, SyncFailed, CacheTimeout.
         """
         try:
             await self.claims.prepare(pod)
@@ -179,10 +178,13 @@ class PodServices:
             return False
 
     async def _own_users(self, pod: v1.Pod, handler: str) -> cri.UserNamespace | None:
-        """Raises SyncFailed."""
+        """Allocates a user namespace if the pod sets ``hostUsers: false``.
+
+        Raises: SyncFailed.
+        """
         if pod_util.spec_of(pod).get("hostUsers") is not False:
             return None
-        # Only now: few pods have users of their own.
+        # Imported lazily because few pods use user namespaces.
         from control_plane.node.kubelet import user_namespaces
 
         try:
@@ -202,7 +204,10 @@ class PodServices:
             raise SyncFailed("FailedCreatePodSandBox", f"Failed to create pod sandbox: {error}") from error
 
     def _host_resolver(self) -> dns.Resolver:
-        """Raises SyncFailed."""
+        """Reads the node's resolv.conf.
+
+        Raises: SyncFailed.
+        """
         path = self._config.resolv_conf or os.devnull
         try:
             with open(path, encoding="utf-8", errors="replace") as stream:
@@ -223,7 +228,7 @@ class PodServices:
             ) from error
 
     async def limit(self, pod: v1.Pod, before: v1.Pod | None = None) -> str:
-        """Makes the pod's cgroup with its limits, or room for ``before`` too; the runtime's name of it."""
+        """Applies the pod's cgroup limits, widened to cover ``before``, and returns the cgroup parent."""
         if self.cgroups is None:
             return ""
         pids = self._config.pod_pids_limit
@@ -247,7 +252,10 @@ class PodServices:
         return self.cgroups.parent_of(name)
 
     async def limit_classes(self, manager: cgroups.CgroupManager, pods: Sequence[v1.Pod]) -> None:
-        """What lies above the cgroups of pods follows the sum of their requests. Raises CgroupError."""
+        """Updates the QoS cgroups from the sum of the pods' requests.
+
+        Raises: CgroupError.
+        """
         limits = node_resources.CgroupLimits(cpu_shares=node_resources.burstable_shares(pods))
         if self._node.tiered_memory:
             from control_plane.node.kubelet import memory_qos

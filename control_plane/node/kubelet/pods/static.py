@@ -1,7 +1,7 @@
-"""Static pods: what a manifest means, and those of a directory, which are read at the start, on every change
-(inotify) and now and then.
+"""Parses static pod manifests and watches the manifest directory.
 
-A manifest that cannot be used is reported and leaves the pod it described before running, as upstream does.
+The directory is read at startup, on inotify events and periodically. As upstream, an invalid manifest is
+reported and its previous pod keeps running.
 
 Source: kubernetes pkg/kubelet/config/{file,file_linux,common}.go.
 """
@@ -40,7 +40,7 @@ _LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _POD: Final = meta.GroupVersionKind("", "v1", "Pod")
 
 _EVERYTHING: Final[v1.Toleration] = {"operator": "Exists", "effect": "NoExecute"}
-"""What pods of files tolerate."""
+"""The toleration that is added to pods from files."""
 
 _FROM_API: Final = {
     "clusterTrustBundle": "clustertrustbundles",
@@ -50,27 +50,32 @@ _FROM_API: Final = {
     "podCertificate": "podcertificates",
     "serviceAccountToken": "serviceaccounts (via projected volumes)",
 }
-"""Volumes, and parts of projected ones, with what they need."""
+"""Maps volume and projection types to the API resource that they need."""
 
 OnPods = Callable[[dict[str, v1.Pod]], None]
 
 
 class ManifestError(ValueError):
-    """A manifest that describes no pod that can run here."""
+    """A manifest does not describe a valid static pod."""
 
 
 class Source(Protocol):
-    """``kind``: upstream's word for it; ``has_synced``: its pods have been told once."""
+    """A static pod source. ``kind`` is upstream's name for it, and ``has_synced`` is set after the first
+    read.
+    """
 
     kind: str
     has_synced: bool
 
     async def run(self, on_pods: OnPods) -> None:
-        """``on_pods`` gets all pods of the source by uid, whenever they have been read."""
+        """Calls ``on_pods`` with all of the source's pods by UID after each read."""
 
 
 def load(text: bytes) -> Any:
-    """What stands in a manifest, YAML or JSON. Raises: ManifestError."""
+    """Parses a YAML or JSON manifest.
+
+    Raises: ManifestError.
+    """
     try:
         return json.loads(json.dumps(yaml.load(text, Loader=_LOADER), default=str))
     except (yaml.YAMLError, TypeError, ValueError, RecursionError) as error:
@@ -78,10 +83,9 @@ def load(text: bytes) -> Any:
 
 
 def pod_of(document: Any, source: str, node_name: str, kind: str = "file") -> v1.Pod:
-    """The pod of a manifest, with the name, uid and annotations that static pods have.
+    """Builds a static pod with its generated name, UID and annotations. ``source`` is the path or URL.
 
-    ``source``: where it lies, by the source's ``kind``. Raises: ManifestError: not a Pod, or without what a
-    pod needs.
+    Raises: ManifestError if the document is not a valid Pod.
     """
     if not isinstance(document, dict) or document.get("kind") != "Pod" or document.get("apiVersion") != "v1":
         raise ManifestError("not a v1 Pod")
@@ -125,7 +129,7 @@ def pod_of(document: Any, source: str, node_name: str, kind: str = "file") -> v1
 
 
 def _needed(pod: v1.Pod) -> str:
-    """What of the API server's the pod refers to; empty for nothing.
+    """Returns an API resource that the pod refers to, or an empty string.
 
     Source: kubernetes pkg/api/pod/util.go (HasAPIObjectReference).
     """
@@ -162,6 +166,8 @@ def _default(spec: v1.PodSpec) -> None:
 
 
 class Directory:
+    """The static pod source for ``staticPodPath``."""
+
     kind = "file"
 
     def __init__(self, directory: str, node_name: str, check_seconds: float) -> None:

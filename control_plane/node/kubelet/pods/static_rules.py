@@ -1,6 +1,6 @@
-"""What must hold for a static pod before it takes the place of the one that runs.
+"""Validates a static pod before it replaces the running one.
 
-That is what the kubelet itself relies on; the API server judges the rest when it gets the mirror pod.
+Only fields that the kubelet relies on are checked. The API server validates the rest on the mirror pod.
 
 Source: kubernetes pkg/apis/core/validation/validation.go (ValidatePodCreate).
 """
@@ -19,7 +19,7 @@ Found = list[errors.FieldError]
 
 
 def faults(pod: v1.Pod) -> Found:
-    """What is wrong with a pod that has its defaults."""
+    """Returns the validation errors of a defaulted pod."""
     found: Found = []
     metadata, spec = pod["metadata"], pod["spec"]
     _name(metadata["name"], "metadata.name", found, validation_names.is_dns1123_subdomain)

@@ -1,7 +1,7 @@
-"""Static pods from a URL: one manifest or a PodList, asked for every ``httpCheckFrequency``.
+"""Fetches static pods (a Pod or PodList) from a URL every ``httpCheckFrequency``.
 
-An answer that cannot be used, or none, leaves the pods as they are; an empty one ends them, as upstream does.
-The request's headers may be secrets: they are in no message, and go to no other host.
+As upstream, a failed or invalid response keeps the pods, and an empty one removes them. Request headers may
+be secrets, so they are never logged or sent to another host.
 
 Source: kubernetes pkg/kubelet/config/{http,common}.go.
 """
@@ -37,6 +37,8 @@ Headers = tuple[tuple[str, str], ...]
 
 
 class Url:
+    """The static pod source for ``staticPodURL``."""
+
     kind = "http"
 
     def __init__(
@@ -72,7 +74,10 @@ class Url:
             await self._clock.sleep(self._check_seconds)
 
     async def _read(self, on_pods: static.OnPods) -> None:
-        """Raises: OSError, ValueError."""
+        """Fetches the manifest and reports its pods if it has changed.
+
+        Raises: OSError, ValueError.
+        """
         try:
             async with asyncio.timeout(_SECONDS):
                 data = await self._get()
@@ -84,7 +89,10 @@ class Url:
             self._data, self.has_synced = data, True
 
     def _pods(self, data: bytes) -> dict[str, v1.Pod]:
-        """Raises: ManifestError, for all of them if one cannot be used."""
+        """Parses a response.
+
+        Raises: ManifestError if any pod is invalid.
+        """
         document = static.load(data) if data else {"kind": "PodList"}
         items = [document]
         if isinstance(document, dict) and document.get("kind") == "PodList":
@@ -100,7 +108,10 @@ class Url:
         return {meta.uid_of(pod): pod for pod in found.values()}
 
     async def _get(self) -> bytes:
-        """Raises: OSError, ValueError."""
+        """Downloads the manifest, following redirects.
+
+        Raises: OSError, ValueError.
+        """
         first = url = urlsplit(self._url)
         headers = _headers(first, self._given)
         for _ in range(_REQUESTS):
@@ -120,7 +131,7 @@ class Url:
 
 
 def _headers(url: SplitResult, given: Mapping[str, Sequence[str]]) -> Headers:
-    """UTF-8, in the form in which the client sends bytes."""
+    """Builds the request headers as UTF-8 bytes in Latin-1 strings, which the client sends unchanged."""
     found = [(name, value) for name, values in given.items() for value in values]
     if url.username is not None and not any(name.lower() == "authorization" for name, _ in found):
         login = f"{unquote(url.username)}:{unquote(url.password or '')}"
@@ -129,12 +140,15 @@ def _headers(url: SplitResult, given: Mapping[str, Sequence[str]]) -> Headers:
 
 
 def _shown(url: str) -> str:
-    """Without login and query, which may be secrets."""
+    """Returns the URL without credentials and query, which may be secrets."""
     return _LOGIN.sub("//", url.partition("?")[0])
 
 
 async def _body(answer: client.Connection) -> bytes:
-    """Raises: OSError, ValueError."""
+    """Reads a successful response's body up to the size limit.
+
+    Raises: OSError, ValueError.
+    """
     if answer.status != 200:
         raise ValueError(f"the response has status {answer.status}")
     found = bytearray()

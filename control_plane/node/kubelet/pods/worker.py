@@ -1,8 +1,7 @@
-"""The task that runs one pod: brings it to the wanted state again and again, and ends it.
+"""The task that syncs one pod to its desired state and finally terminates it.
 
-Level-triggered: ``wake`` says only that something may have changed (the pod, the runtime, a probe, a
-ConfigMap). The life of a worker is a line: syncing -> terminating -> terminated -> finished; it never goes
-back.
+It is level-triggered: ``wake`` only signals that the pod, the runtime, a probe or a ConfigMap may have
+changed. A worker moves one way through syncing, terminating, terminated and finished.
 
 Source: kubernetes pkg/kubelet/pod_workers.go, pkg/kubelet/kubelet.go (SyncPod, SyncTerminatingPod,
 SyncTerminatedPod).
@@ -37,6 +36,8 @@ _RESIZE_RETRY: Final = 10.0
 
 
 class PodWorker:
+    """Runs one pod's lifecycle."""
+
     def __init__(self, services: PodServices, pod: v1.Pod) -> None:
         self._services = services
         self.pod = pod
@@ -44,14 +45,14 @@ class PodWorker:
         self.state = "syncing"
         self.failure: tuple[str, str] | None = None
         self.disruption = ""
-        """Why the pod fails, if that is for the node's sake."""
+        """The DisruptionTarget message, if the node caused the pod to fail."""
         self._rejected = False
         self._end = False
         self.removed = False
         self.stopped = asyncio.Event()
         """Set when no container of the pod runs any more."""
         self.released = False
-        """Nothing of the pod runs any more, and no volume of it is mounted."""
+        """Whether all containers have stopped and all volumes are unmounted."""
         self._grace: int | None = None
         self._wake = asyncio.Event()
         self._inner: asyncio.Task[float | None] | None = None
@@ -66,12 +67,12 @@ class PodWorker:
         phase = (pod.get("status") or {}).get("phase")
         self._starting = None if phase not in (None, "Pending") else services.clock.monotonic()
 
-    # ---- what others tell the worker (synchronous)
+    # ---- signals to the worker (synchronous)
     def wake(self) -> None:
         self._wake.set()
 
     def update(self, pod: v1.Pod) -> None:
-        """A new version of the pod."""
+        """Accepts a new version of the pod."""
         self.pod = pod
         self._operation = "update"
         if meta.is_deleting(pod):
@@ -81,10 +82,7 @@ class PodWorker:
     def end(
         self, *, removed: bool = False, failure: tuple[str, str] | None = None, grace: int | None = None
     ) -> None:
-        """Stops the pod.
-
-        Because it is deleted, ``removed`` from its source, or failed for a reason of the node's.
-        """
+        """Terminates the pod because it was deleted, ``removed`` from its source or failed by the node."""
         shorter = grace is not None and (self._grace is None or grace < self._grace)
         if shorter:
             self._grace = grace
@@ -97,13 +95,13 @@ class PodWorker:
         self.wake()
 
     def reject(self, reason: str, message: str) -> None:
-        """The node does not take the pod: nothing of it is ever started."""
+        """Fails the pod at admission, without starting anything."""
         self._rejected = True
         self.end(failure=(reason, message))
 
     @property
     def allocated(self) -> v1.Pod:
-        """The pod with the resources that this node has given it."""
+        """The pod with its allocated resources."""
         return self._given.view(self.pod)
 
     @property
@@ -114,7 +112,7 @@ class PodWorker:
     def ending(self) -> bool:
         return self._end
 
-    # ---- the life of the pod
+    # ---- lifecycle
     async def run(self) -> None:
         while not self._end:
             pause = await self._guarded(self._sync())
@@ -140,7 +138,7 @@ class PodWorker:
         self.state = "finished"
 
     async def _guarded(self, work: Coroutine[Any, Any, float | None]) -> float | None:
-        """Runs one piece of work that ``end`` may cut short; seconds until the next one."""
+        """Runs a step that ``end`` can cancel, and returns the seconds until the next step."""
         task = asyncio.ensure_future(work)
         self._wake.clear()
         self._inner = task
@@ -148,7 +146,7 @@ class PodWorker:
             await asyncio.wait([task])
         except asyncio.CancelledError:
             task.cancel()
-            # The runtime would take what is starting for failed if this kubelet left now.
+            # If the kubelet exited now, the runtime would mark a starting container as failed.
             await asyncio.wait([task], timeout=containers.STARTING_SECONDS)
             raise
         finally:
@@ -158,7 +156,7 @@ class PodWorker:
         try:
             return task.result()
         except Exception:
-            # A fault of ours in one pod's sync must not take the node down; it is told and tried again.
+            # A bug in one pod's sync must not stop the kubelet. Log it and retry.
             log.exception("%s: unexpected failure", pod_util.display(self.pod))
             return self._next_retry()
 
@@ -176,7 +174,7 @@ class PodWorker:
         self._wake.clear()
 
     async def _until_done(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Whatever goes wrong: who gave up would leave a pod that never goes."""
+        """Retries a cleanup step after any error, because giving up would leave the pod stuck."""
         pause = _FIRST_RETRY
         while True:
             try:
@@ -191,7 +189,7 @@ class PodWorker:
 
     # ---- syncing
     async def _sync(self) -> float | None:
-        """One pass; seconds until the next if nothing wakes the worker before."""
+        """Syncs once and returns the seconds until the next periodic sync or retry."""
         services = self._services
         operation, self._operation = self._operation, "sync"
         try:
@@ -287,7 +285,7 @@ class PodWorker:
         return _RESIZE_RETRY if self._given.error and deadline is None else deadline
 
     async def _context(self, pod: v1.Pod) -> tuple[containers.PodContext | None, Exception | None]:
-        """What a start of containers needs, or why there is none: what runs already does not need it."""
+        """Returns the context for starting containers, or the error. Running containers do not need it."""
         try:
             context = await self._services.gather_context(pod, self._given.before(pod))
         except (MountFailed, SyncFailed, objects.CacheTimeout, cgroups.CgroupError) as error:
@@ -301,7 +299,7 @@ class PodWorker:
 
     # ---- resources
     def _adopt(self) -> v1.Pod:
-        """Looks at the newest version of the pod; what it asks of resources it gets if there is room."""
+        """Takes the latest version of the pod, and allocates its resize if that fits."""
         before = self._given.pending
         self._seen = pod = self._given.adopt(self.pod, self._services.fits)
         generation = meta.metadata(pod).get("generation")
@@ -317,7 +315,7 @@ class PodWorker:
         return pod
 
     async def _resize(self, pod: v1.Pod, runtime: state.PodRuntimeStatus) -> dict[str, str]:
-        """Changes running containers in place; ids and names of those that must start anew instead."""
+        """Resizes containers in place. Returns the IDs and names of those that must restart instead."""
         if not self._given.in_progress:
             return {}
         in_place, restart = self._given.changes(pod, runtime)
@@ -333,7 +331,7 @@ class PodWorker:
         return restart
 
     async def _end_resize(self, pod: v1.Pod) -> None:
-        """The pod's own limits come last: until now they held what was before too."""
+        """Completes a resize by setting the pod's limits, which covered both sizes until now."""
         if not self._resizing or self._given.error:
             return
         self._given.settle()
@@ -385,8 +383,9 @@ class PodWorker:
         return status
 
     def _not_over(self, status: v1.PodStatus) -> v1.PodStatus:
-        """A final phase says that nothing runs any more, and whoever reads it starts a successor: until then
-        the pod keeps the phase it has."""
+        """Withholds a terminal phase until all containers have stopped, because controllers then replace the
+        pod.
+        """
         if status["phase"] not in ("Succeeded", "Failed"):
             return status
         old = self._services.status.get(self.pod)
@@ -398,9 +397,9 @@ class PodWorker:
                 del shown[key]
         return shown
 
-    # ---- ending
+    # ---- termination
     async def _terminate(self) -> float | None:
-        """Kills everything of the pod; None when all is dead, else seconds until the next try."""
+        """Kills the pod. Returns None when done, or the seconds until a retry."""
         services = self._services
         self._seen = self.allocated
         runtime = services.cache.get(self.uid)
@@ -422,7 +421,7 @@ class PodWorker:
         return None
 
     async def _kill(self, runtime: state.PodRuntimeStatus) -> None:
-        """Kills the pod, and goes on telling of it: it leaves its Services when it is not ready any more."""
+        """Kills the pod and keeps publishing its status, so that Services drop it once it is unready."""
         killing = asyncio.ensure_future(
             self._services.runtime.kill_pod(self.pod, runtime, self._grace_override())
         )
@@ -440,18 +439,18 @@ class PodWorker:
             if waking is not None:
                 waking.cancel()
             if not killing.done():
-                # Cut short for a shorter grace period: the next try begins when this one has let go.
+                # The grace period was shortened. Wait for this attempt to stop before the next starts.
                 killing.cancel()
                 await asyncio.wait([killing])
 
     def _grace_override(self) -> int | None:
-        """An eviction's or a forced deletion's grace; a normal deletion's comes with the pod itself."""
+        """Returns the grace period of an eviction or forced deletion, or None to use the pod's."""
         if self._grace is None or meta.metadata(self.pod).get("deletionGracePeriodSeconds") == self._grace:
             return None
         return self._grace
 
     async def _release(self) -> None:
-        """Gives back what the pod held on the node; its dead containers stay for their logs."""
+        """Releases the pod's node resources. Its dead containers are kept for their logs."""
         services = self._services
         with services.spans.pod("syncTerminatedPod", self.pod):
             services.references.forget(self.uid)

@@ -1,5 +1,4 @@
-"""The workers of this node's pods, by uid. Everybody who asks which pods there are, or has one look again,
-comes here; who comes and who goes is the business of ``manager``.
+"""The registry through which components list, wake and evict pods. ``manager`` adds and removes them.
 
 Source: kubernetes pkg/kubelet/pod_workers.go.
 """
@@ -13,13 +12,13 @@ from control_plane.node.kubelet.pods.worker import PodWorker
 
 
 class PodWorkers:
-    """``sources_ready``: whether every source of pods has told all of its own."""
+    """The pod workers by UID. ``sources_ready`` returns whether all pod sources have synced."""
 
     def __init__(self, sources_ready: Callable[[], bool]) -> None:
         self.sources_ready = sources_ready
         self._workers: dict[str, PodWorker] = {}
 
-    # ---- who there is
+    # ---- lookups
     def __iter__(self) -> Iterator[PodWorker]:
         return iter(list(self._workers.values()))
 
@@ -46,22 +45,23 @@ class PodWorkers:
         return [worker.pod for worker in self]
 
     def active(self) -> list[v1.Pod]:
-        """Pods that hold resources, with those they hold: neither over nor rejected."""
+        """Returns the pods that are neither terminated nor rejected, with their allocated resources."""
         return [worker.allocated for worker in self.holding()]
 
     def holding(self) -> list[PodWorker]:
         return [worker for worker in self if worker.state in ("syncing", "terminating")]
 
     def beside(self, uid: str) -> list[v1.Pod]:
-        """What the other pods hold. For the scheduler one that has gone from the API takes no room any more,
-        whatever is left of it here."""
+        """Returns the other active pods. Like the scheduler, it ignores those already deleted from
+        the API.
+        """
         return [one.allocated for one in self.holding() if one.uid != uid and not one.removed]
 
     def present(self) -> set[str] | None:
-        """The pods that hold resources; None until all sources have spoken."""
+        """Returns the UIDs of the active pods, or None until all sources have synced."""
         return {worker.uid for worker in self.holding()} if self.sources_ready() else None
 
-    # ---- what they are told
+    # ---- signals to workers
     def wake(self, uid: str) -> None:
         worker = self._workers.get(uid)
         if worker is not None:
@@ -81,19 +81,19 @@ class PodWorkers:
             worker.end(failure=("Evicted", message), grace=grace)
 
     def preempt(self, uid: str, message: str) -> None:
-        """Ends a pod in its own time, for another one."""
+        """Preempts a pod with its normal grace period."""
         worker = self._workers.get(uid)
         if worker is not None:
             worker.disruption = "Pod was preempted by Kubelet to accommodate a critical pod."
             worker.end(failure=("Preempting", message))
 
     def shut_down(self, uid: str, why: tuple[str, str], grace: int) -> None:
-        """Ends a pod because the machine goes down; ``why``: reason and message."""
+        """Terminates a pod for node shutdown. ``why`` is the reason and message."""
         worker = self._workers.get(uid)
         if worker is not None:
             worker.disruption = why[1]
             worker.end(failure=why, grace=grace)
 
     def gone(self, uids: Collection[str]) -> bool:
-        """Whether nothing is left of these pods but what they have logged."""
+        """Whether these pods have stopped and released their resources."""
         return all(uid not in self._workers or self._workers[uid].released for uid in uids)

@@ -1,8 +1,8 @@
-"""Runs the probes of running containers and keeps their results by container id.
+"""Runs container probes and stores their results by container ID.
 
-``reconcile`` is level-triggered: called with the state of a pod it starts the probes that are due and ends
-the others. Liveness and readiness wait for the startup probe. A result counts after its threshold; a change
-wakes the pod's worker.
+``reconcile`` is level-triggered: it starts the probes that are due and stops the others. Liveness and
+readiness wait for the startup probe. A result applies once it reaches its threshold, and a change wakes the
+pod worker.
 
 Source: kubernetes pkg/kubelet/prober/{prober_manager,worker,prober}.go.
 """
@@ -47,13 +47,13 @@ Key = tuple[str, str]
 
 
 class Tally(msgspec.Struct, frozen=True):
-    """Pure: counts results in a row until the threshold makes them count."""
+    """Counts consecutive identical probe results."""
 
     last: bool | None = None
     run: int = 0
 
     def add(self, success: bool, probe: v1.Probe) -> tuple[Tally, bool]:
-        """The next tally, and whether the result counts now."""
+        """Returns the next tally and whether it has reached the threshold."""
         run = self.run + 1 if self.last == success else 1
         threshold = int(
             (probe.get("successThreshold") or 1) if success else (probe.get("failureThreshold") or 3)
@@ -62,7 +62,7 @@ class Tally(msgspec.Struct, frozen=True):
 
 
 class ProbeManager:
-    """``on_result`` is called with the uid of the pod of which a result has changed."""
+    """Runs a task per probe. ``on_result`` receives a pod's UID when one of its results changes."""
 
     def __init__(
         self,
@@ -88,8 +88,7 @@ class ProbeManager:
         return {STARTUP: self.startup, LIVENESS: self.liveness, READINESS: self.readiness}[kind]
 
     def recall(self, uid: str, told: v1.PodStatus) -> None:
-        """Takes over what an earlier kubelet knew, from the status it has told: containers that were healthy
-        when it stopped are not taken for new ones."""
+        """Restores results from the reported status, so that a kubelet restart keeps containers ready."""
         for statuses in (told.get("containerStatuses"), told.get("initContainerStatuses")):
             for container in statuses or ():
                 container_id = str(container.get("containerID") or "").partition("://")[2]
@@ -102,7 +101,7 @@ class ProbeManager:
                     self.readiness.setdefault(container_id, True)
 
     def reconcile(self, pod: v1.Pod, status: state.PodRuntimeStatus, *, ending: bool = False) -> None:
-        """``ending``: only readiness goes on until the containers are gone."""
+        """Starts and stops a pod's probes. With ``ending``, only readiness probes continue."""
         uid = meta.uid_of(pod)
         running = {found.name: found for found in status.containers if found.state is state.State.RUNNING}
         wanted: dict[Key, tuple[v1.Container, state.ContainerStatus]] = {}
@@ -174,7 +173,7 @@ class ProbeManager:
                 self._results(kind)[found.id] = success
                 self._on_result(meta.uid_of(pod))
                 if kind == STARTUP or (kind == LIVENESS and not success):
-                    # The verdict is in: the container's other probes start, or the container ends.
+                    # The startup result is final: either the other probes start or the container is killed.
                     return
             await self._clock.sleep(period)
 
@@ -227,7 +226,7 @@ class ProbeManager:
 
 
 def _command(action: v1.ExecAction, container: v1.Container) -> list[str]:
-    """With ``$(NAME)`` for variables that the container's spec itself gives a value."""
+    """Expands ``$(NAME)`` in a probe command, using only literal values from the container's spec."""
     values = {entry["name"]: str(entry.get("value") or "") for entry in container.get("env") or ()}
     try:
         return pod_util.expand_all(action.get("command") or (), values)

@@ -1,1 +1,1 @@
-"""Claimed devices: drivers prepare them before a pod starts, and take them back after its end."""
+"""Dynamic Resource Allocation (DRA): prepares devices before a pod starts and unprepares them after."""

@@ -1,4 +1,4 @@
-"""Asks one driver of claimed devices over its socket.
+"""The gRPC client for a DRA driver.
 
 Source: k8s.io/kubelet/pkg/apis/dra/v1, kubernetes pkg/kubelet/cm/dra/manager.go (messages).
 """
@@ -19,18 +19,18 @@ from control_plane.node.kubelet import metrics
 from control_plane.node.kubelet.resource_claims.proto import dra_pb2 as dra
 
 _SERVICE: Final = "/k8s.io.kubelet.pkg.apis.dra.{}/"
-#: As drivers name them, the better first; the messages are the same.
+#: Supported services in order of preference. Their messages are identical.
 VERSIONS: Final = ("v1.DRAPlugin", "v1beta1.DRAPlugin")
 _TIMEOUT: Final = 45.0
 _Answer = TypeVar("_Answer", bound=Message)
 
 
 class ClaimFault(Exception):
-    """A claim's devices cannot be had, or given back, now."""
+    """A ResourceClaim could not be prepared or unprepared."""
 
 
 class Driver:
-    """Each method raises ClaimFault."""
+    """A connection to one DRA driver instance. Calls raise ClaimFault."""
 
     def __init__(self, name: str, socket: str, version: str = VERSIONS[0]) -> None:
         self.name, self.socket = name, socket
@@ -41,7 +41,7 @@ class Driver:
         await self._channel.close()
 
     async def answers(self) -> bool:
-        """Whether somebody listens at its socket."""
+        """Whether the driver's socket accepts connections."""
         try:
             _, writer = await asyncio.open_unix_connection(self.socket)
         except OSError:
@@ -84,7 +84,7 @@ class Driver:
 
 
 def drivers_of(claim: meta.Object) -> list[str]:
-    """Those whose devices were allocated to a claim."""
+    """Returns the drivers of a ResourceClaim's allocated devices."""
     allocation = (claim.get("status") or {}).get("allocation") or {}
     results = (allocation.get("devices") or {}).get("results") or ()
     return list(dict.fromkeys(result["driver"] for result in results))

@@ -1,4 +1,4 @@
-"""How the devices of one driver are, as it tells: imported for drivers that do.
+"""Tracks the device health that a DRA driver reports. It is imported only for such drivers.
 
 Source: k8s.io/kubelet/pkg/apis/dra-health, kubernetes pkg/kubelet/cm/dra/healthinfo.go.
 """
@@ -21,13 +21,13 @@ from control_plane.node.kubelet.resource_claims.proto import dra_pb2 as dra
 log = logging.getLogger(__name__)
 
 _STATES: Final = {1: "Healthy", 2: "Unhealthy"}
-#: Without news for so long nobody knows, unless the driver says another time.
+#: Health becomes Unknown after this long without a report, unless the driver sets a timeout.
 _SILENCE_SECONDS: Final = 30
 _LONGEST_MESSAGE: Final = 1024
 
 
 class _Told(msgspec.Struct):
-    """``until``: from then on it is old news."""
+    """A health report that expires at ``until``."""
 
     state: str
     message: str
@@ -35,7 +35,7 @@ class _Told(msgspec.Struct):
 
 
 class Health:
-    """``changed`` is called with pools and names of devices that are not as they were."""
+    """One driver's device health. ``changed`` receives the pool and name of each changed device."""
 
     def __init__(self, service: str, clock: Clock, changed: Callable[[set[tuple[str, str]]], None]) -> None:
         self._method = f"/{service}/NodeWatchResources"
@@ -43,14 +43,14 @@ class Health:
         self._devices: dict[tuple[str, str], _Told] = {}
 
     def of(self, pool: str, device: str) -> v1.ResourceHealth:
-        """As a pod's status has it."""
+        """Returns a device's health for the pod status."""
         told = self._devices.get((pool, device))
         if told is None:
             return {"health": "Unknown"}
         return {"health": told.state, **({"message": told.message} if told.message else {})}
 
     async def follow(self, socket: str) -> None:
-        """Returns when the driver ends the call."""
+        """Reads health reports until the driver closes the stream."""
         channel = Channel(f"unix://{socket}")
         stream = channel.stream(self._method, b"", end=True)
         try:
@@ -65,7 +65,7 @@ class Health:
             self._changed(gone)
 
     def learn(self, response: dra.NodeWatchResourcesResponse) -> None:
-        """What is not named stays as it was, until that is too old."""
+        """Applies a report. Devices that it omits keep their health until that expires."""
         now, different = self._clock.monotonic(), set()
         for one in response.devices:
             key = (one.device.pool_name, one.device.device_name)
@@ -79,7 +79,7 @@ class Health:
             self._changed(different)
 
     def look(self) -> None:
-        """Forgets what is too old."""
+        """Drops expired reports."""
         now = self._clock.monotonic()
         old = {key for key, told in self._devices.items() if told.until < now}
         for key in old:

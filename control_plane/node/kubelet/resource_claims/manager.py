@@ -1,4 +1,4 @@
-"""Which claims are prepared on this node, and for which pods. It survives a restart of the kubelet in a file.
+"""Tracks which ResourceClaims are prepared for which pods, in a checkpoint that survives restarts.
 
 Source: kubernetes pkg/kubelet/cm/dra (manager.go, claiminfo.go, plugin/dra_plugin_manager.go).
 """
@@ -31,17 +31,17 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-#: A driver that is upgraded comes back within this time, and its devices stay known to the scheduler.
+#: ResourceSlices are kept this long after a driver disconnects, to allow for an upgrade.
 _ABSENT_SECONDS: Final = 30.0
 _LOOK_SECONDS: Final = 5.0
 _HEALTH_VERSIONS: Final = ("v1.DRAResourceHealth", "v1alpha1.DRAResourceHealth")
-#: The entry of the claim that stands for a pod's extended resources; no other is without a name.
+#: The entry name of the ResourceClaim for extended resources. All other entries have a name.
 _EXTENDED: Final = ""
 _ALL: Final = ""
 
 
 class Device(msgspec.Struct, frozen=True):
-    """``requests``: of the claim; none: it belongs to all of them."""
+    """A prepared device. Empty ``requests`` means that it serves all of the ResourceClaim's requests."""
 
     driver: str
     pool: str
@@ -50,15 +50,15 @@ class Device(msgspec.Struct, frozen=True):
     cdi: tuple[str, ...]
 
     def answers(self, request: str) -> bool:
-        """``request`` empty: all. One of a list of alternatives stands behind a slash."""
+        """Whether the device serves ``request`` or one of its subrequests. An empty name matches all."""
         return not request or not self.requests or request in (one.partition("/")[0] for one in self.requests)
 
 
 class Claim(msgspec.Struct):
-    """``drivers`` have devices in the claim; ``devices`` is set once all have prepared them.
+    """A ResourceClaim's state on this node. ``devices`` is set once all ``drivers`` have prepared it.
 
-    ``entries``: the names that pods, by UID, have for it. ``asked``: the drivers that a request to prepare
-    it may have reached; None in checkpoints of earlier releases.
+    ``entries`` holds each pod's names for it, by UID. ``asked`` lists the drivers that may have received a
+    prepare call, and is None in checkpoints of earlier releases.
     """
 
     namespace: str
@@ -74,8 +74,11 @@ def _resource_id(device: Device) -> str:
 
 
 class ClaimManager:
-    """``api`` None: a kubelet without an API server, whose pods can have no claims. ``touched`` is told of
-    pods whose devices are not as they were."""
+    """Tracks DRA drivers, and prepares and unprepares ResourceClaims.
+
+    ``api`` is None in standalone mode, where pods cannot use them. ``touched`` receives the pods whose device
+    health has changed.
+    """
 
     def __init__(
         self,
@@ -89,19 +92,22 @@ class ClaimManager:
         self._path = os.path.join(root_dir, "resource-claims.json")
         #: The instances of each driver, oldest first. During a rolling update there are several.
         self._drivers: dict[str, list[Driver]] = {}
-        #: Drivers that do not answer, and since when; infinity: what they told is deleted. Who answers to a
-        #: kubelet that has just started is not known yet: all of them are gone.
+        #: When each driver became unreachable, or infinity once its ResourceSlices are deleted. At startup,
+        #: all drivers count as unreachable.
         self._gone = {_ALL: -math.inf}
         self._claims = self._read()
         self._locks: dict[str, asyncio.Lock] = {}
-        #: Of drivers that tell how their devices are.
+        #: Only drivers that report device health have an entry.
         self._health: dict[str, health.Health] = {}
         self._unheard: asyncio.Queue[str] = asyncio.Queue()
 
     # ---- drivers
 
     async def register(self, name: str, endpoint: str, versions: Sequence[str]) -> None:
-        """Raises: RegistrationFailed."""
+        """Registers a driver instance.
+
+        Raises: RegistrationFailed.
+        """
         version = next((one for one in VERSIONS if one in versions), "")
         if not version:
             known = " and ".join(VERSIONS)
@@ -112,7 +118,7 @@ class ClaimManager:
         self._gone.pop(name, None)
         service = next((one for one in _HEALTH_VERSIONS if one in versions), "")
         if service and name not in self._health:
-            # Only now: most nodes have no such driver.
+            # Imported lazily because most nodes have no such driver.
             from control_plane.node.kubelet.resource_claims import health
 
             self._health[name] = health.Health(service, self._clock, functools.partial(self._tell, name))
@@ -145,7 +151,7 @@ class ClaimManager:
                 group.create_task(self._hear(name), name=f"health-of-{name}")
 
     async def _hear(self, name: str) -> None:
-        """Follows what a driver tells of its devices, until it has gone."""
+        """Follows a driver's health reports until it is unregistered."""
         try:
             while name in self._drivers:
                 if driver := await self._reachable(name):
@@ -155,7 +161,7 @@ class ClaimManager:
             del self._health[name]
 
     def _tell(self, driver: str, devices: set[tuple[str, str]]) -> None:
-        """``devices``: pools and names of those whose health has changed."""
+        """Wakes the pods that use these devices, which are given by pool and name."""
         self._touched(
             {
                 pod
@@ -168,7 +174,7 @@ class ClaimManager:
         )
 
     async def _clean_up(self) -> None:
-        """Takes away what drivers have told of their devices, once they have gone."""
+        """Expires health reports and deletes the ResourceSlices of unreachable drivers."""
         while True:
             for told in self._health.values():
                 told.look()
@@ -193,7 +199,10 @@ class ClaimManager:
     # ---- pods
 
     async def prepare(self, pod: v1.Pod) -> None:
-        """Returns when all devices of a pod's claims are ready. Raises: ClaimFault."""
+        """Prepares all of a pod's ResourceClaims.
+
+        Raises: ClaimFault.
+        """
         if not resource_claims.entries(pod) and not resource_claims.extended_claim_name(pod):
             return
         with metrics.claim_operation("PrepareResources"):
@@ -266,13 +275,16 @@ class ClaimManager:
         raise ClaimFault(f"DRA driver {name} does not accept connections at {sockets}")
 
     def _to_unprepare(self, claim: Claim) -> Sequence[str]:
-        """A driver that never saw the claim has nothing to undo, and must not keep the pod from going."""
+        """Returns the drivers that may have seen the ResourceClaim. Others must not block pod deletion."""
         if claim.devices is not None:
             return claim.drivers
         return [one for one in claim.drivers if one in self._drivers] if claim.asked is None else claim.asked
 
     async def release(self, pod: str) -> None:
-        """Gives back what the pod of this UID was the last to use. Raises: ClaimFault."""
+        """Unprepares the ResourceClaims whose last user is the pod with this UID.
+
+        Raises: ClaimFault.
+        """
         if pod in self.pods():
             with metrics.claim_operation("UnprepareResources"):
                 await self._release(pod)
@@ -291,11 +303,11 @@ class ClaimManager:
                 self._save()
 
     def pods(self) -> set[str]:
-        """The UIDs of those that have something."""
+        """Returns the UIDs of the pods that hold ResourceClaims."""
         return {uid for claim in self._claims.values() for uid in claim.entries}
 
     def of_container(self, pod: v1.Pod, name: str) -> Iterator[tuple[Claim, list[Device]]]:
-        """The claims that a container asks for, with the devices that it gets."""
+        """Yields a container's ResourceClaims with its devices from each."""
         container = pod_util.find_container(pod, name) or {}
         for wanted in (container.get("resources") or {}).get("claims") or ():
             yield from self._given(pod, wanted["name"], wanted.get("request") or "")
@@ -309,7 +321,10 @@ class ClaimManager:
                 yield claim, [device for device in claim.devices or () if device.answers(request)]
 
     def health(self, pod: v1.Pod) -> dict[str, list[v1.ResourceStatus]]:
-        """For the status of each container that asks for claims. Source: KEP-4680."""
+        """Returns the device health for each container's status.
+
+        Source: KEP-4680.
+        """
         found: dict[str, list[v1.ResourceStatus]] = {}
         for container in pod_util.containers(pod) if resource_claims.entries(pod) else ():
             for wanted in (container.get("resources") or {}).get("claims") or ():
@@ -338,7 +353,7 @@ class ClaimManager:
         found = (device for _, devices in self.of_container(pod, container) for device in devices)
         return tuple(dict.fromkeys(name for device in found for name in device.cdi))
 
-    # ---- the file
+    # ---- checkpoint
 
     def _read(self) -> dict[str, Claim]:
         try:
@@ -347,7 +362,7 @@ class ClaimManager:
         except FileNotFoundError:
             return {}
         except msgspec.DecodeError as error:
-            # Every pod's sync prepares its claims again, which drivers must treat as a repetition.
+            # Each pod's sync prepares its ResourceClaims again, which is idempotent.
             log.error(
                 "checkpoint %s is damaged (%s); rebuilding it from the pods on this node. Claims of pods "
                 "that were deleted meanwhile stay prepared in their drivers",
@@ -357,7 +372,10 @@ class ClaimManager:
             return {}
 
     def _save(self) -> None:
-        """Raises: ClaimFault."""
+        """Writes the checkpoint and updates the metrics.
+
+        Raises: ClaimFault.
+        """
         try:
             atomic_write.write(self._path, msgspec.json.encode(self._claims))
         except OSError as error:

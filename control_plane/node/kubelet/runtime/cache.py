@@ -1,10 +1,9 @@
-"""The runtime's state of every pod, kept fresh by the lifecycle event generator (PLEG) and by our own
-actions.
+"""Caches every pod's runtime state, using the Pod Lifecycle Event Generator (PLEG).
 
-The generator lists sandboxes and containers once a second (less often while the runtime tells of changes by
-itself) and compares the listing with what is cached; a pod that differs is read anew and its worker is woken.
-After an action of our own only the container concerned is read. Reads of one pod take turns: an answer that
-overtook another would be overwritten by the older one, and a running container be started once more.
+The PLEG lists sandboxes and containers periodically and after runtime events. A pod that differs from the
+cache is reread, and its worker is woken. After the kubelet's own action, only the affected container is read.
+Reads of one pod are serialized, because a stale response could overwrite a newer one and start a container
+twice.
 
 Source: kubernetes pkg/kubelet/pleg/generic.go, pkg/kubelet/container/cache.go.
 """
@@ -31,13 +30,13 @@ log = logging.getLogger(__name__)
 RELIST_SECONDS: Final = 1.0
 RELIST_THRESHOLD_SECONDS: Final = 180.0
 _AFTER_EVENT_SECONDS: Final = (0.01, 0.03, 0.1)
-"""When to look after an event: the runtime's own bookkeeping trails it by a moment."""
+"""Relist delays after an event. The runtime's state lags slightly behind its events."""
 _LOG_LINES: Final = 80
 _LOG_BYTES: Final = 2048
 
 
 class RuntimeCache:
-    """``on_change`` is called with the uid of a pod whose state in the runtime has changed by itself."""
+    """The runtime state by pod UID. ``on_change`` receives the UID of a pod that changed externally."""
 
     def __init__(
         self,
@@ -68,7 +67,9 @@ class RuntimeCache:
         return list(self._pods.values())
 
     def health(self) -> str:
-        """Empty while the relist is recent, else the complaint for the node's Ready condition."""
+        """Returns the message for the node's Ready condition if the last relist is too old, or an empty
+        string.
+        """
         elapsed = self._clock.monotonic() - self._last_relist
         if elapsed < RELIST_THRESHOLD_SECONDS:
             return ""
@@ -82,7 +83,7 @@ class RuntimeCache:
 
     # ---- after our own actions
     async def refresh(self, uid: str) -> state.PodRuntimeStatus:
-        """Reads all of one pod. What is new in it is told: the generator will not find it any more."""
+        """Rereads a pod and reports any change, which the PLEG would no longer detect."""
         selector = {labels.POD_UID: uid}
         async with self._turn(uid):
             before = _states(self.get(uid))
@@ -95,7 +96,7 @@ class RuntimeCache:
         return pod
 
     async def sandbox_changed(self, uid: str, sandbox_id: str) -> state.SandboxStatus:
-        """Reads one sandbox that we have just made or stopped."""
+        """Rereads a sandbox that the kubelet has just created or stopped."""
         async with self._turn(uid):
             reply = await self._runtime.pod_sandbox_status(sandbox_id)
         fresh = replies.sandbox_status(reply.status, ipv6_first=self._ipv6_first)
@@ -111,7 +112,7 @@ class RuntimeCache:
         return fresh
 
     async def container_changed(self, uid: str, container_id: str, sandbox_id: str) -> None:
-        """Reads one container that we have just made, started or stopped."""
+        """Rereads a container that the kubelet has just created, started or stopped."""
         try:
             async with self._turn(uid):
                 fresh = [await self._container(container_id, sandbox_id)]
@@ -126,7 +127,7 @@ class RuntimeCache:
     def forget(self, uid: str) -> None:
         self._pods.pop(uid, None)
 
-    # ---- the generator
+    # ---- PLEG
     async def run(self) -> None:
         """Relists until cancelled."""
         while True:
@@ -143,7 +144,7 @@ class RuntimeCache:
                     break
 
     async def _relist(self) -> bool:
-        """True when something had changed."""
+        """Relists, logs errors and returns whether anything changed."""
         try:
             return await self.relist()
         except client.RuntimeCallError as error:
@@ -151,9 +152,9 @@ class RuntimeCache:
             return False
 
     async def follow_events(self) -> None:
-        """Listens to the runtime's events, as hints to relist at once; returns when it has none.
+        """Triggers a relist on each runtime event. Returns if the runtime has no event stream.
 
-        containerd's own stream comes first: it exists in every version, CRI's only in later ones.
+        containerd's stream is tried first, because only its later versions have the CRI stream.
         """
         for stream in (self._runtime.containerd_task_events, self._runtime.container_events):
             while True:
@@ -167,9 +168,9 @@ class RuntimeCache:
                 await self._clock.sleep(RELIST_SECONDS)
 
     async def relist(self) -> bool:
-        """Compares all of the runtime with what is known; True when something differed.
+        """Compares the runtime with the cache and returns whether anything changed.
 
-        Raises: RuntimeCallError, for a pod that cannot be read after all others have been.
+        Raises: RuntimeCallError for an unreadable pod, after all other pods have been read.
         """
         with metrics.RELIST.time():
             sandboxes, containers = await asyncio.gather(
@@ -185,7 +186,7 @@ class RuntimeCache:
         for container in containers:
             uid = container.labels.get(labels.POD_UID, "")
             by_pod.setdefault(uid, ([], []))[1].append(container)
-        # The listing may be older than what is known: it only tells which pods to read.
+        # The list may be older than the cache, so it only selects the pods to reread.
         suspects = [uid for uid in self._pods if uid not in by_pod]
         suspects += [uid for uid, listed in by_pod.items() if uid and self._differs(uid, *listed)]
         faults = []
@@ -255,7 +256,7 @@ class RuntimeCache:
     async def _known_or_read(
         self, known: dict[str, state.ContainerStatus], container: cri.Container
     ) -> state.ContainerStatus:
-        # What has ended does not change any more.
+        # The status of an exited container is final.
         return known.get(container.id) or await self._container(container.id, container.pod_sandbox_id)
 
     async def _container(self, container_id: str, sandbox_id: str) -> state.ContainerStatus:
@@ -274,7 +275,7 @@ def _states(pod: state.PodRuntimeStatus) -> set[tuple[str, object]]:
 
 
 def termination_message(status: cri.ContainerStatus) -> str:
-    """What the container left at its termination message path, or its last log lines if it asks for those.
+    """Reads a container's termination message, falling back to its log if the policy says so.
 
     Source: pkg/kubelet/kuberuntime/kuberuntime_container.go (getTerminationMessage).
     """

@@ -1,8 +1,6 @@
-"""The kubelet's cgroups: /kubepods, its QoS classes and one for each pod; v1 (hybrid) and v2, cgroupfs and
-systemd.
+"""Manages the kubepods, QoS and pod cgroups, on cgroup v1 (hybrid) and v2.
 
-With the systemd driver slices are systemd's: limits go through its D-Bus interface (``systemd``), the file
-system is only read.
+The cgroupfs driver writes the files directly. The systemd driver sets limits on slices over D-Bus.
 
 Source: kubernetes
 pkg/kubelet/cm/{cgroup_manager_linux,pod_container_manager_linux,qos_container_manager_linux}.go.
@@ -27,17 +25,17 @@ _ROOT: Final = "/sys/fs/cgroup"
 _V1_CONTROLLERS: Final = ("cpu", "memory", "pids")
 _V2_CONTROLLERS: Final = ("cpu", "memory", "pids", "cpuset", "io", "hugetlb")
 
-#: What cgroup v1 has for none is a little less than this.
+#: cgroup v1 reports "unlimited" as a value above this.
 _NO_LIMIT: Final = 1 << 62
 
-#: As containerd names their cgroups; other runtimes' are left alone.
+#: containerd's names for container cgroups. Those of other runtimes are ignored.
 _CONTAINER: Final = re.compile(r"(?:cri-containerd-)?([0-9a-f]{64})(?:\.scope)?")
 
 Name = tuple[str, ...]
 
 
 class CgroupError(Exception):
-    """A cgroup could not be made or limited."""
+    """A cgroup could not be created, limited or removed."""
 
 
 class Slices(Protocol):
@@ -87,7 +85,7 @@ def _v2_values(limits: resources.CgroupLimits) -> list[tuple[str, str]]:
 
 
 class Memory(msgspec.Struct, frozen=True):
-    """Bytes. ``working_set``: what could not be had again at once; ``limit`` None: there is none."""
+    """A cgroup's memory in bytes. ``working_set`` excludes inactive file pages, and ``limit`` may be None."""
 
     usage: int = 0
     working_set: int = 0
@@ -96,7 +94,7 @@ class Memory(msgspec.Struct, frozen=True):
 
 
 def memory(read: Callable[[str, str], str], v2: bool) -> Memory:
-    """Of one cgroup; ``read`` takes controller and file."""
+    """Reads a cgroup's memory usage. ``read`` takes a controller and a file name."""
     names = ("memory.usage_in_bytes", "memory.limit_in_bytes", "total_inactive_file", "total_rss")
     current, most, inactive, anonymous = (
         ("memory.current", "memory.max", "inactive_file", "anon") if v2 else names
@@ -112,12 +110,12 @@ def memory(read: Callable[[str, str], str], v2: bool) -> Memory:
 
 
 class CgroupManager:
-    """``driver``: cgroupfs or systemd. ``slices`` is needed for systemd."""
+    """Creates, limits and removes cgroups. ``driver`` is cgroupfs, or systemd, which needs ``slices``."""
 
     def __init__(
         self, driver: str, slices: Slices | None = None, root: str = _ROOT, parent: str = ""
     ) -> None:
-        """``parent``: the cgroup below which the kubelet's lie (cgroupRoot), empty for the top."""
+        """Places all cgroups below ``parent`` (cgroupRoot), or at the top if it is empty."""
         self._parent = name_of(parent)
         self._root = root
         self._v2 = is_v2(root)
@@ -130,22 +128,22 @@ class CgroupManager:
         return self._v2
 
     def parent_of(self, name: Name) -> str:
-        """``cgroup_parent`` for the runtime."""
+        """Returns the ``cgroup_parent`` value for the runtime."""
         full = (*self._parent, *name)
         return resources.systemd_path(full) if self._systemd else resources.cgroupfs_path(full)
 
     def absolute(self, path: str) -> Name:
-        """Of a cgroup that is not the kubelet's own, for ``on_top``. A slice's name tells its parents."""
+        """Converts an absolute cgroup path to a name for ``on_top``. A slice's name encodes its parents."""
         if not self._systemd:
             return name_of(path)
         return tuple(os.path.basename(path).removesuffix(".slice").split("-"))
 
     def on_top(self) -> CgroupManager:
-        """The same for cgroups that do not lie below ``parent``."""
+        """Returns a manager for cgroups outside cgroupRoot."""
         return CgroupManager("systemd" if self._systemd else "cgroupfs", self._slices, self._root)
 
     def exists(self, name: Name) -> bool:
-        """Whether there is one for everything that can be limited."""
+        """Whether the cgroup exists for all required controllers."""
         relative = self.parent_of(name).lstrip("/")
         controllers = [os.path.join(self._root, one) for one in _V1_CONTROLLERS]
         places = [self._root] if self._v2 else filter(os.path.isdir, controllers)
@@ -155,7 +153,7 @@ class CgroupManager:
         return resources.systemd_slice((*self._parent, *name))
 
     def paths(self, name: Name) -> list[str]:
-        """Where the cgroup lies: one directory a controller in v1, one in v2."""
+        """Returns the cgroup's directories: one per controller in v1, and one in v2."""
         relative = self.parent_of(name).lstrip("/")
         if self._v2:
             return [os.path.join(self._root, relative)]
@@ -166,7 +164,10 @@ class CgroupManager:
         ]
 
     async def ensure(self, name: Name, limits: resources.CgroupLimits) -> None:
-        """Makes the cgroup and sets its limits; right to call again. Raises CgroupError."""
+        """Creates the cgroup if needed and sets its limits.
+
+        Raises: CgroupError.
+        """
         try:
             with metrics.CGROUPS.labels("update").time():
                 if self._systemd:
@@ -223,27 +224,29 @@ class CgroupManager:
             _write(os.path.join(path, file), value)
 
     async def ensure_classes(self) -> None:
-        """/kubepods with burstable and besteffort below it."""
+        """Creates kubepods and its burstable and besteffort children."""
         for name in (("kubepods",), ("kubepods", "burstable"), ("kubepods", "besteffort")):
             shares = resources.MIN_SHARES if name[-1] == "besteffort" else None
             await self.ensure(name, resources.CgroupLimits(cpu_shares=shares))
 
     async def set_class(self, name: Name, limits: resources.CgroupLimits) -> None:
-        """Updates what is above pods, when the sum of their requests has changed."""
+        """Updates a QoS cgroup if its limits have changed."""
         if self._classes.get(name) != limits:
             await self.ensure(name, limits)
             self._classes[name] = limits
 
     async def remove(self, name: Name) -> None:
-        """Removes a pod's cgroup with what is left below it.
+        """Removes a pod's cgroup and its children.
 
-        Raises CgroupError while a process lives in it. Such a one was lost by the runtime, when it was killed
-        while it started a container: it is killed, and the next try finds it gone.
+        A runtime that is killed during a container start can leak a process. That process is killed, so that
+        a retry succeeds.
+
+        Raises: CgroupError while a process remains.
         """
         with metrics.CGROUPS.labels("destroy").time():
             if self._systemd and self._slices is not None:
                 await self._slices.stop_slice(self._slice(name))
-            # The one that ``pods`` reads goes last: what could not be removed is found again.
+            # Remove the directory that ``pods`` reads last, so that a partial removal is found again.
             for path in sorted(self.paths(name), key=self._memory_path(name).__contains__):
                 try:
                     _remove_tree(path)
@@ -252,7 +255,7 @@ class CgroupManager:
                     raise
 
     def strangers(self, pod: Name, known: Collection[str]) -> list[str]:
-        """Cgroups of containers in a pod's that have processes and are none of the known ones, by id."""
+        """Returns the pod's container cgroups that have processes but whose IDs are not ``known``."""
         places = [
             os.path.join(path, folder)
             for path in (self.paths(pod)[:1] if self._v2 else self._memory_path(pod))
@@ -262,7 +265,7 @@ class CgroupManager:
         return [place for place in places if _text(os.path.join(place, "cgroup.procs"))]
 
     def end(self, place: str) -> None:
-        """Kills all that is in it."""
+        """Kills all processes in a cgroup directory."""
         _kill_processes(place)
 
     def pods(self) -> list[tuple[Name, str]]:
@@ -290,7 +293,7 @@ class CgroupManager:
         return self.at(controller, self.parent_of(name), file)
 
     def at(self, controller: str, path: str, file: str) -> str:
-        """The same of any cgroup, by its path."""
+        """Like ``file``, but for any cgroup path."""
         base = self._root if self._v2 else os.path.join(self._root, controller)
         return _text(os.path.join(base, path.lstrip("/"), file))
 
@@ -347,7 +350,7 @@ def _remove_tree(path: str) -> None:
 def _kill_processes(path: str) -> None:
     for base, _, _ in os.walk(path):
         for word in _text(os.path.join(base, "cgroup.procs")).split():
-            # 0 is one that this process cannot see (another PID namespace), and to ``kill`` our own group.
+            # PID 0 is a process in another PID namespace. Killing it would signal our process group.
             if word != "0":
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(int(word), signal.SIGKILL)

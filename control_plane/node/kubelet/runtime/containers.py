@@ -1,6 +1,6 @@
-"""Starts and stops the single containers of a pod: images, mounts, hooks, crash-loop back-off, grace periods.
+"""Starts and stops individual containers, handling images, mounts, hooks and grace periods.
 
-Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_container.go, kuberuntime_manager.go (doBackOff).
+Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_container.go.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ from control_plane.node.kubelet.volumes.remote import volumes as remote
 
 log = logging.getLogger(__name__)
 
-#: Whatever the hurry, a container hears of its end before it is killed.
+#: A container always gets its stop signal some time before SIGKILL.
 _LEAST_GRACE_SECONDS: Final = 2
-#: A start that is cut short is a failed one for the runtime, though the pod only ends.
+#: How long a start is shielded from cancellation, which the runtime would record as a failure.
 STARTING_SECONDS: Final = 10.0
 
 Record = Callable[[v1.Pod, str, str, str, str], None]
@@ -51,7 +51,7 @@ Record = Callable[[v1.Pod, str, str, str, str], None]
 
 
 class ContainerFault(Exception):
-    """A container did not start: ``reason`` and message for its status, seconds until a retry makes sense."""
+    """A container failed to start. ``reason`` goes into its status, and ``retry_after`` is in seconds."""
 
     def __init__(self, reason: str, message: str, retry_after: float = 0.0) -> None:
         super().__init__(message)
@@ -60,7 +60,7 @@ class ContainerFault(Exception):
 
 
 class PodContext(msgspec.Struct, frozen=True, kw_only=True):
-    """What a sync of a pod has gathered before anything is started."""
+    """The inputs that a pod sync collects before starting containers."""
 
     facts: environment.Facts
     services: tuple[v1.Service, ...]
@@ -76,6 +76,8 @@ class PodContext(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ContainerRunner:
+    """Creates, starts, stops and removes containers through the CRI."""
+
     def __init__(
         self,
         runtime: client.RuntimeClient,
@@ -112,7 +114,10 @@ class ContainerRunner:
         sandbox: cri.PodSandboxConfig,
         context: PodContext,
     ) -> None:
-        """Makes and starts one container. Raises ContainerFault."""
+        """Creates and starts a container.
+
+        Raises: ContainerFault.
+        """
         spec = pod_util.find_container(pod, name)
         if spec is None:
             return
@@ -185,7 +190,10 @@ class ContainerRunner:
     def _check_backoff(
         self, pod: v1.Pod, spec: v1.Container, before: state.ContainerStatus | None, path: str
     ) -> None:
-        """Raises ContainerFault while a container that ended must wait."""
+        """Blocks the start of a container that is in CrashLoopBackOff.
+
+        Raises: ContainerFault.
+        """
         name = spec["name"]
         if wait := self._backoff.check(meta.uid_of(pod), before, self._clock.now().timestamp()):
             self._record(
@@ -269,7 +277,7 @@ class ContainerRunner:
                 )
                 user = f'volumeMount "{mount["name"]}" of container "{spec["name"]}"'
                 bind = functools.partial(sub_path.bind, host, inside, target, user)
-                # A server that is gone must not stop the whole kubelet.
+                # An unreachable storage server must not block the kubelet.
                 is_remote = volume.plugin in remote.PLUGINS
                 host = await remote_host.QUESTIONS.ask(target, bind) if is_remote else bind()
             made.append(
@@ -317,7 +325,7 @@ class ContainerRunner:
         except handlers.ActionWarned as warning:
             record("Warning", "LifecycleHTTPFallback", str(warning))
         except handlers.ActionFailed as error:
-            # Others read events than those who may see what a server answers.
+            # Omit the hook's output: users who can read events may not be allowed to see it.
             record("Warning", "FailedPostStartHook", "PostStartHook failed")
             status = self._cache.get(meta.uid_of(pod)).find(spec["name"])
             if status is not None:
@@ -339,7 +347,7 @@ class ContainerRunner:
             await self.kill(pod, status, kill.message, probe=probe)
 
     def grace_of(self, pod: v1.Pod, spec: v1.Container | None, probe: str = "") -> int:
-        """Seconds a container has for its end: the deletion's, the failed probe's own, or the pod's."""
+        """Returns the grace period in seconds from the deletion, else the failed probe, else the pod."""
         deletion = meta.metadata(pod).get("deletionGracePeriodSeconds")
         if deletion is not None:
             return int(deletion)
@@ -360,9 +368,9 @@ class ContainerRunner:
         grace_override: int | None = None,
         turn: asyncio.Event | None = None,
     ) -> None:
-        """preStop hook, then, in its ``turn``, stop with what is left of the grace period.
+        """Runs the preStop hook, waits for ``turn``, and stops the container with the remaining grace period.
 
-        Raises RuntimeCallError.
+        Raises: RuntimeCallError.
         """
         spec = pod_util.find_container(pod, status.name)
         grace = self.grace_of(pod, spec, probe) if grace_override is None else grace_override
@@ -381,7 +389,7 @@ class ContainerRunner:
         await self._cache.container_changed(meta.uid_of(pod), status.id, status.sandbox_id)
 
     async def _wait(self, turn: asyncio.Event, most: int) -> int:
-        """Whole seconds that it took, at most ``most``."""
+        """Waits up to ``most`` seconds for ``turn``, and returns the whole seconds elapsed."""
         started = self._clock.monotonic()
         try:
             async with asyncio.timeout(most):
@@ -398,7 +406,7 @@ class ContainerRunner:
         hook: v1.LifecycleHandler,
         grace: int,
     ) -> int:
-        """Runs the hook, at most for the grace period; the seconds it took."""
+        """Runs the hook for at most the grace period, and returns the seconds elapsed."""
         started, path = self._clock.monotonic(), pod_util.field_path(pod, status.name)
         ips = self._cache.get(meta.uid_of(pod)).ips
         try:
@@ -414,7 +422,7 @@ class ContainerRunner:
         return int(self._clock.monotonic() - started)
 
     async def remove(self, status: state.ContainerStatus, *, keep_log: bool = False) -> None:
-        """``keep_log``: its successor counts on from there."""
+        """Removes a container. ``keep_log`` keeps the log, from which the next restart count is derived."""
         try:
             await self._runtime.remove_container(status.id)
         except client.RuntimeCallError as error:

@@ -1,7 +1,7 @@
-"""Logins from programs of the node's administrator, such as those of the clouds' registries.
+"""Runs image credential provider plugins, such as those for cloud registries.
 
-A program gets a CredentialProviderRequest on its standard input. It answers with logins by place, and with
-how long and for which images they are good. One that fails gives none: the image may be had without.
+A plugin reads a CredentialProviderRequest on stdin and returns credentials with their cache scope and
+duration. A failed plugin is skipped, because the image may need no credentials.
 
 Source: KEP-2133, KEP-4412, kubernetes pkg/credentialprovider/plugin/plugin.go.
 """
@@ -33,6 +33,8 @@ _SECONDS: Final = 60.0
 
 
 class Request(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
+    """The CredentialProviderRequest that is sent to a plugin."""
+
     kind: str
     api_version: str
     image: str
@@ -41,11 +43,15 @@ class Request(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
 
 
 class Auth(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The credentials for one registry pattern."""
+
     username: str = ""
     password: str = ""
 
 
 class Response(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """The CredentialProviderResponse that a plugin returns."""
+
     kind: Literal["CredentialProviderResponse"]
     api_version: str
     cache_key_type: Literal["Image", "Registry", "Global"]
@@ -68,7 +74,7 @@ class Accounts:
 
 
 class _Identity(msgspec.Struct, frozen=True):
-    """What a program is told of the pod; ``key`` keeps apart what is cached."""
+    """The ServiceAccount details that a plugin receives. ``key`` separates cache entries."""
 
     token: str = ""
     annotations: Mapping[str, str] = {}
@@ -77,23 +83,23 @@ class _Identity(msgspec.Struct, frozen=True):
 
 
 class _NotForThisPod(Exception):
-    """The program is not to be asked."""
+    """The plugin does not apply to this pod."""
 
 
 class _ProviderFailed(Exception):
-    """The program gave no usable answer."""
+    """The plugin returned no usable response."""
 
 
 def keyring_of(
     root_dir: str, providers: Sequence[Provider], folder: str, clock: Clock, accounts: Accounts | None
 ) -> keyring.Keyring:
-    """What a kubelet finds logins with; arguments as ``CredentialProviders`` has them."""
+    """Builds a keyring from the node's credentials and the providers."""
     asked = CredentialProviders(providers, folder, clock, accounts)
     return keyring.Keyring(lambda: keyring.of_node(root_dir), asked.logins)
 
 
 class CredentialProviders:
-    """``accounts`` is None for a kubelet without an API server."""
+    """Queries all configured plugins. ``accounts`` is None in standalone mode."""
 
     def __init__(
         self, providers: Sequence[Provider], folder: str, clock: Clock, accounts: Accounts | None
@@ -101,7 +107,7 @@ class CredentialProviders:
         self._plugins = [_Plugin(provider, folder, clock, accounts) for provider in providers]
 
     async def logins(self, pod: v1.Pod, image: str) -> Sequence[keyring.Login]:
-        """For an image's full name."""
+        """Returns the credentials for a fully qualified image name."""
         found: list[keyring.Login] = []
         for plugin in self._plugins:
             found += await plugin.logins(pod, image)
@@ -124,7 +130,7 @@ class _Plugin:
             return ()
         try:
             identity = await self._identity(pod)
-            # Containers that start together ask once.
+            # Containers that start together share one plugin call.
             async with self._locks.setdefault((image, identity.key), asyncio.Lock()):
                 auth = self._cached(image, identity)
                 if auth is None:
@@ -160,7 +166,7 @@ class _Plugin:
             key = (*key, hashlib.sha256(token.encode()).digest())
         return _Identity(token, annotations, origin, key)
 
-    # ---- the program
+    # ---- the plugin
     async def _ask(self, image: str, identity: _Identity) -> Mapping[str, Auth]:
         provider = self._provider
         request = Request(
@@ -182,7 +188,7 @@ class _Plugin:
             response = msgspec.json.decode(out, type=Response)
             seconds = parse_duration(response.cache_duration or provider.default_cache_duration)
         except (msgspec.DecodeError, ValueError):
-            # The reason may hold a part of the answer, which is secret.
+            # The decoding error may quote the response, which is secret.
             raise _ProviderFailed("error decoding credential provider plugin response from stdout") from None
         if response.api_version != provider.api_version:
             raise _ProviderFailed(f"expected apiVersion {provider.api_version}, got {response.api_version}")
@@ -206,12 +212,15 @@ class _Plugin:
 
 
 def _base(kind: str, image: str) -> tuple[str, str]:
-    """What a login that is good for these images is cached under."""
+    """Returns an image's cache key for a cacheKeyType."""
     return kind, {"Image": image, "Registry": image.partition("/")[0]}.get(kind, "")
 
 
 def _annotations(account: meta.Object, wanted: TokenAttributes) -> dict[str, str]:
-    """Those of a ServiceAccount that the program asks for. Raises _NotForThisPod: one is missing."""
+    """Returns the ServiceAccount annotations that the plugin requests.
+
+    Raises: _NotForThisPod if a required one is missing.
+    """
     present = meta.annotations_of(account)
     for key in wanted.required_service_account_annotation_keys:
         if key not in present:

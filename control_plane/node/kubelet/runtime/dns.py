@@ -1,4 +1,4 @@
-"""What stands in a pod's /etc/resolv.conf and /etc/hosts. Pure but for reading the node's own files.
+"""Computes a pod's /etc/resolv.conf, /etc/hosts and hostname.
 
 Source: kubernetes pkg/kubelet/network/dns/dns.go, pkg/kubelet/kubelet_pods.go (ensureHostsFile).
 """
@@ -18,6 +18,8 @@ _MAX_SERVERS: Final = 3
 
 
 class Resolver(msgspec.Struct, frozen=True):
+    """The settings of a resolv.conf file."""
+
     servers: tuple[str, ...] = ()
     searches: tuple[str, ...] = ()
     options: tuple[str, ...] = ()
@@ -72,7 +74,7 @@ def _unique(names: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _fit(searches: tuple[str, ...]) -> tuple[str, ...]:
-    """Not more search domains than resolvers read."""
+    """Truncates the search domains to the resolver's limits."""
     fitting = searches[:_MAX_SEARCHES]
     while sum(map(len, fitting)) + len(fitting) > _MAX_SEARCH_CHARS:
         fitting = fitting[:-1]
@@ -80,7 +82,7 @@ def _fit(searches: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def hosts_file(pod: v1.Pod, ips: tuple[str, ...], hostname: str, domain: str, node_hosts: str) -> str:
-    """The pod's /etc/hosts; pods on the node's network get the node's with their aliases."""
+    """Renders the pod's /etc/hosts. A hostNetwork pod gets the node's file plus its hostAliases."""
     aliases = [
         f"{alias['ip']}\t" + "\t".join(alias.get("hostnames") or ())
         for alias in pod_util.spec_of(pod).get("hostAliases") or ()

@@ -28,7 +28,7 @@ _TARGET: Final = "/:@!$&'()*+,;=~%?"
 
 
 class ActionFailed(Exception):
-    """The action ran and says no, or could not be run; the message is its output."""
+    """The action failed or could not run. The message is its output."""
 
 
 class ActionErrored(ActionFailed):
@@ -36,11 +36,14 @@ class ActionErrored(ActionFailed):
 
 
 class ActionWarned(Exception):
-    """The action ended well, and there is something to tell about it."""
+    """The action succeeded with a warning."""
 
 
 def resolve_port(port: int | str, container: v1.Container) -> int:
-    """A number, or the number of the container's port of that name. Raises ActionFailed."""
+    """Resolves a port number or a named container port.
+
+    Raises: ActionFailed.
+    """
     if isinstance(port, int):
         return port
     if str(port).isdigit():
@@ -52,7 +55,7 @@ def resolve_port(port: int | str, container: v1.Container) -> int:
 
 
 def insecure_tls() -> ssl.SSLContext:
-    """Probes do not verify certificates, as upstream's do not."""
+    """Returns a TLS context without certificate verification, as upstream's probes use."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -74,13 +77,18 @@ async def _beginning(answer: Connection) -> bytes:
 
 
 class ActionRunner:
+    """Runs probe and hook actions against a container."""
+
     def __init__(self, runtime: client.RuntimeClient, clock: Clock) -> None:
         self._runtime = runtime
         self._clock = clock
         self._tls = insecure_tls()
 
     async def execute(self, container_id: str, command: Sequence[str], timeout: float) -> str:
-        """Output of a command that ended with 0. Raises ActionFailed."""
+        """Runs a command, and returns its output if it exits with 0.
+
+        Raises: ActionFailed.
+        """
         try:
             reply = await self._runtime.exec_sync(container_id, command, int(timeout))
         except client.RuntimeCallError as error:
@@ -97,9 +105,9 @@ class ActionRunner:
     async def http_get(
         self, action: v1.HTTPGetAction, container: v1.Container, host: str, timeout: float
     ) -> str:
-        """Body of an answer from 200 to 299.
+        """Runs an HTTP probe and returns the body of a 2xx response.
 
-        Raises ActionFailed, and ActionWarned for a redirect that was not followed.
+        Raises: ActionFailed, and ActionWarned for a redirect that was not followed.
         """
         status, raw = await self._http(action, container, host, timeout, _PROBE_AGENT)
         body = raw.decode("utf-8", "replace")
@@ -117,7 +125,10 @@ class ActionRunner:
         timeout: float | None,
         agent: str,
     ) -> tuple[int, bytes]:
-        """Status and beginning of the body. Raises ActionFailed where no answer comes."""
+        """Sends an action's request, and returns the status and the start of the body.
+
+        Raises: ActionFailed if there is no response.
+        """
         port = resolve_port(action["port"], container)
         scheme = (action.get("scheme") or "HTTP").lower()
         address = (action.get("host") or host).strip("[]")
@@ -140,8 +151,10 @@ class ActionRunner:
             raise ActionFailed(f'Get "{url}": {error}') from error
 
     async def _get(self, url: str, headers: list[tuple[str, str]]) -> tuple[int, bytes]:
-        """Status and beginning of the body. Redirects are followed on the same host only: another one is not
-        what the probe is about. Raises OSError and ValueError."""
+        """Fetches a URL. Only same-host redirects are followed, because another host is not being probed.
+
+        Raises: OSError and ValueError.
+        """
         for _ in range(limits.PROBE_REDIRECTS):
             target = urlsplit(url)
             tls = self._tls if target.scheme == "https" else None
@@ -192,7 +205,7 @@ class ActionRunner:
         return "service healthy"
 
     async def _hook_get(self, action: v1.HTTPGetAction, container: v1.Container, host: str) -> None:
-        """Tries HTTP where HTTPS is asked for and the server has none."""
+        """Runs an httpGet hook, falling back to HTTP if the server does not speak TLS."""
         try:
             await self._http(action, container, host, None, _HOOK_AGENT)
         except ActionFailed as error:
@@ -214,9 +227,9 @@ class ActionRunner:
     async def hook(
         self, hook: v1.LifecycleHandler, container: v1.Container, container_id: str, host: str
     ) -> None:
-        """One lifecycle hook, to its end, however long it takes. Raises ActionFailed, ActionWarned.
+        """Runs a lifecycle hook without a timeout. Any response to an httpGet counts as success.
 
-        Any answer to a httpGet will do: the request is all that the hook is about.
+        Raises: ActionFailed, ActionWarned.
         """
         if hook.get("exec"):
             await self.execute(container_id, hook["exec"].get("command") or (), 0)

@@ -1,5 +1,4 @@
-"""Whether the container runtime and its network work, asked every few seconds (every second while they do
-not).
+"""Polls the readiness of the runtime and its network, and sends it the node's pod CIDRs.
 
 Source: kubernetes pkg/kubelet/kubelet.go (updateRuntimeUp), pkg/kubelet/runtime.go.
 """
@@ -22,7 +21,7 @@ _BAD_SECONDS: Final = 0.5
 
 
 class RuntimeHealth:
-    """``version``: as ``containerd://2.1.0``. It changes when the runtime is updated under the kubelet."""
+    """The runtime's last known status. ``version``, such as ``containerd://2.1.0``, follows live upgrades."""
 
     def __init__(
         self,
@@ -40,7 +39,7 @@ class RuntimeHealth:
         self._sent_cidrs = self._cidr_error = ""
         self.runtime_problem = "container runtime status check may not have completed yet"
         self.network_problem = ""
-        #: What its handlers can do, by name; runtimes of before 2024 do not tell.
+        #: Features by handler name. Runtimes from before 2024 report none.
         self.handlers: dict[str, cri.RuntimeHandlerFeatures] = {}
         self.features = cri.RuntimeFeatures()
 
@@ -49,7 +48,7 @@ class RuntimeHealth:
         return [problem for problem in (self.runtime_problem, self.network_problem) if problem]
 
     async def check(self) -> bool:
-        """Asks the runtime; True when the answer is another than before."""
+        """Polls the runtime and returns whether its readiness or version has changed."""
         before = self.problems, self.version
         try:
             reply, told = await self._runtime.status(), await self._runtime.version()

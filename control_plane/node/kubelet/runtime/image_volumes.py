@@ -14,7 +14,7 @@ from control_plane.node.kubelet.runtime import images, translate
 from control_plane.node.kubelet.volumes.manager import Mounted
 
 _SINCE: Final = ({"containerd": (2, 1), "cri-o": (1, 31)}, {"containerd": (2, 2), "cri-o": (1, 33)})
-"""The first versions that mount images, and a subPath of them. Older ones do not look at these fields."""
+"""The first runtime versions with image volumes, and with their subPath. Older ones ignore the fields."""
 
 
 async def pull(
@@ -27,7 +27,10 @@ async def pull(
     handler: str,
     record: images.Record,
 ) -> dict[str, cri.ImageSpec]:
-    """What the runtime shall mount for a container, by volume. Raises ImageFault."""
+    """Pulls a container's image volumes and returns their images by volume name.
+
+    Raises: ImageFault.
+    """
     found = {}
     for name in {mount["name"] for mount in container.get("volumeMounts") or ()}:
         source = volumes[name].image if name in volumes else None
@@ -46,7 +49,10 @@ async def pull(
 
 
 def mount(volume_mount: v1.VolumeMount, image: cri.ImageSpec, sub_path: str, runtime: str) -> cri.Mount:
-    """``runtime``: name and version as the node shows them. Raises ConfigFault: it cannot mount this."""
+    """Builds an image volume's mount. ``runtime`` is the node's containerRuntimeVersion.
+
+    Raises: ConfigFault if the runtime is too old.
+    """
     what = "subPath of image volumes is" if sub_path else "image volumes are"
     translate.check_runtime(runtime, _SINCE[1 if sub_path else 0], what)
     return cri.Mount(

@@ -1,4 +1,4 @@
-"""Makes sure that a container's image is there, and that its pod may use it: pull policies, logins, back-off.
+"""Ensures that a container's image is present and that its pod is allowed to use it.
 
 Source: kubernetes pkg/kubelet/images/image_manager.go.
 """
@@ -29,7 +29,7 @@ Record = Callable[[str, str, str], None]
 
 
 class ImageFault(Exception):
-    """No image: ``reason`` as the pod's status shows it (ErrImagePull, ImagePullBackOff, ...)."""
+    """An image is unavailable. ``reason``, such as ErrImagePull, appears in the pod's status."""
 
     def __init__(self, reason: str, message: str, retry_after: float = 0.0) -> None:
         super().__init__(message)
@@ -38,7 +38,10 @@ class ImageFault(Exception):
 
 
 def with_default_tag(image: str) -> str:
-    """Raises ImageFault InvalidImageName."""
+    """Validates an image reference and adds the default tag if needed.
+
+    Raises: ImageFault with the reason InvalidImageName.
+    """
     if len(image) > limits.IMAGE_REFERENCE_LENGTH or not _REFERENCE.match(image):
         image = image[: limits.IMAGE_REFERENCE_LENGTH]
         raise ImageFault(
@@ -58,6 +61,8 @@ def default_policy(container: v1.Container) -> str:
 
 
 class ImageManager:
+    """Pulls images according to their pull policy, with credentials and backoff."""
+
     def __init__(
         self,
         runtime: client.RuntimeClient,
@@ -112,7 +117,7 @@ class ImageManager:
             record("Normal", "Pulled", text)
             return present
         if policy == "Never":
-            # The same answer where the pod may not use the image: what is on the node is nobody's business.
+            # An unauthorized pod gets the same message, so that it cannot discover the node's images.
             message = f'Container image "{named}" is not present with pull policy of Never'
             record("Warning", "ErrImageNeverPull", message)
             raise ImageFault("ErrImageNeverPull", message)
@@ -174,8 +179,11 @@ class ImageManager:
     async def _pull_and_note(
         self, named: str, image: str, logins: Sequence[keyring.Login], sandbox: cri.PodSandboxConfig | None
     ) -> cri.Image:
-        """Raises RuntimeCallError, and OSError when the pull cannot be noted."""
-        # A kubelet that ends meanwhile leaves the note: the runtime may go on pulling.
+        """Pulls an image and records the credentials used.
+
+        Raises: RuntimeCallError, or OSError if the pull cannot be recorded.
+        """
+        # The intent survives a kubelet exit, after which the runtime may continue the pull.
         self._records.begin(named)
         try:
             used = await self._pull_with(logins, image, sandbox)
@@ -192,7 +200,9 @@ class ImageManager:
     async def _pull_with(
         self, logins: Sequence[keyring.Login], image: str, sandbox: cri.PodSandboxConfig | None
     ) -> keyring.Login | None:
-        """Tries each login, or none where there is none; the last error counts. The login that did it."""
+        """Tries each credential, or pulls anonymously. Returns the one that worked or raises the
+        last error.
+        """
         if not logins:
             await self._runtime.pull_image(image, None, sandbox)
         for login in logins:

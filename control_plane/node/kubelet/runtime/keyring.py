@@ -1,7 +1,7 @@
-"""Logins to registries: read from pull secrets and Docker's configuration files, found by an image's name.
+"""Finds registry credentials for an image in pull secrets and Docker configuration files.
 
-A login's place is a host, with a port and the beginning of a path where given; ``*`` stands for one label of
-the host, or a part of it. The most specific place is tried first.
+A credential's ``place`` is a host with an optional port and path prefix. ``*`` matches within one DNS label.
+The most specific match is tried first.
 
 Source: kubernetes pkg/credentialprovider (keyring.go, config.go), secrets/secrets.go.
 """
@@ -25,14 +25,14 @@ from control_plane.api import meta, v1
 log = logging.getLogger(__name__)
 
 _HUB: Final = "docker.io"
-#: Where a login for Docker Hub may be noted, beside its own name. Docker itself writes the first.
+#: Other hostnames under which Docker Hub credentials are stored. Docker writes the first.
 _HUB_ALIASES: Final = ("index.docker.io", "registry-1.docker.io")
 _API: Final = re.compile(r"^/v[12](?=/|$)")
 _ESCAPES: Final = {ord(char): f"\\u{ord(char):04x}" for char in "<>&\u2028\u2029"}
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """The Secret or ServiceAccount that a login comes from."""
+    """The Secret or ServiceAccount that credentials come from."""
 
     kind: str
     uid: str
@@ -41,7 +41,7 @@ class Origin(msgspec.Struct, frozen=True):
 
 
 class Login(msgspec.Struct, frozen=True, kw_only=True):
-    """``origin`` is None for what all pods of the node may use."""
+    """Credentials for a registry. ``origin`` is None if all pods on the node may use them."""
 
     place: str
     username: str = ""
@@ -51,7 +51,7 @@ class Login(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def digest(self) -> str:
-        """As upstream's records have it: SHA-256 of what Go writes as JSON."""
+        """The credential hash in upstream's pull records: the SHA-256 of Go's JSON encoding."""
         fields = {"username": self.username, "password": self.password, "email": self.email}
         given = {name: value for name, value in fields.items() if value}
         text = json.dumps(given, ensure_ascii=False, separators=(",", ":")).translate(_ESCAPES)
@@ -72,7 +72,7 @@ def repository(image: str) -> str:
 
 
 def full_name(image: str) -> str:
-    """The same with its digest or tag, as runtimes list images."""
+    """Returns an image's fully qualified name with its digest or tag, as runtimes list it."""
     name, at, digest = image.partition("@")
     tag = name.rpartition("/")[2].partition(":")[2] or "latest"
     return f"{repository(image)}@{digest}" if at else f"{repository(image)}:{tag}"
@@ -80,7 +80,10 @@ def full_name(image: str) -> str:
 
 # ---- reading
 def read(entries: Mapping[str, Any], origin: Origin | None = None) -> list[Login]:
-    """Logins by place, as ``auths`` has them. Raises ValueError."""
+    """Parses the ``auths`` section of a Docker configuration.
+
+    Raises: ValueError.
+    """
     found = []
     for given, entry in entries.items():
         if not isinstance(entry, dict):
@@ -114,7 +117,10 @@ def _place(given: str) -> str | None:
 
 
 def _decode(auth: str) -> tuple[str, str]:
-    """Name and password. Raises ValueError."""
+    """Decodes an ``auth`` field into username and password.
+
+    Raises: ValueError.
+    """
     text = auth.strip()
     decoded = base64.b64decode(text + "=" * (-len(text) % 4), validate=True).decode("utf-8", "replace")
     username, colon, password = decoded.partition(":")
@@ -124,7 +130,7 @@ def _decode(auth: str) -> tuple[str, str]:
 
 
 def of_secrets(secrets: Iterable[meta.Object]) -> list[Login]:
-    """Of kubernetes.io/dockerconfigjson and kubernetes.io/dockercfg secrets; unreadable ones give none."""
+    """Reads dockerconfigjson and dockercfg Secrets, skipping unreadable ones."""
     found: list[Login] = []
     for secret in secrets:
         data = secret.get("data") or {}
@@ -149,9 +155,9 @@ def _document(content: bytes, in_auths: bool, origin: Origin | None = None) -> l
 
 
 def of_node(root: str) -> list[Login]:
-    """Those that the machine's administrator gave to all pods; ``root`` is the kubelet's folder.
+    """Reads the node-wide credentials. ``root`` is the kubelet's root directory.
 
-    Read anew each time: a changed file counts for the next pull.
+    Nothing is cached, so a changed file applies to the next pull.
     """
     home = os.path.expanduser("~")
     places = [(folder, "config.json") for folder in (root, "", os.path.join(home, ".docker"), "/.docker")]
@@ -170,7 +176,7 @@ def of_node(root: str) -> list[Login]:
 
 # ---- finding
 def covers(place: str, name: str) -> bool:
-    """Whether a login's place, or a pattern of images, is that of an image's full name."""
+    """Whether a registry or image pattern matches a fully qualified image name."""
     host, slash, path = place.partition("/")
     own_host, _, own_path = name.partition("/")
     pattern, _, port = host.partition(":") if not host.startswith("[") else (host, "", "")
@@ -196,7 +202,7 @@ def _matches_glob(glob: str, label: str) -> bool:
 
 
 def find(logins: Iterable[Login], name: str) -> list[Login]:
-    """Logins for an image's full name, in the order in which to try them."""
+    """Returns the credentials that match an image, in the order to try them."""
     ordered = sorted(logins, key=lambda login: login.place, reverse=True)
     found = [login for login in ordered if covers(login.place, name)]
     if found or not name.startswith(f"{_HUB}/"):
@@ -205,10 +211,7 @@ def find(logins: Iterable[Login], name: str) -> list[Login]:
 
 
 class Keyring:
-    """All logins that a pod has for an image.
-
-    ``node`` gives those that every pod of the node may use; ``provided`` asks the credential providers.
-    """
+    """Combines pull secrets, node-wide credentials (``node``) and credential providers (``provided``)."""
 
     def __init__(
         self,
@@ -219,7 +222,7 @@ class Keyring:
         self._provided = provided
 
     async def logins(self, pod: v1.Pod, image: str, secrets: Iterable[meta.Object]) -> Sequence[Login]:
-        """In the order in which to try them; ``secrets`` are the pod's pull secrets."""
+        """Returns a pod's credentials for an image, in the order to try them."""
         name = repository(image)
         found = find(of_secrets(secrets), name) + find(self._node(), name)
         return found + find(await self._provided(pod, name), name)

@@ -1,7 +1,7 @@
-"""The log files of containers: which attempt comes next, what goes with a removed container.
+"""Names, links and removes container log files.
 
-The runtime writes ``<pod folder>/<container>/<attempt>.log``; rotation appends a time to that name. Log
-collectors look for links in /var/log/containers.
+The runtime writes ``<pod directory>/<container>/<attempt>.log``, and rotation appends a timestamp. Log
+collectors follow the symlinks in /var/log/containers.
 
 Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_container.go (calcRestartCountByLogDir,
 removeContainerLog), legacy.go.
@@ -23,9 +23,9 @@ _LINKS: Final = "/var/log/containers"
 
 
 def next_attempt(folder: str) -> int:
-    """The number after the newest log in ``folder``, for a container that the runtime no longer knows.
+    """Derives the next attempt number from the logs of a container that the runtime no longer has.
 
-    Logs before the newest go: nobody can ask for them any more.
+    All but the newest attempt's logs are removed, because they can no longer be requested.
     """
     try:
         names = os.listdir(folder)
@@ -40,7 +40,7 @@ def next_attempt(folder: str) -> int:
 
 
 def remove(path: str) -> None:
-    """The log at ``path`` with what rotation made of it."""
+    """Removes a log and its rotated files."""
     if path:
         for found in (path, *glob.glob(glob.escape(path) + ".*")):
             _unlink(found)
@@ -58,7 +58,7 @@ def unlink_container(container_id: str) -> None:
 
 
 def remove_pod(folder: str, pod: str, namespace: str) -> None:
-    """All logs of a pod; a new pod of the same name keeps its links."""
+    """Removes a pod's logs. The symlinks of a new pod with the same name are kept."""
     try:
         safe_remove.remove_tree(folder)
     except OSError as error:

@@ -26,6 +26,8 @@ _STAMP: Final = "%Y%m%d-%H%M%S"
 
 
 class LogRotation:
+    """Enforces containerLogMaxSize and containerLogMaxFiles."""
+
     def __init__(
         self,
         runtime: client.RuntimeClient,
@@ -36,7 +38,7 @@ class LogRotation:
         max_files: int,
         interval: float,
     ) -> None:
-        """``interval``: seconds between two looks."""
+        """Sets the limits, and the ``interval`` between checks in seconds."""
         self._runtime = runtime
         self._cache = status
         self._clock = clock
@@ -68,7 +70,7 @@ class LogRotation:
         try:
             await self._runtime.reopen_container_log(container.id)
         except client.RuntimeCallError:
-            # Nothing may be lost: the old file goes back and is tried again.
+            # Restore the old name so that no output is lost. The next check retries.
             with contextlib.suppress(OSError):
                 os.rename(rotated, path)
             raise

@@ -1,8 +1,7 @@
-"""Carries out what ``pod_actions`` decided for a pod: its sandboxes, and in which order its containers start,
-stop and are removed. Single containers are the business of ``containers``.
+"""Executes the plan from ``pod_actions``: manages sandboxes and orders container starts and stops.
 
-Errors of single containers do not stop the others; they are kept by container name, for the status, with the
-seconds after which a retry makes sense.
+One container's failure does not block the others. It is recorded for the status, with a retry delay.
+``containers`` handles individual containers.
 
 Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_manager.go (SyncPod, KillPod), kuberuntime_sandbox.go.
 """
@@ -29,17 +28,18 @@ log = logging.getLogger(__name__)
 
 
 class SandboxFault(Exception):
-    """No sandbox could be made."""
+    """The pod sandbox could not be set up."""
 
 
 class ResizeRefused(Exception):
-    """A container uses more memory than it shall have."""
+    """A container uses more memory than its new limit."""
 
 
 class Outcome(msgspec.Struct, kw_only=True):
-    """``waiting``.
+    """The result of applying a plan.
 
-    Reason and message by container; ``retry_after``: the soonest retry in seconds, None for none.
+    ``waiting`` maps container names to a reason and message. ``retry_after`` is the earliest retry in
+    seconds, if any.
     """
 
     waiting: dict[str, tuple[str, str]] = msgspec.field(default_factory=dict)
@@ -53,6 +53,8 @@ class Outcome(msgspec.Struct, kw_only=True):
 
 
 class RuntimeManager:
+    """Starts, resizes, kills and removes pods in the container runtime."""
+
     def __init__(
         self,
         runtime: client.RuntimeClient,
@@ -70,13 +72,13 @@ class RuntimeManager:
         self._cgroups = cgroup_manager
         self._node_hosts = "/etc/hosts"
 
-    # ---- bringing a pod up
+    # ---- starting a pod
     async def apply(
         self, pod: v1.Pod, plan: pod_actions.PodActions, context: containers.PodContext | None
     ) -> Outcome:
-        """One step towards the wanted state; without a ``context`` nothing is started.
+        """Applies a plan. Without a ``context``, nothing is started.
 
-        Raises SandboxFault, RuntimeCallError.
+        Raises: SandboxFault, RuntimeCallError.
         """
         uid = meta.uid_of(pod)
         outcome = Outcome(acted=not plan.idle)
@@ -113,8 +115,12 @@ class RuntimeManager:
         return outcome
 
     async def _end_lost(self, pod: v1.Pod) -> None:
-        """A runtime that is killed while it starts a container may know nothing of it afterwards, though it
-        runs: the next one would write to the same files. Raises: SandboxFault until it has ended."""
+        """Kills containers that the runtime has lost track of.
+
+        This happens if the runtime is killed during a start. A replacement would write to the same files.
+
+        Raises: SandboxFault until they have exited.
+        """
         uid, name = meta.uid_of(pod), cgroups.pod_name(pod)
         if self._cgroups is None or not self._cgroups.strangers(name, _alive(self._cache.get(uid))):
             return
@@ -169,7 +175,10 @@ class RuntimeManager:
             raise SandboxFault(f"cannot write the pod's /etc/hosts: {error}") from error
 
     async def resize(self, pod: v1.Pod, container: v1.Container, container_id: str) -> None:
-        """Gives a running container its resources anew. Raises ResizeRefused, RuntimeCallError."""
+        """Updates a running container's resources.
+
+        Raises: ResizeRefused, RuntimeCallError.
+        """
         wanted = translate.linux_resources(pod, container, self._node)
         if wanted.memory_limit_in_bytes:
             # The kernel would kill the container, or refuse (cgroup v1).
@@ -182,9 +191,9 @@ class RuntimeManager:
         await self._runtime.update_container_resources(container_id, wanted)
 
     async def _reset(self, pod: v1.Pod) -> None:
-        """Ends and removes all containers, without hooks and grace, for a new start in the same sandbox.
+        """Kills and removes containers for RestartAllContainers, without hooks or grace period.
 
-        Those that asked for it go last: until then the next sync finds what is left to do.
+        The triggering containers are removed last, so that the next sync can resume an interrupted reset.
         """
         uid = meta.uid_of(pod)
         status = self._cache.get(uid)
@@ -198,7 +207,7 @@ class RuntimeManager:
             await asyncio.gather(*(self._containers.remove(found, keep_log=True) for found in group))
         await self._cache.refresh(uid)
 
-    # ---- taking it down
+    # ---- stopping a pod
     async def kill_pod(
         self, pod: v1.Pod, status: state.PodRuntimeStatus, grace_override: int | None = None
     ) -> None:
@@ -228,7 +237,9 @@ class RuntimeManager:
         await self.stop_sandboxes(status)
 
     async def stop_sandboxes(self, status: state.PodRuntimeStatus) -> None:
-        """A sandbox that has died, as all do in a reboot, holds its IP address until it is stopped too."""
+        """Stops all sandboxes. Even a dead one, as after a reboot, holds its IP address until it is
+        stopped.
+        """
         for sandbox in status.sandboxes:
             try:
                 await _tear_down(self._runtime.stop_pod_sandbox, sandbox.id)
@@ -240,7 +251,7 @@ class RuntimeManager:
                 await self._cache.sandbox_changed(status.uid, sandbox.id)
 
     async def remove_pod(self, uid: str) -> None:
-        """Removes all that the runtime still holds of a pod that is over."""
+        """Removes a terminated pod's containers and sandboxes."""
         status = self._cache.get(uid)
         await asyncio.gather(*(self._containers.remove(found) for found in status.containers))
         for sandbox in status.sandboxes:
@@ -248,7 +259,7 @@ class RuntimeManager:
         self._cache.forget(uid)
 
     async def prune(self, pod: v1.Pod, keep: int = 1) -> None:
-        """Removes dead containers of earlier attempts, but for the newest ``keep`` of each name."""
+        """Removes dead containers of earlier attempts, except the newest ``keep`` per name."""
         uid = meta.uid_of(pod)
         status = self._cache.get(uid)
         doomed: list[state.ContainerStatus] = []
@@ -296,7 +307,7 @@ def _update_in_place(path: str, content: bytes) -> None:
 
 
 def _alive(status: state.PodRuntimeStatus) -> list[str]:
-    """Ids of what may have processes."""
+    """Returns the IDs of the sandboxes and containers that may have processes."""
     over = (state.State.CREATED, state.State.EXITED)
     ids = [sandbox.id for sandbox in status.sandboxes]
     return ids + [found.id for found in status.containers if found.state not in over]

@@ -1,4 +1,4 @@
-"""CredentialProviderConfig (kubelet.config.k8s.io): which programs give logins for which images.
+"""Loads the CredentialProviderConfig, which maps images to credential provider plugins.
 
 Source: kubernetes pkg/credentialprovider/plugin/config.go, k8s.io/kubelet/config/v1/types.go.
 """
@@ -25,12 +25,14 @@ _ENDINGS: Final = (".json", ".yaml", ".yml")
 
 
 class Variable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An environment variable for a plugin."""
+
     name: str
     value: str = ""
 
 
 class TokenAttributes(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
-    """The program gets a token of the pod's service account."""
+    """Configures the ServiceAccount token that a plugin receives."""
 
     service_account_token_audience: str
     cache_type: Literal["Token", "ServiceAccount"]
@@ -40,6 +42,8 @@ class TokenAttributes(msgspec.Struct, frozen=True, rename="camel", forbid_unknow
 
 
 class Provider(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """One plugin and the images that it serves."""
+
     name: str
     match_images: tuple[str, ...]
     default_cache_duration: str
@@ -54,9 +58,9 @@ class _Config(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields
 
 
 def load(path: str, folder: str) -> tuple[Provider, ...]:
-    """``path``: a file, or a folder of them, which are read by name; ``folder`` has the programs.
+    """Loads a file, or a directory of files in name order. ``folder`` contains the plugin binaries.
 
-    Raises UsageError: something is wrong with them.
+    Raises: UsageError for an invalid configuration.
     """
     flag = "image-credential-provider-config"
     if not os.path.isdir(folder):

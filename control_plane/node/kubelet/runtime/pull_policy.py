@@ -1,4 +1,4 @@
-"""Whose login counts for images that are on the node already. Pure.
+"""Decides whether a pod needs credentials to use an image that is already on the node.
 
 Source: kubernetes pkg/kubelet/images/pullmanager/image_pull_policies.go.
 """
@@ -11,11 +11,13 @@ from control_plane.component_base.kubelet_configuration import PullPolicy
 from control_plane.node.kubelet.runtime import keyring
 
 Verify = Callable[[str, bool], bool]
-"""(image, pulled by the kubelet): whether a pod must show a login for it."""
+"""Takes an image and whether the kubelet pulled it. Returns whether credentials must be verified."""
 
 
 def verifier(policy: PullPolicy, allowed: Sequence[str]) -> Verify:
-    """``allowed``: images without tags, and folders of them (``registry.example/team/*``)."""
+    """Builds a policy's check. ``allowed`` holds untagged images and prefixes like
+    ``registry.example/team/*``.
+    """
     folders = tuple(pattern.removesuffix("*") for pattern in allowed if pattern.endswith("/*"))
 
     def verify(image: str, pulled: bool) -> bool:
@@ -28,7 +30,7 @@ def verifier(policy: PullPolicy, allowed: Sequence[str]) -> Verify:
 
 
 def problem(pattern: str) -> str:
-    """What is wrong with an entry of ``allowed``; empty for nothing."""
+    """Returns why an allowlist entry is invalid, or an empty string."""
     if pattern != pattern.strip():
         return "leading and trailing spaces are not allowed"
     if "*" in pattern.removesuffix("/*"):

@@ -1,10 +1,9 @@
-"""Who may use an image that is on the node: records of what was pulled, and with whose login.
+"""Records which credentials pulled each image, to control access to images already on the node.
 
-    image_manager/pulling/sha256-<hash of the image's name>   written before a pull, gone after it
-    image_manager/pulled/sha256-<hash of the image's id>      who pulled it, for each repository
+    image_manager/pulling/sha256-<hash of the image name>   exists during a pull
+    image_manager/pulled/sha256-<hash of the image ID>      the credentials used, per repository
 
-Names are as containers write them, ids are the runtime's. What nothing is known of was brought to the node by
-somebody else than the kubelet.
+Names come from pod specs and IDs from the runtime. An image without a record counts as preloaded.
 
 Source: KEP-2535, kubernetes pkg/kubelet/images/pullmanager (image_pull_manager.go, fs_pullrecords.go).
 """
@@ -31,7 +30,7 @@ from control_plane.node.kubelet.runtime import keyring, pull_policy
 log = logging.getLogger(__name__)
 
 _PREFIX: Final = "sha256-"
-#: Secrets of a record up to which one more is noted when it turns out to be as good.
+#: Equivalent Secrets are added to a record only up to this count.
 _ENOUGH: Final = 100
 
 _Version = Literal["kubelet.config.k8s.io/v1beta1", "kubelet.config.k8s.io/v1alpha1"]
@@ -39,6 +38,8 @@ _VERSION: Final[_Version] = "kubelet.config.k8s.io/v1beta1"
 
 
 class Account(msgspec.Struct, frozen=True, order=True, rename="camel"):
+    """Identifies a ServiceAccount in a pull record."""
+
     uid: str
     namespace: str
     name: str
@@ -49,6 +50,8 @@ class Account(msgspec.Struct, frozen=True, order=True, rename="camel"):
 
 
 class Secret(Account, frozen=True, order=True, rename="camel"):
+    """Identifies a pull secret and the hash of its credentials."""
+
     credential_hash: str = ""
 
 
@@ -61,6 +64,8 @@ class Access(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
 
 
 class ImagePullIntent(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """Marks a pull that has started and has no recorded result yet."""
+
     kind: Literal["ImagePullIntent"]
     api_version: _Version
     image: str
@@ -69,6 +74,8 @@ class ImagePullIntent(msgspec.Struct, frozen=True, rename="camel", forbid_unknow
 class ImagePulledRecord(
     msgspec.Struct, frozen=True, omit_defaults=True, rename="camel", forbid_unknown_fields=True
 ):
+    """The credentials that have pulled an image, by repository."""
+
     kind: Literal["ImagePulledRecord"]
     api_version: _Version
     last_updated_time: datetime
@@ -80,7 +87,7 @@ _Record = TypeVar("_Record", ImagePullIntent, ImagePulledRecord)
 
 
 def access_of(login: keyring.Login | None) -> Access:
-    """What a pull with this login proves."""
+    """Returns the access that a successful pull with these credentials proves."""
     if login is None or login.origin is None:
         return Access(node_pods_accessible=True)
     origin = login.origin
@@ -90,7 +97,7 @@ def access_of(login: keyring.Login | None) -> Access:
 
 
 def merge(known: Access, new: Access) -> Access:
-    """Secrets and accounts stand once each, with the newest login."""
+    """Merges two entries, keeping the newest version of each Secret and ServiceAccount."""
     if known.node_pods_accessible or new.node_pods_accessible:
         return Access(node_pods_accessible=True)
     secrets = {one.place: one for one in (*known.kubernetes_secrets, *new.kubernetes_secrets)}
@@ -104,13 +111,15 @@ def merge(known: Access, new: Access) -> Access:
 
 
 def _is_as_good(secret: Secret, known: Secret) -> bool:
-    """The same login in another Secret, or a Secret that has another login by now."""
+    """Whether these are the same credentials, or the same Secret after a rotation."""
     same = known.credential_hash and known.credential_hash == secret.credential_hash
     return bool(same) or secret.place == known.place
 
 
 class PullRecords:
-    """``root`` is the kubelet's folder; ``image`` always a name, and ``reference`` an id."""
+    """Stores pull records below the kubelet's ``root``. ``image`` is always a name and
+    ``reference`` an ID.
+    """
 
     def __init__(self, root: str, clock: Clock, verify: pull_policy.Verify) -> None:
         self._pulling = os.path.join(root, "image_manager", "pulling")
@@ -121,17 +130,20 @@ class PullRecords:
 
     # ---- pulls
     def begin(self, image: str) -> None:
-        """Raises OSError: what cannot be noted must not be pulled."""
+        """Records the intent to pull.
+
+        Raises: OSError, in which case the image must not be pulled.
+        """
         _write(_path(self._pulling, image), ImagePullIntent("ImagePullIntent", _VERSION, image))
         self._intents[image] += 1
 
     def end(self, image: str, reference: str = "", login: keyring.Login | None = None) -> None:
-        """``reference``: the runtime's id of the image that was pulled, empty for a failure."""
+        """Records a pull's result. ``reference`` is the image ID, or empty after a failure."""
         if reference:
             try:
                 self._note(image, reference, access_of(login))
             except OSError as error:
-                # The intent stays, and so does the knowledge that the kubelet pulled this.
+                # Keep the intent, so that the image does not count as preloaded.
                 log.warning("cannot record the pull of %s: %s", image, error)
                 return
         self._intents[image] -= 1
@@ -140,7 +152,7 @@ class PullRecords:
             _remove(_path(self._pulling, image))
 
     async def recover(self, list_images: Callable[[], Awaitable[Sequence[cri.Image]]]) -> None:
-        """Pulls that an earlier kubelet began: those that ended well become records without a login."""
+        """Converts leftover intents of successful pulls into records without credentials."""
         begun = {keyring.full_name(one.image): one.image for one in _read_all(self._pulling, ImagePullIntent)}
         if not begun:
             return
@@ -150,11 +162,14 @@ class PullRecords:
                     self._note(begun[name], image.id, None)
                     _remove(_path(self._pulling, begun[name]))
         except (client.RuntimeCallError, OSError) as error:
-            # The notes stay, and still tell who pulled these images.
+            # The intents remain, and still mark these images as pulled by the kubelet.
             log.warning("earlier pulls of images are not recorded: %s", error)
 
     def _note(self, image: str, reference: str, access: Access | None) -> None:
-        """Without ``access`` the record only tells that the kubelet pulled the image. Raises OSError."""
+        """Updates a record. Without ``access``, it only marks the image as pulled by the kubelet.
+
+        Raises: OSError.
+        """
         try:
             known = _read(_path(self._pulled, reference), ImagePulledRecord)
         except msgspec.DecodeError as error:
@@ -169,14 +184,11 @@ class PullRecords:
             record = ImagePulledRecord("ImagePulledRecord", _VERSION, now, reference, mapping)
             _write(_path(self._pulled, reference), record)
 
-    # ---- questions
+    # ---- queries
     async def may_use(
         self, image: str, reference: str, logins: Callable[[], Awaitable[Sequence[keyring.Login]]]
     ) -> bool:
-        """Whether a pod may have an image that is there.
-
-        ``logins`` gives those of the pod for this image; it is asked only where they count.
-        """
+        """Whether a pod may use a present image. ``logins`` fetches the pod's credentials only if needed."""
         try:
             record = _read(_path(self._pulled, reference), ImagePulledRecord)
             ours = record is not None or self._intents[image] > 0
@@ -203,7 +215,7 @@ class PullRecords:
         return False
 
     def prune(self, present: Collection[str], until: datetime) -> None:
-        """Forgets images that are gone: those not ``present`` (ids) whose record is older than ``until``."""
+        """Removes records older than ``until`` whose image ID is not in ``present``."""
         for record in _read_all(self._pulled, ImagePulledRecord):
             if record.image_ref not in present and record.last_updated_time < until:
                 _remove(_path(self._pulled, record.image_ref))
@@ -229,7 +241,10 @@ def _remove(path: str) -> None:
 
 
 def _read(path: str, kind: type[_Record]) -> _Record | None:
-    """Raises OSError, DecodeError."""
+    """Reads a record, or returns None if it does not exist.
+
+    Raises: OSError, DecodeError.
+    """
     try:
         with open(path, "rb") as stream:
             return msgspec.json.decode(stream.read(), type=kind)
@@ -238,7 +253,7 @@ def _read(path: str, kind: type[_Record]) -> _Record | None:
 
 
 def _read_all(folder: str, kind: type[_Record]) -> Iterator[_Record]:
-    """Those that can be read."""
+    """Yields the readable records in a directory."""
     for name in sorted(os.listdir(folder)) if os.path.isdir(folder) else ():
         if name.startswith(_PREFIX) and not name.endswith(".tmp"):
             try:

@@ -1,4 +1,4 @@
-"""A pod's spec as CRI messages. Pure: everything that is not in the spec is handed in.
+"""Translates a pod spec into CRI messages, without I/O.
 
 Source: kubernetes
 pkg/kubelet/kuberuntime/{kuberuntime_sandbox,kuberuntime_container_linux,security_context}.go,
@@ -49,14 +49,15 @@ _SAFE_SECCOMP_ROOT: Final = "seccomp"
 
 
 class ConfigFault(Exception):
-    """The spec asks for what cannot be made here; becomes CreateContainerConfigError or a sandbox failure."""
+    """The node cannot satisfy the spec. It is reported as CreateContainerConfigError or a sandbox failure."""
 
 
 class Node(msgspec.Struct, frozen=True, kw_only=True):
-    """What of the node goes into containers; ``runtime`` is its name and version, as in the node's status.
+    """The node settings that affect container configuration.
 
-    ``swap_for_pods``: bytes that they may share. ``kill_alone``: out of memory, a process dies without the
-    others of its container. ``tiered_memory`` and ``throttling`` see ``memory_qos``.
+    ``runtime`` returns the containerRuntimeVersion. ``swap_for_pods`` is in bytes. With ``kill_alone``, an
+    OOM kill hits one process instead of the whole container. For ``tiered_memory`` and ``throttling``, see
+    ``memory_qos``.
     """
 
     name: str
@@ -81,9 +82,9 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def check_runtime(runtime: str, since: Mapping[str, tuple[int, int]], what: str) -> None:
-    """Older runtimes do not look at fields that they do not know. ``runtime``: as the node shows it.
+    """Requires a minimum runtime version, because older runtimes silently ignore unknown fields.
 
-    Raises ConfigFault: it is older than the version ``since`` which it can do that.
+    Raises: ConfigFault if ``runtime`` is older than its entry in ``since``.
     """
     name, _, version = runtime.partition("://")
     numbers = re.match(r"v?(\d+)\.(\d+)", version)
@@ -107,7 +108,10 @@ def sandbox(
     node: Node,
     users: cri.UserNamespace | None = None,
 ) -> cri.PodSandboxConfig:
-    """``users``: the pod's own, if it has any. Raises ConfigFault."""
+    """Builds the sandbox configuration. ``users`` is the pod's user namespace, if any.
+
+    Raises: ConfigFault.
+    """
     spec = pod_util.spec_of(pod)
     hostname, _ = dns.hostname_and_domain(pod, node.name, node.cluster_domain)
     if not spec.get("hostNetwork") and len(hostname) > _MAX_HOSTNAME:
@@ -154,7 +158,7 @@ def sandbox(
 
 
 def _shares(pod: v1.Pod, node: Node) -> cri.LinuxContainerResources:
-    """Of all of a pod together: runtimes with virtual machines make them as large."""
+    """Returns the pod's total resources, which VM-based runtimes use to size the VM."""
     requests, limits, zero = resources.pod_requests(pod), resources.pod_limits(pod), Fraction(0)
     made = cri.LinuxContainerResources(
         cpu_shares=resources.cpu_shares(resources.milli(requests.get("cpu", zero))),
@@ -220,7 +224,7 @@ def _selinux(options: v1.SELinuxOptions) -> cri.SELinuxOption:
 
 
 def effective_context(pod: v1.Pod, container: v1.Container) -> v1.SecurityContext:
-    """The container's security context over the pod's."""
+    """Merges the pod's security context with the container's, which takes precedence."""
     base = pod_util.spec_of(pod).get("securityContext") or {}
     shared = (
         "runAsUser",
@@ -237,8 +241,9 @@ def effective_context(pod: v1.Pod, container: v1.Container) -> v1.SecurityContex
 
 
 def check_non_root(context: v1.SecurityContext, image: cri.Image) -> None:
-    """Raises ConfigFault where runAsNonRoot is asked for and the container would be root or nobody can tell.
+    """Enforces runAsNonRoot.
 
+    Raises: ConfigFault if the user is root or cannot be verified.
     Source: pkg/kubelet/kuberuntime/security_context_others.go (verifyRunAsNonRoot).
     """
     if not context.get("runAsNonRoot"):
@@ -259,7 +264,7 @@ def check_non_root(context: v1.SecurityContext, image: cri.Image) -> None:
 
 
 class Inputs(msgspec.Struct, frozen=True, kw_only=True):
-    """What a container's configuration needs beside its spec."""
+    """The inputs of a container's configuration other than its spec."""
 
     image: cri.Image
     environment: Mapping[str, str]
@@ -273,7 +278,10 @@ class Inputs(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def container(pod: v1.Pod, spec: v1.Container, given: Inputs, node: Node) -> cri.ContainerConfig:
-    """Raises ConfigFault."""
+    """Builds the container configuration.
+
+    Raises: ConfigFault.
+    """
     values = dict(given.environment)
     name = spec["name"]
     if given.cdi_devices:
@@ -305,7 +313,7 @@ def container(pod: v1.Pod, spec: v1.Container, given: Inputs, node: Node) -> cri
         name = stop_signal.replace("+", "PLUS").replace("-", "MINUS")
         config.MergeFrom(cri.ContainerConfig(stop_signal=name))
     if given.users is not None:
-        # Files keep their owners: the kernel shows them inside as if there were no other users.
+        # ID-mapped mounts show files with their original owners inside the user namespace.
         for mount in config.mounts:
             mount.uidMappings.extend(given.users.uids)
             mount.gidMappings.extend(given.users.gids)
@@ -315,7 +323,7 @@ def container(pod: v1.Pod, spec: v1.Container, given: Inputs, node: Node) -> cri
 
 
 def _expand(texts: Sequence[str], values: dict[str, str]) -> list[str]:
-    """For a field that can hold UTF-8 alone."""
+    """Expands variables and replaces invalid UTF-8, which a protobuf string cannot hold."""
     return [os.fsencode(text).decode("utf-8", "replace") for text in pod_util.expand_all(texts, values)]
 
 
@@ -329,7 +337,7 @@ def linux_resources(pod: v1.Pod, spec: v1.Container, node: Node) -> cri.LinuxCon
         oom_score_adj=resources.oom_score_adj(pod, spec, node.memory_capacity),
     )
     if any(node.huge_pages.values()):
-        # Here, as below: few machines have that.
+        # This and the next import are lazy because few machines use these features.
         from control_plane.node.kubelet import huge_pages
 
         made.hugepage_limits.extend(huge_pages.limits(limited, node.huge_pages))
@@ -354,7 +362,7 @@ def linux_resources(pod: v1.Pod, spec: v1.Container, node: Node) -> cri.LinuxCon
         share = swap.limit(pod, spec, node.memory_capacity, node.swap_for_pods) if node.swap_for_pods else 0
         made.unified["memory.swap.max"] = str(share)
     elif node.swap_counted:
-        # Memory and swap together: no swap.
+        # This limit covers memory plus swap, so an equal value disables swap.
         made.memory_swap_limit_in_bytes = made.memory_limit_in_bytes
     return made
 
@@ -427,10 +435,12 @@ def _apparmor(profile: v1.AppArmorProfile | None) -> cri.SecurityProfile | None:
 def volume_mount(
     mount: v1.VolumeMount, host_path: str, *, recursive: bool, read_only: bool = False, relabel: bool = False
 ) -> cri.Mount:
-    """``read_only``: the volume itself is. ``recursive``: the runtime can make what lies below so too.
-    ``relabel``: it gives all files the container's label.
+    """Builds the CRI mount for a volumeMount.
 
-    Raises ConfigFault: recursive read-only demanded where the runtime cannot do it.
+    ``read_only`` marks a read-only volume, ``recursive`` runtime support for recursive read-only mounts, and
+    ``relabel`` requests SELinux relabeling.
+
+    Raises: ConfigFault if a recursive read-only mount is required but unsupported.
     """
     wanted = mount.get("recursiveReadOnly") or "Disabled"
     if wanted == "Enabled" and not recursive:

@@ -1,4 +1,4 @@
-"""The kubelet's API on port 10250.
+"""The kubelet API on port 10250: logs, streaming, statistics and metrics.
 
-Logs, streaming, statistics, metrics; all by mTLS or token, all authorized.
+Requests are authenticated by client certificate or token, and then authorized.
 """

@@ -1,4 +1,4 @@
-"""What a request to the kubelet means to the authorizer. Pure.
+"""Maps kubelet API requests to authorization attributes.
 
 Source: kubernetes pkg/kubelet/server/auth.go (NodeRequestAttributes; fine-grained authorization, KEP 2862).
 """
@@ -38,7 +38,7 @@ def _within(path: str, prefix: str) -> bool:
 
 
 def attributes(method: str, path: str, node_name: str) -> list[meta.Object]:
-    """Resource attributes, any of which being allowed is enough; the finer first."""
+    """Returns the attributes to authorize, most specific first. One allowed entry is enough."""
     verb = _VERBS.get(method, "get")
 
     def on(subresource: str) -> meta.Object:

@@ -1,7 +1,7 @@
-"""/metrics/cadvisor: what dashboards and alerts for Kubernetes are made of, by container and pod.
+"""Serves /metrics/cadvisor, the container and pod metrics that dashboards and alerts rely on.
 
-The runtime knows processor time and memory; the rest is read from the cgroups of the containers and, for the
-network, from the sandbox's namespace.
+CPU time and memory come from the runtime, network counters from the sandbox's namespace, and the rest from
+cgroups.
 
 Source: google/cadvisor metrics/prometheus.go, kubernetes pkg/kubelet/server/server.go (labels).
 """
@@ -25,7 +25,7 @@ Families = dict[str, list[str]]
 
 
 class Cadvisor:
-    """``manager`` None: without cgroups of its own the kubelet tells what the runtime says."""
+    """Collects cAdvisor-compatible metrics. Without a cgroup ``manager``, it reports only the runtime's."""
 
     def __init__(
         self,
@@ -38,7 +38,9 @@ class Cadvisor:
         self._facts = facts
 
     def metrics(self, pods: Sequence[v1.Pod], usages: Sequence[Usage], node_cpu: int) -> str:
-        """Reads a few files for each container: for a thread. ``node_cpu``: nanoseconds since boot."""
+        """Renders the metrics. It reads files, so call it in a thread. ``node_cpu`` is nanoseconds since
+        boot.
+        """
         families: Families = defaultdict(list)
         by_pod: dict[str, list[Usage]] = defaultdict(list)
         for usage in usages:

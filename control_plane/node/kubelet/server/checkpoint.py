@@ -1,7 +1,7 @@
-"""Checkpoints of running containers: ``POST /checkpoint/<namespace>/<pod>/<container>`` (KEP-2008).
+"""Checkpoints running containers: ``POST /checkpoint/<namespace>/<pod>/<container>`` (KEP-2008).
 
-The runtime writes an archive below ``<root>/checkpoints``, readable by root alone: it holds the container's
-memory, with all secrets in it. Nobody deletes it but people.
+The runtime writes an archive to ``<root>/checkpoints``. Only root can read it, because container memory
+includes secrets. Archives are never deleted automatically.
 
 Source: kubernetes pkg/kubelet/server/server.go (checkpoint), pkg/kubelet/kubelet.go (CheckpointContainer).
 """
@@ -18,7 +18,10 @@ from control_plane.node.kubelet.cri import client
 
 
 def seconds(given: list[str]) -> int:
-    """``timeout`` of the query, the last one; 0 leaves it to the runtime. Raises StatusError."""
+    """Parses the last ``timeout`` parameter. 0 uses the runtime's default.
+
+    Raises: StatusError.
+    """
     try:
         return int(given[-1]) if given else 0
     except ValueError as error:
@@ -34,7 +37,10 @@ async def make(
     now: datetime,
     timeout: int,
 ) -> str:
-    """Where the archive is. Raises StatusError."""
+    """Creates a checkpoint and returns the archive's path.
+
+    Raises: StatusError.
+    """
     folder = os.path.join(root_dir, "checkpoints")
     os.makedirs(folder, mode=0o700, exist_ok=True)
     stamp = meta.format_time(now)

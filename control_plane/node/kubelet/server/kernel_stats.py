@@ -1,4 +1,4 @@
-"""What the kernel counts for cgroups and network namespaces: throttling, caches, disks, pressure, packets.
+"""Reads kernel counters of cgroups and network namespaces: CPU, memory, I/O, pressure and packets.
 
 Source: google/cadvisor metrics/prometheus.go and container/libcontainer/handler.go (names, units), the
 kernel's cgroup-v1 and cgroup-v2 documents, KEP-4205 (pressure).
@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 Read = Callable[[str, str], str]
-"""(controller of v1, control file): its text, empty where there is none."""
+"""Reads a cgroup file, given its v1 controller and name. A missing file is empty."""
 Sample = tuple[str, Mapping[str, str], float]
-"""Name after ``container_``, labels beyond the container's own, value."""
+"""The metric name without ``container_``, extra labels, and the value."""
 
 _TICKS: Final = os.sysconf("SC_CLK_TCK")
 _NONE: Final[Mapping[str, str]] = {}
@@ -37,7 +37,7 @@ def proc(path: str) -> str:
 
 
 def keyed(text: str) -> dict[str, int]:
-    """``name 12`` a line."""
+    """Parses lines of the form ``name 12``."""
     pairs = (line.split() for line in text.splitlines())
     return {pair[0]: int(pair[1]) for pair in pairs if len(pair) == 2 and pair[1].isdigit()}
 
@@ -47,7 +47,7 @@ def _number(text: str) -> int:
 
 
 def samples(read: Read, v2: bool) -> Iterator[Sample]:
-    """All that one cgroup tells."""
+    """Yields all metrics of one cgroup."""
     yield from _cpu(read, v2)
     yield from _memory(read, v2)
     yield from _disks(read, v2)
@@ -68,7 +68,7 @@ def _cpu(read: Read, v2: bool) -> Iterator[Sample]:
         throttled = stat.get("throttled_time", 0) / 1e9
     yield "cpu_user_seconds_total", _NONE, user
     yield "cpu_system_seconds_total", _NONE, system
-    # Upstream tells of periods only where there is a limit to keep.
+    # Upstream reports periods only if there is a CPU limit.
     if stat.get("nr_periods"):
         yield "cpu_cfs_periods_total", _NONE, stat["nr_periods"]
         yield "cpu_cfs_throttled_periods_total", _NONE, stat["nr_throttled"]
@@ -119,7 +119,7 @@ def _io_v1(read: Read) -> Iterator[tuple[str, str, int]]:
 
 
 def _device(number: str) -> str:
-    """``8:0`` as /dev/sda; the number itself where the kernel has no name for it."""
+    """Resolves a device number such as ``8:0`` to /dev/sda. An unknown number is returned unchanged."""
     try:
         return "/dev/" + os.path.basename(os.readlink(f"/sys/dev/block/{number}"))
     except OSError:
@@ -127,7 +127,9 @@ def _device(number: str) -> str:
 
 
 def pressure(text: str) -> dict[str, dict[str, float]]:
-    """``some`` and ``full`` of a pressure file: averages in percent, ``total`` in microseconds."""
+    """Parses a PSI file's ``some`` and ``full`` lines. Averages are percentages, and ``total``
+    microseconds.
+    """
     found: dict[str, dict[str, float]] = {}
     for line in text.splitlines():
         level, *figures = line.split()
@@ -137,7 +139,7 @@ def pressure(text: str) -> dict[str, dict[str, float]]:
 
 
 def interfaces(text: str) -> list[dict[str, Any]]:
-    """/proc/net/dev, as the summary API names things, without what belongs to pods and the loopback."""
+    """Parses /proc/net/dev for the Summary API, skipping loopback and pod interfaces."""
     found: list[dict[str, Any]] = []
     for line in text.splitlines()[2:]:
         name, _, rest = line.partition(":")
@@ -157,7 +159,7 @@ def interfaces(text: str) -> list[dict[str, Any]]:
 
 
 def sandbox_network(read: Read) -> str:
-    """/proc/net/dev as a pod's sandbox sees it, by the processes of its cgroup; empty when it has none."""
+    """Reads /proc/net/dev through a process of the sandbox's cgroup. It is empty if there is none."""
     processes = read("memory", "cgroup.procs").split()
     return proc(f"{processes[0]}/net/dev") if processes else ""
 

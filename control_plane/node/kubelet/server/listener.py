@@ -1,5 +1,4 @@
-"""The server on port 10250, the plain health server on loopback, and where it is asked for the port without
-login (``readOnlyPort``).
+"""Serves port 10250, the health port, and the optional unauthenticated ``readOnlyPort``.
 
 Source: kubernetes pkg/kubelet/server/server.go.
 """
@@ -33,9 +32,9 @@ log = logging.getLogger(__name__)
 
 Handler = Callable[[http.Request], Awaitable[http.Response]]
 _STREAMS: Final = ("exec", "attach", "portForward")
-#: What ``enableDebuggingHandlers`` switches.
+#: The endpoints that ``enableDebuggingHandlers`` controls.
 _DEBUGGING: Final = frozenset((*_STREAMS, "run", "logs", "containerLogs", "runningpods", "checkpoint"))
-#: What anybody may have on the port without login, beside health.
+#: The endpoints of the read-only port, in addition to health checks.
 _PUBLIC: Final = frozenset(("pods", "stats", "metrics"))
 _FILES_SECONDS: Final = 60.0
 _NOT_FOUND: Final = "404 page not found\n"
@@ -45,7 +44,7 @@ PATHS: Final = ("/configz", "/healthz", "/metrics")
 
 
 class Deps(msgspec.Struct, frozen=True, kw_only=True):
-    """What the handlers read of the kubelet."""
+    """The kubelet components that the handlers use."""
 
     pods: Callable[[], Sequence[v1.Pod]]
     find: Callable[[str, str], v1.Pod | None]
@@ -71,7 +70,9 @@ def _first(query: Mapping[str, Sequence[str]]) -> dict[str, str]:
 
 
 class Listener:
-    """``auth`` None rejects every request to the main port: there is no API server to ask who a caller is."""
+    """Runs the kubelet's HTTP servers. Without ``auth`` (standalone mode), the main port rejects all
+    requests.
+    """
 
     def __init__(
         self,
@@ -97,9 +98,12 @@ class Listener:
         self._public_server = http.Server(self._public)
         self._routes = self._table()
 
-    # ---- life
+    # ---- lifecycle
     async def start(self) -> None:
-        """Raises UsageError: an address or a certificate cannot be used."""
+        """Starts listening.
+
+        Raises: UsageError if an address or certificate is unusable.
+        """
         try:
             if self._port:
                 await self._listen()
@@ -111,7 +115,10 @@ class Listener:
             raise UsageError(f"kubelet: cannot listen: {error}") from error
 
     async def _listen(self) -> None:
-        """Takes the place of an earlier server, whose connections go on. Raises UsageError, OSError."""
+        """Opens or replaces the TLS listener. Existing connections stay open.
+
+        Raises: UsageError, OSError.
+        """
         context = await self._files.context()
         if self._server is not None:
             self._server.close()
@@ -126,7 +133,7 @@ class Listener:
         )
 
     async def follow_files(self) -> None:
-        """Certificates and the clients' CA may be replaced while the kubelet runs."""
+        """Reloads the serving certificate and client CA when their files change."""
         while self._port:
             await self._deps.clock.sleep(_FILES_SECONDS)
             if self._files.changed:
@@ -148,9 +155,12 @@ class Listener:
         """New connections are served with the pair in ``path``."""
         self._files.use(path)
 
-    # ---- who may
+    # ---- authorization
     async def _allow(self, method: str, path: str, peer: ssl.SSLObject | None, headers: Any) -> None:
-        """Raises StatusError 401 or 403, or AuthorizationError."""
+        """Authenticates and authorizes a request.
+
+        Raises: StatusError 401 or 403, or AuthorizationError.
+        """
         if self._auth is None:
             raise StatusError(401, "Unauthorized", "Unauthorized")
         tokens = self._config.authentication.webhook.enabled
@@ -432,7 +442,7 @@ class Listener:
         container_id = self._running(pod, name, kind).id
         options = tunnel.exec_options(head.query)
         if kind == "attach":
-            # The terminal is the container's own, whatever was asked for.
+            # Attach uses the container's TTY setting, regardless of the request.
             options["tty"] = bool((pod_util.find_container(pod, name) or {}).get("tty"))
             if options["tty"]:
                 options["stderr"] = False

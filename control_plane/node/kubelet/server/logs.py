@@ -1,6 +1,7 @@
-"""Container logs in the CRI format, as `kubectl logs` wants them: tail, since, follow, limits, time stamps.
+"""Reads CRI-format container logs for ``kubectl logs``.
 
-A line of the file is ``<RFC 3339 time> <stream> <P|F> <text>``; P marks a part that goes on in the next line.
+Each line is ``<RFC 3339 time> <stream> <tag> <text>``. The tag is F for a full line, or P for a partial one
+that the next line continues.
 
 Source: kubernetes pkg/kubelet/kuberuntime/logs (cri-client logs.go), pkg/kubelet/server/server.go
 (getContainerLogs).
@@ -26,7 +27,7 @@ _MAX_POLL: Final = 0.5
 
 
 class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """``tail`` None for all lines; ``since`` inclusive; ``limit`` bytes, None for no limit."""
+    """The options of a log request. ``since`` is inclusive, ``limit`` is in bytes, and None is unlimited."""
 
     follow: bool = False
     previous: bool = False
@@ -37,7 +38,10 @@ class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def parse_options(query: Mapping[str, str], now: datetime) -> LogOptions:
-    """Raises ValueError for what cannot be understood."""
+    """Parses a log request's query.
+
+    Raises: ValueError for an invalid value.
+    """
 
     def flag(name: str) -> bool:
         return query.get(name, "") in ("1", "true", "True")
@@ -75,9 +79,10 @@ _PULLING: Final = {
 def source(
     name: str, pod: v1.Pod, found: Sequence[state.ContainerStatus], *, previous: bool
 ) -> state.ContainerStatus | str:
-    """Whose log is meant by a container's name, or why there is none.
+    """Returns the container instance whose log to read, or an error message.
 
-    ``found``: the containers of that name that the runtime has, newest first; ``pod`` has its status.
+    ``found`` lists the instances with that name, newest first. ``pod`` must include its status.
+
     Source: kubernetes pkg/kubelet/kubelet_pods.go (validateContainerLogStatus).
     """
     if found and found[0].state is state.State.RUNNING and not previous:
@@ -126,7 +131,7 @@ def tail_offset(stream: BinaryIO, size: int, lines: int) -> int:
 
 
 def render(line: bytes, options: LogOptions) -> bytes | None:
-    """What is shown of a line of the file; None for a line before ``since`` or one that is no CRI line."""
+    """Formats a log line. Returns None if it is malformed or older than ``since``."""
     parts = line.split(b" ", 3)
     if len(parts) < 3:
         return None
@@ -171,7 +176,7 @@ async def read(path: str, options: LogOptions, running: Callable[[], bool]) -> A
             data = stream.read(_BLOCK)
             if data:
                 poll = _FIRST_POLL
-                # By line feeds alone: progress bars are made of carriage returns.
+                # Split only on line feeds, because progress bars contain carriage returns.
                 *lines, rest = (rest + data).split(b"\n")
                 chunk = b"".join(
                     part for part in (render(line + b"\n", options) for line in lines) if part is not None

@@ -1,7 +1,6 @@
-"""Tells agents on the node which pods it has, with their newest status: ``pods-api/pods-api.sock``.
+"""Serves the node's pods and their latest status to local agents at ``pods-api/pods-api.sock``.
 
-Whoever watches gets every pod, then each change. Pods travel as protobuf, whose tables are loaded when the
-first agent asks.
+A watch sends every pod and then each change. The protobuf tables are loaded on the first request.
 
 Source: kubernetes pkg/kubelet/apis/pods/server.go, k8s.io/kubelet/pkg/apis/pods/v1alpha1.
 """
@@ -26,7 +25,7 @@ _VERSION: Final = "v1alpha1"
 _SERVICE: Final = f"/{_VERSION}.Pods/"
 _POD: Final = meta.GroupVersionKind("", "v1", "Pod")
 _ADDED, _MODIFIED, _DELETED, _INITIAL_SYNC_COMPLETE = 1, 2, 3, 4
-#: Events that may wait for one agent; one that is slower than that has to begin anew.
+#: The event queue size per watcher. A slower client must restart its watch.
 _WAITING: Final = 100
 _PER_SECOND: Final = 100.0
 _BURST: Final = 10.0
@@ -35,6 +34,8 @@ _Events = asyncio.Queue[bytes | None]
 
 
 class PodsApi:
+    """The gRPC service that lists, gets and watches pods."""
+
     def __init__(self, root_dir: str, workers: PodWorkers, status: StatusManager, clock: Clock) -> None:
         self._folder = os.path.join(root_dir, "pods-api")
         self._workers = workers
@@ -58,7 +59,7 @@ class PodsApi:
         finally:
             await server.stop()
 
-    # ---- what the status manager tells
+    # ---- status manager callbacks
     def changed(self, pod: v1.Pod) -> None:
         uid = meta.uid_of(pod)
         kind = _MODIFIED if uid in self._known else _ADDED
@@ -86,7 +87,7 @@ class PodsApi:
                 self._watching.discard(events)
                 events.put_nowait(None)
 
-    # ---- what agents ask
+    # ---- RPC handlers
     def _limited(
         self, name: str, method: Callable[[bytes], Awaitable[bytes]]
     ) -> Callable[[bytes], Awaitable[bytes]]:
@@ -103,7 +104,10 @@ class PodsApi:
         return answer
 
     def _pods(self) -> list[v1.Pod]:
-        """Raises: RpcError while it is not known yet which there are."""
+        """Returns all pods with their status.
+
+        Raises: RpcError until the pod sources have synced.
+        """
         if not self._workers.sources_ready():
             raise RpcError(Code.FAILED_PRECONDITION, "Kubelet is initializing")
         return [
@@ -145,7 +149,7 @@ class PodsApi:
 
 
 def _unverified(told: v1.PodStatus) -> v1.PodStatus:
-    """The status that the API has, of a pod that this kubelet has not looked at yet: it may not be ready."""
+    """Marks the API's status as not ready, for a pod that this kubelet has not synced yet."""
     unready: v1.PodCondition = {
         "status": "False",
         "reason": "ContainersNotReady",

@@ -24,12 +24,12 @@ from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import cache, cgroups
 from control_plane.node.kubelet.server import kernel_stats, system_containers
 
-#: Whose processor time is remembered too.
+#: Entries of the CPU time history that are not containers.
 _NOT_CONTAINERS: Final = frozenset({"/", "kubelet", "misc", "pods"})
 
 
 class Usage(msgspec.Struct, frozen=True, kw_only=True):
-    """Of one container. Processor time is in nanoseconds since its start."""
+    """One container's resource usage. CPU time is in nanoseconds since it started."""
 
     pod_uid: str
     pod: str
@@ -49,6 +49,8 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StatsProvider:
+    """Collects resource usage and computes CPU rates between samples."""
+
     def __init__(
         self,
         runtime: client.RuntimeClient,
@@ -80,7 +82,7 @@ class StatsProvider:
         self._started = meta.format_time(clock.now())
 
     async def containers(self) -> list[Usage]:
-        """Of every running container; rates are since the last call."""
+        """Returns the usage of all running containers. Rates cover the time since the last call."""
         listed = await self._runtime.list_container_stats()
         present = {stats.attributes.id for stats in listed}
         for gone in [key for key in self._previous if key not in present and key not in _NOT_CONTAINERS]:
@@ -127,7 +129,7 @@ class StatsProvider:
         )
 
     def node_cpu(self) -> tuple[int, int]:
-        """Nanoseconds of all processors together since boot, and now per second."""
+        """Returns the node's CPU time since boot in nanoseconds, and its current usage in nanocores."""
         with open("/proc/stat", encoding="ascii") as stream:
             fields = [int(field) for field in stream.readline().split()[1:]]
         busy = sum(fields[:3]) + sum(fields[5:8])
@@ -135,7 +137,9 @@ class StatsProvider:
         return total, self._rate("/", total)
 
     def _rate(self, name: str, total: int) -> int:
-        """Nanoseconds of processor time a second, since the last look that is long enough ago."""
+        """Returns the CPU usage in nanocores since the stored sample, which is replaced at most once a
+        second.
+        """
         now, before, rate = int(self._clock.monotonic() * 1e9), self._previous.get(name), 0
         if before is not None and now > before[1]:
             rate = (total - before[0]) * 1_000_000_000 // (now - before[1])
@@ -192,7 +196,7 @@ class StatsProvider:
                 )
             ]
         pods = self._pods()
-        # A few files for each container: not on the loop's time.
+        # This reads several files per container, so keep it off the event loop.
         found = await asyncio.to_thread(
             lambda: [self._pod(pod, usages, node_fs, now) for pod in pods],
         )
@@ -307,14 +311,14 @@ def _used(used: local_storage.Used) -> dict[str, int]:
 
 
 def _network(text: str, default: str, now: str) -> dict[str, Any]:
-    """``default``: the interface whose figures stand for all."""
+    """Builds network statistics, with the ``default`` interface's counters at the top level."""
     found = kernel_stats.interfaces(text)
     first: dict[str, Any] = next((one for one in found if one["name"] == default), {})
     return {"time": now, **first, "interfaces": found}
 
 
 def _psi(read: kernel_stats.Read, kind: str) -> dict[str, Any]:
-    """``psi`` of a figure, where the kernel measures it (cgroup v2)."""
+    """Returns the ``psi`` field if the kernel reports pressure (cgroup v2)."""
     found = kernel_stats.pressure(read(kind, f"{kind}.pressure"))
     return {"psi": found} if found else {}
 
@@ -384,7 +388,7 @@ def _swap_metrics(
 
 
 def resource_metrics(usages: Sequence[Usage], node_cpu: int, node_memory: int, now: datetime) -> str:
-    """/metrics/resource: what was measured ``now``, which the samples carry, since rates are made of them.
+    """Renders /metrics/resource. Samples are stamped with ``now``, because clients derive rates from them.
 
     Source: pkg/kubelet/metrics/collectors/resource_metrics.go.
     """

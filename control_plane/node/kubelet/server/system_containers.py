@@ -1,4 +1,4 @@
-"""What the kubelet, all pods together and other processes use: ``systemContainers`` of the summary.
+"""Computes the Summary API's ``systemContainers``: the kubelet, all pods, and other processes.
 
 Source: kubernetes pkg/kubelet/server/stats/summary_sys_containers.go.
 """
@@ -15,11 +15,11 @@ from control_plane.node.kubelet.server import kernel_stats
 _PODS: Final = ("kubepods",)
 
 Rate = Callable[[str, int], int]
-"""(name, nanoseconds of processor time so far) -> nanoseconds a second since the last time."""
+"""Takes a name and its cumulative CPU nanoseconds, and returns the usage in nanocores."""
 
 
 def own_cgroup(text: str) -> Mapping[str, str]:
-    """Paths by controller, from /proc/self/cgroup; cgroup v2 has one for all, with an empty name."""
+    """Parses /proc/self/cgroup into paths by controller. cgroup v2 uses the empty name."""
     lines = (line.split(":", 2) for line in text.splitlines())
     return {name: path for _, names, path in lines for name in names.split(",")}
 
@@ -27,7 +27,9 @@ def own_cgroup(text: str) -> Mapping[str, str]:
 def entries(
     manager: cgroups.CgroupManager, rate: Rate, now: str, *, started: str, booted: str, system: str = ""
 ) -> Iterator[dict[str, Any]]:
-    """``started``: when the kubelet did; ``system``: the cgroup of other processes, where they have one."""
+    """Yields the entries. ``started`` is the kubelet's start time, and ``system`` is systemCgroups,
+    if set.
+    """
     mine = own_cgroup(kernel_stats.proc("self/cgroup"))
 
     def read_own(controller: str, file: str) -> str:

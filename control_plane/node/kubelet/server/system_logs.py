@@ -1,9 +1,8 @@
-"""The node's own logs: files below /var/log, and the journal of its services (KEP-2258).
+"""Serves node logs from /var/log and the journal (KEP-2258).
 
-``/logs/`` lists and gives files. With ``enableSystemLogQuery``, ``?query=kubelet`` asks for a service
-wherever it logs to; ``sinceTime``, ``untilTime``, ``tailLines``, ``pattern`` and ``boot`` narrow it.
-
-Nothing outside /var/log is read, whatever links pods have put there.
+``/logs/`` lists and serves files. With ``enableSystemLogQuery``, ``?query=kubelet`` returns a service's log,
+filtered by ``sinceTime``, ``untilTime``, ``tailLines``, ``pattern`` and ``boot``. Symlinks that lead outside
+/var/log are not followed.
 
 Source: kubernetes pkg/kubelet/kubelet.go (logServer), kubelet_server_journal.go,
 kubelet_server_journal_linux.go.
@@ -42,6 +41,8 @@ Found = list[errors.FieldError]
 
 
 class Query(msgspec.Struct, frozen=True, kw_only=True):
+    """A parsed node log query."""
+
     services: tuple[str, ...] = ()
     files: tuple[str, ...] = ()
     since: datetime | None = None
@@ -58,7 +59,7 @@ class Query(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def parse(query: Mapping[str, Sequence[str]], found: Found) -> Query | None:
-    """None when it asks for nothing: then it is about a plain file. What cannot be read goes to ``found``."""
+    """Parses a query and adds errors to ``found``. Returns None for a plain file request."""
 
     def first(name: str) -> str:
         return (query.get(name) or [""])[0]
@@ -125,7 +126,7 @@ def validate(asked: Query) -> Found:
 
 
 def journal_arguments(asked: Query, services: Sequence[str]) -> list[str]:
-    """Of journalctl."""
+    """Builds the journalctl arguments for a query."""
     arguments = ["--utc", "--no-pager", "--output=short-precise"]
     for name, moment in (("since", asked.since), ("until", asked.until)):
         if moment is not None:
@@ -141,14 +142,16 @@ def journal_arguments(asked: Query, services: Sequence[str]) -> list[str]:
 
 
 class SystemLogs:
+    """Handles requests to ``/logs``."""
+
     def __init__(self, *, enabled: bool, queries: bool, root: str = ROOT) -> None:
-        """``enabled``, ``queries``: enableSystemLogHandler and enableSystemLogQuery."""
+        """Takes the settings enableSystemLogHandler (``enabled``) and enableSystemLogQuery (``queries``)."""
         self._enabled = enabled
         self._queries = queries
         self._root = os.path.realpath(root)
 
     async def answer(self, path: str, query: Mapping[str, Sequence[str]]) -> http.Response:
-        """``path``: what comes after ``/logs``."""
+        """Serves a request. ``path`` is the part after ``/logs``."""
         if not self._enabled:
             return http.text("logs endpoint is disabled.\n", 405)
         if self._queries:
@@ -167,7 +170,7 @@ class SystemLogs:
         return self._file(path)
 
     def _inside(self, path: str) -> str:
-        """The real path, empty where there is none below the root."""
+        """Resolves a path. Returns an empty string if it is missing or outside the root."""
         real = os.path.realpath(os.path.join(self._root, path.lstrip("/")))
         below = real == self._root or real.startswith(self._root + "/")
         return real if below and os.path.exists(real) else ""
@@ -187,7 +190,7 @@ class SystemLogs:
         return http.Response(_chunks(real), content_type=content_type)
 
     async def _services(self, asked: Query) -> AsyncGenerator[bytes, None]:
-        """The journal of those that write to it, then the files of the others."""
+        """Streams the journal for services that use it, then the log files of the others."""
         try:
             units = (
                 await subprocesses.run("journalctl", "--field", "_SYSTEMD_UNIT", timeout=_SECONDS)
@@ -214,7 +217,7 @@ class SystemLogs:
 
 
 async def _output(*arguments: str) -> AsyncGenerator[bytes, None]:
-    """What a command prints, for as long as a query may take; it ends with its reader."""
+    """Streams a command's output. The command is stopped at the query timeout or when the reader closes."""
     process = await asyncio.create_subprocess_exec(
         *arguments, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
     )

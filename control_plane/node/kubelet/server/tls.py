@@ -1,4 +1,4 @@
-"""The certificate that the kubelet serves with, and the CA of its clients: from files, which may change.
+"""Loads the kubelet's serving certificate and client CA, and detects changes to their files.
 
 Source: kubernetes cmd/kubelet/app/server.go (InitializeTLS), pkg/kubelet/certificate/kubelet.go.
 """
@@ -18,7 +18,7 @@ from control_plane.node.kubelet.options import Options
 
 
 class ServingFiles:
-    """``addresses``: the node's, for a certificate of its own making."""
+    """Builds the server's TLS context. The node's ``addresses`` go into a self-signed certificate."""
 
     def __init__(self, options: Options, addresses: tuple[str, ...]) -> None:
         self._options = options
@@ -35,7 +35,7 @@ class ServingFiles:
 
     @property
     def changed(self) -> bool:
-        """Whether files of the operator's are not those any more that ``context`` has read."""
+        """Whether the configured files have changed since ``context`` read them."""
         return self._read != self._stamps()
 
     def _stamps(self) -> dict[str, int]:
@@ -44,7 +44,10 @@ class ServingFiles:
         return {path: os.stat(path).st_mtime_ns for path in paths if path and os.path.exists(path)}
 
     async def context(self) -> ssl.SSLContext:
-        """Raises UsageError: a file cannot be used."""
+        """Builds a TLS context from the current files.
+
+        Raises: UsageError if a file is unusable.
+        """
         config, stamps = self._options.config, self._stamps()
         certificate, key = await self._pair()
         context = serving.tls_context(certificate, key, config.authentication.x509.client_ca_file)
@@ -62,10 +65,10 @@ class ServingFiles:
             return self._signed, self._signed
         interim = certificates.client_store(folder).current
         if config.server_tls_bootstrap and os.path.exists(interim):
-            # Until the serving certificate is signed; nobody can verify it, just as a self-signed one.
+            # Used until the serving certificate is issued. Like a self-signed one, clients cannot verify it.
             return interim, interim
         certificate, key = (os.path.join(folder, f"kubelet.{end}") for end in ("crt", "key"))
-        # An empty file is what a power cut left of an earlier release's write.
+        # Earlier releases could leave an empty file after a power failure.
         if not all(os.path.exists(path) and os.path.getsize(path) for path in (certificate, key)):
             await self._make_self_signed(certificate, key)
         return certificate, key
@@ -74,7 +77,7 @@ class ServingFiles:
         os.makedirs(self._options.cert_dir, mode=0o750, exist_ok=True)
         name = self._options.node_name
         pair = await keys.self_signed(f"{name}@self-signed", (name,), self._addresses)
-        # Without the certificate a crash in between leads to a new pair, not to a mismatched one.
+        # Remove the certificate first, so that a crash cannot leave a mismatched pair.
         with contextlib.suppress(FileNotFoundError):
             os.unlink(certificate)
         for path, text in ((key, pair.key), (certificate, pair.document)):

@@ -1,10 +1,10 @@
-"""exec, attach and port-forward: the upgraded connection is passed through to the runtime's streaming server.
+"""Proxies exec, attach and port-forward connections to the runtime's streaming server.
 
-The kubelet understands neither SPDY nor WebSocket here: it authorizes the request, asks the runtime for a
-URL, repeats the request there and, once the runtime has responded with 101, copies bytes both ways. Before
-that the runtime would read the client's bytes as further requests, which nobody has authorized.
+The kubelet parses neither SPDY nor WebSocket. It authorizes the request, gets a URL from the runtime and
+forwards the request. It copies bytes only after a 101 response, because until then the runtime would read
+them as further, unauthorized requests.
 
-A connection is looked at before the HTTP server sees it, which knows complete requests only.
+Upgrades are detected ahead of the HTTP server, which handles only complete requests.
 
 Source: kubernetes pkg/kubelet/server/server.go (getExec, getAttach, getPortForward),
 k8s.io/kubelet/pkg/cri/streaming.
@@ -36,7 +36,7 @@ _DROPPED: Final = frozenset({"host", "authorization", "content-length", "transfe
 
 
 class Head(msgspec.Struct, frozen=True):
-    """The head of a request; header names are lower case, ``lines`` as they came."""
+    """A request head. ``headers`` has lowercase names, and ``lines`` holds the original lines."""
 
     method: str
     target: str
@@ -57,13 +57,13 @@ class Head(msgspec.Struct, frozen=True):
 
 
 def parse_head(data: bytes) -> Head | None:
-    """None while the head is not complete, or when it is no HTTP/1.1."""
+    """Parses a request head. Returns None if it is incomplete or not HTTP/1.1."""
     end = data.find(b"\r\n\r\n")
     if not 0 <= end <= HEAD_LIMIT:
         return None
     first, *lines = data[:end].decode("latin-1").split("\r\n")
     parts = first.split(" ")
-    # The runtime would take a bare line feed for the end of a line.
+    # The runtime would treat a bare line feed as a line ending.
     if len(parts) != 3 or any("\n" in line or "\r" in line for line in (first, *lines)):
         return None
     headers = {}
@@ -78,10 +78,10 @@ Open = Callable[[Head, ssl.SSLObject | None], Awaitable[str]]
 
 
 class Switch(asyncio.Protocol):
-    """First protocol of a connection: an upgrade becomes a tunnel, anything else goes on to ``plain``.
+    """Routes a new connection: an upgrade request to ``tunnel``, and anything else to ``plain``.
 
-    Until its first head is complete a connection has little time. ``pending`` is shared by the connections of
-    one port that are in this state, and bounds their number.
+    The first request head has a short deadline. ``pending`` holds a port's undecided connections, so that
+    their number can be limited.
     """
 
     def __init__(
@@ -103,7 +103,7 @@ class Switch(asyncio.Protocol):
             self._pending.pop(next(iter(self._pending))).abort()
         raw = transport.get_extra_info("socket")
         if raw is not None:
-            # Who follows a silent log and has gone without a word is found out.
+            # Detect clients that vanish while following an idle log.
             sockets.keep_alive(raw, idle=_KEEP_ALIVE_SECONDS, interval=_KEEP_ALIVE_SECONDS)
         self._deadline = asyncio.get_running_loop().call_later(REQUEST_TIMEOUT, self._transport.abort)
 
@@ -135,7 +135,7 @@ class Switch(asyncio.Protocol):
 async def run(
     head: Head, rest: bytes, transport: asyncio.Transport, open_stream: Open, idle_seconds: float
 ) -> None:
-    """One tunnel, to its end."""
+    """Runs a tunnel until it closes."""
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader(limit=_CHUNK)
     protocol = asyncio.StreamReaderProtocol(reader)
@@ -167,7 +167,10 @@ async def run(
 
 
 async def _connect(url: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Raises StatusError."""
+    """Connects to the runtime's streaming server.
+
+    Raises: StatusError.
+    """
     target = urlsplit(url)
     tls = _tls() if target.scheme == "https" else None
     try:
@@ -181,7 +184,10 @@ async def _connect(url: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter
 
 
 async def _response_head(answers: asyncio.StreamReader) -> bytes:
-    """Raises StatusError."""
+    """Reads the head of the runtime's response.
+
+    Raises: StatusError.
+    """
     try:
         async with asyncio.timeout(REQUEST_TIMEOUT):
             return await answers.readuntil(b"\r\n\r\n")
@@ -194,7 +200,7 @@ async def _relay_refusal(
 ) -> None:
     """Passes on the body of a response other than 101. Nothing goes in the other direction."""
     if upstream.can_write_eof():
-        upstream.write_eof()  # so that the runtime closes the connection behind its response
+        upstream.write_eof()  # so that the runtime closes the connection after its response
     left = limits.STREAM_RESPONSE_BYTES
     async with asyncio.timeout(_CONNECT_SECONDS):
         while data := await answers.read(left):
@@ -222,7 +228,7 @@ def _tls() -> ssl.SSLContext:
 
 
 def refusal(error: StatusError) -> bytes:
-    # Clients put the text behind "unable to upgrade connection: ".
+    # Clients print this text after "unable to upgrade connection: ".
     body = str(error).encode()
     head = (
         f"HTTP/1.1 {error.code} Error\r\nContent-Type: text/plain; charset=utf-8\r\n"
@@ -264,7 +270,7 @@ async def _both_ways(
         asyncio.ensure_future(idle()),
     ]
     try:
-        # Neither protocol half-closes its connection: the first end is the end.
+        # Neither protocol half-closes, so the first EOF closes the tunnel.
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         with contextlib.suppress(OSError):
             async with asyncio.timeout(idle_seconds):
@@ -278,7 +284,10 @@ async def _both_ways(
 
 
 def exec_options(query: dict[str, list[str]]) -> dict[str, Any]:
-    """stdin, stdout, stderr and tty of an exec or attach request; both spellings. Raises StatusError 400."""
+    """Parses the stdin, stdout, stderr and tty parameters, in either spelling.
+
+    Raises: StatusError 400.
+    """
 
     def flag(*names: str) -> bool:
         return any(value in ("1", "true") for name in names for value in query.get(name, ()))

@@ -1,6 +1,6 @@
-"""How full the volumes of drivers are, as the drivers say: for /stats/summary and /metrics.
+"""Collects volume usage for /stats/summary and /metrics.
 
-Asked for in turns of a minute, apart from all other figures: a driver may take its time.
+It polls once a minute, separately from other statistics, because a CSI driver may be slow.
 
 Source: kubernetes pkg/kubelet/server/stats/volume_stat_calculator.go,
 pkg/kubelet/metrics/collectors/volume_stats.go.
@@ -53,6 +53,8 @@ def entry(
 
 
 class VolumeStats:
+    """Caches the usage of each pod's volumes."""
+
     def __init__(
         self, volumes: manager.VolumeManager, pods: Callable[[], Sequence[v1.Pod]], clock: Clock
     ) -> None:

@@ -1,4 +1,4 @@
-"""The conditions of a pod that are this node's to write. Pure.
+"""Computes the pod conditions that the kubelet owns.
 
 Source: kubernetes pkg/kubelet/status/generate.go, pkg/kubelet/types/pod_status.go.
 """
@@ -27,7 +27,7 @@ OWNED = (
 def make(
     given: Input, phase: str, containers: list[v1.ContainerStatus], inits: list[v1.ContainerStatus]
 ) -> list[v1.PodCondition]:
-    """All conditions of the pod, those of others included, for its statuses of containers and its phase."""
+    """Returns all of the pod's conditions, including those set by other components."""
     pod = given.pod
     unready = [status["name"] for status in containers if not status["ready"]]
     unready += [
@@ -117,7 +117,7 @@ def _gates(pod: v1.Pod) -> v1.PodCondition:
 def merge_conditions(
     old: list[v1.PodCondition], wanted: list[v1.PodCondition], now: datetime, generation: int | None = None
 ) -> list[v1.PodCondition]:
-    """``wanted`` with the transition times of ``old`` where the status is the same, and what others wrote."""
+    """Merges ``wanted`` into ``old``, keeping unchanged transition times and other components' conditions."""
     known = {condition["type"]: condition for condition in old}
     result = []
     for condition in wanted:

@@ -1,4 +1,4 @@
-"""What a pod's status is computed from."""
+"""The inputs from which a pod's status is computed."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from control_plane.node.kubelet.cri.state import PodRuntimeStatus
 
 
 class Probes(msgspec.Struct, frozen=True):
-    """Latest results by container id. Absent: no result yet."""
+    """The latest probe results by container ID. A missing ID has no result yet."""
 
     readiness: Mapping[str, bool]
     startup: Mapping[str, bool]
 
 
 class Input(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything a status depends on.
+    """Everything that a pod status depends on.
 
-    ``ending``: the pod is being killed, ``terminal``: nothing of it runs any more, ``disruption``: why it
-    fails, if that is for the node's sake.
-    ``waiting``: why a container could not be started, (reason, message) by name. ``actuated``: resources that
-    running containers have, where a resize is still on its way to them; ``resize``: its conditions.
-    ``devices``: the health of those that a container has.
+    - ``ending``: the pod is being killed. ``terminal``: all its containers have stopped.
+    - ``disruption``: the message if the node caused the pod to fail.
+    - ``waiting``: the reason and message of each container that could not start.
+    - ``actuated``: the containers' current resources during a resize. ``resize``: its conditions.
+    - ``devices``: the health of each container's devices.
     """
 
     pod: v1.Pod
@@ -50,7 +50,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def restarting(given: Input) -> bool:
-    """Whether the pod begins anew in its sandbox: the condition stays until all containers are gone."""
+    """Whether a RestartAllContainers is in progress. It lasts until all containers are removed."""
     if given.terminal or not pod_util.may_restart_all(given.pod):
         return False
     told = any(

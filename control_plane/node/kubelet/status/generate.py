@@ -1,4 +1,4 @@
-"""Computes a pod's status from its spec and what the runtime says. Pure.
+"""Computes a pod's status from its spec and runtime state, without I/O.
 
 Source: kubernetes pkg/kubelet/kubelet_pods.go (generateAPIPodStatus, getPhase,
 convertToAPIContainerStatuses), pkg/kubelet/status/status_manager.go.
@@ -25,7 +25,7 @@ _UNKNOWN_END: v1.ContainerStateTerminated = {"exitCode": 137, "reason": "Contain
 
 
 def rejected(pod: v1.Pod, reason: str, message: str, old: v1.PodStatus, now: datetime) -> v1.PodStatus:
-    """The status of a pod that this node never took: no condition of a kubelet's holds for it.
+    """Returns the status of a pod that failed admission, without the kubelet's conditions.
 
     Source: kubernetes pkg/kubelet/kubelet.go (rejectPod), status/status_manager.go (mergePodStatus).
     """
@@ -44,7 +44,7 @@ def rejected(pod: v1.Pod, reason: str, message: str, old: v1.PodStatus, now: dat
 
 
 def pod_status(given: Input) -> v1.PodStatus:
-    """The whole status; ``old`` is the one last known to the API."""
+    """Computes the full pod status. ``given.old`` is the previous one."""
     pod, old = given.pod, given.old
     containers = [_container_status(given, one, main=True) for one in pod_util.containers(pod)]
     inits = [_container_status(given, one, main=False) for one in pod_util.init_containers(pod)]
@@ -90,12 +90,12 @@ def _pod_ips(given: Input, *, over: bool) -> tuple[str, ...]:
     if given.runtime.ips:
         return given.runtime.ips
     known = tuple(entry["ip"] for entry in given.old.get("podIPs") or ())
-    # A sandbox that was stopped has given its address back, and the pod's last status still tells of it.
+    # A stopped sandbox has released its IP, but the pod's final status still shows it.
     return known if over or given.terminal or given.ending or not given.runtime.sandboxes else ()
 
 
 def _settle(given: Input, containers: list[v1.ContainerStatus], inits: list[v1.ContainerStatus]) -> None:
-    """Nothing runs any more: what has begun and shows no end has failed, what never began stays waiting.
+    """Marks a terminated pod's containers without an exit status as failed, unless they could never start.
 
     Source: kubernetes pkg/kubelet/status/status_manager.go (TerminatePod).
     """
@@ -170,7 +170,7 @@ def _container_status(given: Input, container: v1.Container, *, main: bool) -> v
     if len(found) > 1 and found[1].state is State.EXITED:
         result["lastState"] = _state(found[1])
     elif current.restart_count > 0:
-        # The dead predecessor may be collected already: what was known of it is kept.
+        # The previous container may have been garbage collected, so keep its reported state.
         result["lastState"] = _old_last_state(given, name, current)
     reason = given.waiting.get(name)
     may_run = not given.terminal and (current.state is not State.RUNNING)
@@ -199,7 +199,7 @@ def _without_container(
         result["restartCount"] = old.get("restartCount", 0) + 1
         return result
     if old is not None and "running" in (old.get("state") or {}):
-        # It ran and the runtime has forgotten it: nobody can tell how it ended.
+        # The runtime no longer has this container, so its exit status is unknown.
         result |= {"restartCount": old.get("restartCount", 0), "imageID": old.get("imageID", "")}
         result["restartCount"] += not meta.is_deleting(given.pod)
         result["lastState"] = {"terminated": {**_UNKNOWN_END, "message": _LOST}}
@@ -254,7 +254,7 @@ def _state(status: ContainerStatus) -> v1.ContainerState:
 
 
 def nano_time(nanoseconds: int) -> str:
-    """A moment of the runtime's: 0, of a container that never started, is 1970."""
+    """Formats a runtime timestamp. 0, for a container that never started, becomes 1970."""
     return meta.format_time(datetime.fromtimestamp(nanoseconds // 1_000_000_000, UTC))
 
 
@@ -278,7 +278,7 @@ def _mount_status(given: Input, mount: v1.VolumeMount) -> v1.VolumeMountStatus:
     status: v1.VolumeMountStatus = {"name": mount["name"], "mountPath": mount["mountPath"]}
     if mount.get("readOnly"):
         status["readOnly"] = True
-        # The status says what became of IfPossible.
+        # The status resolves IfPossible to Enabled or Disabled.
         wanted = mount.get("recursiveReadOnly") in ("Enabled", "IfPossible")
         status["recursiveReadOnly"] = "Enabled" if wanted and given.recursive_read_only else "Disabled"
     return status

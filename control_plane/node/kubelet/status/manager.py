@@ -1,7 +1,7 @@
-"""Sends pod statuses to the API: at once, only what changed, one request at a time for each pod.
+"""Patches changed pod statuses immediately, with one request in flight per pod.
 
-A status set while another is under way replaces it; when the API cannot be reached the latest is tried again.
-A pod that is over and marked as deleted is then deleted for good, with its uid as precondition.
+Only the latest status is sent or retried. A terminated pod that is marked for deletion is then deleted, with
+its UID as a precondition.
 
 Source: kubernetes pkg/kubelet/status/status_manager.go.
 """
@@ -51,9 +51,9 @@ _OWN_FIELDS: Final = (
 
 
 def difference(old: v1.PodStatus, new: v1.PodStatus) -> dict[str, Any]:
-    """A strategic merge patch of the status: changed fields, null for those that went.
+    """Builds a strategic merge patch of the status, with null for removed fields.
 
-    Conditions that others have written are theirs: what this node remembers of them may be old.
+    Conditions that other components own are not updated, because the kubelet's copy may be stale.
     """
     patch: dict[str, Any] = {}
     for field in _OWN_FIELDS:
@@ -65,7 +65,7 @@ def difference(old: v1.PodStatus, new: v1.PodStatus) -> dict[str, Any]:
             patch[field] = None
         elif field == "conditions":
             known = {condition["type"]: condition for condition in before or ()}
-            # Conditions are merged by type, key by key: what is gone must be said to be.
+            # Conditions are merged key by key, so removed keys must be set to null.
             changed = [
                 {**dict.fromkeys(known.get(condition["type"], ())), **condition}
                 for condition in after
@@ -95,7 +95,7 @@ def _replacing(before: Any, after: Any) -> Any:
 
 
 def _count_ends(old: v1.PodStatus, new: v1.PodStatus) -> None:
-    """Containers that have ended since, for the metric."""
+    """Counts newly terminated containers in the metrics."""
     for kind, field in _CONTAINERS.items():
         before = {one["name"]: one.get("state") or {} for one in old.get(field) or ()}
         for one in new.get(field) or ():
@@ -106,7 +106,7 @@ def _count_ends(old: v1.PodStatus, new: v1.PodStatus) -> None:
 
 
 class _Entry:
-    """``told``: the status that the API has."""
+    """The sync state of one pod's status. ``told`` is the status currently in the API."""
 
     def __init__(self, pod: v1.Pod, told: v1.PodStatus) -> None:
         self.pod = pod
@@ -117,7 +117,7 @@ class _Entry:
         self.task: asyncio.Task[None] | None = None
         self.written = False
         self.version = _version(pod)
-        """Of the newest object that the API has shown."""
+        """The latest resourceVersion seen from the API server."""
         self.news: v1.PodStatus | None = None
         """That object's status, until it has been compared with ours."""
 
@@ -132,17 +132,17 @@ def _version(shown: v1.Pod) -> int:
 
 
 class Watcher(Protocol):
-    """Who is told of pods on this node, whatever the API server knows of them."""
+    """Receives local pod updates, independently of the API server."""
 
     def changed(self, pod: v1.Pod) -> None:
-        """``pod`` has its new status."""
+        """Called with a pod and its new status."""
 
     def ended(self, pod: v1.Pod) -> None:
-        """Nothing of it runs any more, and it has no volumes."""
+        """Called when a pod has stopped and its volumes are unmounted."""
 
 
 class StatusManager:
-    """``target`` maps a pod to the API object that shows its status, see ``MirrorClient``."""
+    """Caches pod statuses and syncs them. ``target`` returns a pod's API object (see ``MirrorClient``)."""
 
     watcher: Watcher | None = None
 
@@ -165,7 +165,7 @@ class StatusManager:
         return entry.status if entry is not None else self._told(pod)
 
     def own(self, pod: v1.Pod) -> v1.PodStatus | None:
-        """The status that this kubelet has found; None for a pod that it has not looked at yet."""
+        """Returns the locally computed status, or None before the pod's first sync."""
         entry = self._entries.get(meta.uid_of(pod))
         return entry.status if entry is not None else None
 
@@ -173,7 +173,7 @@ class StatusManager:
         return {**pod, "status": self.get(pod)}
 
     def _told(self, pod: v1.Pod) -> v1.PodStatus:
-        """A static pod goes on from what an earlier kubelet has told of it; but it may run again."""
+        """Returns the API's status. A static pod's omits the phase, because the pod may run again."""
         shown = self._target(pod) or pod
         status: v1.PodStatus = shown.get("status") or {}
         if shown is pod:
@@ -199,22 +199,19 @@ class StatusManager:
         self._kick(entry)
 
     def ended(self, pod: v1.Pod) -> None:
-        """Nothing of the pod runs any more, and it has no volumes."""
+        """Notifies the watcher that a pod has stopped and its volumes are unmounted."""
         if self.watcher is not None:
             self.watcher.ended(pod)
 
     def delete_when_sent(self, pod: v1.Pod) -> None:
-        """The pod holds no resources any more: its API object may go once its last status is there."""
+        """Deletes a fully terminated pod from the API once its final status is sent."""
         entry = self._entries.setdefault(meta.uid_of(pod), _Entry(pod, self._told(pod)))
         entry.pod = pod
         entry.deletable = True
         self._kick(entry)
 
     def observe(self, pod: v1.Pod) -> None:
-        """Called with every new version of the pod from the API.
-
-        Puts right what others changed of our status.
-        """
+        """Handles a pod update from the API, and reverts external changes to the kubelet's status fields."""
         entry = self._entries.get(meta.uid_of(pod))
         if entry is None:
             return
@@ -224,14 +221,14 @@ class StatusManager:
             self._compare(entry)
 
     def _compare(self, entry: _Entry) -> None:
-        """What the API shows may be another's doing, or that of a write whose answer was lost."""
+        """Resends the status if the API's differs, as after an external write or a lost response."""
         news, entry.news = entry.news, None
         if news is not None and difference(news, entry.status):
             entry.known = news
             self._kick(entry)
 
     def target_appeared(self, pod: v1.Pod) -> None:
-        """A mirror has been seen: if it never got the status of its static pod, it needs it."""
+        """Sends a static pod's status to a mirror pod that does not have it yet."""
         entry = self._entries.get(meta.uid_of(pod))
         if entry is not None and not (entry.written and self._told(pod).get("containerStatuses")):
             entry.known = {}
@@ -260,7 +257,7 @@ class StatusManager:
             entry.task = None
 
     async def _send_once(self, entry: _Entry) -> bool:
-        """False when it must be tried again."""
+        """Sends the status once. Returns False if it must be retried."""
         assert self._client is not None
         shown = self._target(entry.pod)
         if shown is None:
@@ -289,7 +286,7 @@ class StatusManager:
             return False
         except errors.StatusError as error:
             if errors.is_not_found(error) or errors.is_conflict(error):
-                # Gone, or replaced by another pod of that name: nobody reads this status any more.
+                # The pod was deleted or replaced, so this status is obsolete.
                 return True
             log.warning("the status update of %s was rejected: %s", pod_util.display(entry.pod), error)
             return False

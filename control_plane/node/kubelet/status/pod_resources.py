@@ -1,4 +1,4 @@
-"""A pod's own ``status.allocatedResources`` and ``status.resources``. Pure.
+"""Computes the pod-level ``status.allocatedResources`` and ``status.resources``.
 
 Source: KEP-5419, kubernetes pkg/kubelet/kubelet_pods.go (convertToAPIPodLevelResourcesStatus).
 """
@@ -12,7 +12,9 @@ from control_plane.node.kubelet import pod_util, resources
 
 
 def of(pod: v1.Pod, before: v1.Pod | None, *, running: bool) -> v1.PodStatus:
-    """``pod`` has the resources allocated to it; ``before`` those it still has while a resize is applied."""
+    """Returns both fields. ``pod`` has the allocated resources, and ``before`` the actuated ones in
+    a resize.
+    """
     allocated = _rendered(pod, resources.pod_requests(pod))
     present = before if running and before is not None else pod
     requests = allocated if present is pod else _rendered(present, resources.pod_requests(present))

@@ -1,4 +1,3 @@
-"""Volumes of a pod.
-
-What goes into them (``payload``, pure) and how it gets to disk (``atomic_writer``, ``manager``).
+"""Pod volumes: ``manager`` mounts them, ``payload`` computes their files, and ``atomic_writer``
+writes those.
 """

@@ -1,7 +1,7 @@
-"""Publishes a set of files so that a reader never sees half of an update.
+"""Updates a set of files atomically, so that a container never sees a partial update.
 
-Files lie in ``..<time>``; ``..data`` is a symbolic link to it, swapped by rename; each visible name is a link
-through ``..data``. Invariant: whatever moment a container reads, all files come from one update.
+Files are stored in ``..<time>``. The symlink ``..data`` points there and is swapped by rename. Each visible
+name is a symlink through ``..data``.
 
 Source: kubernetes pkg/volume/util/atomic_writer.go.
 """
@@ -24,6 +24,8 @@ _NEW_DATA: Final = "..data_tmp"
 
 
 class File(msgspec.Struct, frozen=True):
+    """A file's content, mode and optional owner."""
+
     content: bytes
     mode: int
     uid: int | None = None
@@ -34,7 +36,10 @@ class PathError(ValueError):
 
 
 def check_path(path: str) -> None:
-    """Raises PathError: absolute, empty, with ``..``, or beginning with ``..``."""
+    """Rejects a path that is absolute or empty, has a ``..`` element or starts with ``..``.
+
+    Raises: PathError.
+    """
     parts = path.split("/")
     if os.path.normpath(path) == "." or path.startswith("/"):
         raise PathError(f"invalid path: must be relative path: {path}")
@@ -43,7 +48,7 @@ def check_path(path: str) -> None:
 
 
 def write(target: str, payload: Mapping[str, File], group: int | None = None) -> bool:
-    """Makes ``target`` show exactly ``payload`` (paths to files); False when it already did."""
+    """Replaces the contents of ``target`` with ``payload``. Returns False if nothing changed."""
     for path in payload:
         check_path(path)
     payload = {os.path.normpath(path): file for path, file in payload.items()}
@@ -116,7 +121,7 @@ def _same(base: str, payload: Mapping[str, File]) -> bool:
 
 
 def _link_names(target: str, payload: Mapping[str, File]) -> None:
-    """One link for each first path element; those that are no longer wanted go."""
+    """Creates a symlink for each top-level name, and removes stale ones."""
     wanted = {path.split("/")[0] for path in payload}
     for name in os.listdir(target):
         if not name.startswith("..") and name not in wanted:

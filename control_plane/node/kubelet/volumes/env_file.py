@@ -1,6 +1,6 @@
-"""Variables that an init container has written into a file of a volume (``fileKeyRef``).
+"""Reads environment variables from a file that an init container wrote (``fileKeyRef``).
 
-A line is ``NAME='value'``: values stand in single quotes, may have several lines, and are taken as they are.
+Each entry is ``NAME='value'``. Values are single-quoted literals and may span lines.
 
 Source: KEP-3721, kubernetes pkg/kubelet/util/env/env_util.go.
 """
@@ -17,7 +17,10 @@ _BLANK: Final = " \t"
 
 
 def parse(text: str, key: str) -> str:
-    """The value of ``key``; empty where there is none. Raises ValueError: the file is not of this form."""
+    """Returns the value of ``key``, or an empty string.
+
+    Raises: ValueError if the file is malformed.
+    """
     lines = iter(enumerate(text.split("\n"), 1))
     for number, line in lines:
         line = line.lstrip(_BLANK)
@@ -48,7 +51,10 @@ def parse(text: str, key: str) -> str:
 
 
 def read(volume: str, path: str, key: str) -> str:
-    """The value of ``key`` in a file of a volume, no link of which leads out of it. Raises VolumeError."""
+    """Reads ``key`` from a file in a volume. Symlinks may not lead out of the volume.
+
+    Raises: VolumeError.
+    """
     try:
         with untrusted.beneath(volume, path) as handle, untrusted.open_regular(handle) as stream:
             text = stream.read(limits.ENV_FILE_BYTES + 1)

@@ -1,4 +1,4 @@
-"""Puts file systems on block devices, mounts them and makes them larger, by the distribution's tools.
+"""Formats, mounts and expands filesystems on block devices, using the distribution's tools.
 
 Source: k8s.io/mount-utils mount_linux.go (formatAndMountSensitive), resizefs_linux.go (Resize).
 """
@@ -15,9 +15,9 @@ from control_plane.node.kubelet.volumes.payload import VolumeError
 log = logging.getLogger(__name__)
 
 Run = Callable[..., Awaitable[bytes]]
-"""See ``command.run``."""
+"""See ``subprocesses.run``."""
 
-#: Large disks take their time to be checked.
+#: Checking a large disk takes a long time.
 _SECONDS: Final = 3600.0
 _NOTHING_FOUND: Final = 2
 _NOT_REPAIRED: Final = 4
@@ -26,7 +26,7 @@ _FORCE: Final = {"ext3": ("-F", "-m0"), "ext4": ("-F", "-m0"), "xfs": ("-f",)}
 
 
 async def kind_of(device: str, run: Run) -> str:
-    """The file system on a device, or that there is something else; empty when there is nothing."""
+    """Returns the filesystem type or a description of other data, or an empty string for a blank device."""
     try:
         out = await run("blkid", "-p", "-s", "TYPE", "-s", "PTTYPE", "-o", "export", device)
     except subprocesses.CommandError as error:
@@ -40,9 +40,9 @@ async def kind_of(device: str, run: Run) -> str:
 async def mount_device(
     device: str, target: str, kind: str, options: Sequence[str], run: Run, *, read_only: bool
 ) -> None:
-    """Mounts a device; one with nothing on it gets a file system of this ``kind`` first.
+    """Mounts a device, after formatting it as ``kind`` if it is blank.
 
-    Raises VolumeError, CommandError.
+    Raises: VolumeError, CommandError.
     """
     if not await kind_of(device, run):
         if read_only:
@@ -68,7 +68,10 @@ async def _repair(device: str, run: Run) -> None:
 
 
 async def bind(source: str, target: str, options: Sequence[str], run: Run, *, read_only: bool) -> None:
-    """Raises CommandError."""
+    """Bind-mounts ``source`` at ``target``.
+
+    Raises: CommandError.
+    """
     await run("mount", "-o", ",".join(["bind", *(["ro"] if read_only else []), *options]), source, target)
 
 

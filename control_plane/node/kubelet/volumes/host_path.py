@@ -1,4 +1,4 @@
-"""hostPath volumes: the check or creation their type asks for.
+"""Checks or creates a hostPath volume according to its type.
 
 Source: kubernetes pkg/volume/hostpath/host_path.go.
 """
@@ -28,7 +28,10 @@ def has_backsteps(path: str) -> bool:
 
 
 def prepare(path: str, kind: str) -> None:
-    """Raises VolumeError when ``path`` is not what ``kind`` says, or leads upwards."""
+    """Ensures that ``path`` is of the hostPath type ``kind``.
+
+    Raises: VolumeError on a mismatch, or if the path contains ``..``.
+    """
     if has_backsteps(path):
         raise VolumeError(f"invalid HostPath `{path}`: must not contain '..'")
     if not kind:

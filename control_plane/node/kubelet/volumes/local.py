@@ -1,10 +1,10 @@
-"""Local volumes: folders and block devices of this machine that are persistent volumes.
+"""Local PersistentVolumes, backed by a directory or block device on the node.
 
-    pods/<uid>/volumes/kubernetes.io~local-volume/<volume>   what a pod has: a bind mount
-    plugins/kubernetes.io/local-volume/mounts/<volume>       a device's file system, for all pods of the node
+    pods/<uid>/volumes/kubernetes.io~local-volume/<volume>   the pod's bind mount
+    plugins/kubernetes.io/local-volume/mounts/<volume>       a device's filesystem, shared by all pods
 
-Folders and mounts are the only state, so a new kubelet takes down what an older one made. Invariant: a pod's
-folder is there before anything is mounted for it, and goes last.
+Directories and mounts are the only state, so cleanup works after a restart. A pod's directory is created
+before any mount and removed last.
 
 Source: kubernetes pkg/volume/local/local.go.
 """
@@ -35,6 +35,8 @@ Record = Callable[[v1.Pod, str, str, str, str], None]
 
 
 class LocalVolumes:
+    """Mounts, expands and unmounts local volumes."""
+
     def __init__(self, root: str, record: Record, run: file_systems.Run = subprocesses.run) -> None:
         self._root = root
         self._record = record
@@ -43,7 +45,7 @@ class LocalVolumes:
         self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
 
     def _lock_of(self, name: str) -> asyncio.Lock:
-        """Held by every operation on the volume."""
+        """Returns the lock that serializes operations on a volume."""
         return self._locks.setdefault(name, asyncio.Lock())
 
     def _target(self, uid: str, name: str = "") -> str:
@@ -53,7 +55,10 @@ class LocalVolumes:
         return os.path.join(self._root, "plugins", PLUGIN, "mounts", name)
 
     async def mount(self, pod: v1.Pod, volume: meta.Object, *, read_only: bool) -> str:
-        """The folder that containers get. Raises VolumeError, OSError."""
+        """Mounts a volume for a pod and returns its directory.
+
+        Raises: VolumeError, OSError.
+        """
         name, uid = meta.name_of(volume), meta.uid_of(pod)
         target = self._target(uid, name)
         async with self._lock_of(name):
@@ -105,7 +110,7 @@ class LocalVolumes:
         return set()
 
     def target(self, pod: v1.Pod, volume: meta.Object) -> expansion.Target:
-        """For the volume's expansion."""
+        """Describes the mounted volume for the expander."""
         name = meta.name_of(volume)
         path = self._target(meta.uid_of(pod), name)
         return expansion.Target(name, path, self._lock_of(name), lambda _: self._grow(volume))
@@ -120,7 +125,10 @@ class LocalVolumes:
         return True
 
     async def unmount_pod(self, uid: str) -> None:
-        """Raises OSError when something stays."""
+        """Unmounts a pod's local volumes.
+
+        Raises: OSError if one stays mounted.
+        """
         try:
             names = os.listdir(self._target(uid))
         except FileNotFoundError:
@@ -144,7 +152,10 @@ class LocalVolumes:
 
 
 def is_device(path: str) -> bool:
-    """Whether a local volume's path is a block device. Raises VolumeError: neither that nor a folder."""
+    """Whether a local volume's path is a block device.
+
+    Raises: VolumeError if it is neither a block device nor a directory.
+    """
     if host_path.has_backsteps(path):
         raise VolumeError(f"invalid path: {path} must not contain '..'")
     try:

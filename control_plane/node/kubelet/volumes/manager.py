@@ -28,7 +28,7 @@ from control_plane.node.kubelet.volumes.csi.volumes import AttachLimitExceeded, 
 from control_plane.node.kubelet.volumes.csi.volumes import Mount as CsiMount
 from control_plane.node.kubelet.volumes.remote import volumes as remote
 
-#: Folders of the kinds whose contents the kubelet makes itself.
+#: Plugin directories of the volume types that the kubelet fills itself.
 _PLUGINS: Final = {
     "emptyDir": "empty-dir",
     "configMap": "configmap",
@@ -36,7 +36,7 @@ _PLUGINS: Final = {
     "downwardAPI": "downward-api",
     "projected": "projected",
 }
-#: Names in metrics of those without a directory of their own.
+#: Metric labels of the other volume types.
 _OTHERS: Final = {"hostPath": "host-path", "persistentVolumeClaim": "csi", "ephemeral": "csi"}
 
 
@@ -63,10 +63,10 @@ class MountFailed(Exception):
 
 
 class Mounted(msgspec.Struct, frozen=True, kw_only=True):
-    """A volume as containers get it: ``path`` on the host, of a folder, a file, or (``device``) a device.
+    """A mounted volume. ``path`` is a host directory, file or, with ``device``, a block device.
 
-    Where ``image`` (a volume's source) is set the runtime mounts it, and there is no path. ``relabel``: it
-    labels all files, for SELinux.
+    An ``image`` volume has no path, because the runtime mounts it. ``relabel`` makes the runtime apply
+    SELinux labels to all files.
     """
 
     path: str
@@ -92,8 +92,11 @@ class Sources(Protocol):
 
 
 class VolumeManager:
-    """``csi`` and ``expander`` are None for a kubelet without an API server; ``files_context`` is SELinux's,
-    see ``selinux``, and None where there is none."""
+    """Mounts, refreshes and unmounts pod volumes of every type.
+
+    ``csi`` and ``expander`` are None in standalone mode. ``files_context`` is None without SELinux (see
+    ``selinux``).
+    """
 
     def __init__(
         self,
@@ -142,17 +145,16 @@ class VolumeManager:
         return self._csi.volumes.in_use() if self._csi is not None else []
 
     async def mount(self, pod: v1.Pod, facts: environment.Facts) -> Mapping[str, Mounted]:
-        """Every volume by name, all set up at once.
+        """Mounts a pod's volumes concurrently and returns them by name.
 
-        Raises:
-            MountFailed: the first that could not be.
+        Raises: MountFailed for the first failure.
         """
         containers = list(pod_util.all_containers(pod))
         folders = {mount["name"] for one in containers for mount in one.get("volumeMounts") or ()}
         devices = {device["name"] for one in containers for device in one.get("volumeDevices") or ()}
         volumes = pod_util.spec_of(pod).get("volumes") or []
         wanted = [volume for volume in volumes if volume["name"] in folders | devices]
-        # All are waited for: none may go on unattended when the pod is ended.
+        # Wait for all mounts, so that none is still running when the pod terminates.
         found = await asyncio.gather(
             *(self._mount_one(pod, volume, facts, device=volume["name"] in devices) for volume in wanted),
             return_exceptions=True,
@@ -177,11 +179,11 @@ class VolumeManager:
         return made
 
     def failures(self, uid: str) -> Sequence[MountFailed]:
-        """Volumes that the last ``mount`` could not bring up to date: they have what they had."""
+        """Returns the refresh failures of the last ``mount``. Those volumes keep their previous contents."""
         return self._failures.get(uid, ())
 
     def _left_on_disk(self, uid: str, volume: v1.Volume) -> Mounted | None:
-        """A volume of files that was filled before this kubelet started."""
+        """Returns a file-based volume that was populated before the kubelet restarted, or None."""
         kind = next((key for key in volume if key != "name"), "emptyDir")
         folder = os.path.join(
             self.pod_dir(uid), "volumes", f"kubernetes.io~{_PLUGINS.get(kind, '')}", volume["name"]
@@ -191,7 +193,7 @@ class VolumeManager:
         return Mounted(path=folder, read_only=True, relabel=self._context is not None)
 
     def counts(self) -> Mapping[str, int]:
-        """How many volumes are mounted, by plug-in."""
+        """Counts the mounted volumes by plugin."""
         return Counter(one.plugin for volumes in self._mounted.values() for one in volumes.values())
 
     async def _mount_one(
@@ -209,7 +211,7 @@ class VolumeManager:
         return mounted if mounted.plugin else msgspec.structs.replace(mounted, plugin=plugin)
 
     def _labels(self, pod: v1.Pod, volume: str) -> tuple[str, ...] | None:
-        """What containers ask SELinux for; None where there is none."""
+        """Returns the containers' SELinux labels for a volume, or None without SELinux."""
         if self._context is None:
             return None
         from control_plane.node.kubelet.volumes import selinux
@@ -302,7 +304,7 @@ class VolumeManager:
         return Mounted(path=_on_host(found["spec"]), read_only=read_only, device=device, claim=name)
 
     async def _on_disk(self, pod: v1.Pod, claim: meta.Object, volume: meta.Object, *, read_only: bool) -> str:
-        """Where containers get a local volume from."""
+        """Sets up a local volume and returns its host path."""
         path = str(volume["spec"]["local"]["path"])
         if volume["spec"].get("volumeMode") != "Block":
             path = await self._local.mount(pod, volume, read_only=read_only)
@@ -385,12 +387,12 @@ class VolumeManager:
         _open_to_pod(folder, group, in_memory=medium == "Memory")
 
     async def unmount_pod(self, uid: str) -> None:
-        """Takes down all that is mounted for a pod and removes its directory.
+        """Unmounts a pod's volumes and removes its directory.
 
-        Raises VolumeError, OSError when something stays.
+        Raises: VolumeError or OSError if one stays mounted.
         """
         folder = self.pod_dir(uid)
-        # Paths inside volumes hold those volumes.
+        # subPath mounts keep their volumes busy, so they are unmounted first.
         for point in mounts.mount_points_below(os.path.join(folder, "volume-subpaths")):
             mounts.unmount(point, lazy=True)
         if self._expander is not None:
@@ -411,12 +413,12 @@ class VolumeManager:
         self._failures.pop(uid, None)
 
     async def tidy(self) -> None:
-        """Gives up what no pod has any more, where that did not work when the pod went."""
+        """Retries the cleanup of volumes that no pod uses."""
         if self._csi is not None:
             await self._csi.volumes.tidy()
 
     def pods_on_disk(self) -> list[str]:
-        """uids that have a directory."""
+        """Returns the UIDs of the pods that have a directory."""
         try:
             return os.listdir(os.path.join(self._root, "pods"))
         except FileNotFoundError:
@@ -424,7 +426,7 @@ class VolumeManager:
 
 
 def _on_host(spec: Mapping[str, Any]) -> str:
-    """The path of a persistent volume that lies on this machine."""
+    """Prepares a hostPath PV and returns its path."""
     if spec.get("hostPath"):
         host_path.prepare(spec["hostPath"]["path"], spec["hostPath"].get("type") or "")
         return str(spec["hostPath"]["path"])

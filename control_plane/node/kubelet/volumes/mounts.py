@@ -25,7 +25,10 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def mount(source: str, target: str, kind: str, flags: int = 0, data: str = "") -> None:
-    """Raises OSError with the kernel's reason."""
+    """Calls mount(2).
+
+    Raises: OSError with the kernel's reason.
+    """
     result = _libc.mount(
         os.fsencode(source), os.fsencode(target), kind.encode(), ctypes.c_ulong(flags), data.encode() or None
     )
@@ -35,9 +38,10 @@ def mount(source: str, target: str, kind: str, flags: int = 0, data: str = "") -
 
 
 def mount_memory(target: str, size: int) -> None:
-    """A file system in memory, of which nothing is swapped to a disk where the kernel can promise that (6.4).
+    """Mounts a tmpfs, with ``noswap`` if the kernel supports it (Linux 6.4).
 
-    Source: KEP-2400. Raises OSError with the kernel's reason.
+    Raises: OSError with the kernel's reason.
+    Source: KEP-2400.
     """
     try:
         mount("tmpfs", target, "tmpfs", 0, f"size={size},noswap")
@@ -48,7 +52,10 @@ def mount_memory(target: str, size: int) -> None:
 
 
 def unmount(target: str, *, lazy: bool = False) -> None:
-    """Raises OSError with the kernel's reason."""
+    """Calls umount2(2) without following symlinks.
+
+    Raises: OSError with the kernel's reason.
+    """
     flags = UMOUNT_NOFOLLOW | (MNT_DETACH if lazy else 0)
     if _libc.umount2(os.fsencode(target), flags) != 0:
         number = ctypes.get_errno()
@@ -56,9 +63,10 @@ def unmount(target: str, *, lazy: bool = False) -> None:
 
 
 def make_shared(path: str) -> None:
-    """Mounts made below ``path`` by containers are seen on the host, and the other way round.
+    """Makes ``path`` a shared mount, so that mounts below it propagate between containers and the host.
 
-    Source: k8s.io/kubernetes/pkg/volume/util/hostutil/hostutil_linux.go (MakeRShared). Raises OSError.
+    Raises: OSError.
+    Source: k8s.io/kubernetes/pkg/volume/util/hostutil/hostutil_linux.go (MakeRShared).
     """
     if _is_shared(os.path.realpath(path)):
         return
@@ -91,7 +99,7 @@ def _unescaped(field: str) -> str:
 
 
 def _as_listed(path: str) -> str:
-    """``path`` as the mount table spells it: without symlinks, such as a linked /var/lib/kubelet.
+    """Resolves symlinks, such as a linked /var/lib/kubelet, to match the mount table.
 
     The last component is not examined, because it may be a mount whose server does not respond.
     """
@@ -100,7 +108,7 @@ def _as_listed(path: str) -> str:
 
 
 def roots() -> Iterator[tuple[str, str]]:
-    """What of its file system each mount shows, and where."""
+    """Yields each mount's root within its filesystem, and its mount point."""
     return ((_unescaped(fields[3]), _point(fields)) for fields in _table())
 
 
@@ -117,7 +125,7 @@ def mount_points_below(path: str) -> list[str]:
 
 
 def options_at(path: str) -> frozenset[str]:
-    """Of the mount that is at ``path``, and of its file system."""
+    """Returns the mount and superblock options of the mount at ``path``."""
     found: frozenset[str] = frozenset()
     real = _as_listed(path)
     for fields in _table():

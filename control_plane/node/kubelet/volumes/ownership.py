@@ -20,10 +20,12 @@ _FOLDER: Final = _FILE | 0o110 | stat.S_ISGID
 
 
 def give_to_group(path: str, group: int, *, on_root_mismatch: bool = False) -> None:
-    """Makes every file belong to ``group`` and writable by it; new files inherit the group.
+    """Makes all files owned and writable by ``group``, and makes new files inherit it.
 
-    ``on_root_mismatch``: skip all if the top directory is already right. Blocks while it walks the whole
-    volume. Raises OSError.
+    With ``on_root_mismatch``, nothing is done if the top directory already matches. The call blocks while it
+    walks the volume.
+
+    Raises: OSError.
     """
     path = os.path.realpath(path)
     facts = os.stat(path)

@@ -1,5 +1,6 @@
-"""The files of configMap, secret, downwardAPI and projected volumes. Pure: what the API server gives to one
-pod alone (tokens, trust anchors, certificates) is handed in.
+"""Computes the files of configMap, secret, downwardAPI and projected volumes.
+
+It does no I/O: the caller supplies tokens, trust bundles and certificates.
 
 Source: kubernetes pkg/volume/{configmap,secret,downwardapi,projected}.
 """
@@ -110,7 +111,7 @@ def projected(
     lookup: Lookup,
     own: Mapping[int, Mapping[str, str]],
 ) -> Payload:
-    """All sources together; ``own`` has the texts by path of those that are the pod's own, by their index."""
+    """Merges all projected sources. ``own`` holds the pod's credential files by source index and path."""
     default_mode = int(source.get("defaultMode", 0o644))
     namespace = meta.namespace_of(pod)
     files: Payload = {}
@@ -130,15 +131,16 @@ def projected(
 
 
 def credential_texts(source: Mapping[str, Any], key: str, chain: str) -> dict[str, str]:
-    """What a podCertificate source puts at each path it names."""
+    """Returns a podCertificate source's file contents by path."""
     texts = {"credentialBundlePath": key + chain, "keyPath": key, "certificateChainPath": chain}
     return {source[field]: text for field, text in texts.items() if source.get(field)}
 
 
 def own_file(pod: v1.Pod, default_mode: int) -> tuple[int, int | None]:
-    """Mode and owner of a file that only this pod gets: a token, a certificate, trust anchors.
+    """Returns the mode and owner for a token, certificate or trust bundle file.
 
-    Readable by the one user all containers run as, else by the default mode.
+    If all containers run as one user, that user owns it. The mode is 0600 in that case or with an fsGroup,
+    and the default otherwise.
     """
     users = set()
     pod_context = pod_util.spec_of(pod).get("securityContext") or {}

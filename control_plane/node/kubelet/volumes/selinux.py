@@ -1,7 +1,7 @@
-"""Which SELinux label a volume is mounted with, and where the runtime labels its files one by one.
+"""Decides a volume's SELinux mount label, or whether the runtime relabels its files.
 
-Loaded on nodes with SELinux alone. A mount has one label for all files, at once and for all pods of the node:
-pods with different ones cannot share the volume. Who must, says ``seLinuxChangePolicy: Recursive``.
+It is imported only on SELinux nodes. A mount label applies to all files and pods, so pods with different
+labels can share a volume only with ``seLinuxChangePolicy: Recursive``.
 
 Source: kubernetes pkg/volume/util/selinux.go, pkg/kubelet/volumemanager/cache/desired_state_of_world.go;
 github.com/opencontainers/selinux/go-selinux (GetEnabled, ContainerLabels, InitLabels).
@@ -23,7 +23,7 @@ from control_plane.node.kubelet.volumes.payload import VolumeError
 _POLICIES: Final = "etc/selinux"
 _OWN_CONTEXTS: Final = "usr/share/containers/selinux/contexts"
 _BY_RUNTIME: Final = frozenset({"emptyDir", "configMap", "secret", "downwardAPI", "projected"})
-"""Kinds whose files are the pod's own."""
+"""Volume types whose files are private to the pod."""
 _PERSISTENT: Final = frozenset({"kubernetes.io/local-volume", "kubernetes.io/iscsi"})
 _SHOWN_MODES: Final = {
     "ReadWriteMany": "RWX",
@@ -53,14 +53,13 @@ _ADMITTED: Final = Gauge(
 
 
 def files_context(root: str = "/") -> str | None:
-    """What the node's policy gives to files of containers; empty where it says nothing of them.
-
-    None: SELinux is not on.
+    """Returns the policy's context for container files. It is empty if undefined, and None without
+    SELinux.
     """
     state = os.path.join(root, "sys/fs/selinux")
     if not os.path.exists(os.path.join(state, "enforce")) or os.statvfs(state).f_flag & os.ST_RDONLY:
         return None
-    # Before a policy is loaded there is this one label.
+    # This is the only label until a policy is loaded.
     if _text(os.path.join(root, "proc/thread-self/attr/current")).strip("\0\n") == "kernel":
         return None
     policy = _settings(os.path.join(root, _POLICIES, "config")).get("SELINUXTYPE", "")
@@ -85,9 +84,9 @@ def _settings(path: str) -> dict[str, str]:
 
 
 def label(context: str, options: v1.SELinuxOptions) -> str:
-    """Of files, for a process with these options; ``context`` is the policy's.
+    """Returns the file label for these options, based on the policy's ``context``.
 
-    Empty without a level: the runtime chooses one that nobody knows before.
+    It is empty without a level, because the runtime then picks an unpredictable one.
     """
     parts = context.split(":", 3)
     if len(parts) < 3 or not options.get("level"):
@@ -96,7 +95,7 @@ def label(context: str, options: v1.SELinuxOptions) -> str:
 
 
 def labels(context: str, pod: v1.Pod, volume: str) -> tuple[str, ...]:
-    """What the containers that mount a pod's volume ask for: several are a fault where only one can be."""
+    """Returns the distinct labels of the containers that mount a volume."""
     own = pod_util.spec_of(pod).get("securityContext") or {}
     if own.get("seLinuxChangePolicy") == "Recursive":
         return ()
@@ -115,9 +114,9 @@ def labels(context: str, pod: v1.Pod, volume: str) -> tuple[str, ...]:
 def agree(
     wanted: Sequence[str], present: str | None, *, volume: str, plugin: str, modes: Iterable[str]
 ) -> str:
-    """The label to mount a volume with; ``present``: the one that pods have it with already.
+    """Returns the label to mount with. ``present`` is the label of an existing mount.
 
-    Raises VolumeError: there can be no such label.
+    Raises: VolumeError if the labels conflict.
     """
     mode = next((shown for name, shown in _SHOWN_MODES.items() if name in modes), "")
     if len(wanted) > 1:
@@ -140,5 +139,5 @@ def is_labelled_by_runtime(kind: str, mounted: Any) -> bool:
         return False
     if mounted.csi is None and mounted.plugin not in _PERSISTENT and kind != "iscsi":
         return False
-    # With a label of its own a mount has no others.
+    # A mount with a context option has no per-file labels.
     return "seclabel" in mounts.options_at(mounted.path)

@@ -22,10 +22,9 @@ log = logging.getLogger(__name__)
 
 
 def requested(mount: v1.VolumeMount, values: dict[str, str]) -> str:
-    """The path inside its volume that a container's mount names, empty for all of the volume.
+    """Returns a mount's subPath, expanded with the environment ``values``. Empty means the whole volume.
 
-    ``values``: the container's environment. Raises VolumeError: a variable is missing or empty, or the path
-    would lead out of the volume.
+    Raises: VolumeError if a variable is missing or empty, or the path escapes the volume.
     """
     path = str(mount.get("subPath") or "")
     if mount.get("subPathExpr"):
@@ -47,10 +46,9 @@ def requested(mount: v1.VolumeMount, values: dict[str, str]) -> str:
 
 
 def bind(volume: str, sub_path: str, target: str, user: str) -> str:
-    """Bind-mounts ``volume``/``sub_path`` (made as a directory where missing) at ``target``.
+    """Bind-mounts a subPath at ``target`` and returns ``target``. A missing subPath becomes a directory.
 
-    Returns ``target``. Raises VolumeError, which names only the ``user`` of the mount: what is on the host is
-    not for the authors of pods.
+    Raises: VolumeError, which names only the mount's ``user``, to hide host details from pod authors.
     """
     try:
         return _bind(volume, sub_path, target)

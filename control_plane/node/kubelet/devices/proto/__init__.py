@@ -1,1 +1,1 @@
-"""Messages of device plug-ins, and of those who watch over devices."""
+"""Generated messages of the device plugin and PodResources APIs."""

@@ -1,1 +1,1 @@
-"""Messages between the kubelet and drivers of claimed devices."""
+"""Generated messages of the DRA plugin API."""

@@ -1,6 +1,5 @@
-"""Volumes of drivers that speak the container storage interface.
+"""Container Storage Interface (CSI) volumes.
 
-Drivers make themselves known through sockets (``registration``), the node tells the cluster of them
-(``node_info``), and pods get their volumes from them (``volumes``). What is mounted is written down beside
-each mount (``layout``), so that a kubelet that starts anew can take it down. ``plugin`` puts it together.
+``registration`` discovers drivers, ``node_info`` publishes them, and ``volumes`` mounts their volumes.
+``layout`` stores a state file beside each mount for cleanup after a restart. ``plugin`` connects them.
 """

@@ -25,7 +25,7 @@ _OPERATIONS: Final = Histogram(
     ["driver_name", "method_name", "grpc_status_code"],
     buckets=(0.1, 0.25, 0.5, 1, 2.5, 5, 10, 15, 25, 50, 120, 300, 600),
 )
-#: After these nobody can tell whether the driver did, or still does, what was asked.
+#: After these codes, the operation may have succeeded or may still be running.
 _UNCERTAIN: Final = frozenset(
     {Code.CANCELLED, Code.DEADLINE_EXCEEDED, Code.UNAVAILABLE, Code.RESOURCE_EXHAUSTED, Code.ABORTED}
 )
@@ -34,7 +34,7 @@ _Answer = TypeVar("_Answer", bound=Message)
 
 
 class DriverError(Exception):
-    """A driver refused, failed, or did not answer."""
+    """A driver call was rejected, failed or timed out."""
 
     def __init__(self, error: RpcError) -> None:
         super().__init__(error.told)
@@ -42,12 +42,12 @@ class DriverError(Exception):
 
     @property
     def final(self) -> bool:
-        """The driver has ended the operation and left nothing behind."""
+        """Whether the operation has definitely failed and needs no cleanup."""
         return self.code not in _UNCERTAIN
 
     @property
     def infeasible(self) -> bool:
-        """Trying again will never help."""
+        """Whether a retry can never succeed."""
         return self.code in _INFEASIBLE
 
 
@@ -61,7 +61,7 @@ async def _ask(
 
 
 class Registration:
-    """The socket by which a plug-in introduces itself."""
+    """A client for a plugin's registration socket."""
 
     def __init__(self, socket: str) -> None:
         self._channel = Channel(f"unix://{socket}")
@@ -75,7 +75,7 @@ class Registration:
         return await _ask(self._channel, path, request, registration.PluginInfo, _REGISTRATION_TIMEOUT)
 
     async def notify(self, error: str) -> None:
-        """Tells the plug-in that it is registered, or (``error`` not empty) why not."""
+        """Reports the registration result to the plugin. An empty ``error`` means success."""
         path = "/pluginregistration.Registration/NotifyRegistrationStatus"
         request = registration.RegistrationStatus(plugin_registered=not error, error=error)
         answer = registration.RegistrationStatusResponse
@@ -95,7 +95,7 @@ class Driver:
         await self._channel.close()
 
     def started_anew(self) -> None:
-        """What the driver said of itself may no longer hold."""
+        """Clears the cached capabilities after a driver restart."""
         self._capabilities = None
 
     async def _call(self, method: str, request: Message, answer: type[_Answer]) -> _Answer:

@@ -1,7 +1,7 @@
-"""What CSI volumes need to know from the API server.
+"""Reads the API objects that CSI volumes need.
 
-The attach/detach controller attaches volumes and notes them in the status of this node; a kubelet mounts
-nothing that is not there, and says itself which volumes it uses, so that none is taken away under it.
+The kubelet mounts an attachable volume only once the Node lists it in volumesAttached and in volumesInUse.
+The latter keeps the attach/detach controller from detaching it.
 
 Source: kubernetes pkg/volume/csi/csi_attacher.go, pkg/volume/util/operationexecutor/operation_generator.go
 (GenerateVerifyControllerAttachedVolumeFunc).
@@ -26,6 +26,8 @@ _SYNC_SECONDS: Final = 10.0
 
 
 class Cluster:
+    """Provides CSIDriver settings, attachment state, Secrets and tokens."""
+
     def __init__(
         self,
         client: rest.Client,
@@ -47,7 +49,10 @@ class Cluster:
         return sources.policy(self._drivers.lister.get(driver))
 
     async def policy(self, driver: str) -> sources.Policy:
-        """Raises VolumeError while it cannot be known."""
+        """Returns a driver's CSIDriver settings.
+
+        Raises: VolumeError if the informer does not sync in time.
+        """
         try:
             async with asyncio.timeout(_SYNC_SECONDS):
                 await self._drivers.wait_for_sync()
@@ -56,9 +61,9 @@ class Cluster:
         return self.policy_now(driver)
 
     async def attached(self, name: str, driver: str) -> bool:
-        """Waits until the volume of that unique name may be used on this node.
+        """Waits until the volume with this unique name is attached and reported as in use.
 
-        False: it needs not be attached after all, as the cluster has learned of its driver meanwhile.
+        Returns False if its CSIDriver turns out not to require attachment.
         """
         while self.policy_now(driver).attach_required:
             self._changed.clear()
@@ -80,7 +85,10 @@ class Cluster:
         return bool(failure.get("errorCode") == Code.RESOURCE_EXHAUSTED.value)
 
     async def publish_context(self, source: sources.Source) -> dict[str, str]:
-        """What the driver's controller said when it attached the volume. Raises VolumeError."""
+        """Returns the publish context from the volume's VolumeAttachment.
+
+        Raises: VolumeError.
+        """
         name = volume_names.attachment(source.driver, source.handle, self._node_name)
         try:
             attachment = await self._client.get(resources.VOLUME_ATTACHMENTS, name)
@@ -96,7 +104,10 @@ class Cluster:
         return dict(status.get("attachmentMetadata") or {})
 
     async def secret(self, reference: sources.SecretRef | None) -> dict[str, str]:
-        """Raises VolumeError."""
+        """Returns the data of a referenced Secret.
+
+        Raises: VolumeError.
+        """
         if reference is None:
             return {}
         try:
@@ -113,7 +124,10 @@ class Cluster:
     async def pod_tokens(
         self, pod: v1.Pod, requests: Sequence[v1.ServiceAccountTokenProjection]
     ) -> dict[str, str]:
-        """Tokens of the pod's service account by audience, as drivers expect them. Raises VolumeError."""
+        """Returns the pod's ServiceAccount tokens by audience, in the format that drivers expect.
+
+        Raises: VolumeError.
+        """
         if not requests:
             return {}
         made = {}

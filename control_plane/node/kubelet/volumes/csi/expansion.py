@@ -1,7 +1,7 @@
-"""The node's part of making a volume larger: its file system grows after the storage behind it did.
+"""Node-side volume expansion: grows the filesystem and updates the PVC's capacity.
 
-Somebody enlarges the storage and the PersistentVolume: a controller, which then marks the claim, or for local
-volumes the administrator. The node lets the file system grow and writes the claim's new capacity.
+The storage and the PV are expanded first, either by a controller, which then marks the PVC, or by an
+administrator for local volumes.
 
 Source: kubernetes pkg/volume/util/operationexecutor/node_expander.go, pkg/volume/util/resize_util.go.
 """
@@ -34,9 +34,11 @@ Record = Callable[[meta.Object, str, str, str], None]
 
 
 class Target(msgspec.Struct, frozen=True):
-    """A mounted volume. ``lock`` is held by every operation on it.
+    """A mounted volume to expand. Every operation on it holds ``lock``.
 
-    ``grow`` takes the new size and tells whether there was something to do. Raises VolumeError, DriverError.
+    ``grow`` takes the new size and returns whether it did anything.
+
+    Raises: VolumeError, DriverError.
     """
 
     name: str
@@ -54,10 +56,10 @@ def resize_status(claim: meta.Object) -> str:
 
 
 def is_due(claim: meta.Object, volume: meta.Object, known: str) -> bool:
-    """Whether this node has to do something; ``known`` is the size that it has made already.
+    """Whether this node must expand the volume. ``known`` is the size that it last expanded to.
 
-    A claim for many nodes is marked done by the first of them; the others go by the size. So does every node
-    where no controller marks claims: local volumes have none, and drivers may have an older one.
+    The first node marks a ReadWriteMany PVC as done, so the others compare sizes. The same applies if no
+    controller marks PVCs, as with local volumes and older resizers.
     """
     size = _storage(volume["spec"].get("capacity"))
     if resize_status(claim):
@@ -69,7 +71,9 @@ def is_due(claim: meta.Object, volume: meta.Object, known: str) -> bool:
 
 
 def status_of(claim: meta.Object, state: str, condition: meta.Object | None = None) -> meta.Object:
-    """The claim's status with another state of its resize and ``condition`` in the place of older ones."""
+    """Returns the PVC's status with a new resize state, and ``condition`` replacing older resize
+    conditions.
+    """
     status = dict(claim.get("status") or {})
     states = {key: value for key, value in (status.pop("allocatedResourceStatuses", None) or {}).items()}
     states.pop("storage", None)
@@ -84,7 +88,7 @@ def status_of(claim: meta.Object, state: str, condition: meta.Object | None = No
 
 
 class Expander:
-    """``expand`` is called for every mounted volume at every sync of its pod."""
+    """Expands volumes when due. Each pod sync calls ``expand`` for every mounted volume."""
 
     def __init__(self, api: rest.Client, clock: Clock, node_name: str, record: Record) -> None:
         self._api = api
@@ -92,7 +96,7 @@ class Expander:
         self._node_name = node_name
         self._record = record
         self._sizes: dict[str, str] = {}
-        #: Paths of volumes that could not grow, and of those that cannot while they are mounted.
+        #: Paths of volumes whose expansion failed, and of those that support only offline expansion.
         self._failed: set[str] = set()
         self._not_in_use: set[str] = set()
 
@@ -147,7 +151,9 @@ class Expander:
     async def _give_up(
         self, claim: meta.Object, target: Target, size: str, error: client.DriverError
     ) -> None:
-        """Whoever asks for another size after a failure shall get that: its controller begins anew."""
+        """Records a failure. If the requested size has since changed, the controller is made to
+        start over.
+        """
         if error.code is Code.FAILED_PRECONDITION:
             self._not_in_use.add(target.path)
         asked = _storage((claim["spec"].get("resources") or {}).get("requests"))

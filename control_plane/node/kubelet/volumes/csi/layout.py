@@ -1,12 +1,12 @@
-"""Where CSI volumes lie below the kubelet's folder, and the notes that make it possible to take them down.
+"""The on-disk layout of CSI volumes, and the state files needed to unmount them.
 
-    plugins/kubernetes.io/csi/<driver>/<hash of the handle>/{vol_data.json, globalmount}   staged on the node
+    plugins/kubernetes.io/csi/<driver>/<hash of the handle>/{vol_data.json, globalmount}  staged on the node
     pods/<uid>/volumes/kubernetes.io~csi/<name>/{vol_data.json, mount}                    published for a pod
-    plugins/kubernetes.io/csi/volumeDevices/<name>/data/vol_data.json                     notes of a device
-    plugins/kubernetes.io/csi/volumeDevices/{staging/<name>, publish/<name>/<uid>}        and where it is
-    pods/<uid>/volumeDevices/kubernetes.io~csi/<name>                                     a link to that
+    plugins/kubernetes.io/csi/volumeDevices/<name>/data/vol_data.json                     block volume state
+    plugins/kubernetes.io/csi/volumeDevices/{staging/<name>, publish/<name>/<uid>}        block device paths
+    pods/<uid>/volumeDevices/kubernetes.io~csi/<name>                                     the pod's symlink
 
-Invariant: notes are written before the driver is asked, and go after it has cleaned up.
+A state file is written before the driver is called, and removed after the driver has cleaned up.
 
 Source: kubernetes pkg/volume/csi (csi_attacher.go, csi_block.go, csi_util.go).
 """
@@ -36,8 +36,11 @@ _ESCAPED = "kubernetes.io~csi"
 
 
 class Place(msgspec.Struct, frozen=True, kw_only=True):
-    """A volume as noted on disk. ``path`` is what the driver was told; ``pod`` is empty for a staged one.
-    ``label``: what it is mounted with, by SELinux."""
+    """A staged or published volume as recorded on disk.
+
+    ``path`` is passed to the driver, ``pod`` is empty for a staged volume, and ``label`` is the SELinux mount
+    label.
+    """
 
     name: str
     driver: str
@@ -55,6 +58,8 @@ class Place(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Layout:
+    """Computes volume paths, and reads and writes their state files."""
+
     def __init__(self, root: str, node_name: str) -> None:
         self._root = root
         self._node_name = node_name
@@ -62,7 +67,7 @@ class Layout:
         self._devices = os.path.join(self._staged, "volumeDevices")
 
     def staging(self, source: sources.Source) -> Place:
-        """Where the driver makes the volume ready for all pods of the node."""
+        """Returns the staging location, which all pods on the node share."""
         if source.block:
             notes = os.path.join(self._devices, source.name, "data")
             return self._place(source, os.path.join(self._devices, "staging", source.name), notes)
@@ -70,7 +75,7 @@ class Layout:
         return self._place(source, os.path.join(folder, "globalmount"), folder)
 
     def target(self, source: sources.Source, uid: str) -> Place:
-        """Where the driver puts the volume for one pod."""
+        """Returns the publish location for one pod."""
         if source.block:
             notes = os.path.join(self._devices, source.name, "data")
             return self._place(source, os.path.join(self._devices, "publish", source.name, uid), notes, uid)
@@ -93,7 +98,7 @@ class Layout:
         return os.path.join(self._root, "pods", uid, kind, _ESCAPED)
 
     def note(self, place: Place) -> None:
-        """Writes down what is about to be made, with all folders but the one that is the driver's."""
+        """Writes the state file and creates the parent directories of the driver's path."""
         os.makedirs(place.notes, mode=0o750, exist_ok=True)
         os.makedirs(os.path.dirname(place.path), mode=0o750, exist_ok=True)
         data = {
@@ -108,7 +113,7 @@ class Layout:
         atomic_write.write(os.path.join(place.notes, _DATA), json.dumps(data).encode())
 
     def link_device(self, place: Place) -> str:
-        """The pod's own name for its device."""
+        """Creates the pod's symlink to a block device and returns its path."""
         link = os.path.join(self._pod(place.pod, "volumeDevices"), place.name)
         os.makedirs(os.path.dirname(link), mode=0o750, exist_ok=True)
         if not os.path.islink(link):
@@ -116,9 +121,9 @@ class Layout:
         return link
 
     def forget(self, place: Place) -> None:
-        """Takes away folders and notes of what the driver has taken down.
+        """Removes the directories and state file of an unmounted volume.
 
-        Raises OSError when something is still there.
+        Raises: OSError if the path is not empty.
         """
         if place.block and place.pod:
             with contextlib.suppress(FileNotFoundError):
@@ -185,7 +190,7 @@ class Layout:
             log.error("%s", problem)
             return
         yield Place(
-            # Older kubelets left these two out of the notes of staged volumes.
+            # Older kubelets omitted these two fields for staged volumes.
             name=data.get("specVolID") or "",
             lifecycle=data.get("volumeLifecycleMode") or sources.PERSISTENT,
             driver=driver,
@@ -206,7 +211,7 @@ def _names(folder: str) -> list[str]:
 
 
 def _remove(path: str) -> None:
-    """An empty folder, or the file that a driver left as its mount point."""
+    """Removes a mount point, which is an empty directory or a file."""
     with contextlib.suppress(FileNotFoundError):
         if os.path.isdir(path):
             os.rmdir(path)

@@ -1,4 +1,4 @@
-"""Tells the cluster which CSI drivers this node has: its CSINode, an annotation and labels of its Node.
+"""Publishes the node's CSI drivers in its CSINode and in the Node's annotation and labels.
 
 Source: kubernetes pkg/volume/csi/nodeinfomanager/nodeinfomanager.go.
 """
@@ -20,9 +20,9 @@ _INT32_MAX: Final = 2**31 - 1
 
 
 def node_patch(node: v1.Node, driver: str, info: csi.NodeGetInfoResponse | None) -> meta.Object:
-    """The merge patch that notes a driver at a Node (``info`` None: takes its id away); empty: nothing to do.
+    """Builds the Node merge patch that adds a driver, or removes its ID if ``info`` is None. It may be empty.
 
-    Raises RegistrationFailed: a label of the driver's topology has another value already.
+    Raises: RegistrationFailed if a topology label already has a different value.
     """
     ids = json.loads(meta.annotations_of(node).get(_NODE_IDS) or "{}")
     wanted = {name: value for name, value in ids.items() if name != driver}
@@ -48,7 +48,7 @@ def node_patch(node: v1.Node, driver: str, info: csi.NodeGetInfoResponse | None)
 
 
 def with_driver(csi_node: meta.Object, driver: str, info: csi.NodeGetInfoResponse | None) -> meta.Object:
-    """The CSINode with the driver as it is now, or (``info`` None) without it."""
+    """Returns the CSINode with a driver's entry updated, or removed if ``info`` is None."""
     drivers = {one["name"]: one for one in csi_node["spec"].get("drivers") or ()}
     if info is None:
         drivers.pop(driver, None)
@@ -63,7 +63,7 @@ def with_driver(csi_node: meta.Object, driver: str, info: csi.NodeGetInfoRespons
 
 
 class NodeInfo:
-    """Writes of one node. Every method raises StatusError and Unavailable."""
+    """Updates one node's Node and CSINode. Its methods raise StatusError and Unavailable."""
 
     def __init__(self, client: rest.Client, node_name: str) -> None:
         self._client = client
@@ -71,7 +71,10 @@ class NodeInfo:
         self._lock = asyncio.Lock()
 
     async def install(self, driver: str, info: csi.NodeGetInfoResponse) -> None:
-        """Raises RegistrationFailed for what the driver must not say."""
+        """Publishes a driver.
+
+        Raises: RegistrationFailed if its node info is invalid.
+        """
         if not info.node_id:
             raise RegistrationFailed("error adding CSI driver node info: driverNodeID must not be empty")
         await self._write(driver, info)
@@ -98,12 +101,12 @@ class NodeInfo:
                         raise
 
     async def ensure(self, node: v1.Node) -> None:
-        """Every node has a CSINode, with drivers or without."""
+        """Creates the CSINode, which exists even without drivers."""
         async with self._lock:
             await self._csi_node(node)
 
     async def _csi_node(self, node: v1.Node) -> meta.Object:
-        """The node's CSINode; one that belonged to an earlier node of this name is made anew."""
+        """Returns the CSINode, recreating one that belonged to an earlier Node of the same name."""
         try:
             found = await self._client.get(resources.CSI_NODES, self._name)
             if any(owner.get("uid") == meta.uid_of(node) for owner in meta.owner_references(found)):

@@ -1,8 +1,4 @@
-"""The CSI part of a kubelet as the volume manager sees it, put together.
-
-The interface is small: a volume is mounted for a pod, everything of a pod is unmounted, and some questions.
-Whatever goes wrong is a VolumeError with the words for the event.
-"""
+"""The volume manager's interface to CSI. Failures become a VolumeError with the event message."""
 
 from __future__ import annotations
 
@@ -35,6 +31,8 @@ _RETRY_SECONDS: Final = 1.0
 
 
 class CsiPlugin:
+    """Runs driver registration, and mounts, expands and unmounts CSI volumes."""
+
     def __init__(
         self,
         api: rest.Client,
@@ -70,7 +68,7 @@ class CsiPlugin:
 
     # ---- the node
     def node_registered(self, node: v1.Node) -> None:
-        """There is a Node object, at start or after somebody deleted it."""
+        """Handles the Node's registration, at startup or after it was deleted."""
         self._nodes.put_nowait(node)
 
     async def run(self) -> None:
@@ -105,7 +103,7 @@ class CsiPlugin:
         read_only: bool,
         labels: Sequence[str] = (),
     ) -> volumes.Mount:
-        """``labels``: what containers ask SELinux for."""
+        """Mounts a PVC's volume and expands it if due. ``labels`` are the containers' SELinux labels."""
         with _told():
             mount = await self.volumes.mount(pod, source.of_volume(volume, read_only=read_only), labels)
             target = expansion.Target(
@@ -118,12 +116,15 @@ class CsiPlugin:
         return mount
 
     async def unmount_pod(self, uid: str) -> None:
-        """Raises OSError too, when something stays mounted."""
+        """Unmounts a pod's CSI volumes.
+
+        Raises: VolumeError, or OSError if a volume stays mounted.
+        """
         with _told():
             await self.volumes.unmount_pod(uid)
 
     async def usage(self, mount: volumes.Mount) -> Sequence[csi.VolumeUsage]:
-        """Bytes and inodes of a mounted volume; nothing where the driver does not count them."""
+        """Returns a volume's byte and inode usage, if the driver reports it."""
         with _told():
             driver = await self.volumes.driver(mount.source.driver)
             if not await driver.can(volumes.Can.GET_VOLUME_STATS):

@@ -1,7 +1,7 @@
-"""Finds the sockets of plug-ins below ``<root>/plugins_registry`` and keeps the list of CSI drivers.
+"""Discovers plugin sockets in ``<root>/plugins_registry`` and tracks the registered CSI drivers.
 
-A plug-in puts its socket there and waits to be asked who it is; it goes when its socket does. One that cannot
-be registered is told why and tried again.
+A plugin is registered when its socket appears and deregistered when it disappears. A failed registration is
+reported to the plugin and retried.
 
 Source: kubernetes pkg/kubelet/pluginmanager (plugin_watcher.go, reconciler.go, operation_generator.go),
 pkg/volume/csi/csi_plugin.go (RegistrationHandler).
@@ -37,11 +37,11 @@ _KIND: Final = "CSIPlugin"
 
 
 class RegistrationFailed(Exception):
-    """Why a plug-in is not taken; it is told."""
+    """A plugin was rejected. The message is sent to it."""
 
 
 class Told(Protocol):
-    """Who tells the cluster which drivers there are."""
+    """Publishes the node's drivers to the API server."""
 
     async def install(self, driver: str, info: csi.NodeGetInfoResponse) -> None: ...
 
@@ -49,18 +49,22 @@ class Told(Protocol):
 
 
 class Other(Protocol):
-    """Takes plug-ins of another kind than CSI drivers."""
+    """Handles the registration of a plugin type other than CSI."""
 
     async def register(self, name: str, endpoint: str, versions: Sequence[str]) -> None:
-        """Raises: RegistrationFailed."""
+        """Registers a plugin instance.
+
+        Raises: RegistrationFailed.
+        """
 
     async def forget(self, name: str, endpoint: str = "") -> None:
         """One instance of a plugin is gone. During a rolling update there are several."""
 
 
 class _Socket(msgspec.Struct):
-    """One socket as it was found. ``driver`` is empty until it is registered; ``order`` grows with each
-    registration."""
+    """A discovered socket. ``driver`` is empty until it registers, and ``order`` is the registration
+    sequence.
+    """
 
     made: tuple[int, int]
     driver: str = ""
@@ -71,7 +75,7 @@ class _Socket(msgspec.Struct):
 
 
 class Drivers:
-    """``get`` finds the registered driver of a name."""
+    """The registry of CSI drivers, kept in sync with the socket directory."""
 
     def __init__(
         self,
@@ -81,8 +85,10 @@ class Drivers:
         refresh_seconds: Callable[[str], float],
         others: Mapping[str, Other],
     ) -> None:
-        """``refresh_seconds``: how often a driver is asked for its limits again; 0 for never. ``others``: who
-        takes plug-ins of other types."""
+        """Creates the registry. ``others`` holds the handlers for other plugin types.
+
+        ``refresh_seconds`` returns how often to refresh a driver's volume limit, or 0 for never.
+        """
         self._folder = os.path.join(root_dir, "plugins_registry")
         self._cluster = cluster
         self._clock = clock
@@ -96,10 +102,7 @@ class Drivers:
         self._order = itertools.count(1)
 
     async def get(self, name: str) -> client.Driver | None:
-        """None for a driver that is not registered.
-
-        After a start of the kubelet it waits a little for those that are there to be found again.
-        """
+        """Returns a registered driver or None. After startup, it briefly waits for the first scan."""
         if name not in self._drivers:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_FIRST_LOOK_SECONDS):
@@ -107,12 +110,12 @@ class Drivers:
         return self._drivers.get(name)
 
     def tell_again(self) -> None:
-        """The node is new to the cluster: every driver is to be noted at it."""
+        """Publishes all drivers again, after the Node was registered."""
         for name in self._asked:
             self._asked[name] = -math.inf
 
     def refresh_soon(self, name: str) -> None:
-        """The driver's volume limit has turned out to be wrong: the next look asks for it again."""
+        """Refreshes a driver's volume limit at the next scan, because it proved wrong."""
         if name in self._asked:
             self._asked[name] = -math.inf
 
@@ -128,12 +131,12 @@ class Drivers:
                 await driver.close()
 
     async def look(self) -> None:
-        """Takes in what has changed since the last look."""
+        """Scans the directory, and registers or deregisters plugins."""
         present = _sockets(self._folder)
         for path, known in sorted(self._sockets.items(), key=lambda item: item[1].order):
             if present.get(path) != known.made:
                 del self._sockets[path]
-                # The registrar of a driver that starts anew makes its socket again: that is no farewell.
+                # A restarted registrar recreates its socket, which is not a deregistration.
                 if known.driver and path not in present:
                     await self._guarded(self._forget(known), f"cannot deregister {known.driver}")
         now = self._clock.monotonic()
@@ -231,7 +234,7 @@ class Drivers:
 
 
 def _sockets(folder: str) -> dict[str, tuple[int, int]]:
-    """Every socket below the folder by path, with what tells it from one made later at the same place."""
+    """Returns all sockets by path, each with an identity that changes when it is recreated."""
     found: dict[str, tuple[int, int]] = {}
     for base, _, names in os.walk(folder):
         for name in names:

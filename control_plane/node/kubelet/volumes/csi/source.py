@@ -1,4 +1,4 @@
-"""What a pod asks of a CSI driver, read from its volume or from the persistent volume behind its claim. Pure.
+"""Derives CSI request parameters from a PV or an inline volume.
 
 Source: kubernetes pkg/volume/csi (csi_client.go, csi_mounter.go, csi_plugin.go).
 """
@@ -25,7 +25,7 @@ _MODES: Final = {
     "ReadWriteMany": _Mode.MULTI_NODE_MULTI_WRITER,
     "ReadWriteOncePod": _Mode.SINGLE_NODE_WRITER,
 }
-#: For drivers that tell apart how many pods of a node may write.
+#: For drivers with the SINGLE_NODE_MULTI_WRITER capability.
 _EXACT_MODES: Final = {
     **_MODES,
     "ReadWriteOnce": _Mode.SINGLE_NODE_MULTI_WRITER,
@@ -34,12 +34,14 @@ _EXACT_MODES: Final = {
 
 
 class SecretRef(msgspec.Struct, frozen=True):
+    """Identifies a Secret that is passed to a driver."""
+
     namespace: str
     name: str
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True):
-    """``name`` is the persistent volume's, or that of an inline volume in its pod."""
+    """A CSI volume's parameters. ``name`` is that of the PV or of the inline volume."""
 
     name: str
     driver: str
@@ -57,7 +59,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def unique_name(self) -> str:
-        """As the node's status and the attach/detach controller call it."""
+        """The name used by the node status and the attach/detach controller."""
         return volume_names.unique(self.driver, self.handle)
 
 
@@ -68,7 +70,7 @@ def _secret(reference: Mapping[str, Any] | None, namespace: str = "") -> SecretR
 
 
 def of_volume(volume: meta.Object, *, read_only: bool) -> Source:
-    """Of a PersistentVolume; ``read_only`` as the pod's volume says."""
+    """Reads a PV. ``read_only`` comes from the pod's volume."""
     spec = volume["spec"]
     given = spec["csi"]
     return Source(
@@ -89,7 +91,7 @@ def of_volume(volume: meta.Object, *, read_only: bool) -> Source:
 
 
 def of_pod(pod: v1.Pod, name: str, given: v1.CSIVolumeSource) -> Source:
-    """Of an inline volume, which lives as long as its pod."""
+    """Reads an inline ephemeral volume."""
     digest = hashlib.sha256(f"{meta.uid_of(pod)}{name}".encode()).hexdigest()
     return Source(
         name=name,
@@ -104,7 +106,7 @@ def of_pod(pod: v1.Pod, name: str, given: v1.CSIVolumeSource) -> Source:
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
-    """What the cluster knows of a driver, by its CSIDriver object; without one the defaults hold."""
+    """A driver's CSIDriver settings. The defaults apply if it has no such object."""
 
     attach_required: bool = True
     pod_info: bool = False
@@ -135,7 +137,10 @@ def policy(driver: meta.Object | None) -> Policy:
 
 
 def check_mode(source: Source, rules: Policy) -> None:
-    """Raises VolumeError: the driver is not made for volumes of this kind."""
+    """Checks that the driver supports the volume's lifecycle mode.
+
+    Raises: VolumeError.
+    """
     if source.lifecycle not in rules.modes:
         modes = " ".join(rules.modes)
         raise VolumeError(
@@ -147,8 +152,11 @@ def check_mode(source: Source, rules: Policy) -> None:
 def capability(
     source: Source, *, exact_modes: bool, group: int | None = None, label: str = ""
 ) -> csi.VolumeCapability:
-    """``exact_modes``: the driver knows single writers; ``group``: it sets the volume's group itself;
-    ``label``: that of all files, for SELinux."""
+    """Builds the VolumeCapability.
+
+    ``exact_modes`` selects the single-node writer modes, ``group`` is an fsGroup for the driver to apply, and
+    ``label`` is the SELinux mount label.
+    """
     mode = (_EXACT_MODES if exact_modes else _MODES)[source.access_modes[0]]
     made = csi.VolumeCapability(access_mode=csi.VolumeCapability.AccessMode(mode=mode))
     if source.block:
@@ -157,7 +165,7 @@ def capability(
     made.mount.fs_type = source.fs_type
     made.mount.mount_flags.extend(source.mount_options)
     if label:
-        # There is a comma between categories.
+        # The label is quoted because its categories contain commas.
         made.mount.mount_flags.append(f'context="{label}"')
     if group is not None:
         made.mount.volume_mount_group = str(group)
@@ -165,7 +173,7 @@ def capability(
 
 
 def pod_attributes(pod: v1.Pod, lifecycle: str) -> dict[str, str]:
-    """What a driver with ``podInfoOnMount`` is told."""
+    """Returns the volume context for a driver with ``podInfoOnMount``."""
     prefix = "csi.storage.k8s.io/"
     return {
         f"{prefix}pod.name": meta.name_of(pod),
@@ -177,7 +185,7 @@ def pod_attributes(pod: v1.Pod, lifecycle: str) -> dict[str, str]:
 
 
 def owns_by_group(source: Source, rules: Policy) -> bool:
-    """Whether the kubelet gives the files to the pod's fsGroup."""
+    """Whether the kubelet applies the pod's fsGroup to the volume."""
     if source.block or source.read_only or rules.fs_group == "None":
         return False
     if rules.fs_group == "File":

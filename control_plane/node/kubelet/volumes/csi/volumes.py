@@ -1,8 +1,8 @@
-"""Mounts volumes of CSI drivers for pods, and takes them down again.
+"""Mounts and unmounts CSI volumes.
 
-A volume is attached to the node (by a controller), staged once on it, and published for each pod. Everything
-here may be cut short and called again: drivers answer repeated calls the same way, and notes on disk tell
-what has to be undone. Operations on one volume never overlap.
+A volume is attached by a controller, staged once per node and published once per pod. Every step can be
+interrupted and repeated: driver calls are idempotent, and state files record what to undo. Operations on one
+volume are serialized.
 
 Source: kubernetes pkg/kubelet/volumemanager (reconciler, reconstruct.go), pkg/volume/csi/csi_mounter.go.
 """
@@ -46,13 +46,13 @@ class AttachLimitExceeded(AttachTimeout):
 
 
 class StageFailed(VolumeError):
-    """The driver could not make the volume ready on this node."""
+    """The driver could not stage the volume."""
 
     operation = "MountVolume.MountDevice"
 
 
 class _Volume:
-    """One volume on this node. ``pods``: uids that have it or are about to; ``staged``: where, if it is."""
+    """A volume's state on this node. ``pods`` holds the UIDs of its current and pending users."""
 
     def __init__(self, driver: str, lifecycle: str) -> None:
         self.driver = driver
@@ -60,16 +60,16 @@ class _Volume:
         self.lock = asyncio.Lock()
         self.pods: set[str] = set()
         self.staged: layout.Place | None = None
-        #: Whether staging has ended well in the life of this process.
+        #: Whether this process has staged the volume successfully.
         self.certain = False
         self.pause = 0.0
         self.next_try = 0.0
-        #: What all its pods have it mounted with, by SELinux.
+        #: The SELinux mount label that all its pods share.
         self.label = ""
 
 
 class Mount(msgspec.Struct, frozen=True):
-    """A published volume. ``path`` is where containers get it from; ``staging`` is empty without staging."""
+    """A published volume at the host ``path``. ``staging`` is empty if the driver does not stage."""
 
     source: sources.Source
     place: layout.Place
@@ -78,7 +78,7 @@ class Mount(msgspec.Struct, frozen=True):
 
 
 class CsiVolumes:
-    """``on_in_use_change`` is called when ``in_use`` tells something new."""
+    """Tracks staged and published volumes. It calls ``on_in_use_change`` when ``in_use`` changes."""
 
     def __init__(
         self,
@@ -97,8 +97,7 @@ class CsiVolumes:
         self._mounts: dict[str, Mount] = {}
 
     def recover(self, uids: list[str], *, with_selinux: bool = False) -> None:
-        """Reads the notes of an earlier kubelet about these pods and about what is staged. ``with_selinux``:
-        the node has it, and did not only have it then."""
+        """Reconstructs volumes from state files. Stored labels apply only if SELinux is still enabled."""
         for place in self._layout.staged():
             volume = self._volume(place)
             volume.label = place.label if with_selinux else ""
@@ -108,7 +107,7 @@ class CsiVolumes:
                 self._volume(place).pods.add(uid)
 
     def in_use(self) -> list[str]:
-        """Unique names of the attached volumes that must stay so, and of those that are waited for."""
+        """Returns the unique names of the attachable volumes that are mounted or awaited."""
         return sorted(
             name
             for name, volume in self._volumes.items()
@@ -117,25 +116,27 @@ class CsiVolumes:
         )
 
     def lock_of(self, source: sources.Source) -> asyncio.Lock:
-        """Held by every operation on the volume."""
+        """Returns the lock that serializes operations on a volume."""
         return self._volume(source).lock
 
     def _volume(self, known: sources.Source | layout.Place) -> _Volume:
         return self._volumes.setdefault(known.unique_name, _Volume(known.driver, known.lifecycle))
 
     async def driver(self, name: str) -> client.Driver:
-        """Raises VolumeError: it is not registered."""
+        """Returns a registered driver.
+
+        Raises: VolumeError if it is not registered.
+        """
         found = await self._drivers.get(name)
         if found is None:
             raise VolumeError(f"driver name {name} not found in the list of registered CSI drivers")
         return found
 
-    # ---- up
+    # ---- mounting
     async def mount(self, pod: v1.Pod, source: sources.Source, labels: Sequence[str] = ()) -> Mount:
-        """Does all that is needed for the pod to have the volume. ``labels``: what its containers ask SELinux
-        for.
+        """Waits for attachment, then stages and publishes a volume. ``labels`` are the pod's SELinux labels.
 
-        Raises VolumeError, DriverError, OSError.
+        Raises: VolumeError, DriverError, OSError.
         """
         rules = await self._cluster.policy(source.driver)
         sources.check_mode(source, rules)
@@ -191,10 +192,13 @@ class CsiVolumes:
         return made
 
     def _agree(self, volume: _Volume, source: sources.Source, labels: Sequence[str]) -> None:
-        """A mount has one label for all pods. Raises VolumeError."""
+        """Sets the volume's SELinux mount label, which must be the same for all pods.
+
+        Raises: VolumeError.
+        """
         if not labels and not volume.label:
             return
-        # Few machines have SELinux.
+        # Imported lazily because few machines use SELinux.
         from control_plane.node.kubelet.volumes import selinux
 
         volume.label = selinux.agree(
@@ -213,13 +217,13 @@ class CsiVolumes:
         capability: csi.VolumeCapability,
         context: Mapping[str, str],
     ) -> str:
-        """The staging path, empty for a driver that needs none.
+        """Stages a volume and returns the path, or an empty string if the driver does not stage.
 
-        What an earlier kubelet staged is staged again, which changes nothing.
+        After a kubelet restart, the idempotent call is repeated.
         """
         place, needed = self._layout.staging(source), await driver.can(Can.STAGE_UNSTAGE_VOLUME)
         place = msgspec.structs.replace(place, label=volume.label)
-        # Its last pods have gone, and could not be followed by the mount.
+        # Unstaging failed after the last pod left, so the mount still has the old label.
         if (
             volume.staged is not None
             and volume.staged.label != volume.label
@@ -258,7 +262,7 @@ class CsiVolumes:
         source: sources.Source,
         rules: sources.Policy,
     ) -> None:
-        """Puts in what the driver is told of the volume and the pod."""
+        """Adds the volume context, secrets, pod information and tokens to a request."""
         request.secrets.update(await self._cluster.secret(source.publish_secret))
         request.volume_context.update(source.attributes)
         if rules.pod_info:
@@ -279,7 +283,7 @@ class CsiVolumes:
             await driver.publish(request)
         except client.DriverError as error:
             if error.final and not again:
-                # What is mounted after all cannot be removed, and so stays noted.
+                # If the volume did get mounted, removal fails and the state file is kept.
                 with contextlib.suppress(OSError):
                     self._layout.forget(target)
             raise
@@ -290,9 +294,9 @@ class CsiVolumes:
         await asyncio.to_thread(ownership.give_to_group, path, group, on_root_mismatch=careful)
 
     async def grow(self, mount: Mount, size: str) -> bool:
-        """Asks the driver to fill a volume's new size, if it does that. The caller has the volume's lock.
+        """Calls NodeExpandVolume if the driver supports it. The caller holds the volume's lock.
 
-        Raises VolumeError, DriverError.
+        Raises: VolumeError, DriverError.
         """
         driver = await self.driver(mount.source.driver)
         if not await driver.can(Can.EXPAND_VOLUME):
@@ -309,9 +313,12 @@ class CsiVolumes:
         await driver.expand(request)
         return True
 
-    # ---- down
+    # ---- unmounting
     async def unmount_pod(self, uid: str) -> None:
-        """Takes down all that the pod has. Raises VolumeError, DriverError, OSError when something stays."""
+        """Unpublishes all of a pod's volumes.
+
+        Raises: VolumeError, DriverError or OSError if one stays mounted.
+        """
         for place in self._layout.published(uid, strict=True):
             volume = self._volume(place)
             driver = await self.driver(place.driver)
@@ -325,20 +332,20 @@ class CsiVolumes:
                 await self._leave(name, volume)
 
     async def tidy(self) -> None:
-        """Takes down staged volumes that no pod has, where that did not work before."""
+        """Retries unstaging the volumes that no pod uses."""
         for name, volume in list(self._volumes.items()):
             if not volume.pods and not volume.lock.locked():
                 await self._leave(name, volume)
 
     async def _leave(self, name: str, volume: _Volume) -> None:
-        """Unstages a volume that nobody has any more. A failure is tried again by ``tidy``."""
+        """Unstages an unused volume. ``tidy`` retries a failure."""
         async with volume.lock:
             if volume.pods or self._volumes.get(name) is not volume:
                 return
             if volume.staged is not None and not await self._unstage(volume, volume.staged):
                 return
             if volume.pods:
-                # Somebody came meanwhile and waits for the lock.
+                # A new pod is waiting for the lock.
                 return
             del self._volumes[name]
         self._on_in_use_change()
@@ -347,7 +354,7 @@ class CsiVolumes:
         now = self._clock.monotonic()
         if now < volume.next_try:
             return False
-        # Whatever comes of this, nobody may count on the volume before it is staged again.
+        # Even if this call fails, the volume must be staged again before its next use.
         volume.certain = False
         try:
             driver = await self.driver(place.driver)

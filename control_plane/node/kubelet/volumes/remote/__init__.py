@@ -1,5 +1,5 @@
-"""Volumes on other machines without a CSI driver, by the distribution's tools.
+"""In-tree NFS and iSCSI volumes, mounted with the distribution's tools.
 
-``volumes`` is what the volume manager sees -> ``nfs``, ``iscsi`` (mounts) -> ``initiator`` (sessions and
-devices) -> ``host`` (which tools there are, and servers that do not answer).
+``volumes`` is the entry point, and ``nfs`` and ``iscsi`` mount. ``initiator`` manages iSCSI sessions and
+devices. ``host`` checks for tools and guards against unresponsive servers.
 """

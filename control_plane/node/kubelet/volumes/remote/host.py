@@ -1,4 +1,4 @@
-"""What the machine has for volumes of other machines: tools, and patience with servers that do not answer."""
+"""Checks for mount tools, and keeps unresponsive storage servers from blocking the kubelet."""
 
 from __future__ import annotations
 
@@ -25,21 +25,26 @@ _UNMOUNT_SECONDS: Final = 60.0
 
 
 def need(tool: str) -> None:
-    """Raises VolumeError, which names the package to install."""
+    """Checks that a tool is installed.
+
+    Raises: VolumeError, which names the package to install.
+    """
     if shutil.which(tool, path=f"{os.environ.get('PATH', os.defpath)}:{_MORE}") is None:
         raise VolumeError(f"{tool} is not installed on this node; install the package {_PACKAGES[tool]}")
 
 
 class Questions:
-    """Calls functions that may never return, because a server is gone: each in a thread of its own, and none
-    twice at a time."""
+    """Runs filesystem calls that can hang on an unreachable server, in at most one thread per path."""
 
     def __init__(self, seconds: float = _ANSWER_SECONDS) -> None:
         self._seconds = seconds
         self._asked: dict[str, asyncio.Future[Any]] = {}
 
     async def ask(self, path: str, function: Callable[[], Answer]) -> Answer:
-        """Raises VolumeError: there is no answer in time, or ``function`` raises it or OSError."""
+        """Runs ``function`` with a timeout.
+
+        Raises: VolumeError on a timeout, or if ``function`` raises VolumeError or OSError.
+        """
         loop = asyncio.get_running_loop()
         answer = self._asked.get(path)
         if answer is None:
@@ -67,18 +72,21 @@ class Questions:
                 answer.set_result(found)
             else:
                 answer.set_exception(fault)
-                answer.exception()  # Nobody may wait any more.
+                answer.exception()  # The caller may have timed out.
 
-        with contextlib.suppress(RuntimeError):  # The loop has ended meanwhile.
+        with contextlib.suppress(RuntimeError):  # The event loop has closed.
             loop.call_soon_threadsafe(tell)
 
 
 QUESTIONS: Final = Questions()
-"""Of this process."""
+"""The process-wide instance."""
 
 
 async def unmount(target: str, run: file_systems.Run) -> None:
-    """As a process, which can wait for a server that is gone; after that by force. Raises VolumeError."""
+    """Unmounts in a subprocess, because the call can hang, and retries with force.
+
+    Raises: VolumeError.
+    """
     reason = ""
     for options in ((), ("-f",)):
         if target not in mounts.mount_points_below(target):

@@ -1,7 +1,6 @@
-"""Brings disks of iSCSI targets to this machine, and gives them up: by ``iscsiadm`` and sysfs.
+"""Attaches and detaches iSCSI disks using ``iscsiadm`` and sysfs.
 
-Passwords go into open-iscsi's own records, which root alone reads: in arguments everybody on the machine
-would see them.
+Passwords are written directly to open-iscsi's root-only records, because all users can see command arguments.
 
 Source: kubernetes pkg/volume/iscsi/iscsi_util.go, open-iscsi's README and usr/idbm.c (records).
 """
@@ -32,13 +31,12 @@ _DISCOVERY: Final = "discovery.sendtargets.auth."
 _SESSION: Final = "node.session.auth."
 _CREDENTIALS: Final = ("username", "password", "username_in", "password_in")
 _RECORDS: Final = ("etc/iscsi", "var/lib/iscsi")
-"""Where distributions have them."""
+"""The directories in which distributions store open-iscsi records."""
 _OWN_FACES: Final = "kubernetes-"
 
 
 class Disk(msgspec.Struct, frozen=True, kw_only=True):
-    """A LUN of a target, to which several portals may lead. ``initiator``: the name to log in with, where it
-    is not the machine's."""
+    """A target's LUN and its portals. ``initiator`` overrides the node's initiator name."""
 
     portals: tuple[str, ...]
     iqn: str
@@ -48,14 +46,14 @@ class Disk(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def session_face(self) -> str:
-        """The interface that sessions are made by: another initiator's name needs one of its own."""
+        """The iface for sessions. A custom initiator name needs a separate iface."""
         if not self.initiator:
             return self.face
         return f"{_OWN_FACES}{self.face}-{self.initiator.replace('/', '_')}"
 
 
 class Login(msgspec.Struct, frozen=True, kw_only=True):
-    """CHAP, with the keys of the Secret as open-iscsi names them."""
+    """CHAP settings. The Secret's keys are open-iscsi setting names."""
 
     discovery: bool = False
     session: bool = False
@@ -63,19 +61,19 @@ class Login(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def portal_of(text: str) -> str:
-    """With its port, and an IPv6 address in brackets."""
+    """Normalizes a portal by adding the default port and IPv6 brackets."""
     if text.count(":") > 1 and not text.startswith("["):
         return f"[{text}]:{_PORT}"
     return text if text.rpartition("]")[2].count(":") else f"{text}:{_PORT}"
 
 
 def udev_lun(lun: int) -> str:
-    """As udev writes it into the names below /dev/disk/by-path."""
+    """Formats a LUN as udev does in /dev/disk/by-path."""
     return str(lun) if lun < 256 else f"0x{lun & 0xFFFF:04x}{lun >> 16:04x}00000000"
 
 
 class Initiator:
-    """``root`` is where the machine's files are."""
+    """Manages iSCSI sessions and devices. ``root`` is the host's filesystem root."""
 
     def __init__(self, run: file_systems.Run, root: str = "/", pause: float = 1.0) -> None:
         self._run = run
@@ -83,7 +81,10 @@ class Initiator:
         self._pause = pause
 
     async def portals_in_use(self, iqn: str) -> set[str]:
-        """Those with a session to the target. Raises CommandError."""
+        """Returns the portals that have a session to the target.
+
+        Raises: CommandError.
+        """
         try:
             out = await self._run("iscsiadm", "-m", "session")
         except subprocesses.CommandError as error:
@@ -94,9 +95,10 @@ class Initiator:
         return {row[2].partition(",")[0] for row in rows if len(row) > 3 and row[3] == iqn}
 
     async def attach(self, disk: Disk, login: Login, present: Collection[str]) -> str:
-        """The device; ``present`` are portals with a session. One of several portals is enough.
+        """Logs in to the portals that are not ``present`` and returns the device. One working portal is
+        enough.
 
-        Raises VolumeError, CommandError.
+        Raises: VolumeError, CommandError.
         """
         await self._make_face(disk)
         reason = ""
@@ -113,7 +115,7 @@ class Initiator:
         if not devices:
             told = reason or f"the target has no LUN {disk.lun}, or it did not appear in time"
             raise VolumeError(f"failed to get any path for iscsi disk, last err seen:\n{told}")
-        # Only who names several portals waits for multipathd.
+        # Wait for multipathd only if there are several portals.
         for _ in range(_DEVICE_SECONDS if len(disk.portals) > 1 else 1):
             if joined := self._multipath(devices):
                 return joined
@@ -122,9 +124,9 @@ class Initiator:
         return devices[0]
 
     async def detach(self, disk: Disk, sessions: Mapping[str, str]) -> None:
-        """Takes the disk's devices away, and ends ``sessions``: portals, with the interface of each.
+        """Deletes the disk's devices and logs out of ``sessions``, which maps portals to ifaces.
 
-        Raises CommandError.
+        Raises: CommandError.
         """
         devices = self._devices(disk)
         if joined := self._multipath(devices):
@@ -140,7 +142,10 @@ class Initiator:
     # ---- sessions
 
     async def _node(self, iqn: str, portal: str, face: str, *arguments: str, allowed: int = 0) -> None:
-        """Raises CommandError, unless with the code ``allowed``."""
+        """Runs ``iscsiadm -m node``.
+
+        Raises: CommandError unless the exit code is ``allowed``.
+        """
         try:
             await self._run(
                 *("iscsiadm", "-m", "node", "-p", portal, "-T", iqn, "-I", face),
@@ -158,7 +163,10 @@ class Initiator:
             log.info("iscsi: %s", error)
 
     async def _make_face(self, disk: Disk) -> None:
-        """Like the one that the volume names, with another initiator's name. Raises CommandError."""
+        """Clones the volume's iface with the custom initiator name.
+
+        Raises: CommandError.
+        """
         if not disk.initiator:
             return
         out = await self._run("iscsiadm", "-m", "iface", "-I", disk.face, "-o", "show")
@@ -172,7 +180,10 @@ class Initiator:
             await self._run(*face, "-o", "update", "-n", name, "-v", value)
 
     async def _log_in(self, disk: Disk, portal: str, login: Login) -> None:
-        """Raises VolumeError, CommandError."""
+        """Discovers the target through a portal and logs in.
+
+        Raises: VolumeError, CommandError.
+        """
         found = ("iscsiadm", "-m", "discoverydb", "-t", "sendtargets", "-p", portal, "-I", disk.session_face)
         address, _, port = portal.rpartition(":")
         place = f"{address.strip('[]')},{port}"
@@ -185,12 +196,12 @@ class Initiator:
             await self._try(*found, "-o", "delete")
             raise
         if login.discovery:
-            # The record outlives the volume: the credentials do not.
+            # The discovery record outlives the volume, so remove the credentials from it.
             self._write(f"send_targets/{place}/st_config", _DISCOVERY, [f"{_DISCOVERY}authmethod = None"])
         if login.session:
             record = f"nodes/{disk.iqn}/{place},*/{disk.session_face}"
             self._write(record, _SESSION, chap(_SESSION, login.secret))
-        # A machine that starts must not wait for the disks of pods.
+        # Booting must not wait for pods' disks.
         node = (disk.iqn, portal, disk.session_face)
         await self._node(*node, "-o", "update", "-n", "node.startup", "-v", "manual")
         try:
@@ -200,7 +211,10 @@ class Initiator:
             raise
 
     def _write(self, pattern: str, prefix: str, lines: Sequence[str]) -> None:
-        """Replaces settings in a record of open-iscsi's. Raises VolumeError, OSError."""
+        """Replaces settings in an open-iscsi record.
+
+        Raises: VolumeError, OSError.
+        """
         roots = (os.path.join(self._root, folder) for folder in _RECORDS)
         found = [(path, folder) for folder in roots for path in glob.glob(os.path.join(folder, pattern))]
         if not found:
@@ -211,7 +225,7 @@ class Initiator:
     # ---- devices
 
     def _path(self, disk: Disk, portal: str) -> str:
-        """Of the device, as a pattern: hardware has its own address before that of the portal."""
+        """Returns a glob for the device, because hardware initiators add their address as a prefix."""
         address = portal.replace("[", "").replace("]", "")
         name = f"*ip-{address}-iscsi-{glob.escape(disk.iqn)}-lun-{udev_lun(disk.lun)}"
         return os.path.join(self._root, "dev/disk/by-path", name)
@@ -220,7 +234,7 @@ class Initiator:
         return [device for portal in disk.portals for device in glob.glob(self._path(disk, portal))]
 
     def _scan(self, disk: Disk) -> None:
-        """Looks for this LUN alone: others of the target are not this machine's business."""
+        """Scans only this LUN, because the target's other LUNs may belong to other nodes."""
         for path in glob.glob(os.path.join(self._root, "sys/class/iscsi_session/session*/targetname")):
             with open(path, encoding="utf-8") as stream:
                 if stream.read().strip() != disk.iqn:
@@ -230,7 +244,7 @@ class Initiator:
             self._tell(f"sys/class/scsi_host/{host}/scan", f"0 0 {disk.lun}")
 
     async def _wait_for_devices(self, disk: Disk) -> list[str]:
-        """All of them if they come in time, else those that did."""
+        """Waits for a device per portal, and returns those that appear in time."""
         found: list[str] = []
         for _ in range(_DEVICE_SECONDS):
             found = self._devices(disk)
@@ -240,7 +254,7 @@ class Initiator:
         return found
 
     def _multipath(self, devices: Sequence[str]) -> str:
-        """The device that multipathd has made of these."""
+        """Returns the multipath device built from these devices, if any."""
         for device in devices:
             name = os.path.basename(os.path.realpath(device))
             for slave in glob.glob(os.path.join(self._root, f"sys/block/dm-*/slaves/{name}")):
@@ -251,7 +265,7 @@ class Initiator:
         return ""
 
     def _tell(self, path: str, text: str) -> None:
-        """To the kernel; what is gone needs nothing any more."""
+        """Writes to sysfs. Errors are only logged, because the device may already be gone."""
         try:
             with open(os.path.join(self._root, path), "w", encoding="utf-8") as stream:
                 stream.write(text)
@@ -260,7 +274,10 @@ class Initiator:
 
 
 def chap(prefix: str, secret: Mapping[str, str]) -> list[str]:
-    """Settings of a record with the credentials of a Secret. Raises VolumeError."""
+    """Builds a record's CHAP settings from a Secret.
+
+    Raises: VolumeError.
+    """
     given = {f"{prefix}{name}": secret.get(f"{prefix}{name}", "") for name in _CREDENTIALS}
     if not given[f"{prefix}username"] or not given[f"{prefix}password"]:
         raise VolumeError(f"the Secret has no {prefix}username or no {prefix}password")
@@ -270,8 +287,12 @@ def chap(prefix: str, secret: Mapping[str, str]) -> list[str]:
 
 
 def replace_settings(path: str, prefix: str, lines: Sequence[str], new: str) -> None:
-    """Replaces all settings of a record that begin with ``prefix``. ``new`` is the file's name until it is
-    whole: not in the same folder, where each file is a record. Raises OSError."""
+    """Atomically replaces a record's settings that start with ``prefix``.
+
+    The temporary file ``new`` must be in another directory, or open-iscsi would read it as a record.
+
+    Raises: OSError.
+    """
     with open(path, encoding="utf-8") as stream:
         kept = [line.rstrip("\n") for line in stream if not line.startswith(prefix)]
     end = next((index for index, line in enumerate(kept) if line.startswith("# END RECORD")), len(kept))

@@ -1,12 +1,12 @@
-"""iSCSI volumes: a disk comes with its first pod of the node, and goes with its last.
+"""iSCSI volumes. A disk is attached for its first pod on the node and detached after its last.
 
-    plugins/kubernetes.io/iscsi/<hash>/disk.json     which disk, and the sessions that were made for it
-    plugins/kubernetes.io/iscsi/<hash>/mount         its file system
+    plugins/kubernetes.io/iscsi/<hash>/disk.json     the disk and the sessions created for it
+    plugins/kubernetes.io/iscsi/<hash>/mount         its filesystem
     plugins/kubernetes.io/iscsi/<hash>/pods/<uid>~<volume>
-    pods/<uid>/volumes/kubernetes.io~iscsi/<volume>  what a pod has: a bind mount
+    pods/<uid>/volumes/kubernetes.io~iscsi/<volume>  the pod's bind mount
 
-Invariant: notes are there before anything is done, and go when it is undone, so that a new kubelet takes down
-what an older one made. Sessions that were there before are not ours, and stay.
+State is written before each action and removed after it is undone, so cleanup works after a restart. Sessions
+that already existed are never closed.
 
 Source: kubernetes pkg/volume/iscsi.
 """
@@ -35,14 +35,18 @@ from control_plane.node.kubelet.volumes.remote import host, initiator
 log = logging.getLogger(__name__)
 
 Login = Callable[[], Awaitable[initiator.Login]]
-"""What to log in with, for whoever needs it. Raises VolumeError."""
+"""Fetches the CHAP credentials on demand.
+
+Raises: VolumeError.
+"""
 ESCAPED: Final = "kubernetes.io~iscsi"
 _PLUGIN: Final = "kubernetes.io/iscsi"
 
 
 class Notes(msgspec.Struct, frozen=True, kw_only=True):
-    """``ours``: portals that kubelets have logged in to, with the interfaces that they did it by; ``label``:
-    what it is mounted with, by SELinux."""
+    """A disk's state file. ``ours`` maps the kubelet's portals to ifaces, and ``label`` is the
+    SELinux label.
+    """
 
     disk: initiator.Disk
     ours: dict[str, str] = {}
@@ -50,8 +54,11 @@ class Notes(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Wanted(msgspec.Struct, frozen=True, kw_only=True):
-    """How a pod wants a disk. ``group``: to whom its files are given; ``device``: as it is; ``labels``: what
-    its containers ask SELinux for, if the node has it; ``modes``: how the volume may be used."""
+    """A pod's mount settings for a disk.
+
+    ``group`` is the fsGroup, ``device`` selects raw block mode, ``labels`` are the containers' SELinux
+    labels, and ``modes`` are the access modes.
+    """
 
     kind: str = "ext4"
     options: Sequence[str] = ()
@@ -64,6 +71,8 @@ class Wanted(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class IscsiVolumes:
+    """Mounts iSCSI disks and tracks which pods use them."""
+
     def __init__(self, root: str, run: file_systems.Run, disks: initiator.Initiator) -> None:
         self._root = root
         self._run = run
@@ -73,14 +82,17 @@ class IscsiVolumes:
         self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
 
     def _lock_of(self, iqn: str) -> asyncio.Lock:
-        """Held by every operation on the target: none logs out while another logs in."""
+        """Returns the target's lock, which keeps a logout from racing with a login."""
         return self._locks.setdefault(iqn, asyncio.Lock())
 
     def _target(self, uid: str, name: str) -> str:
         return os.path.join(self._root, "pods", uid, "volumes", ESCAPED, name)
 
     async def mount(self, uid: str, name: str, disk: initiator.Disk, login: Login, wanted: Wanted) -> str:
-        """What containers get: a folder, or the device. Raises VolumeError, OSError."""
+        """Sets up a disk for a pod, and returns its directory or device path.
+
+        Raises: VolumeError, OSError.
+        """
         target = self._target(uid, name)
         async with self._lock_of(disk.iqn):
             if target not in self._ready:
@@ -119,7 +131,10 @@ class IscsiVolumes:
         return target
 
     def _agree(self, folder: str, user: str, name: str, wanted: Wanted) -> str:
-        """The label of the disk's only mount. Raises VolumeError."""
+        """Returns the SELinux label for the disk's shared mount.
+
+        Raises: VolumeError.
+        """
         known = dict(self._notes()).get(folder) if wanted.labels is not None else None
         if not wanted.labels and not (known and known.label):
             return ""
@@ -130,7 +145,10 @@ class IscsiVolumes:
         return selinux.agree(wanted.labels or (), present, volume=name, plugin=_PLUGIN, modes=wanted.modes)
 
     async def unmount_pod(self, uid: str) -> None:
-        """Raises VolumeError, OSError when something stays."""
+        """Unmounts a pod's iSCSI volumes.
+
+        Raises: VolumeError or OSError if one stays mounted.
+        """
         for folder, damaged in self._read().items():
             if damaged is None:
                 _leave_damaged(folder, uid)
@@ -150,7 +168,10 @@ class IscsiVolumes:
                         _forget(folder)
 
     async def _leave(self, folder: str) -> None:
-        """Gives up a disk that nobody has any more. Raises VolumeError."""
+        """Unmounts and detaches an unused disk.
+
+        Raises: VolumeError.
+        """
         staged = os.path.join(folder, "mount")
         await host.unmount(staged, self._run)
         known = self._read()

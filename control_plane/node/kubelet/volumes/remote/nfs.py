@@ -21,7 +21,7 @@ _SECONDS: Final = 150.0
 
 
 def source_of(given: v1.NFSVolumeSource) -> str:
-    """``server:path``, as mount.nfs wants it."""
+    """Formats ``server:path`` for mount.nfs."""
     server = str(given["server"])
     if ":" in server and not server.startswith("["):
         server = f"[{server}]"
@@ -36,7 +36,10 @@ async def mount(
     *,
     read_only: bool,
 ) -> None:
-    """Raises VolumeError, OSError."""
+    """Mounts an export unless it is already mounted.
+
+    Raises: VolumeError, OSError.
+    """
     if target in mounts.mount_points_below(target):
         return
     host.need("mount.nfs")

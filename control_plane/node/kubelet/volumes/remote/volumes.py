@@ -1,4 +1,4 @@
-"""NFS and iSCSI volumes as the volume manager sees them: mounted for a pod, and all of a pod's unmounted."""
+"""The volume manager's interface to NFS and iSCSI volumes."""
 
 from __future__ import annotations
 
@@ -21,11 +21,16 @@ Secrets = Callable[[str, str], Awaitable[Mapping[str, str]]]
 
 
 async def refuse(namespace: str, name: str) -> Mapping[str, str]:
-    """For kubelets without an API server. Raises VolumeError."""
+    """Rejects Secret lookups in standalone mode.
+
+    Raises: VolumeError.
+    """
     raise VolumeError(f"no API server is configured to read the Secret {namespace}/{name} from")
 
 
 class RemoteVolumes:
+    """Dispatches mounts and unmounts to NFS or iSCSI."""
+
     def __init__(self, root: str, secret: Secrets, run: file_systems.Run = subprocesses.run) -> None:
         self._root = root
         self._secret = secret
@@ -42,8 +47,10 @@ class RemoteVolumes:
         device: bool = False,
         labels: Sequence[str] | None = None,
     ) -> str:
-        """``spec`` is that of the pod's volume, or of a PersistentVolume; ``labels``: what containers ask
-        SELinux for, where there is one. Raises VolumeError, OSError."""
+        """Mounts a pod volume or PV ``spec``. ``labels`` are the containers' SELinux labels, if enabled.
+
+        Raises: VolumeError, OSError.
+        """
         options = spec.get("mountOptions") or ()
         if given := spec.get("nfs"):
             if device:
@@ -73,7 +80,10 @@ class RemoteVolumes:
         )
 
     async def _login(self, given: Mapping[str, Any], namespace: str) -> initiator.Login:
-        """Raises VolumeError."""
+        """Reads a volume's CHAP settings and Secret.
+
+        Raises: VolumeError.
+        """
         discovery, session = (bool(given.get(f"chapAuth{part}")) for part in ("Discovery", "Session"))
         if not discovery and not session:
             return initiator.Login()
@@ -84,19 +94,25 @@ class RemoteVolumes:
         return initiator.Login(discovery=discovery, session=session, secret=secret)
 
     async def unmount_pod(self, uid: str) -> None:
-        """Raises VolumeError, OSError when something stays."""
+        """Unmounts a pod's NFS and iSCSI volumes.
+
+        Raises: VolumeError or OSError if one stays mounted.
+        """
         folder = os.path.join(self._root, "pods", uid, "volumes", nfs.ESCAPED)
         for name in os.listdir(folder) if os.path.isdir(folder) else ():
             await host.unmount(os.path.join(folder, name), self._run)
         await self._disks.unmount_pod(uid)
 
     async def facts(self, path: str) -> os.statvfs_result:
-        """How full a mounted volume is. Raises VolumeError, also when its server does not answer."""
+        """Returns a volume's filesystem statistics.
+
+        Raises: VolumeError, also if the server does not respond.
+        """
         return await host.QUESTIONS.ask(path, lambda: os.statvfs(path))
 
 
 def disk_of(given: Mapping[str, Any]) -> initiator.Disk:
-    """``given``: an iscsi source. Its first portal may be named among the others again."""
+    """Parses an iscsi volume source, removing duplicate portals."""
     portals: Sequence[str] = [given["targetPortal"], *(given.get("portals") or ())]
     return initiator.Disk(
         portals=tuple(dict.fromkeys(initiator.portal_of(str(portal)) for portal in portals)),

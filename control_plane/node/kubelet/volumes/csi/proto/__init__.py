@@ -1,1 +1,1 @@
-"""Messages of the container storage interface and of the registration of node plug-ins."""
+"""Generated messages of the CSI and plugin registration APIs."""
