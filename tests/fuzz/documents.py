@@ -141,7 +141,7 @@ def yaml_seeds() -> list[bytes]:
 
 
 def cel_seeds() -> list[bytes]:
-    cases = json.loads((Path(__file__).parents[1] / "unit/control_plane/cel/language.json").read_text())
+    cases = json.loads((Path(__file__).parents[1] / "unit/control_plane/lib/cel/language.json").read_text())
     libraries = (
         "quantity('1.5Gi').add(1).asApproximateFloat() > 1.0",
         "url('https://a:1/b?c=d').getQuery().size() == 1",

@@ -161,7 +161,7 @@ class Fleet:
                 await self._clock.sleep(1.0)
         usual = min(_MAX_LEASE, max(_LEASE_SECONDS, _LEASE_SECONDS * len(self._nodes) // _MANY_NODES))
         seconds = self._lease_seconds or usual
-        node.keeper = lease.LeaseKeeper(
+        node.keeper = lease.LeaseController(
             self._client_of(name), self._clock, name, seconds, lambda: meta.uid_of(node.object)
         )
         await node.keeper.run()

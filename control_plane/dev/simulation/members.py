@@ -25,7 +25,7 @@ class Node(msgspec.Struct):
     pods: dict[str, Pod]
     used: set[str]
     task: asyncio.Task[None] | None = None
-    keeper: lease.LeaseKeeper | None = None
+    keeper: lease.LeaseController | None = None
     next_address: int = 1
 
     @property

@@ -40,7 +40,7 @@ class Measurements:
     def _usages(self, pod: v1.Pod, running: set[str]) -> dict[str, Usage]:
         does = self._fleet.behaviour_of(pod)
         found = {}
-        for container in pod_util.lasting_containers(pod):
+        for container in pod_util.long_running_containers(pod):
             if container["name"] not in running:
                 continue
             asked = resources.container_requests(container)

@@ -117,7 +117,7 @@ def main() -> int:
         asyncio.run(_run(arguments.tree, datetime.timedelta(seconds=arguments.renew_before)))
     except (
         renew.CAKeyMissing,
-        requests.RequestRefused,
+        requests.RequestDenied,
         ConfigError,
         StatusError,
         Unavailable,

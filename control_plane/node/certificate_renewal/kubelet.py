@@ -52,7 +52,7 @@ async def _renew(client: Client, held: store.CertificateStore, signer: str) -> N
 def main() -> int:
     try:
         asyncio.run(renew(KUBECONFIG))
-    except (requests.RequestRefused, ConfigError, StatusError, Unavailable, TimeoutError, OSError) as error:
+    except (requests.RequestDenied, ConfigError, StatusError, Unavailable, TimeoutError, OSError) as error:
         print(f"Error: {str(error) or 'the control plane did not sign the request in time'}", file=sys.stderr)
         return 1
     return 0

@@ -19,7 +19,7 @@ from control_plane.component_base.flags import UsageError, Values
 from control_plane.component_base.serving import HealthServer
 from control_plane.lib.clock import RealClock
 from control_plane.node.kube_proxy import conntrack, service_routes
-from control_plane.node.kube_proxy.config import FLAG_SET, IPTABLES, IPVS, settings_of, written
+from control_plane.node.kube_proxy.config import FLAG_SET, IPTABLES, IPVS, render_config, settings_of
 from control_plane.node.kube_proxy.healthcheck import HealthServers
 from control_plane.node.kube_proxy.iptables import localhost
 from control_plane.node.kube_proxy.ipvs import kernel
@@ -51,13 +51,13 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
         await clean_up()
         return
     if values.string("write-config-to"):
-        _write(written(values), values.string("write-config-to"))
+        _write(render_config(values), values.string("write-config-to"))
         return
     settings = settings_of(values)
     if values.boolean("init-only"):
         conntrack.apply(settings.conntrack)
         if settings.mode == IPTABLES:
-            localhost.may_answer(settings)
+            localhost.enable_node_ports(settings)
         if settings.mode == IPVS:
             await kernel.prepare(settings.virtual_servers)
         return

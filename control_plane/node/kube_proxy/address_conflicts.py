@@ -31,7 +31,7 @@ def _others(port: ServicePort) -> Iterable[Frontend]:
         yield "", port.protocol, port.node_port
 
 
-class Claims:
+class FrontendOwners:
     """Tracks which Service owns each frontend."""
 
     def __init__(self) -> None:

@@ -26,11 +26,11 @@ __all__ = [
     "MODES",
     "NFTABLES",
     "ConntrackConfiguration",
+    "IpvsSettings",
     "KubeProxyConfiguration",
     "Settings",
-    "VirtualServers",
+    "render_config",
     "settings_of",
-    "written",
 ]
 
 API_VERSION = "kubeproxy.config.k8s.io/v1alpha1"
@@ -145,7 +145,7 @@ class KubeProxyConfiguration(_Strict, frozen=True):
     windows_run_as_service: bool = False
 
 
-class VirtualServers(msgspec.Struct, frozen=True, kw_only=True):
+class IpvsSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The parsed IPVS settings.
 
     Virtual servers in ``excluded`` belong to other programs. ``timeouts`` are for TCP, TCP after FIN, and
@@ -183,7 +183,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     #: Without nodePortAddresses, whether NodePorts use all local addresses or only the Node's.
     node_ports_everywhere: bool
     localhost_node_ports: bool | None
-    virtual_servers: VirtualServers
+    virtual_servers: IpvsSettings
     conntrack: ConntrackConfiguration
     oom_score_adj: int
     verbosity: int
@@ -349,7 +349,7 @@ def _conntrack(values: Values) -> ConntrackConfiguration:
     )
 
 
-def written(values: Values) -> str:
+def render_config(values: Values) -> str:
     """Renders the configuration for ``--write-config-to``.
 
     Raises: UsageError.
@@ -380,7 +380,7 @@ def _of_another_mode(values: Values, mode: str) -> list[str]:
     ]
 
 
-def _virtual_servers(config: IpvsConfiguration) -> VirtualServers:
+def _virtual_servers(config: IpvsConfiguration) -> IpvsSettings:
     """Parses the IPVS section.
 
     Raises: UsageError.
@@ -396,7 +396,7 @@ def _virtual_servers(config: IpvsConfiguration) -> VirtualServers:
     )
     if min(timeouts) < 0:
         raise UsageError("ipvs: timeouts must be greater than or equal to 0")
-    return VirtualServers(
+    return IpvsSettings(
         scheduler=config.scheduler or "rr",
         excluded=excluded,
         strict_arp=config.strict_arp,

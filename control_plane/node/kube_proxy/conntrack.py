@@ -21,7 +21,7 @@ _PER_CORE, _LEAST = 32 * 1024, 128 * 1024
 _CLOSE_WAIT = "1h"
 
 
-def wanted(config: ConntrackConfiguration, cores: int) -> dict[str, int]:
+def desired_sysctls(config: ConntrackConfiguration, cores: int) -> dict[str, int]:
     """Returns the sysctls to set, by name."""
     found: dict[str, int] = {}
     per_core = _PER_CORE if config.max_per_core is None else config.max_per_core
@@ -49,7 +49,7 @@ def apply(config: ConntrackConfiguration, folder: Path = _SYSCTL) -> None:
     raised = {"nf_conntrack_max"}
     if config.tcp_close_wait_timeout is None:
         raised.add("nf_conntrack_tcp_timeout_close_wait")
-    for name, value in wanted(config, os.cpu_count() or 1).items():
+    for name, value in desired_sysctls(config, os.cpu_count() or 1).items():
         path = folder / name
         try:
             if name in raised and int(path.read_text()) >= value:

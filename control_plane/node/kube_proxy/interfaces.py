@@ -32,13 +32,13 @@ async def addresses(*, ipv6: bool) -> dict[str, set[str]]:
     }
 
 
-async def hold(wanted: set[str], there: set[str] | None) -> None:
+async def sync_addresses(wanted: set[str], there: set[str] | None) -> None:
     """Changes the dummy interface's addresses from ``there`` to ``wanted``. None creates the interface.
 
     Raises: CommandError.
     """
     if there is None:
-        await _unless("File exists", "link", "add", SERVICES, "type", "dummy")
+        await _run_ip_ignoring("File exists", "link", "add", SERVICES, "type", "dummy")
     lines = [f"address add {ip} dev {SERVICES}" for ip in sorted(wanted - (there or set()))]
     lines += [f"address del {ip} dev {SERVICES}" for ip in sorted((there or set()) - wanted)]
     if lines:
@@ -52,10 +52,10 @@ async def remove(*, ipv6: bool) -> None:
     """
     await subprocesses.run("ip", "-6" if ipv6 else "-4", "address", "flush", "dev", SERVICES)
     if not (await addresses(ipv6=not ipv6)).get(SERVICES):
-        await _unless("Cannot find device", "link", "del", SERVICES)
+        await _run_ip_ignoring("Cannot find device", "link", "del", SERVICES)
 
 
-async def _unless(done: str, *arguments: str) -> None:
+async def _run_ip_ignoring(done: str, *arguments: str) -> None:
     """Runs ``ip``, ignoring the error ``done``, which means that the other family's proxier was first."""
     try:
         await subprocesses.run("ip", *arguments)

@@ -34,7 +34,7 @@ from control_plane.client.informer import Informer, SharedInformerFactory
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
 from control_plane.node.kube_proxy import interfaces, limits, metrics, service_routes, stale_udp_flows
-from control_plane.node.kube_proxy.address_conflicts import Claims
+from control_plane.node.kube_proxy.address_conflicts import FrontendOwners
 from control_plane.node.kube_proxy.config import IPTABLES, IPVS, NFTABLES, Settings
 from control_plane.node.kube_proxy.iptables.rules import IptablesRules
 from control_plane.node.kube_proxy.ipvs.rules import IpvsRules
@@ -96,7 +96,7 @@ class Proxier:
         self._rules = MODES[settings.mode](settings, family, self._start_anew)
         self._other_modes = [mode for name, mode in MODES.items() if name != settings.mode]
         self._is_written = False
-        self._claims = Claims()
+        self._claims = FrontendOwners()
         self._dirty: set[ObjectKey] = set()
         self._all_dirty = True
         self._wake = asyncio.Event()
@@ -249,7 +249,7 @@ class Proxier:
         metrics.SYNC_SECONDS.labels(self._family).observe(time.perf_counter() - start)
         if everything:
             await self._remove_other_modes()
-        if self._unchecked and await stale_udp_flows.forget(self._family, self._unchecked):
+        if self._unchecked and await stale_udp_flows.delete_stale(self._family, self._unchecked):
             self._unchecked = {}
 
     async def _remove_other_modes(self) -> None:

@@ -53,7 +53,7 @@ def stale(listing: bytes, wanted: Mapping[Peer, frozenset[Peer]]) -> list[tuple[
     return sorted(found)
 
 
-async def forget(family: str, wanted: Mapping[Peer, frozenset[Peer]]) -> bool:
+async def delete_stale(family: str, wanted: Mapping[Peer, frozenset[Peer]]) -> bool:
     """Removes stale flows to these frontends; False when that has to be tried again."""
     protocol = ("-f", "ipv6" if family == "ip6" else "ipv4", "-p", "udp")
     try:

@@ -22,7 +22,7 @@ from control_plane.node.kubelet import limits, pod_util, resources
 _SUBSCRIPT: Final = re.compile(r"^(metadata\.(?:labels|annotations))\['(.*)'\]$")
 
 
-class EnvironmentFault(Exception):
+class ContainerEnvError(Exception):
     """The environment cannot be built. The pod status shows the message as CreateContainerConfigError."""
 
 
@@ -58,7 +58,7 @@ def make(
 ) -> Environment:
     """Builds a container's environment.
 
-    Raises: EnvironmentFault if a required reference is missing; TooLarge.
+    Raises: ContainerEnvError if a required reference is missing; TooLarge.
     """
     links = pod_util.spec_of(pod).get("enableServiceLinks") is not False
     service_values = service_environment(services, meta.namespace_of(pod), links)
@@ -146,7 +146,7 @@ def _from_source(pod: v1.Pod, source: v1.EnvFromSource, lookup: Lookup, values: 
         if obj is None:
             if reference.get("optional"):
                 continue
-            raise EnvironmentFault(f'{kind.lower()} "{reference["name"]}" not found')
+            raise ContainerEnvError(f'{kind.lower()} "{reference["name"]}" not found')
         for key, value in data_of(kind, obj).items():
             if validation_names.is_relaxed_env_var_name(prefix + key):
                 skipped.append(key)
@@ -178,7 +178,7 @@ def _value_from(
         owner = container
         if reference.get("containerName"):
             owner = pod_util.find_container(pod, reference["containerName"]) or container
-        return resource_value(owner, reference, {**facts.allocatable, **resources.shared_limits(pod)})
+        return resource_value(owner, reference, {**facts.allocatable, **resources.pod_level_limits(pod)})
     if "fileKeyRef" in source:
         return _from_file(source["fileKeyRef"], file_value)
     for selector, kind in (
@@ -187,14 +187,14 @@ def _value_from(
     ):
         if selector:
             return _key_value(pod, kind, selector, lookup)
-    raise EnvironmentFault(f"environment source {', '.join(source)} is not supported by this kubelet")
+    raise ContainerEnvError(f"environment source {', '.join(source)} is not supported by this kubelet")
 
 
 def _from_file(reference: v1.FileKeySelector, file_value: FileValue) -> str | None:
     path, key = reference["path"], reference["key"]
     value = file_value(reference["volumeName"], path, key)
     if not value and not reference.get("optional"):
-        raise EnvironmentFault(f'environment variable key "{key}" not found in file "{path}"')
+        raise ContainerEnvError(f'environment variable key "{key}" not found in file "{path}"')
     return value or None
 
 
@@ -206,19 +206,19 @@ def _key_value(
     if obj is None:
         if optional:
             return None
-        raise EnvironmentFault(f'{kind.lower()} "{name}" not found')
+        raise ContainerEnvError(f'{kind.lower()} "{name}" not found')
     data = data_of(kind, obj)
     if key not in data:
         if optional:
             return None
-        raise EnvironmentFault(f"couldn't find key {key} in {kind} {meta.namespace_of(pod)}/{name}")
+        raise ContainerEnvError(f"couldn't find key {key} in {kind} {meta.namespace_of(pod)}/{name}")
     return data[key]
 
 
 def field_value(pod: v1.Pod, path: str, facts: Facts) -> str:
     """Returns a downward API field as text.
 
-    Raises: EnvironmentFault for an unsupported path.
+    Raises: ContainerEnvError for an unsupported path.
     """
     subscript = _SUBSCRIPT.match(path)
     if subscript:
@@ -239,7 +239,7 @@ def field_value(pod: v1.Pod, path: str, facts: Facts) -> str:
         "status.podIPs": lambda: ",".join(facts.pod_ips),
     }
     if path not in fields:
-        raise EnvironmentFault(f"unsupported fieldPath: {path}")
+        raise ContainerEnvError(f"unsupported fieldPath: {path}")
     return fields[path]()
 
 

@@ -53,7 +53,7 @@ class Effects(msgspec.Struct, frozen=True, kw_only=True):
     record: Callable[[v1.Pod, str, str, str, str], None]
     record_node: Callable[[str, str, str], None]
     reclaim_disk: Callable[[], Awaitable[None]]
-    disk_usage: Callable[[v1.Pod], Mapping[str, local_storage.Used]]
+    disk_usage: Callable[[v1.Pod], Mapping[str, local_storage.DiskUsage]]
     running: Callable[[str], Sequence[state.ContainerStatus]]
     on_pressure: Callable[[], None]
 
@@ -275,7 +275,7 @@ def _has_storage_limit(pod: v1.Pod) -> bool:
     return any("ephemeral-storage" in resources.container_limits(one) for one in pod_util.all_containers(pod))
 
 
-def storage_violation(pod: v1.Pod, usage: Mapping[str, local_storage.Used]) -> tuple[str, str] | None:
+def storage_violation(pod: v1.Pod, usage: Mapping[str, local_storage.DiskUsage]) -> tuple[str, str] | None:
     """Returns the signal and message for an exceeded storage limit. ``usage`` comes from ``LocalStorage``."""
 
     def used(part: str) -> int:

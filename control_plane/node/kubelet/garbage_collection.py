@@ -14,7 +14,7 @@ from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import config as kubelet_config
 from control_plane.node.kubelet import machine
 from control_plane.node.kubelet.cri import client, state
-from control_plane.node.kubelet.runtime import cache
+from control_plane.node.kubelet.runtime import pleg
 
 log = logging.getLogger(__name__)
 
@@ -30,7 +30,7 @@ class GarbageCollector:
     def __init__(
         self,
         runtime: client.RuntimeClient,
-        status: cache.RuntimeCache,
+        status: pleg.RuntimeCache,
         clock: Clock,
         config: kubelet_config.KubeletConfiguration,
         image_fs: str,

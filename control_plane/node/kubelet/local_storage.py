@@ -26,14 +26,14 @@ log = logging.getLogger(__name__)
 _SECONDS: Final = 60.0
 
 
-class Used(msgspec.Struct, frozen=True):
+class DiskUsage(msgspec.Struct, frozen=True):
     """Disk usage in bytes and inodes."""
 
     size: int = 0
     inodes: int = 0
 
 
-def tree(path: str) -> Used:
+def tree(path: str) -> DiskUsage:
     """Disk usage below ``path``, without following symlinks or entering other mounts."""
     size = inodes = 0
     try:
@@ -46,10 +46,10 @@ def tree(path: str) -> Used:
         pass
     except OSError as error:
         log.info("the disk usage of %s is incomplete: %s", path, error)
-    return Used(size, inodes)
+    return DiskUsage(size, inodes)
 
 
-def _trees(paths: Mapping[str, str]) -> dict[str, Used]:
+def _trees(paths: Mapping[str, str]) -> dict[str, DiskUsage]:
     return {part: tree(path) for part, path in paths.items()}
 
 
@@ -70,7 +70,7 @@ class LocalStorage:
         self._log_root = log_root
         self._pods = pods
         self._pod_dir = pod_dir
-        self._used: dict[str, dict[str, Used]] = {}
+        self._used: dict[str, dict[str, DiskUsage]] = {}
         self._measured_at = -_SECONDS
 
     async def run(self) -> None:
@@ -78,7 +78,7 @@ class LocalStorage:
             await self.measure()
             await self._clock.sleep(_SECONDS)
 
-    def of(self, pod: v1.Pod) -> Mapping[str, Used]:
+    def of(self, pod: v1.Pod) -> Mapping[str, DiskUsage]:
         """Returns the last measurement, keyed by ``volume/<name>``, ``container/<name>`` and ``logs``."""
         return self._used.get(meta.uid_of(pod), {})
 
@@ -87,15 +87,15 @@ class LocalStorage:
             await self.measure()
 
     async def measure(self) -> None:
-        layers: dict[str, dict[str, Used]] = {}
+        layers: dict[str, dict[str, DiskUsage]] = {}
         try:
             for stats in await self._runtime.list_container_stats():
                 uid, layer = stats.attributes.labels.get(labels.POD_UID, ""), stats.writable_layer
-                used = Used(layer.used_bytes.value, layer.inodes_used.value)
+                used = DiskUsage(layer.used_bytes.value, layer.inodes_used.value)
                 layers.setdefault(uid, {})[f"container/{stats.attributes.metadata.name}"] = used
         except client.RuntimeCallError:
             layers = {}
-        measured: dict[str, dict[str, Used]] = {}
+        measured: dict[str, dict[str, DiskUsage]] = {}
         for pod in self._pods():
             paths, uid = self._paths(pod), meta.uid_of(pod)
             found = await asyncio.to_thread(_trees, paths)

@@ -42,7 +42,7 @@ def of_container(
         "memory.min": str(request if tiered and guaranteed else 0),
         "memory.low": str(request if tiered and not guaranteed else 0),
     }
-    if not limit and "memory" in resources.shared_limits(pod):
+    if not limit and "memory" in resources.pod_level_limits(pod):
         # The pod's cgroup throttles the container.
         return found
     if factor is not None and (request != limit or not request):

@@ -12,7 +12,7 @@ from control_plane.node.kubelet.cri import client
 from control_plane.node.kubelet.devices.manager import DeviceManager
 from control_plane.node.kubelet.devices.placement import Placement
 from control_plane.node.kubelet.options import Options
-from control_plane.node.kubelet.runtime import cache
+from control_plane.node.kubelet.runtime import pleg
 
 _STATE_FILES: Final = (("cpu_manager_state", "CPU", "none"), ("memory_manager_state", "memory", "None"))
 """Each checkpoint's file name, manager and default policy name."""
@@ -22,7 +22,7 @@ def of(
     options: Options,
     devices: DeviceManager,
     runtime: client.RuntimeClient,
-    status: cache.RuntimeCache,
+    status: pleg.RuntimeCache,
     clock: Clock,
     present: Callable[[], Collection[str] | None],
     reserved: Mapping[str, str],

@@ -104,7 +104,7 @@ def should_restart(pod: v1.Pod, container: v1.Container, status: ContainerStatus
     return pod_util.restarts_after(pod, container, status.exit_code)
 
 
-def restart_askers(pod: v1.Pod, status: PodRuntimeStatus) -> set[str]:
+def restart_all_triggers(pod: v1.Pod, status: PodRuntimeStatus) -> set[str]:
     """Returns the containers whose exit code matches a RestartAllContainers rule (KEP-5532)."""
     found = set()
     for container in (*pod_util.init_containers(pod), *pod_util.containers(pod)):
@@ -118,7 +118,7 @@ def restart_askers(pod: v1.Pod, status: PodRuntimeStatus) -> set[str]:
 
 def compute(pod: v1.Pod, status: PodRuntimeStatus, health: Health) -> PodActions:
     """Returns the next actions for a pod that should be running."""
-    if restart_askers(pod, status):
+    if restart_all_triggers(pod, status):
         return PodActions(restart_all=True)
     changed, attempt, sandbox_id = sandbox_changed(pod, status)
     if changed:
@@ -158,7 +158,7 @@ def _with_new_sandbox(pod: v1.Pod, status: PodRuntimeStatus, attempt: int, sandb
     starts = tuple(
         container["name"]
         for container in pod_util.containers(pod)
-        if not _stays_ended(pod, container, status.find(container["name"]))
+        if not _stays_exited(pod, container, status.find(container["name"]))
     )
     if not starts:
         return nothing
@@ -173,7 +173,7 @@ def _with_new_sandbox(pod: v1.Pod, status: PodRuntimeStatus, attempt: int, sandb
     )
 
 
-def _stays_ended(pod: v1.Pod, container: v1.Container, status: ContainerStatus | None) -> bool:
+def _stays_exited(pod: v1.Pod, container: v1.Container, status: ContainerStatus | None) -> bool:
     """Whether the restart policy keeps an exited container from running in a new sandbox."""
     if status is None or status.state is not State.EXITED:
         return False
@@ -198,7 +198,7 @@ def _plan_main(
                         Kill(current.id, name, f'Container is in "{current.state}" state, try killing it')
                     )
             continue
-        kill, restart = _sick(pod, container, current, health)
+        kill, restart = _kill_reason(pod, container, current, health)
         if kill is None:
             kept += 1
             continue
@@ -209,7 +209,7 @@ def _plan_main(
     return tuple(starts), kills, kept
 
 
-def _sick(
+def _kill_reason(
     pod: v1.Pod, container: v1.Container, current: ContainerStatus, health: Health
 ) -> tuple[Kill | None, bool]:
     """Why a running main container must be killed, and whether it then starts again."""

@@ -50,7 +50,7 @@ class Credentials(msgspec.Struct, frozen=True, kw_only=True):
     not_after: float
 
 
-class Refusal(msgspec.Struct, frozen=True):
+class SignerRejection(msgspec.Struct, frozen=True):
     """A signer's final rejection. ``kind`` is Denied or Failed."""
 
     kind: str
@@ -58,7 +58,7 @@ class Refusal(msgspec.Struct, frozen=True):
     message: str
 
 
-def answer(request: meta.Object, key: str, jitter: float) -> Credentials | Refusal | None:
+def request_result(request: meta.Object, key: str, jitter: float) -> Credentials | SignerRejection | None:
     """Returns the result of a PodCertificateRequest, or None while it is pending.
 
     ``jitter`` delays the renewal by some seconds, to spread out pods that started together.
@@ -66,7 +66,9 @@ def answer(request: meta.Object, key: str, jitter: float) -> Credentials | Refus
     status = request.get("status") or {}
     for condition in status.get("conditions") or ():
         if condition["type"] in ("Denied", "Failed"):
-            return Refusal(condition["type"], condition.get("reason") or "", condition.get("message") or "")
+            return SignerRejection(
+                condition["type"], condition.get("reason") or "", condition.get("message") or ""
+            )
         if condition["type"] == "Issued":
             return Credentials(
                 key=key,
@@ -77,7 +79,7 @@ def answer(request: meta.Object, key: str, jitter: float) -> Credentials | Refus
     return None
 
 
-def complaints(held: Credentials, now: float) -> dict[str, str]:
+def overdue_events(held: Credentials, now: float) -> dict[str, str]:
     """Returns event messages by reason for overdue or expired credentials."""
     found = {}
     if now > held.begin_refresh + _OVERDUE_SECONDS:
@@ -99,7 +101,7 @@ class _Source(msgspec.Struct):
     signer: str
     held: Credentials | None = None
     pending: _Pending | None = None
-    refusal: Refusal | None = None
+    refusal: SignerRejection | None = None
     told: set[str] = msgspec.field(default_factory=set)
 
     def state(self, now: float) -> str:
@@ -108,7 +110,7 @@ class _Source(msgspec.Struct):
             return self.refusal.kind.lower()
         if self.held is None:
             return "not_yet_issued"
-        late = complaints(self.held, now)
+        late = overdue_events(self.held, now)
         return "expired" if "CertificateExpired" in late else "overdue_for_refresh" if late else "fresh"
 
 
@@ -168,14 +170,14 @@ class PodCertificates:
             text = f'was permanently {kind.lower()}: reason="{reason}" message="{message}"'
             raise VolumeError(f"PodCertificateRequest {text}")
         if state.held is not None:
-            for reason, message in complaints(state.held, now).items():
+            for reason, message in overdue_events(state.held, now).items():
                 if reason not in state.told:
                     state.told.add(reason)
                     self._record(pod, "Warning", reason, message, "")
         if state.pending is None and (state.held is None or now >= state.held.begin_refresh):
             try:
                 state.pending = await self._ask(pod, source, now)
-            except (errors.StatusError, rest.Unavailable, keys.KeyFault) as error:
+            except (errors.StatusError, rest.Unavailable, keys.KeyGenerationError) as error:
                 if state.held is None:
                     raise VolumeError(f"while creating initial PodCertificateRequest: {error}") from error
                 log.warning("%s: while creating refresh PodCertificateRequest: %s", meta.name_of(pod), error)
@@ -199,10 +201,10 @@ class PodCertificates:
             if now > pending.lost_at:
                 state.pending = None
             return
-        match answer(request, pending.key, random.uniform(0, _MAX_JITTER)):
+        match request_result(request, pending.key, random.uniform(0, _MAX_JITTER)):
             case Credentials() as issued:
                 state.held, state.pending, state.told = issued, None, set()
-            case Refusal(kind, reason, message) as refusal:
+            case SignerRejection(kind, reason, message) as refusal:
                 shown = f"{meta.namespace_of(pod)}/{pending.name}"
                 verb = "was denied" if kind == "Denied" else "failed"
                 text = f'PodCertificateRequest {shown} {verb}, reason="{reason}", message="{message}"'

@@ -104,7 +104,7 @@ def is_sidecar(container: v1.Container) -> bool:
     return container.get("restartPolicy") == "Always"
 
 
-def lasting_containers(pod: v1.Pod) -> list[v1.Container]:
+def long_running_containers(pod: v1.Pod) -> list[v1.Container]:
     """Returns the main containers followed by the sidecars."""
     return [*containers(pod), *filter(is_sidecar, init_containers(pod))]
 

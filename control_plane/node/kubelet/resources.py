@@ -68,7 +68,7 @@ def container_limits(container: v1.Container) -> dict[str, Fraction]:
     return _parsed((container.get("resources") or {}).get("limits"))
 
 
-def shared_limits(pod: v1.Pod) -> dict[str, str]:
+def pod_level_limits(pod: v1.Pod) -> dict[str, str]:
     """Returns the non-zero pod-level limits."""
     limits: dict[str, str] = (pod_util.spec_of(pod).get("resources") or {}).get("limits") or {}
     return {name: amount for name, amount in limits.items() if quantity.parse(amount)}
@@ -76,7 +76,7 @@ def shared_limits(pod: v1.Pod) -> dict[str, str]:
 
 def effective(pod: v1.Pod, own: v1.ResourceRequirements) -> v1.ResourceRequirements:
     """Returns a container's resources, with pod-level limits filling in for missing ones."""
-    shared = shared_limits(pod)
+    shared = pod_level_limits(pod)
     if not shared:
         return own
     limits = {name: text for name, text in (own.get("limits") or {}).items() if quantity.parse(text)}
@@ -156,7 +156,7 @@ def pod_cgroup_limits(
     )
 
 
-def room_for(one: CgroupLimits, other: CgroupLimits) -> CgroupLimits:
+def max_limits(one: CgroupLimits, other: CgroupLimits) -> CgroupLimits:
     """Returns the larger of each limit, so that no container exceeds its pod during a resize."""
 
     def larger(first: int | None, second: int | None) -> int | None:
@@ -212,7 +212,7 @@ def _unclaimed_memory(pod: v1.Pod, container: v1.Container) -> int:
         return 0
     bare: v1.PodSpec = {**spec, "resources": {}, "overhead": {}}
     left = wanted - pod_requests({"spec": bare}).get("memory", Fraction(0))
-    beside = len(pod_util.lasting_containers(pod))
+    beside = len(pod_util.long_running_containers(pod))
     if container in inits and not pod_util.is_sidecar(container):
         beside = 1 + sum(map(pod_util.is_sidecar, inits[: inits.index(container)]))
     return max(0, whole(left) // beside)

@@ -30,7 +30,7 @@ _FILE: Final = "userns"
 Run = Callable[..., Awaitable[bytes]]
 
 
-class UsersFault(Exception):
+class UserNamespaceError(Exception):
     """A pod cannot have a user namespace."""
 
 
@@ -56,7 +56,7 @@ class UserNamespaces:
     async def of(self, uid: str) -> cri.UserNamespace:
         """Returns the pod's ID mapping, which is stable while its directory exists.
 
-        Raises: UsersFault.
+        Raises: UserNamespaceError.
         """
         if self._range is None:
             self._range = await self._given()
@@ -66,15 +66,15 @@ class UserNamespaces:
                 taken = {self._read(other) for other in os.listdir(self._folder)}
                 first = next((start for start in self._range if start not in taken), None)
                 if first is None:
-                    raise UsersFault("could not find an empty slot to allocate a user namespace")
+                    raise UserNamespaceError("could not find an empty slot to allocate a user namespace")
                 self._write(uid, first)
         except OSError as error:
-            raise UsersFault(f"create user namespace: {error}") from error
+            raise UserNamespaceError(f"create user namespace: {error}") from error
         mapping = cri.IDMapping(host_id=first, container_id=0, length=self._length)
         return cri.UserNamespace(mode=cri.POD, uids=[mapping], gids=[mapping])
 
     def _read(self, uid: str) -> int | None:
-        """The first id of a pod's range. Raises OSError, UsersFault."""
+        """The first id of a pod's range. Raises OSError, UserNamespaceError."""
         path = os.path.join(self._folder, uid, _FILE)
         try:
             with open(path, "rb") as stream:
@@ -83,10 +83,10 @@ class UserNamespaces:
             return None
         except msgspec.DecodeError as error:
             text = f"{path}: invalid user namespace mappings file: {error}; delete the pod with UID {uid}"
-            raise UsersFault(text) from error
+            raise UserNamespaceError(text) from error
         [mapping] = found.uid_mappings
         if found.gid_mappings != found.uid_mappings or mapping.container_id or mapping.length != self._length:
-            raise UsersFault(
+            raise UserNamespaceError(
                 f"{path}: not a range of {self._length} ids, as userNamespaces.idsPerPod requires; "
                 "drain the node before you change that setting"
             )
@@ -100,7 +100,7 @@ class UserNamespaces:
     async def _given(self) -> range:
         """Returns the first ID of each possible range.
 
-        Raises: UsersFault.
+        Raises: UserNamespaceError.
         """
         text = await self._subordinate()
         if not text:
@@ -117,9 +117,9 @@ class UserNamespaces:
                         (await self._run("getsubids", *option, _USER)).decode() for option in ((), ("-g",))
                     ]
                 except subprocesses.CommandError as error:
-                    raise UsersFault(f"cannot read the ids of user {_USER}: {error}") from error
+                    raise UserNamespaceError(f"cannot read the ids of user {_USER}: {error}") from error
                 if uids != gids:
-                    raise UsersFault(
+                    raise UserNamespaceError(
                         f"user {_USER} has different subuids and subgids: {uids.strip()!r}, {gids.strip()!r}"
                     )
                 return uids
@@ -129,12 +129,12 @@ class UserNamespaces:
 def ranges(text: str, length: int, max_pods: int) -> range:
     """Splits getsubids output, such as ``0: kubelet 65536 7208960``, into per-pod ranges.
 
-    Raises: UsersFault.
+    Raises: UserNamespaceError.
     """
     lines = text.split("\n")
     fields = lines[0].split()
     if len([line for line in lines if line.strip()]) != 1 or len(fields) != 4:
-        raise UsersFault(f"user {_USER} must have one range of subordinate ids, got {text.strip()!r}")
+        raise UserNamespaceError(f"user {_USER} must have one range of subordinate ids, got {text.strip()!r}")
     first, count = int(fields[2]), int(fields[3])
     problem = ""
     if first % length or first < length:
@@ -144,5 +144,5 @@ def ranges(text: str, length: int, max_pods: int) -> range:
     elif count // length < max_pods:
         problem = f"are not enough for {max_pods} pods: {count}"
     if problem:
-        raise UsersFault(f"subordinate ids of user {_USER} {problem}")
+        raise UserNamespaceError(f"subordinate ids of user {_USER} {problem}")
     return range(first, first + count, length)

@@ -27,15 +27,18 @@ FLAGS_AT = {"compile": 1, "split": 3, "sub": 4, "subn": 4}
 #: Patterns that are only known at run time, by file, and why they are safe.
 DYNAMIC = {
     "apiserver/filters/cors.py": "the administrator's --cors-allowed-origins",
-    "gateway/patterns.py": "compiled to check the syntax, and never matched",
+    "node/gateway/patterns.py": "compiled to check the syntax, and never matched",
     "api/typecheck.py": "the fixed pieces of a time stamp, each with at most one repetition",
     "api/validation_names.py": "a table of patterns, which is found among the module's values",
-    "at_rest/record.py": "an escaped name followed by a fixed number of digits",
+    "lib/datastore_files/record.py": "an escaped name followed by a fixed number of digits",
 }
 #: Patterns that the analysis reports, by file and start, and why they are linear where they are used.
 REVIEWED = {
-    ("kube_proxy/flows.py", "dst="): "the kernel's connection table, whose lines are short",
-    ("simulation/template.py", r"\{\{"): "the search ends at the last closing braces, so no attempt fails",
+    ("node/kube_proxy/stale_udp_flows.py", "dst="): "the kernel's connection table, whose lines are short",
+    (
+        "dev/simulation/template.py",
+        r"\{\{",
+    ): "the search ends at the last closing braces, so no attempt fails",
 }
 
 

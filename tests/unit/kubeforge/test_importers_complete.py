@@ -371,6 +371,9 @@ def test_a_malformed_corefile_is_listed_with_its_line(text: str) -> None:
     assert not result.settings and "line 1 " in result.unsupported["Corefile"]
 
 
-@pytest.mark.parametrize("name", ["bring", "brought", "k0s_charts", "k0sctl", "kubeadm"])
+@pytest.mark.parametrize(
+    "name", ["bring.bring", "brought.Brought", "k0s_charts.addons", "k0sctl.convert", "kubeadm.convert"]
+)
 def test_released_module_paths_still_import(name: str) -> None:
-    assert importlib.import_module(f"kubeforge.inventory.{name}").__all__
+    module, attribute = name.split(".")
+    assert callable(getattr(importlib.import_module(f"kubeforge.inventory.{module}"), attribute))

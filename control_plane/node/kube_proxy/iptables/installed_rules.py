@@ -12,7 +12,7 @@ from control_plane.node.kube_proxy.iptables import chains
 _RULE = re.compile(r"-A (\S+) .*?(?:-j|-g) (\S+)")
 
 
-class Standing(msgspec.Struct, frozen=True):
+class InstalledRules(msgspec.Struct, frozen=True):
     """The installed rules, by table.
 
     ``ours`` lists kube-proxy's chains, ``entrances`` the rules of built-in chains, and ``used`` the
@@ -47,8 +47,8 @@ def _ends(rule: str) -> tuple[str, str]:
     return (found[1], found[2]) if found else ("", "")
 
 
-def standing(saved: str) -> Standing:
-    found = Standing({}, {}, {})
+def parse_installed(saved: str) -> InstalledRules:
+    found = InstalledRules({}, {}, {})
     table, builtin = "", set[str]()
     for line in saved.splitlines():
         if line.startswith("*"):

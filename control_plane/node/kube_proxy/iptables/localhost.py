@@ -18,7 +18,7 @@ log = logging.getLogger(__name__)
 _SWITCH: Final = Path("/proc/sys/net/ipv4/conf/all/route_localnet")
 
 
-def is_asked_for(settings: Settings) -> bool:
+def is_requested(settings: Settings) -> bool:
     """Whether the settings include loopback among the NodePort addresses."""
     ranges = [cidr for cidr in settings.node_port_addresses if ":" not in cidr]
     loopback = ipaddress.ip_network("127.0.0.0/8")
@@ -28,12 +28,12 @@ def is_asked_for(settings: Settings) -> bool:
     )
 
 
-def may_answer(settings: Settings, switch: Path = _SWITCH) -> bool:
+def enable_node_ports(settings: Settings, switch: Path = _SWITCH) -> bool:
     """Sets route_localnet if needed, and returns whether localhost NodePorts work.
 
     Raises: UsageError if they were explicitly enabled and the sysctl cannot be set.
     """
-    if not is_asked_for(settings):
+    if not is_requested(settings):
         return False
     try:
         if switch.read_text().strip() != "1":

@@ -19,7 +19,7 @@ from control_plane.component_base import subprocesses
 from control_plane.component_base.nft_watch import TableWatch
 from control_plane.node.kube_proxy.config import Settings
 from control_plane.node.kube_proxy.iptables import chains, localhost, ruleset
-from control_plane.node.kube_proxy.iptables.installed_rules import standing
+from control_plane.node.kube_proxy.iptables.installed_rules import parse_installed
 from control_plane.node.kube_proxy.mode import Entries, Node
 
 log = logging.getLogger(__name__)
@@ -39,7 +39,7 @@ class IptablesRules:
         self._family = family
         self._program = _PROGRAMS[family]
         self._masquerade_all = settings.masquerade_all
-        self._localhost = family == "ip" and localhost.may_answer(settings)
+        self._localhost = family == "ip" and localhost.enable_node_ports(settings)
         self._fixed = chains.fixed(
             mark=1 << settings.masquerade_bit,
             drop_invalid=not _is_liberal(),
@@ -85,7 +85,7 @@ class IptablesRules:
         )
         if self._common is None:
             log.info("writing all chains of %s", self._program)
-            there = standing(await _saved(self._program))
+            there = parse_installed(await _saved(self._program))
             old: ruleset.Tables = {table: dict.fromkeys(names) for table, names in there.ours.items()}
             after, missing = self._own_chains(self._parts), there.missing(self._jumps)
         else:
@@ -118,7 +118,7 @@ class IptablesRules:
     @staticmethod
     async def remove(family: str) -> None:
         program = _PROGRAMS[family]
-        if shutil.which(f"{program}-save") and (script := standing(await _saved(program)).removal()):
+        if shutil.which(f"{program}-save") and (script := parse_installed(await _saved(program)).removal()):
             await _restore(program, script)
 
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from control_plane.component_base import subprocesses
 from control_plane.component_base.flags import UsageError
-from control_plane.node.kube_proxy.config import VirtualServers
+from control_plane.node.kube_proxy.config import IpvsSettings
 
 _SYSCTL: Final = Path("/proc/sys/net")
 #: A documentation address (RFC 5737), which no Service uses.
@@ -28,7 +28,7 @@ _SETTINGS: Final = {
 _STRICT_ARP: Final = {"ipv4/conf/all/arp_ignore": 1, "ipv4/conf/all/arp_announce": 2}
 
 
-async def prepare(settings: VirtualServers, folder: Path = _SYSCTL) -> None:
+async def prepare(settings: IpvsSettings, folder: Path = _SYSCTL) -> None:
     """Prepares the kernel for IPVS mode.
 
     Raises: UsageError if the kernel does not support it.

@@ -64,7 +64,7 @@ class IpvsRules:
         # Write the filters first, then the virtual servers, and last the addresses that attract traffic.
         await self._write_table(addresses)
         await self._write_servers()
-        await interfaces.hold(addresses, held)
+        await interfaces.sync_addresses(addresses, held)
 
     def _compile(self, services: Entries, changed: Collection[ObjectKey], node: Node) -> None:
         dirty = set(changed)
@@ -103,7 +103,7 @@ class IpvsRules:
         self._applied = base, rules
 
     async def _write_servers(self) -> None:
-        wanted: dict[servers.Frontend, servers.Wanted] = {}
+        wanted: dict[servers.Frontend, servers.DesiredServer] = {}
         for part in self._parts.values():
             wanted.update(part.servers)
         there = await _listed(self._is_ipv6)
@@ -138,8 +138,8 @@ async def _has_table(family: str) -> bool:
     return True
 
 
-async def _listed(is_ipv6: bool) -> dict[servers.Frontend, servers.Listed]:
-    return servers.listed(
+async def _listed(is_ipv6: bool) -> dict[servers.Frontend, servers.InstalledServer]:
+    return servers.parse_servers(
         (await subprocesses.run("ipvsadm", "-Ln", timeout=_PATIENCE)).decode(), ipv6=is_ipv6
     )
 

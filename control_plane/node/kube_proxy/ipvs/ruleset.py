@@ -22,7 +22,7 @@ from control_plane.node.kube_proxy.services import Backends, Endpoint, ServicePo
 class Part(msgspec.Struct, frozen=True):
     """One Service's virtual servers and rules. ``addresses`` must be local to the node."""
 
-    servers: Mapping[servers.Frontend, servers.Wanted]
+    servers: Mapping[servers.Frontend, servers.DesiredServer]
     addresses: frozenset[str]
     rules: nftables.Ruleset
 
@@ -38,7 +38,7 @@ class Compiler:
         self._node_ips = [ip for ip in node.node_port_addresses or () if _is_reachable(ip)]
 
     def compile(self, entries: Iterable[Entry]) -> Part:
-        found: dict[servers.Frontend, servers.Wanted] = {}
+        found: dict[servers.Frontend, servers.DesiredServer] = {}
         addresses: set[str] = set()
         chains: dict[str, tuple[str, ...]] = {}
         served: dict[str, str] = {}
@@ -50,7 +50,7 @@ class Compiler:
             addresses.update((port.cluster_ip, *outside))
             for ip, number, endpoints, verdict in self._frontends(port, backends):
                 real = tuple(servers.target(item.ip, item.port) for item in endpoints)
-                found[port.protocol, ip, number] = servers.Wanted(balancing, real)
+                found[port.protocol, ip, number] = servers.DesiredServer(balancing, real)
                 served[f"{ip} . {port.protocol} . {number}"] = verdict
             if port.health_check_node_port:
                 served.update({f"{ip} . tcp . {port.health_check_node_port}": "accept" for ip in outside})

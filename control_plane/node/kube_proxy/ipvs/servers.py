@@ -35,49 +35,51 @@ class Balancing(msgspec.Struct, frozen=True):
         return f"-s {self.scheduler}{ports}" + (f" -p {self.affinity}" if self.affinity else "")
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class DesiredServer(msgspec.Struct, frozen=True):
     """A desired virtual server. ``real`` lists its real servers as address:port."""
 
     balancing: Balancing
     real: tuple[str, ...]
 
 
-class Real(msgspec.Struct, frozen=True):
+class RealServer(msgspec.Struct, frozen=True):
     """An installed real server. ``connections`` counts active and recently closed ones."""
 
     weight: int
     connections: int
 
 
-class Listed(msgspec.Struct, frozen=True):
+class InstalledServer(msgspec.Struct, frozen=True):
     """A virtual server that is installed in the kernel."""
 
     balancing: Balancing
-    real: dict[str, Real]
+    real: dict[str, RealServer]
 
 
 def target(ip: str, port: int) -> str:
     return f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
 
 
-def listed(text: str, *, ipv6: bool) -> dict[Frontend, Listed]:
+def parse_servers(text: str, *, ipv6: bool) -> dict[Frontend, InstalledServer]:
     """Parses one IP family's virtual servers from ``ipvsadm -Ln``."""
-    found: dict[Frontend, Listed] = {}
-    real: dict[str, Real] = {}
+    found: dict[Frontend, InstalledServer] = {}
+    real: dict[str, RealServer] = {}
     for line in text.splitlines():
         if match := _REAL.match(line):
             weight, active, inactive = map(int, match.groups()[1:])
-            real[match[1]] = Real(weight, active + inactive)
+            real[match[1]] = RealServer(weight, active + inactive)
             continue
         real = {}
         if (match := _VIRTUAL.match(line)) and (":" in match[2]) == ipv6:
             protocol, ip, port, scheduler, affinity = match.groups()
             balancing = Balancing(scheduler, int(affinity or 0))
-            found[protocol.lower(), ip, int(port)] = Listed(balancing, real)
+            found[protocol.lower(), ip, int(port)] = InstalledServer(balancing, real)
     return found
 
 
-def transition(there: Mapping[Frontend, Listed], wanted: Mapping[Frontend, Wanted]) -> list[str]:
+def transition(
+    there: Mapping[Frontend, InstalledServer], wanted: Mapping[Frontend, DesiredServer]
+) -> list[str]:
     """Returns the input for ``ipvsadm --restore``, with deletions last."""
     lines: list[str] = []
     for frontend, server in wanted.items():
@@ -96,7 +98,9 @@ def _name(frontend: Frontend) -> str:
     return f"{_PROTOCOLS[protocol]} {target(ip, port)}"
 
 
-def _real(name: str, there: Mapping[str, Real], wanted: tuple[str, ...], *, waits: bool) -> Iterable[str]:
+def _real(
+    name: str, there: Mapping[str, RealServer], wanted: tuple[str, ...], *, waits: bool
+) -> Iterable[str]:
     for one in wanted:
         if one not in there:
             yield f"-a {name} -r {one} -m -w 1"

@@ -105,12 +105,12 @@ class NftablesRules:
                 self._wanted.pop(key, None)
         return dirty
 
-    async def _standing(self) -> table.Standing:
+    async def _standing(self) -> table.InstalledTable:
         listings: list[dict[str, Any]] = []
         for kind in ("chains", "maps", "sets"):
             output = await subprocesses.run("nft", "-j", "-t", "list", kind, self._family)
             listings += msgspec.json.decode(output)["nftables"]
-        return table.standing(listings)
+        return table.parse_installed(listings)
 
     @staticmethod
     async def remove(family: str) -> None:

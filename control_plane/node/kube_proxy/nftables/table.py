@@ -31,7 +31,7 @@ SETS: Final = {
 }
 
 
-class Standing(msgspec.Struct, frozen=True):
+class InstalledTable(msgspec.Struct, frozen=True):
     """The objects in an existing table. ``affinity`` maps session affinity sets to timeouts in seconds."""
 
     chains: tuple[str, ...] = ()
@@ -40,7 +40,7 @@ class Standing(msgspec.Struct, frozen=True):
     affinity: dict[str, int] = {}
 
 
-def standing(listings: list[dict[str, Any]]) -> Standing:
+def parse_installed(listings: list[dict[str, Any]]) -> InstalledTable:
     """Parses the ``nft -j`` listings of a family's chains, maps and sets."""
     found: dict[str, list[str]] = {"chain": [], "map": [], "set": []}
     for item in listings:
@@ -48,7 +48,7 @@ def standing(listings: list[dict[str, Any]]) -> Standing:
             if kind in item and item[kind]["table"] == TABLE:
                 names.append(item[kind]["name"])
     affinity = {name: int(match[1]) for name in found["set"] if (match := _AFFINITY.match(name))}
-    return Standing(
+    return InstalledTable(
         tuple(found["chain"]),
         tuple(found["map"]),
         tuple(name for name in found["set"] if name not in affinity),
@@ -56,7 +56,7 @@ def standing(listings: list[dict[str, Any]]) -> Standing:
     )
 
 
-def _emptied(table: str, there: Standing | None) -> str:
+def _emptied(table: str, there: InstalledTable | None) -> str:
     """Returns the commands that clear the table, or delete it if ``there`` is None."""
     if there is None:
         return f"add table {table}\ndelete table {table}\n"
@@ -67,7 +67,7 @@ def _emptied(table: str, there: Standing | None) -> str:
     return "\n".join(lines) + "\n"
 
 
-def base_table(*, family: str, mark: int, there: Standing | None) -> str:
+def base_table(*, family: str, mark: int, there: InstalledTable | None) -> str:
     """Returns the script for the hooks, maps, marking and masquerading of ``family`` ("ip" or "ip6").
 
     The affinity sets in ``there`` are kept. If it is None, the whole table is replaced.

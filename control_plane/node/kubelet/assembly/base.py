@@ -16,9 +16,9 @@ from control_plane.node.kubelet.options import Options
 from control_plane.node.kubelet.pods import static
 from control_plane.node.kubelet.pods.mirror import MirrorClient
 from control_plane.node.kubelet.pods.workers import PodWorkers
-from control_plane.node.kubelet.runtime.cache import RuntimeCache
 from control_plane.node.kubelet.runtime.cgroups import CgroupManager
 from control_plane.node.kubelet.runtime.health import RuntimeHealth
+from control_plane.node.kubelet.runtime.pleg import RuntimeCache
 from control_plane.node.kubelet.tracing import Spans
 
 

@@ -31,10 +31,12 @@ StaticPods = dict[str, dict[str, v1.Pod]]
 
 
 def of(parts: Parts) -> Loops:
-    return _own(parts) | (_of_cluster(parts.plugins, parts.membership) if parts.membership else {})
+    return _standalone_loops(parts) | (
+        _cluster_loops(parts.plugins, parts.membership) if parts.membership else {}
+    )
 
 
-def _own(parts: Parts) -> Loops:
+def _standalone_loops(parts: Parts) -> Loops:
     """Returns the loops that also run in standalone mode."""
     base, storage, node = parts.base, parts.storage, parts.node
     options, workers = base.host.options, base.workers
@@ -63,9 +65,9 @@ def _own(parts: Parts) -> Loops:
     if (cgroups := base.cgroups) is not None:
         loops["node-allocatable"] = lambda: _enforce_allocatable(base, cgroups)
     if options.config.kubelet_cgroups or options.config.system_cgroups:
-        from control_plane.node.kubelet.node.system_cgroups import OwnCgroups
+        from control_plane.node.kubelet.node.system_cgroups import SystemCgroups
 
-        own = OwnCgroups(options.config.kubelet_cgroups, options.config.system_cgroups, base.host.clock)
+        own = SystemCgroups(options.config.kubelet_cgroups, options.config.system_cgroups, base.host.clock)
         loops["own-cgroups"] = own.run
     if node.shutdown.wanted:
         loops["shutdown"] = node.shutdown.run
@@ -78,7 +80,7 @@ def _own(parts: Parts) -> Loops:
     return loops
 
 
-def _of_cluster(plugins: Plugins, member: Membership) -> Loops:
+def _cluster_loops(plugins: Plugins, member: Membership) -> Loops:
     return {
         "csi": member.csi.run,
         "resource-claims": plugins.claims.run,

@@ -8,8 +8,8 @@ from control_plane.api import meta, v1
 from control_plane.node.kubelet.assembly.base import ApiServer, Base
 from control_plane.node.kubelet.assembly.node import Node
 from control_plane.node.kubelet.certificates.manager import Rotation
-from control_plane.node.kubelet.node.lease import LeaseKeeper
-from control_plane.node.kubelet.node.status_updater import NodeKeeper
+from control_plane.node.kubelet.node.lease import LeaseController
+from control_plane.node.kubelet.node.status_updater import NodeStatusUpdater
 from control_plane.node.kubelet.server.listener import Listener
 from control_plane.node.kubelet.volumes.csi.plugin import CsiPlugin
 
@@ -19,8 +19,8 @@ class Membership(msgspec.Struct, frozen=True, kw_only=True):
 
     api: ApiServer
     csi: CsiPlugin
-    keeper: NodeKeeper
-    lease: LeaseKeeper
+    keeper: NodeStatusUpdater
+    lease: LeaseController
     certificates: Rotation
 
 
@@ -32,7 +32,7 @@ def build(base: Base, api: ApiServer, csi: CsiPlugin, node: Node, listener: List
         csi.node_registered(found)
         base.workers.wake_all()
 
-    keeper = NodeKeeper(
+    keeper = NodeStatusUpdater(
         api.client,
         clock,
         name=options.node_name,
@@ -52,7 +52,7 @@ def build(base: Base, api: ApiServer, csi: CsiPlugin, node: Node, listener: List
         api=api,
         csi=csi,
         keeper=keeper,
-        lease=LeaseKeeper(
+        lease=LeaseController(
             api.client, clock, options.node_name, config.node_lease_duration_seconds, lambda: keeper.uid
         ),
         certificates=Rotation(

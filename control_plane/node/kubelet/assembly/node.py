@@ -36,7 +36,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     def admit(self, pod: v1.Pod, others: Sequence[v1.Pod]) -> admission.Rejection | None:
         if self.shutdown.now:
             return shutdown.REJECTION
-        lacking = admission.lacking(
+        lacking = admission.check_security_support(
             pod,
             strict_groups=self.base.health.features.supplemental_groups_policy,
             apparmor=self.base.host.machine.apparmor,

@@ -23,30 +23,30 @@ class KeyPair(msgspec.Struct, frozen=True):
     document: str
 
 
-class KeyFault(Exception):
+class KeyGenerationError(Exception):
     """The helper process failed."""
 
 
 async def signing_request(
     common_name: str, organization: str, names: tuple[str, ...] = (), addresses: tuple[str, ...] = ()
 ) -> KeyPair:
-    return await _ask(
+    return await _run_subprocess(
         {"kind": "csr", "cn": common_name, "o": organization, "names": names, "addresses": addresses}
     )
 
 
 async def self_signed(common_name: str, names: tuple[str, ...], addresses: tuple[str, ...]) -> KeyPair:
-    return await _ask(
+    return await _run_subprocess(
         {"kind": "self-signed", "cn": common_name, "o": "", "names": names, "addresses": addresses}
     )
 
 
 async def stub_request(key_type: str) -> KeyPair:
     """Generates a pod's key, such as ECDSAP256, and an empty CSR as proof of possession."""
-    return await _ask({"kind": "stub", "type": key_type})
+    return await _run_subprocess({"kind": "stub", "type": key_type})
 
 
-async def _ask(request: dict[str, Any]) -> KeyPair:
+async def _run_subprocess(request: dict[str, Any]) -> KeyPair:
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         "-m",
@@ -57,11 +57,11 @@ async def _ask(request: dict[str, Any]) -> KeyPair:
     )
     out, errors = await process.communicate(json.dumps(request).encode())
     if process.returncode != 0:
-        raise KeyFault(f"cannot generate a key: {errors.decode('utf-8', 'replace').strip()[-500:]}")
+        raise KeyGenerationError(f"cannot generate a key: {errors.decode('utf-8', 'replace').strip()[-500:]}")
     return msgspec.json.decode(out, type=KeyPair)
 
 
-def _answer(request: dict[str, Any]) -> KeyPair:
+def _handle_request(request: dict[str, Any]) -> KeyPair:
     return _make_stub(request["type"]) if request["kind"] == "stub" else _make(request)
 
 
@@ -134,4 +134,4 @@ def _make(request: dict[str, Any]) -> KeyPair:
 
 
 if __name__ == "__main__":
-    sys.stdout.buffer.write(msgspec.json.encode(_answer(json.load(sys.stdin))))
+    sys.stdout.buffer.write(msgspec.json.encode(_handle_request(json.load(sys.stdin))))

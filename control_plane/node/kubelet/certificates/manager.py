@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 
 _FIRST_RETRY: Final = 0.5
 _MAX_RETRY: Final = 30.0
-_FAILURES = (requests.RequestRefused, errors.StatusError, rest.Unavailable, keys.KeyFault)
+_FAILURES = (requests.RequestDenied, errors.StatusError, rest.Unavailable, keys.KeyGenerationError)
 
 
 def client_store(directory: str) -> store.CertificateStore:

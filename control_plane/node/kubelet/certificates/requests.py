@@ -23,14 +23,14 @@ _USAGES = {
 }
 
 
-class RequestRefused(Exception):
+class RequestDenied(Exception):
     """The request was denied or failed."""
 
 
 async def obtain(client: rest.Client, signer: str, request: str) -> str:
     """Submits a PEM CSR and returns the PEM certificate. There is no timeout.
 
-    Raises: RequestRefused, StatusError, Unavailable.
+    Raises: RequestDenied, StatusError, Unavailable.
     """
     made = await client.create(
         resources.CERTIFICATE_SIGNING_REQUESTS,
@@ -59,7 +59,7 @@ async def obtain(client: rest.Client, signer: str, request: str) -> str:
             ):
                 version = meta.resource_version_of(event.object) or version
                 if event.type == "DELETED":
-                    raise RequestRefused(f"certificate signing request {name} was deleted")
+                    raise RequestDenied(f"certificate signing request {name} was deleted")
                 if event.type != "BOOKMARK" and meta.name_of(event.object) == name:
                     certificate = _result(event.object)
                     if certificate:
@@ -74,12 +74,12 @@ async def obtain(client: rest.Client, signer: str, request: str) -> str:
 def _result(request: meta.Object) -> str:
     """Returns the issued certificate, or an empty string while the request is pending.
 
-    Raises: RequestRefused.
+    Raises: RequestDenied.
     """
     status = request.get("status") or {}
     for condition in status.get("conditions") or ():
         if condition.get("type") in ("Denied", "Failed"):
-            raise RequestRefused(
+            raise RequestDenied(
                 f"certificate signing request {meta.name_of(request)} is {condition['type'].lower()}: "
                 f"{condition.get('reason', '')}: {condition.get('message', '')}"
             )

@@ -15,14 +15,14 @@ from control_plane.lib.files import atomic_write
 log = logging.getLogger(__name__)
 
 
-class Given(msgspec.Struct, frozen=True):
+class DeviceAllocation(msgspec.Struct, frozen=True):
     """A container's devices of one resource. ``answer`` is the plugin's Allocate response."""
 
     devices: tuple[str, ...]
     answer: bytes
 
 
-Containers = dict[str, dict[str, Given]]
+Containers = dict[str, dict[str, DeviceAllocation]]
 """Allocations by container name and resource."""
 
 
@@ -32,7 +32,7 @@ class _File(msgspec.Struct, frozen=True):
     unknown: frozenset[str] = frozenset()
 
 
-class Book:
+class AllocationCheckpoint:
     """The checkpoint of device allocations and of the ``resources`` that plugins have offered.
 
     ``unknown`` holds the UIDs of pods whose allocations were lost with a damaged checkpoint. ``pods_on_disk``
@@ -65,11 +65,11 @@ class Book:
         atomic_write.write(self._path, msgspec.json.encode(_File(names, self._pods, self.unknown)))
         self.resources = names
 
-    def of(self, uid: str) -> Mapping[str, Mapping[str, Given]]:
+    def of(self, uid: str) -> Mapping[str, Mapping[str, DeviceAllocation]]:
         """Returns a pod's allocations by container and resource."""
         return self._pods.get(uid, {})
 
-    def give(self, uid: str, container: str, resource: str, given: Given) -> None:
+    def give(self, uid: str, container: str, resource: str, given: DeviceAllocation) -> None:
         self._pods.setdefault(uid, {}).setdefault(container, {})[resource] = given
 
     def forget(self, uid: str) -> None:
@@ -89,7 +89,7 @@ class Book:
         """Returns the UIDs of the pods that hold devices of a resource."""
         return {uid for uid, pod in self._pods.items() if any(resource in one for one in pod.values())}
 
-    def _all(self, resource: str) -> Iterator[Given]:
+    def _all(self, resource: str) -> Iterator[DeviceAllocation]:
         for containers in self._pods.values():
             for resources in containers.values():
                 if resource in resources:

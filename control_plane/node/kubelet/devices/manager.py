@@ -21,7 +21,7 @@ from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import metrics, pod_util, resources
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.devices import registration
-from control_plane.node.kubelet.devices.allocations import Book, Given
+from control_plane.node.kubelet.devices.allocations import AllocationCheckpoint, DeviceAllocation
 from control_plane.node.kubelet.devices.plugin import HEALTHY, Plugin, PluginFailed
 from control_plane.node.kubelet.devices.proto import device_plugin_pb2 as api
 from control_plane.node.kubelet.volumes.csi.registration import RegistrationFailed
@@ -51,7 +51,7 @@ Reusable = dict[str, set[str]]
 """Devices of init containers that later containers can reuse, by resource."""
 
 
-class Access(msgspec.Struct, frozen=True, kw_only=True):
+class DeviceRunOptions(msgspec.Struct, frozen=True, kw_only=True):
     """The container settings that expose its allocated devices."""
 
     environment: dict[str, str] = {}
@@ -84,7 +84,9 @@ class DeviceManager:
         self._present, self._changed, self._touched = present, changed, touched
         self._active = active
         pods = Path(root_dir, "pods")
-        self._book = Book(os.path.join(self._folder, _FILE), lambda: (one.name for one in pods.glob("*")))
+        self._book = AllocationCheckpoint(
+            os.path.join(self._folder, _FILE), lambda: (one.name for one in pods.glob("*"))
+        )
         now = clock.monotonic()
         self._resources = {name: _Resource(gone=now) for name in self._book.resources}
         self._lock = asyncio.Lock()
@@ -99,7 +101,7 @@ class DeviceManager:
         """
         for version in versions:
             request = api.RegisterRequest(version=version, resource_name=name)
-            if not registration.refusal(request):
+            if not registration.rejection_reason(request):
                 self._newcomers.put_nowait((name, Plugin(endpoint)))
                 return
         raise RegistrationFailed(
@@ -223,7 +225,7 @@ class DeviceManager:
                 raise PluginFailed(_NONE_HEALTHY.format(name))
             with metrics.DEVICE_ALLOCATION.labels(name).time():
                 answer = await plugin.allocate(chosen)
-            given = Given(tuple(sorted(chosen)), answer.SerializeToString())
+            given = DeviceAllocation(tuple(sorted(chosen)), answer.SerializeToString())
             self._book.give(meta.uid_of(pod), container["name"], name, given)
             lasting = container in pod_util.containers(pod) or pod_util.is_sidecar(container)
             reusable[name] = before - chosen if lasting else before | chosen
@@ -276,7 +278,7 @@ class DeviceManager:
                 chosen.add(device)
         return chosen
 
-    async def access(self, pod: v1.Pod, container: str) -> Access:
+    async def access(self, pod: v1.Pod, container: str) -> DeviceRunOptions:
         """Returns the device settings for a container that is about to start.
 
         Raises: PluginFailed.
@@ -309,7 +311,7 @@ class DeviceManager:
                 for one in answer.devices
             )
             names += (one.name for one in answer.cdi_devices)
-        return Access(
+        return DeviceRunOptions(
             environment=environment,
             mounts=tuple(mounts),
             devices=tuple(devices),
@@ -345,7 +347,7 @@ class DeviceManager:
             return "Unknown"
         return HEALTHY if known.health == HEALTHY else "Unhealthy"
 
-    def given(self, uid: str) -> Mapping[str, Mapping[str, Given]]:
+    def given(self, uid: str) -> Mapping[str, Mapping[str, DeviceAllocation]]:
         return self._book.of(uid)
 
     def all_devices(self) -> Mapping[str, Mapping[str, api.Device]]:

@@ -145,7 +145,7 @@ class PodResources:
                     for claim, found in self._claims.of_container(pod, container["name"])
                 ],
             )
-            for container in pod_util.lasting_containers(pod)
+            for container in pod_util.long_running_containers(pod)
         ]
         return api.PodResources(
             name=meta.name_of(pod), namespace=meta.namespace_of(pod), containers=containers

@@ -31,7 +31,7 @@ async def serving(folder: str, register: Callable[[tuple[str, Plugin]], None]) -
 
     async def answer(message: bytes) -> bytes:
         request = api.RegisterRequest.FromString(message)
-        if problem := refusal(request):
+        if problem := rejection_reason(request):
             raise RpcError(Code.UNKNOWN, problem)
         metrics.DEVICE_REGISTRATIONS.labels(request.resource_name).inc()
         register((request.resource_name, Plugin(os.path.join(folder, request.endpoint))))
@@ -48,7 +48,7 @@ async def serving(folder: str, register: Callable[[tuple[str, Plugin]], None]) -
         await server.stop()
 
 
-def refusal(request: api.RegisterRequest) -> str:
+def rejection_reason(request: api.RegisterRequest) -> str:
     """Returns why a registration is rejected, or an empty string."""
     if request.version != _VERSION:
         return (

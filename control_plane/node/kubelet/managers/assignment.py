@@ -14,11 +14,11 @@ from control_plane.node.kubelet.cpuset import CpuSet
 from control_plane.node.kubelet.managers.topology import Level, Topology
 
 
-class NotEnough(Exception):
+class NotEnoughCpus(Exception):
     """Fewer CPUs are free than requested."""
 
 
-class _Taking:
+class _CpuAccumulator:
     """Moves CPUs from ``free`` to ``taken`` until none are ``needed``."""
 
     def __init__(self, machine: Topology, free: Iterable[int], needed: int) -> None:
@@ -78,12 +78,12 @@ class _Taking:
 def packed(machine: Topology, free: Collection[int], count: int, *, by_cache: bool = False) -> CpuSet:
     """Packs CPUs as tightly as possible. ``by_cache`` minimizes the number of uncore caches.
 
-    Raises: NotEnough.
+    Raises: NotEnoughCpus.
     """
     if count > len(free):
         text = f"not enough cpus available to satisfy request: requested={count}, available={len(free)}"
-        raise NotEnough(text)
-    taking = _Taking(machine, free, count)
+        raise NotEnoughCpus(text)
+    taking = _CpuAccumulator(machine, free, count)
     if count > 0:
         for level in taking.levels:
             taking.take_whole(level)
@@ -101,11 +101,11 @@ def packed(machine: Topology, free: Collection[int], count: int, *, by_cache: bo
 def spread(machine: Topology, free: Collection[int], count: int, group: int = 1) -> CpuSet:
     """Distributes CPUs evenly over the fewest NUMA nodes, in multiples of ``group``.
 
-    Raises: NotEnough.
+    Raises: NotEnoughCpus.
     """
     if count <= 0 or count > len(free) or count % group:
         return packed(machine, free, count)
-    taking = _Taking(machine, free, count)
+    taking = _CpuAccumulator(machine, free, count)
     nodes = taking.order("node")
     all_nodes = len(machine.groups("node", machine.cpus))
     per_node = math.ceil(math.ceil(len(machine.cpus) / group) / all_nodes)
@@ -154,7 +154,7 @@ def _left_over(
     left: dict[int, int], nodes: Sequence[int], count: int, group: int
 ) -> tuple[float, tuple[int, ...]]:
     if not count:
-        return _unlike(left), ()
+        return _imbalance(left), ()
     best = math.inf
     found: tuple[int, ...] = ()
     for size in range(len(nodes), 0, -1):
@@ -167,10 +167,10 @@ def _left_over(
                     if rest and after[node] >= group:
                         after[node] -= group
                         rest -= group
-            if (balance := _unlike(after)) < best:
+            if (balance := _imbalance(after)) < best:
                 best, found = balance, chosen
     return best, found
 
 
-def _unlike(left: dict[int, int]) -> float:
+def _imbalance(left: dict[int, int]) -> float:
     return round(statistics.pstdev(left.values()), 3)

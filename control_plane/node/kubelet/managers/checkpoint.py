@@ -17,7 +17,7 @@ import msgspec
 from control_plane.lib.files import atomic_write
 from control_plane.node.kubelet import cpuset
 from control_plane.node.kubelet.devices.placement import Block
-from control_plane.node.kubelet.managers import cpus, memory
+from control_plane.node.kubelet.managers import cpu_manager, memory_manager
 from control_plane.node.kubelet.managers.errors import StateMismatch
 
 CPU_FILE: Final = "cpu_manager_state"
@@ -38,8 +38,8 @@ class _CpuFile(msgspec.Struct, rename="camel", omit_defaults=True, kw_only=True)
 
 class _MemoryFile(msgspec.Struct, rename="camel", kw_only=True):
     policy_name: str
-    machine_state: memory.Nodes
-    entries: memory.Given = {}
+    machine_state: memory_manager.Nodes
+    entries: memory_manager.Given = {}
     checksum: int = 0
 
 
@@ -68,13 +68,13 @@ def _memory_text(file: _MemoryFile) -> str:
     def numbers(values: list[int]) -> str:
         return f"[{' '.join(map(str, values))}]"
 
-    def table(one: memory.Table) -> str:
+    def table(one: memory_manager.Table) -> str:
         return (
             f"<*>{{TotalMemSize:(uint64){one.total} SystemReserved:(uint64){one.system_reserved} "
             f"Allocatable:(uint64){one.allocatable} Reserved:(uint64){one.reserved} Free:(uint64){one.free}}}"
         )
 
-    def node(one: memory.NodeState) -> str:
+    def node(one: memory_manager.NodeState) -> str:
         return (
             f"<*>{{NumberOfAssignments:(int){one.number_of_assignments} "
             f"MemoryMap:(map[v1.ResourceName]*state.MemoryTable){_map(one.memory_map, table)} "
@@ -111,20 +111,20 @@ def check_policy(path: str, kind: str, configured: str) -> None:
     except FileNotFoundError:
         return
     except msgspec.DecodeError as error:
-        raise _lost(path, kind, str(error)) from error
+        raise _restore_error(path, kind, str(error)) from error
     if found != configured:
         text = f'configured policy "{configured}" differs from state checkpoint policy "{found}"'
-        raise _lost(path, kind, text)
+        raise _restore_error(path, kind, text)
 
 
-def _lost(path: str, kind: str, why: str) -> StateMismatch:
+def _restore_error(path: str, kind: str, why: str) -> StateMismatch:
     return StateMismatch(
         f"could not restore state from checkpoint: {why}, please drain this node and delete the {kind} "
         f'manager checkpoint file "{path}" before restarting Kubelet'
     )
 
 
-def read_cpus(path: str) -> tuple[cpuset.CpuSet, cpus.Given]:
+def read_cpus(path: str) -> tuple[cpuset.CpuSet, cpu_manager.Given]:
     """Reads the shared pool and the exclusive CPU assignments.
 
     Raises: StateMismatch.
@@ -135,10 +135,10 @@ def read_cpus(path: str) -> tuple[cpuset.CpuSet, cpus.Given]:
             file = msgspec.json.decode(stream.read(), type=_CpuFile)
         if file.data or file.data_checksum:
             if file.data_checksum != checksum(f"(string){file.data}"):
-                raise _lost(path, "CPU", _CORRUPT)
+                raise _restore_error(path, "CPU", _CORRUPT)
             file = msgspec.json.decode(file.data, type=_CpuFile)
         elif file.checksum and file.checksum != checksum(_cpu_text(file)):
-            raise _lost(path, "CPU", _CORRUPT)
+            raise _restore_error(path, "CPU", _CORRUPT)
         given = {
             uid: {name: cpuset.parse(cpus_) for name, cpus_ in containers.items()}
             for uid, containers in file.entries.items()
@@ -147,10 +147,10 @@ def read_cpus(path: str) -> tuple[cpuset.CpuSet, cpus.Given]:
     except FileNotFoundError:
         return frozenset(), {}
     except (msgspec.DecodeError, ValueError) as error:
-        raise _lost(path, "CPU", str(error)) from error
+        raise _restore_error(path, "CPU", str(error)) from error
 
 
-def read_memory(path: str) -> tuple[memory.Nodes, memory.Given]:
+def read_memory(path: str) -> tuple[memory_manager.Nodes, memory_manager.Given]:
     """Reads the NUMA node state and the memory assignments.
 
     Raises: StateMismatch.
@@ -162,16 +162,16 @@ def read_memory(path: str) -> tuple[memory.Nodes, memory.Given]:
     except FileNotFoundError:
         return {}, {}
     except msgspec.DecodeError as error:
-        raise _lost(path, "memory", str(error)) from error
+        raise _restore_error(path, "memory", str(error)) from error
     if file.checksum and file.checksum != checksum(_memory_text(file)):
-        raise _lost(path, "memory", _CORRUPT)
+        raise _restore_error(path, "memory", _CORRUPT)
     return file.machine_state, file.entries
 
 
 # ---- writing
 
 
-def write_cpus(path: str, manager: cpus.CpuManager) -> None:
+def write_cpus(path: str, manager: cpu_manager.CpuManager) -> None:
     """Writes the CPU Manager's checkpoint.
 
     Raises: OSError.
@@ -187,7 +187,7 @@ def write_cpus(path: str, manager: cpus.CpuManager) -> None:
     atomic_write.write(path, msgspec.json.encode(file))
 
 
-def write_memory(path: str, manager: memory.MemoryManager) -> None:
+def write_memory(path: str, manager: memory_manager.MemoryManager) -> None:
     """Writes the Memory Manager's checkpoint.
 
     Raises: OSError.

@@ -10,11 +10,11 @@ from collections.abc import Collection, Mapping
 from control_plane.api import v1
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.devices.manager import DeviceManager, nodes_mask
-from control_plane.node.kubelet.managers.hints import Hint, Hints
 from control_plane.node.kubelet.managers.topology import masks
+from control_plane.node.kubelet.managers.topology_hints import Hint, Hints
 
 
-def wanted(devices: DeviceManager, pod: v1.Pod) -> dict[str, int]:
+def pod_device_requests(devices: DeviceManager, pod: v1.Pod) -> dict[str, int]:
     """Returns the pod's peak demand for each device resource."""
     total: dict[str, int] = {}
     for container in pod_util.containers(pod):

@@ -6,7 +6,7 @@ Source: kubernetes pkg/kubelet/cm/admission.
 from __future__ import annotations
 
 
-class Refused(Exception):
+class AllocationError(Exception):
     """An allocation failed. The ``reason`` and message appear in the pod's status."""
 
     def __init__(self, message: str, reason: str = "UnexpectedAdmissionError") -> None:

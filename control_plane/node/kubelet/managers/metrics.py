@@ -8,7 +8,7 @@ from typing import Final
 
 from prometheus_client import Counter, Gauge
 
-from control_plane.node.kubelet.managers.errors import Refused
+from control_plane.node.kubelet.managers.errors import AllocationError
 
 ADMISSIONS: Final = Counter(
     "kubelet_topology_manager_admission_requests",
@@ -62,6 +62,6 @@ def pinning(counters: Pinning, wanted: object) -> Iterator[None]:
         counters[0].inc()
     try:
         yield
-    except Refused:
+    except AllocationError:
         counters[1].inc()
         raise

@@ -25,21 +25,23 @@ from control_plane.node.kubelet.devices import placement as plain
 from control_plane.node.kubelet.devices.plugin import PluginFailed
 from control_plane.node.kubelet.managers import (
     checkpoint,
-    cpus,
+    cpu_manager,
     device_hints,
-    hints,
-    memory,
+    memory_manager,
     metrics,
     policy_options,
     topology,
+    topology_hints,
 )
-from control_plane.node.kubelet.managers.errors import Refused, StateMismatch
+from control_plane.node.kubelet.managers.errors import AllocationError, StateMismatch
 from control_plane.node.kubelet.options import Options
-from control_plane.node.kubelet.runtime import cache
+from control_plane.node.kubelet.runtime import pleg
 
 log = logging.getLogger(__name__)
 
-_MISALIGNED: Final = Refused("Resources cannot be allocated with Topology locality", "TopologyAffinityError")
+_MISALIGNED: Final = AllocationError(
+    "Resources cannot be allocated with Topology locality", "TopologyAffinityError"
+)
 
 
 class ManagedPlacement(plain.Placement):
@@ -50,7 +52,7 @@ class ManagedPlacement(plain.Placement):
         options: Options,
         device_manager: devices.DeviceManager,
         runtime: client.RuntimeClient,
-        status: cache.RuntimeCache,
+        status: pleg.RuntimeCache,
         clock: Clock,
         present: Callable[[], Collection[str] | None],
         reserved: Mapping[str, str],
@@ -79,12 +81,12 @@ class ManagedPlacement(plain.Placement):
             raise UsageError(f"start memory manager error: {error}{self._remedy(error, 'memory')}") from error
         self._save()
 
-    def _cpu_manager(self, reserved: Mapping[str, str]) -> cpus.CpuManager | None:
+    def _cpu_manager(self, reserved: Mapping[str, str]) -> cpu_manager.CpuManager | None:
         config = self._config
         if config.cpu_manager_policy != "static":
             checkpoint.check_policy(self._path(checkpoint.CPU_FILE), "CPU", "none")
             return None
-        manager = cpus.CpuManager(
+        manager = cpu_manager.CpuManager(
             self._machine,
             quantity.parse(reserved.get("cpu", "0")),
             cpuset.parse(config.reserved_system_cpus),
@@ -93,12 +95,12 @@ class ManagedPlacement(plain.Placement):
         manager.restore(*checkpoint.read_cpus(self._path(checkpoint.CPU_FILE)))
         return manager
 
-    def _memory_manager(self, reserved: Mapping[str, str]) -> memory.MemoryManager | None:
+    def _memory_manager(self, reserved: Mapping[str, str]) -> memory_manager.MemoryManager | None:
         if self._config.memory_manager_policy != "Static":
             checkpoint.check_policy(self._path(checkpoint.MEMORY_FILE), "memory", "None")
             return None
         kept = policy_options.reserved_memory(self._config, self._machine, reserved)
-        manager = memory.MemoryManager(self._machine, kept)
+        manager = memory_manager.MemoryManager(self._machine, kept)
         manager.restore(*checkpoint.read_memory(self._path(checkpoint.MEMORY_FILE)))
         return manager
 
@@ -136,17 +138,17 @@ class ManagedPlacement(plain.Placement):
                 async with self._devices.giving(pod) as reusable:
                     await self._give(pod, reusable)
                     self._save()
-            except (Refused, PluginFailed, OSError, UsageError) as error:
+            except (AllocationError, PluginFailed, OSError, UsageError) as error:
                 metrics.REFUSALS.inc()
                 self._begin(uid)
-                refused = error if isinstance(error, Refused) else Refused(str(error))
+                refused = error if isinstance(error, AllocationError) else AllocationError(str(error))
                 return refused.reason, str(refused)
             finally:
                 self._moved.set()
         return None
 
     @property
-    def _managers(self) -> list[cpus.CpuManager | memory.MemoryManager]:
+    def _managers(self) -> list[cpu_manager.CpuManager | memory_manager.MemoryManager]:
         return [one for one in (self._cpus, self._memory) if one is not None]
 
     def _begin(self, uid: str) -> None:
@@ -168,10 +170,10 @@ class ManagedPlacement(plain.Placement):
     async def _give(self, pod: v1.Pod, reusable: devices.Reusable) -> None:
         """Allocates resources to each container of a pod.
 
-        Raises: Refused, PluginFailed.
+        Raises: AllocationError, PluginFailed.
         """
         whole = self._config.topology_manager_scope == "pod"
-        place = self._merge(self._hints_of_pod(pod)) if whole else hints.UNASKED
+        place = self._merge(self._hints_of_pod(pod)) if whole else topology_hints.UNASKED
         earlier: list[str] = []
         for container in devices.containers_of(pod):
             if not whole:
@@ -180,21 +182,23 @@ class ManagedPlacement(plain.Placement):
             await self._devices.give(pod, container, reusable, place.nodes)
             uid, name = meta.uid_of(pod), container["name"]
             if self._cpus is not None:
-                with metrics.pinning(metrics.CPUS, count := cpus.wanted(pod, container)):
+                with metrics.pinning(metrics.CPUS, count := cpu_manager.exclusive_cpus(pod, container)):
                     self._cpus.give(uid, name, count, place.nodes, lasting=lasting)
             if self._memory is not None:
-                with metrics.pinning(metrics.MEMORY, sizes := memory.wanted(pod, container)):
+                with metrics.pinning(
+                    metrics.MEMORY, sizes := memory_manager.requested_memory(pod, container)
+                ):
                     self._memory.give(uid, name, sizes, place, earlier, lasting=lasting)
             if not lasting:
                 earlier.append(name)
 
-    def _merge(self, given: Iterator[hints.Hints]) -> hints.Hint:
+    def _merge(self, given: Iterator[topology_hints.Hints]) -> topology_hints.Hint:
         """Merges hints, and rejects an alignment that the policy does not admit.
 
-        Raises: Refused.
+        Raises: AllocationError.
         """
         if self._merger is None:
-            return hints.UNASKED
+            return topology_hints.UNASKED
         place, good = self._merger.merge(given)
         if not good:
             raise _MISALIGNED
@@ -202,19 +206,21 @@ class ManagedPlacement(plain.Placement):
 
     def _hints(
         self, pod: v1.Pod, container: v1.Container, reusable: devices.Reusable
-    ) -> Iterator[hints.Hints]:
+    ) -> Iterator[topology_hints.Hints]:
         yield device_hints.of(self._devices, self._devices.wanted(container), reusable, self._machine.nodes)
         if self._cpus is not None:
-            yield self._cpus.hints(cpus.wanted(pod, container))
+            yield self._cpus.hints(cpu_manager.exclusive_cpus(pod, container))
         if self._memory is not None:
-            yield self._memory.hints(memory.wanted(pod, container))
+            yield self._memory.hints(memory_manager.requested_memory(pod, container))
 
-    def _hints_of_pod(self, pod: v1.Pod) -> Iterator[hints.Hints]:
-        yield device_hints.of(self._devices, device_hints.wanted(self._devices, pod), {}, self._machine.nodes)
+    def _hints_of_pod(self, pod: v1.Pod) -> Iterator[topology_hints.Hints]:
+        yield device_hints.of(
+            self._devices, device_hints.pod_device_requests(self._devices, pod), {}, self._machine.nodes
+        )
         if self._cpus is not None:
-            yield self._cpus.hints(cpus.wanted_by_pod(pod))
+            yield self._cpus.hints(cpu_manager.pod_exclusive_cpus(pod))
         if self._memory is not None:
-            yield self._memory.hints(memory.wanted_by_pod(pod))
+            yield self._memory.hints(memory_manager.pod_requested_memory(pod))
 
     # ---- containers
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from control_plane.api import quantity
 from control_plane.node.kubelet.config import KubeletConfiguration
-from control_plane.node.kubelet.managers import hints, memory
+from control_plane.node.kubelet.managers import memory_manager, topology_hints
 from control_plane.node.kubelet.managers.topology import Topology
 
 _CPUS: Final = (
@@ -55,7 +55,7 @@ def of_cpus(given: Mapping[str, str]) -> frozenset[str]:
     return on
 
 
-def merger(config: KubeletConfiguration, machine: Topology) -> hints.Merger | None:
+def merger(config: KubeletConfiguration, machine: Topology) -> topology_hints.Merger | None:
     """Builds the hint merger, or returns None for the Topology Manager policy ``none``.
 
     Raises: ValueError.
@@ -76,12 +76,12 @@ def merger(config: KubeletConfiguration, machine: Topology) -> hints.Merger | No
             raise ValueError(f'unknown Topology Manager Policy option: "{name}"')
     if len(machine.nodes) > most:
         raise ValueError(f"unsupported on machines with more than {most} NUMA Nodes")
-    return hints.Merger(machine, config.topology_manager_policy, closest=closest)
+    return topology_hints.Merger(machine, config.topology_manager_policy, closest=closest)
 
 
 def reserved_memory(
     config: KubeletConfiguration, machine: Topology, reserved: Mapping[str, str]
-) -> memory.Reserved:
+) -> memory_manager.Reserved:
     """Parses reservedMemory, whose sum over all NUMA nodes must equal ``reserved``.
 
     Raises: ValueError.

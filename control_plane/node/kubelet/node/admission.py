@@ -59,7 +59,7 @@ def check(
     )
 
 
-def lacking(pod: v1.Pod, *, strict_groups: bool, apparmor: bool) -> Rejection | None:
+def check_security_support(pod: v1.Pod, *, strict_groups: bool, apparmor: bool) -> Rejection | None:
     """Rejects a pod whose security settings the runtime or kernel would silently ignore."""
     context = pod_util.spec_of(pod).get("securityContext") or {}
     if context.get("supplementalGroupsPolicy") == "Strict" and not strict_groups:
@@ -189,7 +189,7 @@ def _ports(pod: v1.Pod, others: Sequence[v1.Pod]) -> Rejection | None:
 def _host_ports(pod: v1.Pod) -> set[tuple[str, str, int]]:
     return {
         (port.get("protocol") or "TCP", port.get("hostIP") or "0.0.0.0", port["hostPort"])
-        for container in pod_util.lasting_containers(pod)
+        for container in pod_util.long_running_containers(pod)
         for port in container.get("ports") or ()
         if port.get("hostPort")
     }

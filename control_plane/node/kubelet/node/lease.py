@@ -21,7 +21,7 @@ _FIRST_RETRY = 0.2
 _MAX_RETRY = 7.0
 
 
-class LeaseKeeper:
+class LeaseController:
     """Renews the Lease every quarter of its duration. ``node_uid`` returns the owner's UID once known."""
 
     def __init__(

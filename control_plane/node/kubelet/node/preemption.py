@@ -44,7 +44,7 @@ def victims(pod: v1.Pod, others: Sequence[v1.Pod], short: Amounts) -> list[v1.Po
 
     Raises: NoVictims.
     """
-    weaker = [other for other in others if _may_end_for(pod, other)]
+    weaker = [other for other in others if _can_preempt(pod, other)]
     if left := _after(short, weaker):
         raise NoVictims(f"no set of running pods found to reclaim resources: {', '.join(left)}")
     chosen: list[v1.Pod] = []
@@ -56,7 +56,7 @@ def victims(pod: v1.Pod, others: Sequence[v1.Pod], short: Amounts) -> list[v1.Po
     return chosen
 
 
-def _may_end_for(pod: v1.Pod, other: v1.Pod) -> bool:
+def _can_preempt(pod: v1.Pod, other: v1.Pod) -> bool:
     if not pod_util.is_critical(other):
         return True
     mine, its = (pod_util.spec_of(one).get("priority") for one in (pod, other))

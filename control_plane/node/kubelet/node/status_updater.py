@@ -35,7 +35,7 @@ _EVENTS: Final = {
 }
 
 
-class NodeKeeper:
+class NodeStatusUpdater:
     """Registers the Node and patches its status.
 
     ``compute`` collects the inputs, and setting ``changed`` triggers an update. ``provided_ips`` are the
@@ -180,14 +180,14 @@ class NodeKeeper:
         answer: v1.Node = await self._client.patch(
             resources.NODES, self._name, {"status": patch}, patch_type=rest.STRATEGIC, subresource="status"
         )
-        for event in news(self._name, self._sent, fresh):
+        for event in transition_events(self._name, self._sent, fresh):
             self._record(*event)
         del fresh["conditions"]
         self._sent = {**(answer.get("status") or {}), **fresh}
         self._sent_at = now
 
 
-def news(name: str, before: v1.NodeStatus, now: v1.NodeStatus) -> list[tuple[str, str, str]]:
+def transition_events(name: str, before: v1.NodeStatus, now: v1.NodeStatus) -> list[tuple[str, str, str]]:
     """Returns events (type, reason, message) for the changes between two statuses."""
     found = []
     boot_id, known = now["nodeInfo"]["bootID"], (before.get("nodeInfo") or {}).get("bootID")

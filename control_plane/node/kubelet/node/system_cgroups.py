@@ -27,7 +27,7 @@ _V1_CONTROLLERS: Final = ("cpu", "cpuacct", "memory", "pids", "devices")
 _PROCESSES: Final = "cgroup.procs"
 
 
-class OwnCgroups:
+class SystemCgroups:
     """Keeps processes in the ``kubelet`` and ``system`` cgroups. An empty path disables either."""
 
     def __init__(

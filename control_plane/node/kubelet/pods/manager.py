@@ -23,7 +23,7 @@ from control_plane.node.kubelet.pods.mirror import MirrorClient
 from control_plane.node.kubelet.pods.services import PodServices
 from control_plane.node.kubelet.pods.worker import PodWorker
 from control_plane.node.kubelet.pods.workers import PodWorkers
-from control_plane.node.kubelet.resource_claims.driver import ClaimFault
+from control_plane.node.kubelet.resource_claims.driver import ClaimError
 from control_plane.node.kubelet.runtime import cgroups
 from control_plane.node.kubelet.volumes.payload import VolumeError
 
@@ -213,7 +213,7 @@ class PodManager:
         for uid in filter(self._is_orphan, services.claims.pods()):
             try:
                 await services.claims.release(uid)
-            except ClaimFault as error:
+            except ClaimError as error:
                 log.info("orphaned pod %s: its ResourceClaims are not unprepared yet: %s", uid, error)
         for uid in services.volumes.pods_on_disk():
             if self._is_orphan(uid):

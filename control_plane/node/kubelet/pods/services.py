@@ -24,9 +24,10 @@ from control_plane.node.kubelet.devices.placement import Placement
 from control_plane.node.kubelet.node import admission
 from control_plane.node.kubelet.pods.references import References
 from control_plane.node.kubelet.probes.manager import ProbeManager
-from control_plane.node.kubelet.resource_claims.driver import ClaimFault
+from control_plane.node.kubelet.resource_claims.driver import ClaimError
 from control_plane.node.kubelet.resource_claims.manager import ClaimManager
-from control_plane.node.kubelet.runtime import cache, cgroups, containers, dns, log_files, manager, translate
+from control_plane.node.kubelet.runtime import cgroups, containers, dns, log_files, manager, translate
+from control_plane.node.kubelet.runtime import pleg as cache
 from control_plane.node.kubelet.status.manager import StatusManager
 from control_plane.node.kubelet.tracing import Spans
 from control_plane.node.kubelet.volumes import manager as volume_manager
@@ -127,7 +128,7 @@ class PodServices:
         """
         try:
             await self.claims.prepare(pod)
-        except ClaimFault as error:
+        except ClaimError as error:
             text = f"Failed to prepare dynamic resources: {error}"
             raise SyncFailed("FailedPrepareDynamicResources", text) from error
         uid, handler = meta.uid_of(pod), self._handler(pod)
@@ -190,7 +191,7 @@ class PodServices:
         try:
             if not self._handlers().get(handler, _NO_FEATURES).user_namespaces:
                 who = f'RuntimeClass handler "{handler}"' if handler else "runtime"
-                raise user_namespaces.UsersFault(
+                raise user_namespaces.UserNamespaceError(
                     f"can't set `spec.hostUsers: false`, {who} does not support user namespaces"
                 )
             if self._users is None:
@@ -200,7 +201,7 @@ class PodServices:
                     self._config.max_pods,
                 )
             return await self._users.of(meta.uid_of(pod))
-        except user_namespaces.UsersFault as error:
+        except user_namespaces.UserNamespaceError as error:
             raise SyncFailed("FailedCreatePodSandBox", f"Failed to create pod sandbox: {error}") from error
 
     def _host_resolver(self) -> dns.Resolver:
@@ -241,7 +242,7 @@ class PodServices:
 
         limits = limits_of(pod)
         if before is not None:
-            limits = node_resources.room_for(limits, limits_of(before))
+            limits = node_resources.max_limits(limits, limits_of(before))
         if self._node.tiered_memory:
             from control_plane.node.kubelet import memory_qos
 

@@ -22,7 +22,7 @@ import yaml
 from control_plane.api import codec, errors, meta, v1
 from control_plane.component_base import inotify
 from control_plane.node.kubelet import pod_util
-from control_plane.node.kubelet.pods import static_rules
+from control_plane.node.kubelet.pods import static_validation
 from control_plane.node.kubelet.volumes import payload
 
 log = logging.getLogger(__name__)
@@ -123,7 +123,7 @@ def pod_of(document: Any, source: str, node_name: str, kind: str = "file") -> v1
         "spec": spec,
         "status": {"phase": "Pending"},
     }
-    if faults := static_rules.faults(made):
+    if faults := static_validation.validation_errors(made):
         raise ManifestError(f"invalid pod: {', '.join(map(str, faults))}")
     return made
 

@@ -17,11 +17,11 @@ from typing import Any, Final
 
 from control_plane.api import errors, meta, v1
 from control_plane.client import rest
-from control_plane.node.kubelet import metrics, objects, pod_actions, pod_util
+from control_plane.node.kubelet import metrics, object_cache, pod_actions, pod_util
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.pods import allocation
 from control_plane.node.kubelet.pods.services import PodServices, SyncFailed
-from control_plane.node.kubelet.resource_claims.driver import ClaimFault
+from control_plane.node.kubelet.resource_claims.driver import ClaimError
 from control_plane.node.kubelet.runtime import cgroups, containers, manager
 from control_plane.node.kubelet.status import facts, generate
 from control_plane.node.kubelet.volumes.manager import MountFailed
@@ -180,7 +180,7 @@ class PodWorker:
             try:
                 await work()
                 return
-            except (client.RuntimeCallError, cgroups.CgroupError, VolumeError, ClaimFault, OSError) as error:
+            except (client.RuntimeCallError, cgroups.CgroupError, VolumeError, ClaimError, OSError) as error:
                 log.warning("%s: cannot clean up: %s", pod_util.display(self.pod), error)
             except Exception:
                 log.exception("%s: unexpected failure while cleaning up", pod_util.display(self.pod))
@@ -201,7 +201,7 @@ class PodWorker:
                 services.record(self.pod, "Warning", error.reason, str(error), "")
             log.info("%s: %s", pod_util.display(self.pod), error)
             retry = self._next_retry()
-        except (MountFailed, cgroups.CgroupError, manager.SandboxFault, objects.CacheTimeout) as error:
+        except (MountFailed, cgroups.CgroupError, manager.SandboxError, object_cache.CacheTimeout) as error:
             reason = "FailedMount" if isinstance(error, MountFailed) else ""
             if isinstance(error, cgroups.CgroupError):
                 reason = "FailedCreatePodContainer"
@@ -288,7 +288,7 @@ class PodWorker:
         """Returns the context for starting containers, or the error. Running containers do not need it."""
         try:
             context = await self._services.gather_context(pod, self._given.before(pod))
-        except (MountFailed, SyncFailed, objects.CacheTimeout, cgroups.CgroupError) as error:
+        except (MountFailed, SyncFailed, object_cache.CacheTimeout, cgroups.CgroupError) as error:
             return None, error
         await self._save_allocation()
         return context, None
@@ -323,7 +323,7 @@ class PodWorker:
         for container_id, container in in_place.items():
             try:
                 await self._services.runtime.resize(pod, container, container_id)
-            except (client.RuntimeCallError, manager.ResizeRefused) as error:
+            except (client.RuntimeCallError, manager.ResizeRejected) as error:
                 self._given.error = str(error)
                 self._services.record(pod, "Warning", "ResizeError", f"Pod resize error: {error}", "")
             else:

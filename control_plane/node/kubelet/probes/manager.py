@@ -105,7 +105,7 @@ class ProbeManager:
         uid = meta.uid_of(pod)
         running = {found.name: found for found in status.containers if found.state is state.State.RUNNING}
         wanted: dict[Key, tuple[v1.Container, state.ContainerStatus]] = {}
-        for container in pod_util.lasting_containers(pod):
+        for container in pod_util.long_running_containers(pod):
             found = running.get(container["name"])
             if found is None:
                 continue

@@ -25,7 +25,7 @@ _TIMEOUT: Final = 45.0
 _Answer = TypeVar("_Answer", bound=Message)
 
 
-class ClaimFault(Exception):
+class ClaimError(Exception):
     """A ResourceClaim could not be prepared or unprepared."""
 
 
@@ -55,9 +55,9 @@ class Driver:
         answer = await self._ask("NodePrepareResources", request, dra.NodePrepareResourcesResponse)
         answers = answer.claims
         if uid not in answers:
-            raise ClaimFault("NodePrepareResources skipped 1 ResourceClaims")
+            raise ClaimError("NodePrepareResources skipped 1 ResourceClaims")
         if answers[uid].error:
-            raise ClaimFault(f"NodePrepareResources failed for ResourceClaim {name}: {answers[uid].error}")
+            raise ClaimError(f"NodePrepareResources failed for ResourceClaim {name}: {answers[uid].error}")
         return list(answers[uid].devices)
 
     async def unprepare(self, namespace: str, name: str, uid: str) -> None:
@@ -66,9 +66,9 @@ class Driver:
         answer = await self._ask("NodeUnprepareResources", request, dra.NodeUnprepareResourcesResponse)
         answers = answer.claims
         if uid not in answers:
-            raise ClaimFault("NodeUnprepareResources skipped 1 ResourceClaims")
+            raise ClaimError("NodeUnprepareResources skipped 1 ResourceClaims")
         if answers[uid].error:
-            raise ClaimFault(f"NodeUnprepareResources failed for ResourceClaim {name}: {answers[uid].error}")
+            raise ClaimError(f"NodeUnprepareResources failed for ResourceClaim {name}: {answers[uid].error}")
 
     async def _ask(self, method: str, request: Message, answer: type[_Answer]) -> _Answer:
         started, code = time.perf_counter(), Code.OK
@@ -77,7 +77,7 @@ class Driver:
             return messages.decode(answer, data)
         except RpcError as error:
             code = error.code
-            raise ClaimFault(f"{method} of the driver {self.name}: {error.told}") from error
+            raise ClaimError(f"{method} of the driver {self.name}: {error.told}") from error
         finally:
             seconds = time.perf_counter() - started
             metrics.CLAIM_CALLS.labels(self.name, self._service + method, code.name).observe(seconds)

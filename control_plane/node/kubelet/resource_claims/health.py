@@ -26,7 +26,7 @@ _SILENCE_SECONDS: Final = 30
 _LONGEST_MESSAGE: Final = 1024
 
 
-class _Told(msgspec.Struct):
+class _HealthReport(msgspec.Struct):
     """A health report that expires at ``until``."""
 
     state: str
@@ -40,7 +40,7 @@ class Health:
     def __init__(self, service: str, clock: Clock, changed: Callable[[set[tuple[str, str]]], None]) -> None:
         self._method = f"/{service}/NodeWatchResources"
         self._clock, self._changed = clock, changed
-        self._devices: dict[tuple[str, str], _Told] = {}
+        self._devices: dict[tuple[str, str], _HealthReport] = {}
 
     def of(self, pool: str, device: str) -> v1.ResourceHealth:
         """Returns a device's health for the pod status."""
@@ -71,7 +71,9 @@ class Health:
             key = (one.device.pool_name, one.device.device_name)
             seconds = one.health_check_timeout_seconds
             state = _STATES.get(one.health, "Unknown")
-            told = _Told(state, _cut(one.message), now + (seconds if seconds > 0 else _SILENCE_SECONDS))
+            told = _HealthReport(
+                state, _cut(one.message), now + (seconds if seconds > 0 else _SILENCE_SECONDS)
+            )
             before, self._devices[key] = self._devices.get(key), told
             if before is None or (before.state, before.message) != (told.state, told.message):
                 different.add(key)

@@ -23,7 +23,7 @@ from control_plane.component_base import tasks
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
 from control_plane.node.kubelet import metrics, pod_util
-from control_plane.node.kubelet.resource_claims.driver import VERSIONS, ClaimFault, Driver, drivers_of
+from control_plane.node.kubelet.resource_claims.driver import VERSIONS, ClaimError, Driver, drivers_of
 from control_plane.node.kubelet.volumes.csi.registration import RegistrationFailed
 
 if TYPE_CHECKING:
@@ -201,7 +201,7 @@ class ClaimManager:
     async def prepare(self, pod: v1.Pod) -> None:
         """Prepares all of a pod's ResourceClaims.
 
-        Raises: ClaimFault.
+        Raises: ClaimError.
         """
         if not resource_claims.entries(pod) and not resource_claims.extended_claim_name(pod):
             return
@@ -225,7 +225,7 @@ class ClaimManager:
         if name == "":
             return
         if name is None:
-            raise ClaimFault(f"the ResourceClaim for {entry['name']} is not created yet")
+            raise ClaimError(f"the ResourceClaim for {entry['name']} is not created yet")
         claim = await self._allocated(pod, entry, name)
         uid, drivers = meta.uid_of(claim), tuple(drivers_of(claim))
         async with self._locks.setdefault(uid, asyncio.Lock()):
@@ -251,15 +251,15 @@ class ClaimManager:
 
     async def _allocated(self, pod: v1.Pod, entry: v1.PodResourceClaim, name: str) -> meta.Object:
         if self._api is None:
-            raise ClaimFault("no API server is configured")
+            raise ClaimError("no API server is configured")
         try:
             claim = await self._api.get(RESOURCE_CLAIMS, name, meta.namespace_of(pod))
         except (errors.StatusError, rest.Unavailable) as error:
-            raise ClaimFault(f"failed to fetch ResourceClaim {name}: {error}") from error
+            raise ClaimError(f"failed to fetch ResourceClaim {name}: {error}") from error
         if problem := resource_claims.ownership_problem(pod, entry, claim):
-            raise ClaimFault(problem)
+            raise ClaimError(problem)
         if not resource_claims.is_reserved_for(pod, claim):
-            raise ClaimFault(
+            raise ClaimError(
                 f"pod {meta.name_of(pod)} ({meta.uid_of(pod)}) is not allowed to use ResourceClaim {name} "
                 f"({meta.uid_of(claim)})"
             )
@@ -270,9 +270,9 @@ class ClaimManager:
         if driver is not None:
             return driver
         if name not in self._drivers:
-            raise ClaimFault(f"DRA driver {name} is not registered")
+            raise ClaimError(f"DRA driver {name} is not registered")
         sockets = ", ".join(one.socket for one in self._drivers[name])
-        raise ClaimFault(f"DRA driver {name} does not accept connections at {sockets}")
+        raise ClaimError(f"DRA driver {name} does not accept connections at {sockets}")
 
     def _to_unprepare(self, claim: Claim) -> Sequence[str]:
         """Returns the drivers that may have seen the ResourceClaim. Others must not block pod deletion."""
@@ -283,7 +283,7 @@ class ClaimManager:
     async def release(self, pod: str) -> None:
         """Unprepares the ResourceClaims whose last user is the pod with this UID.
 
-        Raises: ClaimFault.
+        Raises: ClaimError.
         """
         if pod in self.pods():
             with metrics.claim_operation("UnprepareResources"):
@@ -374,12 +374,12 @@ class ClaimManager:
     def _save(self) -> None:
         """Writes the checkpoint and updates the metrics.
 
-        Raises: ClaimFault.
+        Raises: ClaimError.
         """
         try:
             atomic_write.write(self._path, msgspec.json.encode(self._claims))
         except OSError as error:
-            raise ClaimFault(f"cannot checkpoint the prepared ResourceClaims: {error}") from error
+            raise ClaimError(f"cannot checkpoint the prepared ResourceClaims: {error}") from error
         metrics.CLAIMS.clear()
         used = Counter(driver for claim in self._claims.values() for driver in claim.drivers)
         for name, count in {**used, "<any>": len(self._claims)}.items():

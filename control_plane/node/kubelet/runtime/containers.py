@@ -26,12 +26,12 @@ from control_plane.node.kubelet.devices import manager as devices
 from control_plane.node.kubelet.devices import placement, plugin
 from control_plane.node.kubelet.resource_claims import manager as claims
 from control_plane.node.kubelet.runtime import (
-    cache,
     dns,
     handlers,
     image_volumes,
     images,
     log_files,
+    pleg,
     translate,
 )
 from control_plane.node.kubelet.volumes import env_file, payload, sub_path
@@ -50,7 +50,7 @@ Record = Callable[[v1.Pod, str, str, str, str], None]
 """(pod, event type, reason, message, field path)"""
 
 
-class ContainerFault(Exception):
+class ContainerStartError(Exception):
     """A container failed to start. ``reason`` goes into its status, and ``retry_after`` is in seconds."""
 
     def __init__(self, reason: str, message: str, retry_after: float = 0.0) -> None:
@@ -81,7 +81,7 @@ class ContainerRunner:
     def __init__(
         self,
         runtime: client.RuntimeClient,
-        status: cache.RuntimeCache,
+        status: pleg.RuntimeCache,
         image_manager: images.ImageManager,
         actions: handlers.ActionRunner,
         node: translate.Node,
@@ -116,7 +116,7 @@ class ContainerRunner:
     ) -> None:
         """Creates and starts a container.
 
-        Raises: ContainerFault.
+        Raises: ContainerStartError.
         """
         spec = pod_util.find_container(pod, name)
         if spec is None:
@@ -135,12 +135,12 @@ class ContainerRunner:
                 self._images, pod, spec, context.volumes, pulls, sandbox, context.runtime_handler, record
             )
             image = await self._images.ensure(pod, spec, pulls, sandbox, record)
-        except images.ImageFault as error:
+        except images.ImageError as error:
             if error.reason != "ImagePullBackOff":
                 record("Warning", "Failed", f"Error: {error.reason}")
             else:
                 record("Warning", "Failed", "Error: ImagePullBackOff")
-            raise ContainerFault(error.reason, str(error), error.retry_after or 10.0) from error
+            raise ContainerStartError(error.reason, str(error), error.retry_after or 10.0) from error
         logs = os.path.join(translate.log_directory(pod, self._node.log_root), name)
         attempt = log_files.next_attempt(logs) if before is None else before.restart_count + 1
         try:
@@ -148,15 +148,15 @@ class ContainerRunner:
             access = await self._devices.access(pod, name)
             config = await self._container_config(pod, spec, image, mounted, attempt, context, access)
         except (
-            environment.EnvironmentFault,
+            environment.ContainerEnvError,
             pod_util.TooLarge,
-            translate.ConfigFault,
+            translate.ContainerConfigError,
             payload.VolumeError,
             plugin.PluginFailed,
             OSError,
         ) as error:
             record("Warning", "Failed", f"Error: {error}")
-            raise ContainerFault("CreateContainerConfigError", str(error), 10.0) from error
+            raise ContainerStartError("CreateContainerConfigError", str(error), 10.0) from error
         container_id = await tasks.shielded(
             self._bring_up(uid, sandbox_id, config, sandbox, record), STARTING_SECONDS
         )
@@ -175,14 +175,14 @@ class ContainerRunner:
             container_id = await self._runtime.create_container(sandbox_id, config, sandbox)
         except client.RuntimeCallError as error:
             record("Warning", "Failed", f"Error: {error.details}")
-            raise ContainerFault("CreateContainerError", error.details, 10.0) from error
+            raise ContainerStartError("CreateContainerError", error.details, 10.0) from error
         record("Normal", "Created", "Container created")
         try:
             await self._runtime.start_container(container_id)
         except client.RuntimeCallError as error:
             record("Warning", "Failed", f"Error: {error.details}")
             await self._cache.container_changed(uid, container_id, sandbox_id)
-            raise ContainerFault("RunContainerError", error.details) from error
+            raise ContainerStartError("RunContainerError", error.details) from error
         record("Normal", "Started", "Container started")
         await self._cache.container_changed(uid, container_id, sandbox_id)
         return container_id
@@ -192,7 +192,7 @@ class ContainerRunner:
     ) -> None:
         """Blocks the start of a container that is in CrashLoopBackOff.
 
-        Raises: ContainerFault.
+        Raises: ContainerStartError.
         """
         name = spec["name"]
         if wait := self._backoff.check(meta.uid_of(pod), before, self._clock.now().timestamp()):
@@ -204,7 +204,7 @@ class ContainerRunner:
                 path,
             )
             text = pod_util.back_off_text(pod, name, wait.delay)
-            raise ContainerFault("CrashLoopBackOff", text, wait.remaining)
+            raise ContainerStartError("CrashLoopBackOff", text, wait.remaining)
 
     async def _container_config(
         self,
@@ -214,7 +214,7 @@ class ContainerRunner:
         mounted: Mapping[str, cri.ImageSpec],
         attempt: int,
         context: PodContext,
-        access: devices.Access,
+        access: devices.DeviceRunOptions,
     ) -> cri.ContainerConfig:
         def lookup(kind: str, name: str) -> meta.Object | None:
             return context.lookup.get((kind, name))
@@ -222,7 +222,7 @@ class ContainerRunner:
         def file_value(volume: str, path: str, key: str) -> str:
             if volume not in context.volumes:
                 text = f'cannot find the volume "{volume}" referenced by FileKeyRef'
-                raise environment.EnvironmentFault(text)
+                raise environment.ContainerEnvError(text)
             return env_file.read(context.volumes[volume].path, path, key)
 
         made = environment.make(pod, spec, context.facts, context.services, lookup, file_value)
@@ -330,7 +330,7 @@ class ContainerRunner:
             status = self._cache.get(meta.uid_of(pod)).find(spec["name"])
             if status is not None:
                 await self.kill(pod, status, "FailedPostStartHook")
-            raise ContainerFault("PostStartHookError", f"PostStartHook failed: {error}") from error
+            raise ContainerStartError("PostStartHookError", f"PostStartHook failed: {error}") from error
 
     # ---- stopping
     async def kill_planned(self, pod: v1.Pod, kill: pod_actions.Kill) -> None:

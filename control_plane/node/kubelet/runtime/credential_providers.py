@@ -106,9 +106,9 @@ class CredentialProviders:
     ) -> None:
         self._plugins = [_Plugin(provider, folder, clock, accounts) for provider in providers]
 
-    async def logins(self, pod: v1.Pod, image: str) -> Sequence[keyring.Login]:
+    async def logins(self, pod: v1.Pod, image: str) -> Sequence[keyring.RegistryCredentials]:
         """Returns the credentials for a fully qualified image name."""
-        found: list[keyring.Login] = []
+        found: list[keyring.RegistryCredentials] = []
         for plugin in self._plugins:
             found += await plugin.logins(pod, image)
         return found
@@ -125,7 +125,7 @@ class _Plugin:
             weakref.WeakValueDictionary()
         )
 
-    async def logins(self, pod: v1.Pod, image: str) -> Sequence[keyring.Login]:
+    async def logins(self, pod: v1.Pod, image: str) -> Sequence[keyring.RegistryCredentials]:
         if not any(keyring.covers(pattern, image) for pattern in self._provider.match_images):
             return ()
         try:

@@ -28,7 +28,7 @@ Record = Callable[[str, str, str], None]
 """(event type, reason, message)"""
 
 
-class ImageFault(Exception):
+class ImageError(Exception):
     """An image is unavailable. ``reason``, such as ErrImagePull, appears in the pod's status."""
 
     def __init__(self, reason: str, message: str, retry_after: float = 0.0) -> None:
@@ -40,11 +40,11 @@ class ImageFault(Exception):
 def with_default_tag(image: str) -> str:
     """Validates an image reference and adds the default tag if needed.
 
-    Raises: ImageFault with the reason InvalidImageName.
+    Raises: ImageError with the reason InvalidImageName.
     """
     if len(image) > limits.IMAGE_REFERENCE_LENGTH or not _REFERENCE.match(image):
         image = image[: limits.IMAGE_REFERENCE_LENGTH]
-        raise ImageFault(
+        raise ImageError(
             "InvalidImageName",
             f'Failed to apply default image tag "{image}": couldn\'t parse image name "{image}": '
             "invalid reference format",
@@ -95,18 +95,18 @@ class ImageManager:
         """The image, pulled if the policy asks for it.
 
         Raises:
-            ImageFault: with the reason for the container's status.
+            ImageError: with the reason for the container's status.
         """
         named = container["image"]
         try:
             image = with_default_tag(named)
-        except ImageFault as error:
+        except ImageError as error:
             record("Warning", "InspectFailed", str(error))
             raise
         policy = default_policy(container)
-        known: list[Sequence[keyring.Login]] = []
+        known: list[Sequence[keyring.RegistryCredentials]] = []
 
-        async def logins() -> Sequence[keyring.Login]:
+        async def logins() -> Sequence[keyring.RegistryCredentials]:
             if not known:
                 known.append(await self._keyring.logins(pod, image, secrets))
             return known[0]
@@ -120,14 +120,14 @@ class ImageManager:
             # An unauthorized pod gets the same message, so that it cannot discover the node's images.
             message = f'Container image "{named}" is not present with pull policy of Never'
             record("Warning", "ErrImageNeverPull", message)
-            raise ImageFault("ErrImageNeverPull", message)
+            raise ImageError("ErrImageNeverPull", message)
         key = f"{meta.uid_of(pod)}_{image}"
         wait = self._wait(key)
         if wait > 0:
             record("Normal", "BackOff", f'Back-off pulling image "{named}"')
             previous = self._errors.get(key, "")
             detail = f": ErrImagePull: {previous}" if previous else ""
-            raise ImageFault("ImagePullBackOff", f'Back-off pulling image "{named}"{detail}', wait)
+            raise ImageError("ImagePullBackOff", f'Back-off pulling image "{named}"{detail}', wait)
         return await self._pull(named, image, key, await logins(), sandbox, record)
 
     async def _inspect(self, image: str, record: Record) -> cri.Image | None:
@@ -136,7 +136,7 @@ class ImageManager:
         except client.RuntimeCallError as error:
             message = f'Failed to inspect image "{image}": {error}'
             record("Warning", "InspectFailed", message)
-            raise ImageFault("ImageInspectError", message) from error
+            raise ImageError("ImageInspectError", message) from error
 
     def _wait(self, key: str) -> float:
         failed = self._failed_at.get(key)
@@ -147,7 +147,7 @@ class ImageManager:
         named: str,
         image: str,
         key: str,
-        logins: Sequence[keyring.Login],
+        logins: Sequence[keyring.RegistryCredentials],
         sandbox: cri.PodSandboxConfig | None,
         record: Record,
     ) -> cri.Image:
@@ -164,7 +164,7 @@ class ImageManager:
             message = f'failed to pull image "{image}": {error}'
             self._errors[key] = message
             record("Warning", "Failed", f'Failed to pull image "{named}": {error}')
-            raise ImageFault("ErrImagePull", message, self._backoff.delay(key)) from error
+            raise ImageError("ErrImagePull", message, self._backoff.delay(key)) from error
         self._failed_at.pop(key, None)
         self._errors.pop(key, None)
         now = self._clock.monotonic()
@@ -177,7 +177,11 @@ class ImageManager:
         return found
 
     async def _pull_and_note(
-        self, named: str, image: str, logins: Sequence[keyring.Login], sandbox: cri.PodSandboxConfig | None
+        self,
+        named: str,
+        image: str,
+        logins: Sequence[keyring.RegistryCredentials],
+        sandbox: cri.PodSandboxConfig | None,
     ) -> cri.Image:
         """Pulls an image and records the credentials used.
 
@@ -198,8 +202,8 @@ class ImageManager:
         return found
 
     async def _pull_with(
-        self, logins: Sequence[keyring.Login], image: str, sandbox: cri.PodSandboxConfig | None
-    ) -> keyring.Login | None:
+        self, logins: Sequence[keyring.RegistryCredentials], image: str, sandbox: cri.PodSandboxConfig | None
+    ) -> keyring.RegistryCredentials | None:
         """Tries each credential, or pulls anonymously. Returns the one that worked or raises the
         last error.
         """

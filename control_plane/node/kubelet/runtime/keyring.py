@@ -40,7 +40,7 @@ class Origin(msgspec.Struct, frozen=True):
     name: str
 
 
-class Login(msgspec.Struct, frozen=True, kw_only=True):
+class RegistryCredentials(msgspec.Struct, frozen=True, kw_only=True):
     """Credentials for a registry. ``origin`` is None if all pods on the node may use them."""
 
     place: str
@@ -79,7 +79,7 @@ def full_name(image: str) -> str:
 
 
 # ---- reading
-def read(entries: Mapping[str, Any], origin: Origin | None = None) -> list[Login]:
+def read(entries: Mapping[str, Any], origin: Origin | None = None) -> list[RegistryCredentials]:
     """Parses the ``auths`` section of a Docker configuration.
 
     Raises: ValueError.
@@ -96,7 +96,7 @@ def read(entries: Mapping[str, Any], origin: Origin | None = None) -> list[Login
         if entry.get("auth"):
             username, password = _decode(entry["auth"])
         found.append(
-            Login(
+            RegistryCredentials(
                 place=place,
                 username=username,
                 password=password,
@@ -129,9 +129,9 @@ def _decode(auth: str) -> tuple[str, str]:
     return username, password
 
 
-def of_secrets(secrets: Iterable[meta.Object]) -> list[Login]:
+def of_secrets(secrets: Iterable[meta.Object]) -> list[RegistryCredentials]:
     """Reads dockerconfigjson and dockercfg Secrets, skipping unreadable ones."""
-    found: list[Login] = []
+    found: list[RegistryCredentials] = []
     for secret in secrets:
         data = secret.get("data") or {}
         name, namespace = meta.name_of(secret), meta.namespace_of(secret)
@@ -146,7 +146,7 @@ def of_secrets(secrets: Iterable[meta.Object]) -> list[Login]:
     return found
 
 
-def _document(content: bytes, in_auths: bool, origin: Origin | None = None) -> list[Login]:
+def _document(content: bytes, in_auths: bool, origin: Origin | None = None) -> list[RegistryCredentials]:
     document = json.loads(content)
     entries = document.get("auths") or {} if in_auths and isinstance(document, dict) else document
     if not isinstance(entries, dict):
@@ -154,7 +154,7 @@ def _document(content: bytes, in_auths: bool, origin: Origin | None = None) -> l
     return read(entries, origin)
 
 
-def of_node(root: str) -> list[Login]:
+def of_node(root: str) -> list[RegistryCredentials]:
     """Reads the node-wide credentials. ``root`` is the kubelet's root directory.
 
     Nothing is cached, so a changed file applies to the next pull.
@@ -201,7 +201,7 @@ def _matches_glob(glob: str, label: str) -> bool:
     return label.startswith(first) and label.endswith(parts[-1], position)
 
 
-def find(logins: Iterable[Login], name: str) -> list[Login]:
+def find(logins: Iterable[RegistryCredentials], name: str) -> list[RegistryCredentials]:
     """Returns the credentials that match an image, in the order to try them."""
     ordered = sorted(logins, key=lambda login: login.place, reverse=True)
     found = [login for login in ordered if covers(login.place, name)]
@@ -215,13 +215,15 @@ class Keyring:
 
     def __init__(
         self,
-        node: Callable[[], Sequence[Login]],
-        provided: Callable[[v1.Pod, str], Awaitable[Sequence[Login]]],
+        node: Callable[[], Sequence[RegistryCredentials]],
+        provided: Callable[[v1.Pod, str], Awaitable[Sequence[RegistryCredentials]]],
     ) -> None:
         self._node = node
         self._provided = provided
 
-    async def logins(self, pod: v1.Pod, image: str, secrets: Iterable[meta.Object]) -> Sequence[Login]:
+    async def logins(
+        self, pod: v1.Pod, image: str, secrets: Iterable[meta.Object]
+    ) -> Sequence[RegistryCredentials]:
         """Returns a pod's credentials for an image, in the order to try them."""
         name = repository(image)
         found = find(of_secrets(secrets), name) + find(self._node(), name)

@@ -18,7 +18,7 @@ from control_plane.api import quantity
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
 from control_plane.node.kubelet.cri import client, state
-from control_plane.node.kubelet.runtime import cache
+from control_plane.node.kubelet.runtime import pleg
 
 log = logging.getLogger(__name__)
 
@@ -31,7 +31,7 @@ class LogRotation:
     def __init__(
         self,
         runtime: client.RuntimeClient,
-        status: cache.RuntimeCache,
+        status: pleg.RuntimeCache,
         clock: Clock,
         *,
         max_size: str,

@@ -21,17 +21,17 @@ from control_plane.component_base import tasks
 from control_plane.node.kubelet import pod_actions, pod_util
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.runtime import cache, cgroups, cni_cache, containers, dns, translate
+from control_plane.node.kubelet.runtime import cgroups, cni_cache, containers, dns, pleg, translate
 from control_plane.node.kubelet.volumes import untrusted
 
 log = logging.getLogger(__name__)
 
 
-class SandboxFault(Exception):
+class SandboxError(Exception):
     """The pod sandbox could not be set up."""
 
 
-class ResizeRefused(Exception):
+class ResizeRejected(Exception):
     """A container uses more memory than its new limit."""
 
 
@@ -46,7 +46,7 @@ class Outcome(msgspec.Struct, kw_only=True):
     retry_after: float | None = None
     acted: bool = False
 
-    def fail(self, name: str, fault: containers.ContainerFault) -> None:
+    def fail(self, name: str, fault: containers.ContainerStartError) -> None:
         self.waiting[name] = (fault.reason, str(fault))
         if self.retry_after is None or fault.retry_after < self.retry_after:
             self.retry_after = fault.retry_after
@@ -58,7 +58,7 @@ class RuntimeManager:
     def __init__(
         self,
         runtime: client.RuntimeClient,
-        status: cache.RuntimeCache,
+        status: pleg.RuntimeCache,
         container_runner: containers.ContainerRunner,
         node: translate.Node,
         record: containers.Record,
@@ -78,7 +78,7 @@ class RuntimeManager:
     ) -> Outcome:
         """Applies a plan. Without a ``context``, nothing is started.
 
-        Raises: SandboxFault, RuntimeCallError.
+        Raises: SandboxError, RuntimeCallError.
         """
         uid = meta.uid_of(pod)
         outcome = Outcome(acted=not plan.idle)
@@ -110,7 +110,7 @@ class RuntimeManager:
         for name in (*plan.ephemeral_to_start, *plan.init_to_start, *plan.to_start):
             try:
                 await self._containers.start(pod, name, sandbox_id, config, context)
-            except containers.ContainerFault as fault:
+            except containers.ContainerStartError as fault:
                 outcome.fail(name, fault)
         return outcome
 
@@ -119,7 +119,7 @@ class RuntimeManager:
 
         This happens if the runtime is killed during a start. A replacement would write to the same files.
 
-        Raises: SandboxFault until they have exited.
+        Raises: SandboxError until they have exited.
         """
         uid, name = meta.uid_of(pod), cgroups.pod_name(pod)
         if self._cgroups is None or not self._cgroups.strangers(name, _alive(self._cache.get(uid))):
@@ -128,7 +128,7 @@ class RuntimeManager:
         for place in lost:
             self._cgroups.end(place)
         if lost:
-            raise SandboxFault(f"first stopping what the runtime has lost track of: {', '.join(lost)}")
+            raise SandboxError(f"first stopping what the runtime has lost track of: {', '.join(lost)}")
 
     def _sandbox_config(
         self, pod: v1.Pod, attempt: int, context: containers.PodContext
@@ -137,9 +137,9 @@ class RuntimeManager:
             return translate.sandbox(
                 pod, attempt, context.resolver, context.cgroup_parent, self._node, context.users
             )
-        except translate.ConfigFault as error:
+        except translate.ContainerConfigError as error:
             self._tell_failure(pod, error)
-            raise SandboxFault(str(error)) from error
+            raise SandboxError(str(error)) from error
 
     def _tell_failure(self, pod: v1.Pod, error: Exception) -> None:
         text = f"Failed to create pod sandbox: {error}"
@@ -154,10 +154,10 @@ class RuntimeManager:
             sandbox_id = await tasks.shielded(work, containers.STARTING_SECONDS)
         except client.RuntimeCallError as error:
             self._tell_failure(pod, error)
-            raise SandboxFault(str(error)) from error
+            raise SandboxError(str(error)) from error
         status = await self._cache.sandbox_changed(meta.uid_of(pod), sandbox_id)
         if not status.host_network and not status.ips:
-            raise SandboxFault("the runtime gave the sandbox no address")
+            raise SandboxError("the runtime gave the sandbox no address")
         return sandbox_id
 
     def _write_hosts(self, pod: v1.Pod, context: containers.PodContext) -> None:
@@ -172,12 +172,12 @@ class RuntimeManager:
         try:
             _update_in_place(os.path.join(context.pod_dir, "etc-hosts"), text.encode())
         except OSError as error:
-            raise SandboxFault(f"cannot write the pod's /etc/hosts: {error}") from error
+            raise SandboxError(f"cannot write the pod's /etc/hosts: {error}") from error
 
     async def resize(self, pod: v1.Pod, container: v1.Container, container_id: str) -> None:
         """Updates a running container's resources.
 
-        Raises: ResizeRefused, RuntimeCallError.
+        Raises: ResizeRejected, RuntimeCallError.
         """
         wanted = translate.linux_resources(pod, container, self._node)
         if wanted.memory_limit_in_bytes:
@@ -187,7 +187,7 @@ class RuntimeManager:
                 if stats.attributes.id == container_id and used > wanted.memory_limit_in_bytes:
                     name, limit = container["name"], wanted.memory_limit_in_bytes
                     text = f'memory limit of container "{name}" ({limit}) is below its usage ({used})'
-                    raise ResizeRefused(text)
+                    raise ResizeRejected(text)
         await self._runtime.update_container_resources(container_id, wanted)
 
     async def _reset(self, pod: v1.Pod) -> None:
@@ -197,7 +197,7 @@ class RuntimeManager:
         """
         uid = meta.uid_of(pod)
         status = self._cache.get(uid)
-        askers = pod_actions.restart_askers(pod, status)
+        askers = pod_actions.restart_all_triggers(pod, status)
         kills = (self._containers.kill(pod, found, grace_override=0) for found in status.running)
         await asyncio.gather(*kills)
         ephemeral = {container["name"] for container in pod_util.ephemeral_containers(pod)}

@@ -86,7 +86,7 @@ class ImagePulledRecord(
 _Record = TypeVar("_Record", ImagePullIntent, ImagePulledRecord)
 
 
-def access_of(login: keyring.Login | None) -> Access:
+def access_of(login: keyring.RegistryCredentials | None) -> Access:
     """Returns the access that a successful pull with these credentials proves."""
     if login is None or login.origin is None:
         return Access(node_pods_accessible=True)
@@ -110,7 +110,7 @@ def merge(known: Access, new: Access) -> Access:
     )
 
 
-def _is_as_good(secret: Secret, known: Secret) -> bool:
+def _is_equivalent(secret: Secret, known: Secret) -> bool:
     """Whether these are the same credentials, or the same Secret after a rotation."""
     same = known.credential_hash and known.credential_hash == secret.credential_hash
     return bool(same) or secret.place == known.place
@@ -137,7 +137,7 @@ class PullRecords:
         _write(_path(self._pulling, image), ImagePullIntent("ImagePullIntent", _VERSION, image))
         self._intents[image] += 1
 
-    def end(self, image: str, reference: str = "", login: keyring.Login | None = None) -> None:
+    def end(self, image: str, reference: str = "", login: keyring.RegistryCredentials | None = None) -> None:
         """Records a pull's result. ``reference`` is the image ID, or empty after a failure."""
         if reference:
             try:
@@ -186,7 +186,10 @@ class PullRecords:
 
     # ---- queries
     async def may_use(
-        self, image: str, reference: str, logins: Callable[[], Awaitable[Sequence[keyring.Login]]]
+        self,
+        image: str,
+        reference: str,
+        logins: Callable[[], Awaitable[Sequence[keyring.RegistryCredentials]]],
     ) -> bool:
         """Whether a pod may use a present image. ``logins`` fetches the pod's credentials only if needed."""
         try:
@@ -207,7 +210,7 @@ class PullRecords:
             if set(own.kubernetes_service_accounts) & set(known.kubernetes_service_accounts):
                 return True
             for secret in own.kubernetes_secrets:
-                if any(_is_as_good(secret, other) for other in known.kubernetes_secrets):
+                if any(_is_equivalent(secret, other) for other in known.kubernetes_secrets):
                     if len(known.kubernetes_secrets) < _ENOUGH:
                         with contextlib.suppress(OSError):
                             self._note(image, reference, own)

@@ -48,7 +48,7 @@ _MAX_HOSTNAME: Final = 64
 _SAFE_SECCOMP_ROOT: Final = "seccomp"
 
 
-class ConfigFault(Exception):
+class ContainerConfigError(Exception):
     """The node cannot satisfy the spec. It is reported as CreateContainerConfigError or a sandbox failure."""
 
 
@@ -84,13 +84,13 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
 def check_runtime(runtime: str, since: Mapping[str, tuple[int, int]], what: str) -> None:
     """Requires a minimum runtime version, because older runtimes silently ignore unknown fields.
 
-    Raises: ConfigFault if ``runtime`` is older than its entry in ``since``.
+    Raises: ContainerConfigError if ``runtime`` is older than its entry in ``since``.
     """
     name, _, version = runtime.partition("://")
     numbers = re.match(r"v?(\d+)\.(\d+)", version)
     least = since.get(name)
     if least is not None and numbers is not None and (int(numbers[1]), int(numbers[2])) < least:
-        raise ConfigFault(
+        raise ContainerConfigError(
             f"{what} not supported by the container runtime {name} {version}, "
             f"{least[0]}.{least[1]} or newer is needed"
         )
@@ -110,12 +110,12 @@ def sandbox(
 ) -> cri.PodSandboxConfig:
     """Builds the sandbox configuration. ``users`` is the pod's user namespace, if any.
 
-    Raises: ConfigFault.
+    Raises: ContainerConfigError.
     """
     spec = pod_util.spec_of(pod)
     hostname, _ = dns.hostname_and_domain(pod, node.name, node.cluster_domain)
     if not spec.get("hostNetwork") and len(hostname) > _MAX_HOSTNAME:
-        raise ConfigFault(
+        raise ContainerConfigError(
             f"failed to construct FQDN from pod hostname and cluster domain, FQDN {hostname} is too long "
             f"({_MAX_HOSTNAME} characters is the max, {len(hostname)} characters requested)"
         )
@@ -180,7 +180,7 @@ def _port_mappings(pod: v1.Pod) -> list[cri.PortMapping]:
             host_port=port.get("hostPort") or 0,
             host_ip=port.get("hostIP") or "",
         )
-        for container in pod_util.lasting_containers(pod)
+        for container in pod_util.long_running_containers(pod)
         for port in container.get("ports") or ()
     ]
 
@@ -243,24 +243,24 @@ def effective_context(pod: v1.Pod, container: v1.Container) -> v1.SecurityContex
 def check_non_root(context: v1.SecurityContext, image: cri.Image) -> None:
     """Enforces runAsNonRoot.
 
-    Raises: ConfigFault if the user is root or cannot be verified.
+    Raises: ContainerConfigError if the user is root or cannot be verified.
     Source: pkg/kubelet/kuberuntime/security_context_others.go (verifyRunAsNonRoot).
     """
     if not context.get("runAsNonRoot"):
         return
     if context.get("runAsUser") is not None:
         if int(context["runAsUser"]) == 0:
-            raise ConfigFault("container's runAsUser breaks non-root policy")
+            raise ContainerConfigError("container's runAsUser breaks non-root policy")
         return
     if image.HasField("uid") and image.uid.value == 0:
-        raise ConfigFault("container has runAsNonRoot and image will run as root")
+        raise ContainerConfigError("container has runAsNonRoot and image will run as root")
     if not image.HasField("uid") and image.username:
-        raise ConfigFault(
+        raise ContainerConfigError(
             f"container has runAsNonRoot and image has non-numeric user ({image.username}), "
             "cannot verify user is non-root"
         )
     if not image.HasField("uid"):
-        raise ConfigFault("container has runAsNonRoot and image will run as root")
+        raise ContainerConfigError("container has runAsNonRoot and image will run as root")
 
 
 class Inputs(msgspec.Struct, frozen=True, kw_only=True):
@@ -280,7 +280,7 @@ class Inputs(msgspec.Struct, frozen=True, kw_only=True):
 def container(pod: v1.Pod, spec: v1.Container, given: Inputs, node: Node) -> cri.ContainerConfig:
     """Builds the container configuration.
 
-    Raises: ConfigFault.
+    Raises: ContainerConfigError.
     """
     values = dict(given.environment)
     name = spec["name"]
@@ -440,11 +440,11 @@ def volume_mount(
     ``read_only`` marks a read-only volume, ``recursive`` runtime support for recursive read-only mounts, and
     ``relabel`` requests SELinux relabeling.
 
-    Raises: ConfigFault if a recursive read-only mount is required but unsupported.
+    Raises: ContainerConfigError if a recursive read-only mount is required but unsupported.
     """
     wanted = mount.get("recursiveReadOnly") or "Disabled"
     if wanted == "Enabled" and not recursive:
-        raise ConfigFault("recursive read-only mounts are not supported by the container runtime")
+        raise ContainerConfigError("recursive read-only mounts are not supported by the container runtime")
     return cri.Mount(
         container_path=mount["mountPath"],
         host_path=host_path,

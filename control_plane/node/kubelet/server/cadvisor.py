@@ -15,7 +15,7 @@ from typing import Final
 from control_plane.api import meta, v1
 from control_plane.node.kubelet import machine, pod_util
 from control_plane.node.kubelet.cri import state
-from control_plane.node.kubelet.runtime import cache, cgroups
+from control_plane.node.kubelet.runtime import cgroups, pleg
 from control_plane.node.kubelet.server import kernel_stats
 from control_plane.node.kubelet.server.stats import Usage, line
 
@@ -30,7 +30,7 @@ class Cadvisor:
     def __init__(
         self,
         manager: cgroups.CgroupManager | None,
-        status: cache.RuntimeCache,
+        status: pleg.RuntimeCache,
         facts: machine.Machine,
     ) -> None:
         self._cgroups = manager

@@ -25,7 +25,8 @@ from control_plane.node.kubelet import machine, pod_util
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.options import Options
-from control_plane.node.kubelet.runtime import cache, translate
+from control_plane.node.kubelet.runtime import pleg as cache
+from control_plane.node.kubelet.runtime import translate
 from control_plane.node.kubelet.server import access, cadvisor, logs, stats, system_logs, tls, tunnel
 
 log = logging.getLogger(__name__)

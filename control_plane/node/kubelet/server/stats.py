@@ -21,7 +21,7 @@ from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import local_storage, machine, pod_util, swap
 from control_plane.node.kubelet.cri import client, labels, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.runtime import cache, cgroups
+from control_plane.node.kubelet.runtime import cgroups, pleg
 from control_plane.node.kubelet.server import kernel_stats, system_containers
 
 #: Entries of the CPU time history that are not containers.
@@ -61,7 +61,7 @@ class StatsProvider:
         root_dir: str,
         pods: Callable[[], Sequence[v1.Pod]],
         storage: local_storage.LocalStorage,
-        status: cache.RuntimeCache,
+        status: pleg.RuntimeCache,
         image_fs: str,
         container_fs: str = "",
         claimed: Callable[[str], Sequence[Mapping[str, Any]]],
@@ -306,7 +306,7 @@ def _fs(disk: machine.Disk, now: str) -> dict[str, Any]:
     }
 
 
-def _used(used: local_storage.Used) -> dict[str, int]:
+def _used(used: local_storage.DiskUsage) -> dict[str, int]:
     return {"usedBytes": used.size, "inodesUsed": used.inodes}
 
 

@@ -57,4 +57,4 @@ def restarting(given: Input) -> bool:
         item["type"] == "AllContainersRestarting" and item["status"] == "True"
         for item in given.old.get("conditions") or ()
     )
-    return told or bool(pod_actions.restart_askers(given.pod, given.runtime))
+    return told or bool(pod_actions.restart_all_triggers(given.pod, given.runtime))

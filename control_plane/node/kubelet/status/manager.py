@@ -94,7 +94,7 @@ def _replacing(before: Any, after: Any) -> Any:
     return dict.fromkeys(before) | {key: _replacing(before.get(key), value) for key, value in after.items()}
 
 
-def _count_ends(old: v1.PodStatus, new: v1.PodStatus) -> None:
+def _count_terminations(old: v1.PodStatus, new: v1.PodStatus) -> None:
     """Counts newly terminated containers in the metrics."""
     for kind, field in _CONTAINERS.items():
         before = {one["name"]: one.get("state") or {} for one in old.get(field) or ()}
@@ -194,7 +194,7 @@ class StatusManager:
         entry.pod = pod
         if entry.status == status and not entry.dirty and entry.known is entry.status:
             return
-        _count_ends(entry.status, status)
+        _count_terminations(entry.status, status)
         entry.status = status
         self._kick(entry)
 

@@ -33,7 +33,7 @@ def of(pod: v1.Pod, before: v1.Pod | None, *, running: bool) -> v1.PodStatus:
 
 
 def _is_enforced(pod: v1.Pod, name: str) -> bool:
-    if name in resources.shared_limits(pod):
+    if name in resources.pod_level_limits(pod):
         return True
     everyone = (*pod_util.containers(pod), *pod_util.init_containers(pod))
     return name in ("cpu", "memory") and all(name in resources.container_limits(one) for one in everyone)

@@ -101,7 +101,7 @@ class LocalVolumes:
                 self._record(pod, "Warning", "AlreadyMountedVolume", text, "")
             return
         careful = context.get("fsGroupChangePolicy") == "OnRootMismatch"
-        await asyncio.to_thread(ownership.give_to_group, source, int(group), on_root_mismatch=careful)
+        await asyncio.to_thread(ownership.apply_fs_group, source, int(group), on_root_mismatch=careful)
 
     def _pods_with(self, name: str) -> set[str]:
         with contextlib.suppress(FileNotFoundError):

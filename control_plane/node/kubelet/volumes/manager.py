@@ -352,7 +352,7 @@ class VolumeManager:
         atomic_writer.write(folder, files, None if group is None else int(group))
 
     def _tmpfs_size(self, pod: v1.Pod) -> int:
-        if shared := resources.shared_limits(pod).get("memory"):
+        if shared := resources.pod_level_limits(pod).get("memory"):
             return min(quantity.value(shared), self._memory)
         limits = []
         for container in pod_util.containers(pod):

@@ -19,7 +19,7 @@ _FILE: Final = 0o660
 _FOLDER: Final = _FILE | 0o110 | stat.S_ISGID
 
 
-def give_to_group(path: str, group: int, *, on_root_mismatch: bool = False) -> None:
+def apply_fs_group(path: str, group: int, *, on_root_mismatch: bool = False) -> None:
     """Makes all files owned and writable by ``group``, and makes new files inherit it.
 
     With ``on_root_mismatch``, nothing is done if the top directory already matches. The call blocks while it

@@ -98,7 +98,7 @@ def downward_api(
                 if owner is None:
                     raise VolumeError(f"container {reference.get('containerName')} not found")
                 text = environment.resource_value(owner, reference, facts.allocatable)
-        except environment.EnvironmentFault as error:
+        except environment.ContainerEnvError as error:
             raise VolumeError(str(error)) from error
         files[item["path"]] = File(text.encode(), _mode(item, default_mode))
     return files

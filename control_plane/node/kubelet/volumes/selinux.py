@@ -111,7 +111,7 @@ def labels(context: str, pod: v1.Pod, volume: str) -> tuple[str, ...]:
     return () if found == {""} else tuple(sorted(found))
 
 
-def agree(
+def mount_label(
     wanted: Sequence[str], present: str | None, *, volume: str, plugin: str, modes: Iterable[str]
 ) -> str:
     """Returns the label to mount with. ``present`` is the label of an existing mount.

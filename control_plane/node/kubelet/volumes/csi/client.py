@@ -51,7 +51,7 @@ class DriverError(Exception):
         return self.code in _INFEASIBLE
 
 
-async def _ask(
+async def _unary_call(
     channel: Channel, path: str, request: Message, answer: type[_Answer], timeout: float
 ) -> _Answer:
     try:
@@ -72,14 +72,14 @@ class Registration:
     async def info(self) -> registration.PluginInfo:
         path = "/pluginregistration.Registration/GetInfo"
         request = registration.InfoRequest()
-        return await _ask(self._channel, path, request, registration.PluginInfo, _REGISTRATION_TIMEOUT)
+        return await _unary_call(self._channel, path, request, registration.PluginInfo, _REGISTRATION_TIMEOUT)
 
     async def notify(self, error: str) -> None:
         """Reports the registration result to the plugin. An empty ``error`` means success."""
         path = "/pluginregistration.Registration/NotifyRegistrationStatus"
         request = registration.RegistrationStatus(plugin_registered=not error, error=error)
         answer = registration.RegistrationStatusResponse
-        await _ask(self._channel, path, request, answer, _REGISTRATION_TIMEOUT)
+        await _unary_call(self._channel, path, request, answer, _REGISTRATION_TIMEOUT)
 
 
 class Driver:
@@ -101,7 +101,7 @@ class Driver:
     async def _call(self, method: str, request: Message, answer: type[_Answer]) -> _Answer:
         path, started, code = f"/csi.v1.Node/{method}", time.perf_counter(), Code.OK
         try:
-            return await _ask(self._channel, path, request, answer, TIMEOUT)
+            return await _unary_call(self._channel, path, request, answer, TIMEOUT)
         except DriverError as error:
             code = error.code
             raise

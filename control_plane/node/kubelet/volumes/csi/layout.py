@@ -35,7 +35,7 @@ _PLUGIN = "kubernetes.io/csi"
 _ESCAPED = "kubernetes.io~csi"
 
 
-class Place(msgspec.Struct, frozen=True, kw_only=True):
+class VolumeLocation(msgspec.Struct, frozen=True, kw_only=True):
     """A staged or published volume as recorded on disk.
 
     ``path`` is passed to the driver, ``pod`` is empty for a staged volume, and ``label`` is the SELinux mount
@@ -66,7 +66,7 @@ class Layout:
         self._staged = os.path.join(root, "plugins", _PLUGIN)
         self._devices = os.path.join(self._staged, "volumeDevices")
 
-    def staging(self, source: sources.Source) -> Place:
+    def staging(self, source: sources.Source) -> VolumeLocation:
         """Returns the staging location, which all pods on the node share."""
         if source.block:
             notes = os.path.join(self._devices, source.name, "data")
@@ -74,7 +74,7 @@ class Layout:
         folder = os.path.join(self._staged, source.driver, hashlib.sha256(source.handle.encode()).hexdigest())
         return self._place(source, os.path.join(folder, "globalmount"), folder)
 
-    def target(self, source: sources.Source, uid: str) -> Place:
+    def target(self, source: sources.Source, uid: str) -> VolumeLocation:
         """Returns the publish location for one pod."""
         if source.block:
             notes = os.path.join(self._devices, source.name, "data")
@@ -82,8 +82,8 @@ class Layout:
         folder = os.path.join(self._pod(uid, "volumes"), source.name)
         return self._place(source, os.path.join(folder, "mount"), folder, uid)
 
-    def _place(self, source: sources.Source, path: str, notes: str, pod: str = "") -> Place:
-        return Place(
+    def _place(self, source: sources.Source, path: str, notes: str, pod: str = "") -> VolumeLocation:
+        return VolumeLocation(
             name=source.name,
             driver=source.driver,
             handle=source.handle,
@@ -97,7 +97,7 @@ class Layout:
     def _pod(self, uid: str, kind: str) -> str:
         return os.path.join(self._root, "pods", uid, kind, _ESCAPED)
 
-    def note(self, place: Place) -> None:
+    def note(self, place: VolumeLocation) -> None:
         """Writes the state file and creates the parent directories of the driver's path."""
         os.makedirs(place.notes, mode=0o750, exist_ok=True)
         os.makedirs(os.path.dirname(place.path), mode=0o750, exist_ok=True)
@@ -112,7 +112,7 @@ class Layout:
         }
         atomic_write.write(os.path.join(place.notes, _DATA), json.dumps(data).encode())
 
-    def link_device(self, place: Place) -> str:
+    def link_device(self, place: VolumeLocation) -> str:
         """Creates the pod's symlink to a block device and returns its path."""
         link = os.path.join(self._pod(place.pod, "volumeDevices"), place.name)
         os.makedirs(os.path.dirname(link), mode=0o750, exist_ok=True)
@@ -120,7 +120,7 @@ class Layout:
             os.symlink(place.path, link)
         return link
 
-    def forget(self, place: Place) -> None:
+    def forget(self, place: VolumeLocation) -> None:
         """Removes the directories and state file of an unmounted volume.
 
         Raises: OSError if the path is not empty.
@@ -139,13 +139,13 @@ class Layout:
             _remove(os.path.join(self._devices, "publish", place.name))
             _remove(os.path.dirname(place.notes))
 
-    def published(self, uid: str, *, strict: bool = False) -> list[Place]:
+    def published(self, uid: str, *, strict: bool = False) -> list[VolumeLocation]:
         """A pod's volumes, according to their state files.
 
         A damaged file is logged and skipped; the next mount rewrites it. With ``strict`` it raises
         VolumeError instead while its volume is mounted, because the driver cannot be asked to unpublish it.
         """
-        found: list[Place] = []
+        found: list[VolumeLocation] = []
         folder = self._pod(uid, "volumes")
         for name in _names(folder):
             notes = os.path.join(folder, name)
@@ -161,8 +161,8 @@ class Layout:
             )
         return found
 
-    def staged(self) -> list[Place]:
-        found: list[Place] = []
+    def staged(self) -> list[VolumeLocation]:
+        found: list[VolumeLocation] = []
         for driver in _names(self._staged):
             if driver == "volumeDevices":
                 continue
@@ -176,7 +176,7 @@ class Layout:
 
     def _read(
         self, notes: str, *, path: str, pod: str = "", block: bool = False, strict: bool = False
-    ) -> Iterator[Place]:
+    ) -> Iterator[VolumeLocation]:
         try:
             with open(os.path.join(notes, _DATA), encoding="utf-8") as stream:
                 data = json.load(stream)
@@ -189,7 +189,7 @@ class Layout:
                 raise VolumeError(f"{problem}: unmount {path} to let the pod be deleted") from error
             log.error("%s", problem)
             return
-        yield Place(
+        yield VolumeLocation(
             # Older kubelets omitted these two fields for staged volumes.
             name=data.get("specVolID") or "",
             lifecycle=data.get("volumeLifecycleMode") or sources.PERSISTENT,

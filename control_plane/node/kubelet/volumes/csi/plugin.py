@@ -45,7 +45,7 @@ class CsiPlugin:
         token_manager: tokens.TokenManager,
         on_in_use_change: Callable[[], None],
         expander: expansion.Expander,
-        others: Mapping[str, registration.Other],
+        others: Mapping[str, registration.PluginHandler],
     ) -> None:
         self._cluster = cluster.Cluster(api, node_name, node, drivers, token_manager)
         self._node_info = node_info.NodeInfo(api, node_name)
@@ -91,7 +91,7 @@ class CsiPlugin:
 
     # ---- volumes
     async def mount_inline(self, pod: v1.Pod, name: str, given: v1.CSIVolumeSource) -> volumes.Mount:
-        with _told():
+        with _as_volume_error():
             return await self.volumes.mount(pod, source.of_pod(pod, name, given))
 
     async def mount_claimed(
@@ -104,7 +104,7 @@ class CsiPlugin:
         labels: Sequence[str] = (),
     ) -> volumes.Mount:
         """Mounts a PVC's volume and expands it if due. ``labels`` are the containers' SELinux labels."""
-        with _told():
+        with _as_volume_error():
             mount = await self.volumes.mount(pod, source.of_volume(volume, read_only=read_only), labels)
             target = expansion.Target(
                 mount.source.name,
@@ -120,12 +120,12 @@ class CsiPlugin:
 
         Raises: VolumeError, or OSError if a volume stays mounted.
         """
-        with _told():
+        with _as_volume_error():
             await self.volumes.unmount_pod(uid)
 
     async def usage(self, mount: volumes.Mount) -> Sequence[csi.VolumeUsage]:
         """Returns a volume's byte and inode usage, if the driver reports it."""
-        with _told():
+        with _as_volume_error():
             driver = await self.volumes.driver(mount.source.driver)
             if not await driver.can(volumes.Can.GET_VOLUME_STATS):
                 return ()
@@ -133,7 +133,7 @@ class CsiPlugin:
 
 
 @contextlib.contextmanager
-def _told() -> Iterator[None]:
+def _as_volume_error() -> Iterator[None]:
     try:
         yield
     except client.DriverError as error:

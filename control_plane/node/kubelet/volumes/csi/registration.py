@@ -40,7 +40,7 @@ class RegistrationFailed(Exception):
     """A plugin was rejected. The message is sent to it."""
 
 
-class Told(Protocol):
+class DriverPublisher(Protocol):
     """Publishes the node's drivers to the API server."""
 
     async def install(self, driver: str, info: csi.NodeGetInfoResponse) -> None: ...
@@ -48,7 +48,7 @@ class Told(Protocol):
     async def uninstall(self, driver: str) -> None: ...
 
 
-class Other(Protocol):
+class PluginHandler(Protocol):
     """Handles the registration of a plugin type other than CSI."""
 
     async def register(self, name: str, endpoint: str, versions: Sequence[str]) -> None:
@@ -80,10 +80,10 @@ class Drivers:
     def __init__(
         self,
         root_dir: str,
-        cluster: Told,
+        cluster: DriverPublisher,
         clock: Clock,
         refresh_seconds: Callable[[str], float],
-        others: Mapping[str, Other],
+        others: Mapping[str, PluginHandler],
     ) -> None:
         """Creates the registry. ``others`` holds the handlers for other plugin types.
 

@@ -184,7 +184,7 @@ def pod_attributes(pod: v1.Pod, lifecycle: str) -> dict[str, str]:
     }
 
 
-def owns_by_group(source: Source, rules: Policy) -> bool:
+def applies_fs_group(source: Source, rules: Policy) -> bool:
     """Whether the kubelet applies the pod's fsGroup to the volume."""
     if source.block or source.read_only or rules.fs_group == "None":
         return False

@@ -59,7 +59,7 @@ class _Volume:
         self.lifecycle = lifecycle
         self.lock = asyncio.Lock()
         self.pods: set[str] = set()
-        self.staged: layout.Place | None = None
+        self.staged: layout.VolumeLocation | None = None
         #: Whether this process has staged the volume successfully.
         self.certain = False
         self.pause = 0.0
@@ -72,7 +72,7 @@ class Mount(msgspec.Struct, frozen=True):
     """A published volume at the host ``path``. ``staging`` is empty if the driver does not stage."""
 
     source: sources.Source
-    place: layout.Place
+    place: layout.VolumeLocation
     path: str
     staging: str
 
@@ -119,7 +119,7 @@ class CsiVolumes:
         """Returns the lock that serializes operations on a volume."""
         return self._volume(source).lock
 
-    def _volume(self, known: sources.Source | layout.Place) -> _Volume:
+    def _volume(self, known: sources.Source | layout.VolumeLocation) -> _Volume:
         return self._volumes.setdefault(known.unique_name, _Volume(known.driver, known.lifecycle))
 
     async def driver(self, name: str) -> client.Driver:
@@ -185,7 +185,7 @@ class CsiVolumes:
             await self._publish(driver, request, target, again=present is not None)
             if present is not None:
                 return present
-            if group is not None and delegated is None and sources.owns_by_group(source, rules):
+            if group is not None and delegated is None and sources.applies_fs_group(source, rules):
                 await self._give_to_group(pod, target.path, int(group))
             path = self._layout.link_device(target) if target.block else target.path
             made = self._mounts[target.path] = Mount(source, target, path, staging)
@@ -201,7 +201,7 @@ class CsiVolumes:
         # Imported lazily because few machines use SELinux.
         from control_plane.node.kubelet.volumes import selinux
 
-        volume.label = selinux.agree(
+        volume.label = selinux.mount_label(
             labels,
             volume.label if volume.pods else None,
             volume=source.name,
@@ -274,7 +274,7 @@ class CsiVolumes:
         self,
         driver: client.Driver,
         request: csi.NodePublishVolumeRequest,
-        target: layout.Place,
+        target: layout.VolumeLocation,
         *,
         again: bool,
     ) -> None:
@@ -291,7 +291,7 @@ class CsiVolumes:
     async def _give_to_group(self, pod: v1.Pod, path: str, group: int) -> None:
         context = pod_util.spec_of(pod).get("securityContext") or {}
         careful = context.get("fsGroupChangePolicy") == "OnRootMismatch"
-        await asyncio.to_thread(ownership.give_to_group, path, group, on_root_mismatch=careful)
+        await asyncio.to_thread(ownership.apply_fs_group, path, group, on_root_mismatch=careful)
 
     async def grow(self, mount: Mount, size: str) -> bool:
         """Calls NodeExpandVolume if the driver supports it. The caller holds the volume's lock.
@@ -350,7 +350,7 @@ class CsiVolumes:
             del self._volumes[name]
         self._on_in_use_change()
 
-    async def _unstage(self, volume: _Volume, place: layout.Place) -> bool:
+    async def _unstage(self, volume: _Volume, place: layout.VolumeLocation) -> bool:
         now = self._clock.monotonic()
         if now < volume.next_try:
             return False

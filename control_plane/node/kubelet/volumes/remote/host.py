@@ -33,7 +33,7 @@ def need(tool: str) -> None:
         raise VolumeError(f"{tool} is not installed on this node; install the package {_PACKAGES[tool]}")
 
 
-class Questions:
+class BlockingCalls:
     """Runs filesystem calls that can hang on an unreachable server, in at most one thread per path."""
 
     def __init__(self, seconds: float = _ANSWER_SECONDS) -> None:
@@ -78,7 +78,7 @@ class Questions:
             loop.call_soon_threadsafe(tell)
 
 
-QUESTIONS: Final = Questions()
+QUESTIONS: Final = BlockingCalls()
 """The process-wide instance."""
 
 

@@ -52,7 +52,7 @@ class Disk(msgspec.Struct, frozen=True, kw_only=True):
         return f"{_OWN_FACES}{self.face}-{self.initiator.replace('/', '_')}"
 
 
-class Login(msgspec.Struct, frozen=True, kw_only=True):
+class ChapSettings(msgspec.Struct, frozen=True, kw_only=True):
     """CHAP settings. The Secret's keys are open-iscsi setting names."""
 
     discovery: bool = False
@@ -94,7 +94,7 @@ class Initiator:
         rows = (line.split() for line in out.decode().splitlines())
         return {row[2].partition(",")[0] for row in rows if len(row) > 3 and row[3] == iqn}
 
-    async def attach(self, disk: Disk, login: Login, present: Collection[str]) -> str:
+    async def attach(self, disk: Disk, login: ChapSettings, present: Collection[str]) -> str:
         """Logs in to the portals that are not ``present`` and returns the device. One working portal is
         enough.
 
@@ -179,7 +179,7 @@ class Initiator:
         for name, value in settings.items():
             await self._run(*face, "-o", "update", "-n", name, "-v", value)
 
-    async def _log_in(self, disk: Disk, portal: str, login: Login) -> None:
+    async def _log_in(self, disk: Disk, portal: str, login: ChapSettings) -> None:
         """Discovers the target through a portal and logs in.
 
         Raises: VolumeError, CommandError.

@@ -34,7 +34,7 @@ from control_plane.node.kubelet.volumes.remote import host, initiator
 
 log = logging.getLogger(__name__)
 
-Login = Callable[[], Awaitable[initiator.Login]]
+Login = Callable[[], Awaitable[initiator.ChapSettings]]
 """Fetches the CHAP credentials on demand.
 
 Raises: VolumeError.
@@ -43,7 +43,7 @@ ESCAPED: Final = "kubernetes.io~iscsi"
 _PLUGIN: Final = "kubernetes.io/iscsi"
 
 
-class Notes(msgspec.Struct, frozen=True, kw_only=True):
+class DiskState(msgspec.Struct, frozen=True, kw_only=True):
     """A disk's state file. ``ours`` maps the kubelet's portals to ifaces, and ``label`` is the
     SELinux label.
     """
@@ -53,7 +53,7 @@ class Notes(msgspec.Struct, frozen=True, kw_only=True):
     label: str = ""
 
 
-class Wanted(msgspec.Struct, frozen=True, kw_only=True):
+class MountSettings(msgspec.Struct, frozen=True, kw_only=True):
     """A pod's mount settings for a disk.
 
     ``group`` is the fsGroup, ``device`` selects raw block mode, ``labels`` are the containers' SELinux
@@ -88,7 +88,9 @@ class IscsiVolumes:
     def _target(self, uid: str, name: str) -> str:
         return os.path.join(self._root, "pods", uid, "volumes", ESCAPED, name)
 
-    async def mount(self, uid: str, name: str, disk: initiator.Disk, login: Login, wanted: Wanted) -> str:
+    async def mount(
+        self, uid: str, name: str, disk: initiator.Disk, login: Login, wanted: MountSettings
+    ) -> str:
         """Sets up a disk for a pod, and returns its directory or device path.
 
         Raises: VolumeError, OSError.
@@ -103,7 +105,9 @@ class IscsiVolumes:
                     raise VolumeError(str(error)) from error
         return self._ready[target]
 
-    async def _mount(self, uid: str, name: str, disk: initiator.Disk, login: Login, wanted: Wanted) -> str:
+    async def _mount(
+        self, uid: str, name: str, disk: initiator.Disk, login: Login, wanted: MountSettings
+    ) -> str:
         digest = hashlib.sha256(f"{disk.session_face}/{disk.iqn}/{disk.lun}".encode()).hexdigest()[:32]
         folder = os.path.join(self._folder, digest)
         present = await self._disks.portals_in_use(disk.iqn)
@@ -113,7 +117,7 @@ class IscsiVolumes:
                 ours = notes.ours | ours
         label = self._agree(folder, f"{uid}~{name}", name, wanted)
         os.makedirs(os.path.join(folder, "pods"), mode=0o700, exist_ok=True)
-        _write(folder, Notes(disk=disk, ours=ours, label=label), f"{uid}~{name}")
+        _write(folder, DiskState(disk=disk, ours=ours, label=label), f"{uid}~{name}")
         device = await self._disks.attach(disk, await login(), present)
         if wanted.device:
             return os.path.realpath(device)
@@ -127,10 +131,10 @@ class IscsiVolumes:
             await file_systems.bind(staged, target, (), self._run, read_only=wanted.read_only)
         if wanted.group is not None and not wanted.read_only:
             careful = wanted.group_on_root_mismatch
-            await asyncio.to_thread(ownership.give_to_group, target, wanted.group, on_root_mismatch=careful)
+            await asyncio.to_thread(ownership.apply_fs_group, target, wanted.group, on_root_mismatch=careful)
         return target
 
-    def _agree(self, folder: str, user: str, name: str, wanted: Wanted) -> str:
+    def _agree(self, folder: str, user: str, name: str, wanted: MountSettings) -> str:
         """Returns the SELinux label for the disk's shared mount.
 
         Raises: VolumeError.
@@ -142,7 +146,9 @@ class IscsiVolumes:
 
         is_shared = known is not None and bool({*os.listdir(os.path.join(folder, "pods"))} - {user})
         present = known.label if known is not None and is_shared else None
-        return selinux.agree(wanted.labels or (), present, volume=name, plugin=_PLUGIN, modes=wanted.modes)
+        return selinux.mount_label(
+            wanted.labels or (), present, volume=name, plugin=_PLUGIN, modes=wanted.modes
+        )
 
     async def unmount_pod(self, uid: str) -> None:
         """Unmounts a pod's iSCSI volumes.
@@ -185,24 +191,24 @@ class IscsiVolumes:
         except subprocesses.CommandError as error:
             raise VolumeError(str(error)) from error
 
-    def _notes(self) -> list[tuple[str, Notes]]:
+    def _notes(self) -> list[tuple[str, DiskState]]:
         """The disks on this node whose state file is readable, with their directories."""
         return [(folder, notes) for folder, notes in self._read().items() if notes is not None]
 
-    def _read(self) -> dict[str, Notes | None]:
+    def _read(self) -> dict[str, DiskState | None]:
         """All disks by directory; None for a damaged state file, which the next mount rewrites."""
-        found: dict[str, Notes | None] = {}
+        found: dict[str, DiskState | None] = {}
         for path in glob.glob(os.path.join(glob.escape(self._folder), "*/disk.json")):
             try:
                 with open(path, "rb") as stream:
-                    found[os.path.dirname(path)] = msgspec.json.decode(stream.read(), type=Notes)
+                    found[os.path.dirname(path)] = msgspec.json.decode(stream.read(), type=DiskState)
             except msgspec.DecodeError as error:
                 log.error("state file %s is damaged: %s", path, error)
                 found[os.path.dirname(path)] = None
         return found
 
 
-def _write(folder: str, notes: Notes, user: str) -> None:
+def _write(folder: str, notes: DiskState, user: str) -> None:
     atomic_write.write(os.path.join(folder, "disk.json"), msgspec.json.encode(notes))
     pathlib.Path(folder, "pods", user).touch()
     atomic_write.sync(os.path.join(folder, "pods"))

@@ -61,7 +61,7 @@ class RemoteVolumes:
             return target
         given = spec["iscsi"]
         context = pod_util.spec_of(pod).get("securityContext") or {}
-        wanted = iscsi.Wanted(
+        wanted = iscsi.MountSettings(
             kind=given.get("fsType") or "ext4",
             options=options,
             read_only=read_only or bool(given.get("readOnly")),
@@ -79,19 +79,19 @@ class RemoteVolumes:
             wanted,
         )
 
-    async def _login(self, given: Mapping[str, Any], namespace: str) -> initiator.Login:
+    async def _login(self, given: Mapping[str, Any], namespace: str) -> initiator.ChapSettings:
         """Reads a volume's CHAP settings and Secret.
 
         Raises: VolumeError.
         """
         discovery, session = (bool(given.get(f"chapAuth{part}")) for part in ("Discovery", "Session"))
         if not discovery and not session:
-            return initiator.Login()
+            return initiator.ChapSettings()
         reference = given.get("secretRef") or {}
         if not reference.get("name"):
             raise VolumeError("iscsi: CHAP is enabled, but secretRef names no Secret")
         secret = await self._secret(str(reference.get("namespace") or namespace), str(reference["name"]))
-        return initiator.Login(discovery=discovery, session=session, secret=secret)
+        return initiator.ChapSettings(discovery=discovery, session=session, secret=secret)
 
     async def unmount_pod(self, uid: str) -> None:
         """Unmounts a pod's NFS and iSCSI volumes.

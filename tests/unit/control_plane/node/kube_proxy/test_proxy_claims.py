@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from control_plane.api.meta import ObjectKey
-from control_plane.node.kube_proxy.address_conflicts import Claims
+from control_plane.node.kube_proxy.address_conflicts import FrontendOwners
 from control_plane.node.kube_proxy.services import ServicePort
 
 A, B, C = (ObjectKey("ns", name) for name in "abc")
@@ -28,7 +28,7 @@ def external(ports: tuple[ServicePort, ...]) -> tuple[str, ...]:
 
 
 def test_an_address_is_whose_it_was_first_until_it_is_given_up() -> None:
-    claims = Claims()
+    claims = FrontendOwners()
     assert claims.settle(A, wanting("x", "y")) == (wanting("x", "y"), set())
     for key in (B, C, B):
         # Whoever is refused wakes nobody else who was, or the two would go on for ever.
@@ -40,7 +40,7 @@ def test_an_address_is_whose_it_was_first_until_it_is_given_up() -> None:
 
 
 def test_a_cluster_address_is_its_services() -> None:
-    claims = Claims()
+    claims = FrontendOwners()
     claims.settle(A, wanting("x"))
     assert claims.settle(B, wanting(ip="x")) == (wanting(ip="x"), {A})
     ports, again = claims.settle(A, wanting("x"))
@@ -49,6 +49,6 @@ def test_a_cluster_address_is_its_services() -> None:
 
 
 def test_a_node_port_has_one_owner_too() -> None:
-    claims = Claims()
+    claims = FrontendOwners()
     claims.settle(A, wanting(ip="a", node_port=30080))
     assert claims.settle(B, wanting(ip="b", node_port=30080))[0] == wanting(ip="b")

@@ -12,8 +12,8 @@ from control_plane.node.kube_proxy import conntrack
 from control_plane.node.kube_proxy.config import (
     FLAG_SET,
     ConntrackConfiguration,
+    IpvsSettings,
     Settings,
-    VirtualServers,
     settings_of,
 )
 from control_plane.node.kube_proxy.iptables import localhost
@@ -114,7 +114,7 @@ def test_the_section_of_the_mode_counts(tmp_path: Path) -> None:
     found = load(tmp_path, text + "mode: iptables\n")
     assert (found.mode, found.masquerade_all, found.masquerade_bit) == ("iptables", True, 5)
     assert (found.sync_period, found.min_sync_period) == (60.0, 2.0)
-    assert found.node_ports_everywhere and localhost.is_asked_for(found)
+    assert found.node_ports_everywhere and localhost.is_requested(found)
 
 
 def test_mode_ipvs_masquerades_as_the_section_of_iptables_says(tmp_path: Path) -> None:
@@ -123,7 +123,7 @@ def test_mode_ipvs_masquerades_as_the_section_of_iptables_says(tmp_path: Path) -
     found = load(tmp_path, text)
     assert (found.masquerade_all, found.masquerade_bit, found.sync_period) == (True, 5, 60.0)
     assert found.node_ports_everywhere
-    assert found.virtual_servers == VirtualServers(
+    assert found.virtual_servers == IpvsSettings(
         scheduler="lc",
         excluded=(ipaddress.ip_network("10.0.0.0/8"),),
         strict_arp=True,
@@ -151,10 +151,10 @@ def test_node_ports_answer_at_localhost_unless_it_is_left_out(
     tmp_path: Path, lines: str, expected: bool
 ) -> None:
     settings = load(tmp_path, f"{HEAD}mode: iptables\n{lines}\n")
-    assert localhost.is_asked_for(settings) is expected
+    assert localhost.is_requested(settings) is expected
     switch = tmp_path / "route_localnet"
     switch.write_text("0\n")
-    assert localhost.may_answer(settings, switch) is expected
+    assert localhost.enable_node_ports(settings, switch) is expected
     assert switch.read_text().strip() == str(int(expected))
 
 
@@ -162,10 +162,10 @@ def test_a_kernel_that_does_not_route_localhost_is_an_error_only_where_that_was_
     tmp_path: Path,
 ) -> None:
     missing = tmp_path / "none" / "route_localnet"
-    assert not localhost.may_answer(load(tmp_path, f"{HEAD}mode: iptables\n"), missing)
+    assert not localhost.enable_node_ports(load(tmp_path, f"{HEAD}mode: iptables\n"), missing)
     asked = load(tmp_path, f"{HEAD}mode: iptables\niptables: {{localhostNodePorts: true}}\n")
     with pytest.raises(UsageError, match="localhostNodePorts: false"):
-        localhost.may_answer(asked, missing)
+        localhost.enable_node_ports(asked, missing)
 
 
 def test_flags_of_iptables_count_in_its_mode_and_are_told_in_another() -> None:
@@ -188,17 +188,17 @@ def test_conntrack_settings_are_kernel_settings_by_name(tmp_path: Path) -> None:
     config = ConntrackConfiguration(
         max_per_core=1000, min=5000, tcp_established_timeout="24h", udp_timeout="0s", tcp_be_liberal=True
     )
-    assert conntrack.wanted(config, cores=2) == {
+    assert conntrack.desired_sysctls(config, cores=2) == {
         "nf_conntrack_max": 5000,
         "nf_conntrack_tcp_timeout_established": 86400,
         "nf_conntrack_tcp_timeout_close_wait": 3600,
         "nf_conntrack_tcp_be_liberal": 1,
     }
     unset = {"nf_conntrack_max": 131072, "nf_conntrack_tcp_timeout_close_wait": 3600}
-    assert conntrack.wanted(ConntrackConfiguration(), cores=2) == unset
-    assert conntrack.wanted(ConntrackConfiguration(), cores=8)["nf_conntrack_max"] == 262144
+    assert conntrack.desired_sysctls(ConntrackConfiguration(), cores=2) == unset
+    assert conntrack.desired_sysctls(ConntrackConfiguration(), cores=8)["nf_conntrack_max"] == 262144
     nothing = ConntrackConfiguration(max_per_core=0, tcp_close_wait_timeout="0s")
-    assert conntrack.wanted(nothing, cores=2) == {}
+    assert conntrack.desired_sysctls(nothing, cores=2) == {}
     conntrack.apply(ConntrackConfiguration(max_per_core=10), folder=tmp_path)
     (tmp_path / "nf_conntrack_max").write_text("5")
     conntrack.apply(ConntrackConfiguration(max_per_core=1000), folder=tmp_path)

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from control_plane.node.kube_proxy.iptables import chains, ruleset
-from control_plane.node.kube_proxy.iptables.installed_rules import standing
+from control_plane.node.kube_proxy.iptables.installed_rules import parse_installed
 from control_plane.node.kube_proxy.mode import Node
 from control_plane.node.kube_proxy.services import Endpoint, choose, service_ports
 
@@ -201,7 +201,7 @@ COMMIT
 
 
 def test_what_an_earlier_process_left_is_taken_over() -> None:
-    there = standing(SAVED)
+    there = parse_installed(SAVED)
     assert there.ours["nat"] == ["KUBE-MARK-MASQ", "KUBE-SERVICES", "KUBE-SVC-OLD"]
     jumps = (*chains.JUMPS, *chains.LOCALHOST_JUMPS)
     missing = {(jump.table, jump.source, jump.target) for jump in there.missing(jumps)}
@@ -211,7 +211,7 @@ def test_what_an_earlier_process_left_is_taken_over() -> None:
 
 
 def test_removal_leaves_what_others_need() -> None:
-    assert standing(SAVED).removal().splitlines() == [
+    assert parse_installed(SAVED).removal().splitlines() == [
         "*nat",
         ":KUBE-SERVICES - [0:0]",
         ":KUBE-SVC-OLD - [0:0]",
@@ -220,4 +220,4 @@ def test_removal_leaves_what_others_need() -> None:
         "-X KUBE-SVC-OLD",
         "COMMIT",
     ]
-    assert standing("").removal() == ""
+    assert parse_installed("").removal() == ""

@@ -9,10 +9,10 @@ import pytest
 
 from control_plane.component_base import subprocesses
 from control_plane.component_base.flags import UsageError
-from control_plane.node.kube_proxy.config import VirtualServers
+from control_plane.node.kube_proxy.config import IpvsSettings
 from control_plane.node.kube_proxy.ipvs import kernel, servers
 from control_plane.node.kube_proxy.ipvs.ruleset import Compiler, Part
-from control_plane.node.kube_proxy.ipvs.servers import Balancing, Listed, Real, Wanted
+from control_plane.node.kube_proxy.ipvs.servers import Balancing, DesiredServer, InstalledServer, RealServer
 from control_plane.node.kube_proxy.ipvs.table import base_table
 from control_plane.node.kube_proxy.mode import Node
 from control_plane.node.kube_proxy.services import Endpoint, choose, service_ports
@@ -52,22 +52,24 @@ def endpoint(ip: str, node: str = "n1") -> Endpoint:
 
 
 def test_a_listing_is_read_family_by_family_without_what_is_no_servers_address() -> None:
-    assert servers.listed(LISTING, ipv6=False) == {
-        ("tcp", "10.96.0.1", 443): Listed(
-            Balancing("rr", 10800), {"10.1.1.1:6443": Real(1, 3), "10.1.1.2:6443": Real(0, 0)}
+    assert servers.parse_servers(LISTING, ipv6=False) == {
+        ("tcp", "10.96.0.1", 443): InstalledServer(
+            Balancing("rr", 10800), {"10.1.1.1:6443": RealServer(1, 3), "10.1.1.2:6443": RealServer(0, 0)}
         ),
-        ("udp", "10.96.0.1", 53): Listed(Balancing("wrr"), {}),
-        ("sctp", "10.96.0.1", 53): Listed(ROUND_ROBIN, {}),
+        ("udp", "10.96.0.1", 53): InstalledServer(Balancing("wrr"), {}),
+        ("sctp", "10.96.0.1", 53): InstalledServer(ROUND_ROBIN, {}),
     }
-    found = servers.listed(LISTING, ipv6=True)
-    assert found == {("tcp", "fd00::1", 443): Listed(Balancing("mh", 20), {"[fd00::2]:6443": Real(1, 0)})}
+    found = servers.parse_servers(LISTING, ipv6=True)
+    assert found == {
+        ("tcp", "fd00::1", 443): InstalledServer(Balancing("mh", 20), {"[fd00::2]:6443": RealServer(1, 0)})
+    }
 
 
 def test_what_is_missing_is_added_and_what_is_not_wanted_goes_last() -> None:
-    there = {("tcp", "10.96.0.9", 80): Listed(ROUND_ROBIN, {"10.1.1.1:1": Real(1, 5)})}
+    there = {("tcp", "10.96.0.9", 80): InstalledServer(ROUND_ROBIN, {"10.1.1.1:1": RealServer(1, 5)})}
     wanted = {
-        WEB: Wanted(Balancing("mh", 60), ("10.1.1.1:8080",)),
-        ("sctp", "fd00::1", 9): Wanted(ROUND_ROBIN, ()),
+        WEB: DesiredServer(Balancing("mh", 60), ("10.1.1.1:8080",)),
+        ("sctp", "fd00::1", 9): DesiredServer(ROUND_ROBIN, ()),
     }
     assert servers.transition(there, wanted) == [
         "-A -t 10.96.0.1:80 -s mh -b mh-port -p 60",
@@ -78,31 +80,31 @@ def test_what_is_missing_is_added_and_what_is_not_wanted_goes_last() -> None:
 
 
 def test_nothing_is_said_where_all_is_as_it_should_be() -> None:
-    there = {WEB: Listed(ROUND_ROBIN, {"10.1.1.1:8080": Real(1, 5)})}
-    assert servers.transition(there, {WEB: Wanted(ROUND_ROBIN, ("10.1.1.1:8080",))}) == []
+    there = {WEB: InstalledServer(ROUND_ROBIN, {"10.1.1.1:8080": RealServer(1, 5)})}
+    assert servers.transition(there, {WEB: DesiredServer(ROUND_ROBIN, ("10.1.1.1:8080",))}) == []
 
 
 @pytest.mark.parametrize(
     ("frontend", "state", "expected"),
     [
-        pytest.param(WEB, Real(1, 2), "-e -t 10.96.0.1:80 -r 10.1.1.1:1 -m -w 0", id="connections"),
-        pytest.param(WEB, Real(0, 1), "", id="still-connections"),
-        pytest.param(WEB, Real(0, 0), "-d -t 10.96.0.1:80 -r 10.1.1.1:1", id="all-over"),
-        pytest.param(WEB, Real(1, 0), "-d -t 10.96.0.1:80 -r 10.1.1.1:1", id="none-at-all"),
-        pytest.param(DNS, Real(1, 2), "-d -u 10.96.0.1:53 -r 10.1.1.1:1", id="datagrams"),
+        pytest.param(WEB, RealServer(1, 2), "-e -t 10.96.0.1:80 -r 10.1.1.1:1 -m -w 0", id="connections"),
+        pytest.param(WEB, RealServer(0, 1), "", id="still-connections"),
+        pytest.param(WEB, RealServer(0, 0), "-d -t 10.96.0.1:80 -r 10.1.1.1:1", id="all-over"),
+        pytest.param(WEB, RealServer(1, 0), "-d -t 10.96.0.1:80 -r 10.1.1.1:1", id="none-at-all"),
+        pytest.param(DNS, RealServer(1, 2), "-d -u 10.96.0.1:53 -r 10.1.1.1:1", id="datagrams"),
     ],
 )
 def test_a_real_server_ends_with_its_last_connection(
-    frontend: servers.Frontend, state: Real, expected: str
+    frontend: servers.Frontend, state: RealServer, expected: str
 ) -> None:
-    there = {frontend: Listed(ROUND_ROBIN, {"10.1.1.1:1": state})}
-    lines = servers.transition(there, {frontend: Wanted(ROUND_ROBIN, ())})
+    there = {frontend: InstalledServer(ROUND_ROBIN, {"10.1.1.1:1": state})}
+    lines = servers.transition(there, {frontend: DesiredServer(ROUND_ROBIN, ())})
     assert lines == ([expected] if expected else [])
 
 
 def test_a_real_server_that_comes_back_gets_connections_again_and_another_affinity_is_set() -> None:
-    there = {WEB: Listed(ROUND_ROBIN, {"10.1.1.1:1": Real(0, 2)})}
-    assert servers.transition(there, {WEB: Wanted(Balancing("rr", 5), ("10.1.1.1:1",))}) == [
+    there = {WEB: InstalledServer(ROUND_ROBIN, {"10.1.1.1:1": RealServer(0, 2)})}
+    assert servers.transition(there, {WEB: DesiredServer(Balancing("rr", 5), ("10.1.1.1:1",))}) == [
         "-E -t 10.96.0.1:80 -s rr -p 5",
         "-e -t 10.96.0.1:80 -r 10.1.1.1:1 -m -w 1",
     ]
@@ -198,7 +200,7 @@ async def test_a_kernel_that_cannot_do_it_is_told_with_the_cause(
 
     monkeypatch.setattr(subprocesses, "run", run)
     with pytest.raises(UsageError, match=expected):
-        await kernel.prepare(VirtualServers(scheduler="odd"))
+        await kernel.prepare(IpvsSettings(scheduler="odd"))
 
 
 async def test_the_kernel_is_set_for_virtual_servers(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -214,10 +216,10 @@ async def test_the_kernel_is_set_for_virtual_servers(monkeypatch: pytest.MonkeyP
     files = ["vs/conntrack", "vs/expire_nodest_conn", "vs/expire_quiescent_template", "ip_forward"]
     for name in (*files, "conf/all/arp_ignore", "conf/all/arp_announce"):
         (tmp_path / "ipv4" / name).write_text("0\n")
-    await kernel.prepare(VirtualServers(), tmp_path)
+    await kernel.prepare(IpvsSettings(), tmp_path)
     assert [(tmp_path / "ipv4" / name).read_text() for name in files] == ["1"] * 4
     assert (tmp_path / "ipv4/conf/all/arp_ignore").read_text() == "0\n"
     assert ran == ["-A -t 198.51.100.0:20000 -s rr", "-D -t 198.51.100.0:20000"]
-    await kernel.prepare(VirtualServers(strict_arp=True, timeouts=(900.0, 0.0, 1.5)), tmp_path)
+    await kernel.prepare(IpvsSettings(strict_arp=True, timeouts=(900.0, 0.0, 1.5)), tmp_path)
     assert (tmp_path / "ipv4/conf/all/arp_announce").read_text() == "2"
     assert ran[-1] == "--set 900 0 2"

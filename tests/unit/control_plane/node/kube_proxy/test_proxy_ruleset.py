@@ -204,7 +204,7 @@ def test_a_table_that_is_there_keeps_only_its_affinity_sets() -> None:
     def item(kind: str, name: str, table_name: str = "kube-proxy") -> dict[str, Any]:
         return {kind: {"table": table_name, "name": name}}
 
-    there = table.standing(
+    there = table.parse_installed(
         [
             {"metainfo": {}},
             item("chain", "services"),

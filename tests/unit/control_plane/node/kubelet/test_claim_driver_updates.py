@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from control_plane.lib.clock import FakeClock
-from control_plane.node.kubelet.resource_claims.driver import ClaimFault
+from control_plane.node.kubelet.resource_claims.driver import ClaimError
 from control_plane.node.kubelet.resource_claims.manager import ClaimManager
 from control_plane.node.kubelet.volumes.csi import registration
 from tests.component.kubelet.claim_driver import NAME, ClaimDriver
@@ -43,7 +43,7 @@ async def test_pod_whose_driver_was_never_reached_is_released(tmp_path: Path, re
     claims = claim_manager(tmp_path)
     if registered:
         await claims.register(NAME, str(tmp_path / "dead"), ["v1.DRAPlugin"])
-    with pytest.raises(ClaimFault, match=f"DRA driver {NAME}"):
+    with pytest.raises(ClaimError, match=f"DRA driver {NAME}"):
         await claims.prepare(POD)
     await claims.release("u")
     assert not claims.pods()
@@ -90,8 +90,8 @@ async def test_surviving_instance_takes_over(node: Any, gone: str, left: str, no
 
 async def test_claim_that_a_driver_has_seen_waits_for_that_driver(node: Any) -> None:
     node.new.refuses = "half done"
-    with pytest.raises(ClaimFault, match="half done"):
+    with pytest.raises(ClaimError, match="half done"):
         await node.claims.prepare(POD)
     await node.claims.forget(NAME)
-    with pytest.raises(ClaimFault, match="is not registered"):
+    with pytest.raises(ClaimError, match="is not registered"):
         await node.claims.release("u")

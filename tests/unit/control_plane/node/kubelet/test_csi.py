@@ -72,7 +72,7 @@ def test_drivers_hear_of_single_writers_when_they_know_them(mode: str, exact: bo
 def test_the_drivers_policy_says_whether_files_go_to_the_pods_group(
     policy: str, volume: source.Source, wanted: bool
 ) -> None:
-    assert source.owns_by_group(volume, source.Policy(fs_group=policy)) is wanted
+    assert source.applies_fs_group(volume, source.Policy(fs_group=policy)) is wanted
 
 
 def test_an_inline_volume_needs_a_driver_that_makes_such() -> None:
@@ -164,11 +164,11 @@ def test_files_are_given_to_the_group_once(tmp_path: Path) -> None:
     (tmp_path / "below").mkdir(mode=0o700)
     (tmp_path / "below" / "file").touch(mode=0o600)
     (tmp_path / "link").symlink_to("/nowhere")
-    ownership.give_to_group(str(tmp_path), os.getgid())
+    ownership.apply_fs_group(str(tmp_path), os.getgid())
     assert stat.S_IMODE((tmp_path / "below").stat().st_mode) == 0o2770
     assert stat.S_IMODE((tmp_path / "below" / "file").stat().st_mode) == 0o660
     (tmp_path / "below" / "file").chmod(0o600)
-    ownership.give_to_group(str(tmp_path), os.getgid(), on_root_mismatch=True)
+    ownership.apply_fs_group(str(tmp_path), os.getgid(), on_root_mismatch=True)
     assert stat.S_IMODE((tmp_path / "below" / "file").stat().st_mode) == 0o600
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from control_plane.lib.clock import RealClock
-from control_plane.node.kubelet.devices.allocations import Book, Given
-from control_plane.node.kubelet.resource_claims.driver import ClaimFault
+from control_plane.node.kubelet.devices.allocations import AllocationCheckpoint, DeviceAllocation
+from control_plane.node.kubelet.resource_claims.driver import ClaimError
 from control_plane.node.kubelet.resource_claims.manager import ClaimManager
 
 
@@ -17,16 +17,16 @@ def test_a_kubelet_starts_with_damaged_files(tmp_path: Path, content: str) -> No
     book, claims = tmp_path / "allocations.json", tmp_path / "resource-claims.json"
     book.write_text(content)
     claims.write_text(content)
-    assert Book(str(book)).resources == ()
+    assert AllocationCheckpoint(str(book)).resources == ()
     assert ClaimManager(None, RealClock(), str(tmp_path), "n", print).pods() == set()
 
 
 def test_what_cannot_be_written_is_not_taken_for_written(tmp_path: Path) -> None:
-    book = Book(str(tmp_path / "gone" / "allocations.json"))
-    book.give("uid", "c", "cards.test/card", Given(("card0",), b""))
+    book = AllocationCheckpoint(str(tmp_path / "gone" / "allocations.json"))
+    book.give("uid", "c", "cards.test/card", DeviceAllocation(("card0",), b""))
     with pytest.raises(FileNotFoundError):
         book.save(["cards.test/card"])
     assert book.resources == ()
     claims = ClaimManager(None, RealClock(), str(tmp_path / "gone"), "n", print)
-    with pytest.raises(ClaimFault, match="cannot checkpoint the prepared ResourceClaims"):
+    with pytest.raises(ClaimError, match="cannot checkpoint the prepared ResourceClaims"):
         claims._save()

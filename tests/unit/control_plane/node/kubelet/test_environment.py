@@ -78,7 +78,7 @@ def test_bytes_of_a_secret_reach_the_container_as_they_are() -> None:
 
 
 def test_a_path_that_is_none_is_refused() -> None:
-    with pytest.raises(environment.EnvironmentFault, match=r"unsupported fieldPath: spec\.secret"):
+    with pytest.raises(environment.ContainerEnvError, match=r"unsupported fieldPath: spec\.secret"):
         made({"env": [from_field("spec.secret")]})
 
 
@@ -123,7 +123,7 @@ def test_objects_are_read_whole_or_by_key_and_later_entries_win() -> None:
     ],
 )
 def test_what_is_missing_is_named_unless_it_is_optional(reference: dict[str, Any], message: str) -> None:
-    with pytest.raises(environment.EnvironmentFault) as caught:
+    with pytest.raises(environment.ContainerEnvError) as caught:
         made({"env": [{"name": "V", "valueFrom": reference}]})
     assert str(caught.value) == message
     kind = next(iter(reference))

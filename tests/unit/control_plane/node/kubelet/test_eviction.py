@@ -10,7 +10,7 @@ import pytest
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet import config, eviction, eviction_order, eviction_thresholds
-from control_plane.node.kubelet.local_storage import Used
+from control_plane.node.kubelet.local_storage import DiskUsage
 
 GIB = 2**30
 
@@ -81,7 +81,7 @@ def test_those_above_their_request_go_first_then_the_unimportant_then_the_greedy
 def test_pods_over_their_local_storage_are_told_why(
     spec: dict[str, Any], usage: dict[str, int], message: tuple[str, str] | None
 ) -> None:
-    used = {part: Used(size) for part, size in usage.items()}
+    used = {part: DiskUsage(size) for part, size in usage.items()}
     assert eviction.storage_violation({"metadata": {}, "spec": spec}, used) == message
 
 
@@ -96,7 +96,7 @@ class Node:
         image_fs: str = "",
         **settings: Any,
     ) -> None:
-        self.used: dict[str, dict[str, Used]] = {}
+        self.used: dict[str, dict[str, DiskUsage]] = {}
         self.seen: dict[str, eviction_thresholds.Observation] = {}
         self.evicted: list[tuple[str, int]] = []
         self.disrupted: list[str] = []
@@ -138,7 +138,7 @@ async def test_a_pod_over_its_storage_gets_a_second_and_critical_and_static_ones
         for name, priority, more in (("ordinary", 0, {}), ("critical", 2 * 10**9, {}), ("static", 0, static))
     ]
     node = Node(tmp_path, pods)
-    node.used = {name: {"volume/v": Used(2**21)} for name in ("ordinary", "critical", "static")}
+    node.used = {name: {"volume/v": DiskUsage(2**21)} for name in ("ordinary", "critical", "static")}
     assert await node.manager.check() == ["ordinary"]
     assert (node.evicted, node.disrupted) == ([("ordinary", 1)], [])
 
@@ -154,7 +154,7 @@ async def test_the_pod_that_has_most_of_what_is_scarce_goes_first(
     tmp_path: Path, signal: str, first: str, message: str
 ) -> None:
     node = Node(tmp_path, [pod("large"), pod("many")], eviction_hard={signal: "2Gi"})
-    node.used = {"large": {"logs": Used(2**30, 1)}, "many": {"logs": Used(2**20, 10**6)}}
+    node.used = {"large": {"logs": DiskUsage(2**30, 1)}, "many": {"logs": DiskUsage(2**20, 10**6)}}
     node.seen = {signal: eviction_thresholds.Observation(GIB, 10 * GIB)}
     assert await node.manager.check() == node.disrupted == [first]
     assert node.messages == [f"The node was low on resource: {message}"]

@@ -38,7 +38,7 @@ class Registry:
         self.logins: list[str] = []
         self.node_logins: dict[str, Any] = {}
 
-    async def provided(self, pod: object, image: str) -> list[keyring.Login]:
+    async def provided(self, pod: object, image: str) -> list[keyring.RegistryCredentials]:
         return keyring.read({"provided.example": {"username": "program"}})
 
     async def image_status(self, image: str) -> cri.Image | None:
@@ -88,7 +88,7 @@ def test_the_policy_follows_the_tag(image: str, tagged: str, policy: str) -> Non
 
 
 def test_a_name_that_is_none_is_told() -> None:
-    with pytest.raises(images.ImageFault) as caught:
+    with pytest.raises(images.ImageError) as caught:
         images.with_default_tag("no spaces:here")
     assert caught.value.reason == "InvalidImageName"
 
@@ -106,7 +106,7 @@ async def test_always_pulls_what_is_there(make: Make) -> None:
 
 async def test_never_does_not_pull(make: Make) -> None:
     manager = make(Registry(set(), {"a:1"}), FakeClock())
-    with pytest.raises(images.ImageFault) as caught:
+    with pytest.raises(images.ImageError) as caught:
         await ensure(manager, {"image": "a:1", "imagePullPolicy": "Never"})
     assert caught.value.reason == "ErrImageNeverPull"
 
@@ -116,7 +116,7 @@ async def test_a_failed_pull_backs_off_and_is_tried_again_later(make: Make) -> N
     manager = make(registry, clock)
     reasons = []
     for _ in range(2):
-        with pytest.raises(images.ImageFault) as caught:
+        with pytest.raises(images.ImageError) as caught:
             await ensure(manager, {"image": "a:1"})
         reasons.append(caught.value.reason)
     assert reasons == ["ErrImagePull", "ImagePullBackOff"]
@@ -169,7 +169,7 @@ async def test_a_private_image_is_for_pods_that_have_a_login_for_it(
 async def test_a_private_image_is_not_there_for_others_that_never_pull(make: Make) -> None:
     manager = make(Registry(set(), {PRIVATE}), FakeClock())
     await ensure(manager, {"image": PRIVATE}, secret("first", "me:pw"))
-    with pytest.raises(images.ImageFault, match="is not present with pull policy of Never"):
+    with pytest.raises(images.ImageError, match="is not present with pull policy of Never"):
         await ensure(manager, {"image": PRIVATE, "imagePullPolicy": "Never"})
 
 
@@ -225,6 +225,6 @@ def test_a_runtime_that_would_mount_nothing_is_not_asked(
     runtime: str, sub_path: str, problem: str | None
 ) -> None:
     image = cri.ImageSpec(image="sha256:1")
-    with pytest.raises(translate.ConfigFault, match=problem) if problem else nullcontext():
+    with pytest.raises(translate.ContainerConfigError, match=problem) if problem else nullcontext():
         made = image_volumes.mount({"mountPath": "/data"}, image, sub_path, runtime)
         assert made == cri.Mount(container_path="/data", image=image, image_sub_path=sub_path, readonly=True)

@@ -32,7 +32,7 @@ async def test_a_clouds_controller_is_told_the_address_and_keeps_what_it_wrote()
     async def compute(_: object) -> status.Input:
         return facts(external_cloud=True)
 
-    one = status_updater.NodeKeeper(
+    one = status_updater.NodeStatusUpdater(
         api,  # type: ignore[arg-type]
         FakeClock(),
         name="n",

@@ -121,5 +121,5 @@ def test_the_nodes_own_logins_are_read_from_the_kubelets_folder(
 
 def test_a_login_has_upstreams_digest() -> None:
     """SHA-256 of ``{"username":"a","password":"\\u003cb\\u003e"}``."""
-    login = keyring.Login(place="x", username="a", password="<b>")
+    login = keyring.RegistryCredentials(place="x", username="a", password="<b>")
     assert login.digest == "d11b780fc694edd01fe9383f0f929ee3aa4fe7e67ef7a1df5beda82dc314dc5e"

@@ -49,7 +49,7 @@ def test_unclosed_pem_blocks_and_references_are_read_once() -> None:
 
 
 def test_overlong_image_reference_is_invalid() -> None:
-    with pytest.raises(images.ImageFault, match="invalid reference format"):
+    with pytest.raises(images.ImageError, match="invalid reference format"):
         images.with_default_tag("a/" * 100_000 + "a")
 
 

@@ -108,11 +108,11 @@ def test_a_reboot_and_a_conditions_change_are_told_once() -> None:
     after = copy.deepcopy(before)
     after["nodeInfo"]["bootID"] = "another"
     after["conditions"][0]["status"] = "True"
-    assert status_updater.news("n", before, after) == [
+    assert status_updater.transition_events("n", before, after) == [
         ("Warning", "Rebooted", "Node n has been rebooted, boot id: another"),
         ("Normal", "NodeHasInsufficientMemory", "Node n status is now: NodeHasInsufficientMemory"),
     ]
-    assert status_updater.news("n", after, after) == []
+    assert status_updater.transition_events("n", after, after) == []
 
 
 @pytest.mark.parametrize(
@@ -430,9 +430,9 @@ def test_protection_that_would_be_left_out_is_a_reason_to_refuse_a_pod(
     context: dict[str, Any], own: dict[str, Any], reason: str | None
 ) -> None:
     wanted = {"spec": {"securityContext": context, "containers": [{"name": "c", "securityContext": own}]}}
-    refused = admission.lacking(wanted, strict_groups=False, apparmor=False)
+    refused = admission.check_security_support(wanted, strict_groups=False, apparmor=False)
     assert (refused and refused[0]) == reason
-    assert admission.lacking(wanted, strict_groups=True, apparmor=True) is None
+    assert admission.check_security_support(wanted, strict_groups=True, apparmor=True) is None
 
 
 async def test_systemd_hears_of_a_healthy_kubelet_alone() -> None:

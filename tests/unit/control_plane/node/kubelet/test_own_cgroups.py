@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from control_plane.lib.clock import FakeClock
-from control_plane.node.kubelet.node.system_cgroups import OwnCgroups
+from control_plane.node.kubelet.node.system_cgroups import SystemCgroups
 
 #: In no cgroup: one that cannot be seen, init, a thread of the kernel's, two programs.
 LOOSE = "0\n1\n2\n70\n71\n"
@@ -35,7 +35,7 @@ def kernel(folder: Path, *, v2: bool) -> tuple[Path, Path]:
 @pytest.mark.parametrize("v2", [False, True])
 async def test_the_kubelet_and_what_is_in_no_cgroup_get_theirs(tmp_path: Path, v2: bool) -> None:
     root, proc = kernel(tmp_path, v2=v2)
-    own = OwnCgroups("/a/kubelet", "/system", FakeClock(), root=str(root), proc=str(proc))
+    own = SystemCgroups("/a/kubelet", "/system", FakeClock(), root=str(root), proc=str(proc))
     await own.keep()
     for top in (root,) if v2 else (root / "devices", root / "memory"):
         assert (top / "a" / "kubelet" / "cgroup.procs").read_text() == f"{os.getpid()}\n"
@@ -49,6 +49,6 @@ async def test_the_kubelet_and_what_is_in_no_cgroup_get_theirs(tmp_path: Path, v
 
 async def test_without_settings_nobody_is_moved(tmp_path: Path) -> None:
     root, proc = kernel(tmp_path, v2=True)
-    await OwnCgroups("", "/", FakeClock(), root=str(root), proc=str(proc)).keep()
+    await SystemCgroups("", "/", FakeClock(), root=str(root), proc=str(proc)).keep()
     assert not (root / "system").exists()
     assert (root / "cgroup.procs").read_text() == LOOSE

@@ -11,7 +11,7 @@ import pytest
 from control_plane.lib.grpc.server import Server
 from control_plane.node.kubelet.cri.client import RuntimeCallError, RuntimeClient
 from control_plane.node.kubelet.devices.plugin import Plugin, PluginFailed
-from control_plane.node.kubelet.resource_claims.driver import ClaimFault
+from control_plane.node.kubelet.resource_claims.driver import ClaimError
 from control_plane.node.kubelet.resource_claims.driver import Driver as ClaimDriver
 from control_plane.node.kubelet.volumes.csi.client import Driver as CsiDriver
 from control_plane.node.kubelet.volumes.csi.client import DriverError
@@ -56,7 +56,7 @@ def csi(path: str) -> CsiDriver:
         ),
         pytest.param(Plugin, lambda one: one.allocate(["d"]), PluginFailed, id="device-plugin"),
         pytest.param(Plugin, lambda one: anext(one.devices()), PluginFailed, id="devices-of-a-plugin"),
-        pytest.param(claims, lambda one: one.unprepare("n", "c", "u"), ClaimFault, id="claim-driver"),
+        pytest.param(claims, lambda one: one.unprepare("n", "c", "u"), ClaimError, id="claim-driver"),
         pytest.param(csi, lambda one: one.info(), DriverError, id="csi-driver"),
     ],
 )

@@ -12,7 +12,7 @@ import pytest
 from control_plane.component_base import serving
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.certificates import store
-from control_plane.node.kubelet.devices.allocations import Book
+from control_plane.node.kubelet.devices.allocations import AllocationCheckpoint
 from control_plane.node.kubelet.devices.manager import DeviceManager
 from control_plane.node.kubelet.devices.plugin import PluginFailed
 from control_plane.node.kubelet.pods.allocation import Allocation
@@ -50,7 +50,7 @@ async def test_devices_are_not_allocated_twice_after_their_checkpoint_is_damaged
     checkpoint = tmp_path / "device-plugins/allocations.json"
     checkpoint.touch()
     # The plugin registers and the kubelet restarts: the loss must not be forgotten.
-    Book(str(checkpoint), lambda: os.listdir(tmp_path / "pods")).save([name])
+    AllocationCheckpoint(str(checkpoint), lambda: os.listdir(tmp_path / "pods")).save([name])
     active = [old, plain]
     manager = DeviceManager(
         str(tmp_path), FakeClock(), present=lambda: None, changed=print, touched=print, active=lambda: active

@@ -14,10 +14,10 @@ from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import keyring, pull_policy, pull_records
 
 IMAGE, ID = "registry.example/a:1", "sha256:1"
-LOGIN = keyring.Login(place="x", username="me", origin=keyring.Origin("Secret", "1", "n", "s"))
+LOGIN = keyring.RegistryCredentials(place="x", username="me", origin=keyring.Origin("Secret", "1", "n", "s"))
 
 
-async def nothing() -> Sequence[keyring.Login]:
+async def nothing() -> Sequence[keyring.RegistryCredentials]:
     return ()
 
 

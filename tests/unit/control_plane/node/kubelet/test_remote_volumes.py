@@ -249,7 +249,7 @@ def test_a_missing_tool_is_told_with_its_package(monkeypatch: pytest.MonkeyPatch
 
 
 async def test_a_server_that_is_gone_is_asked_once(tmp_path: Path) -> None:
-    questions, comes_back, asked = host.Questions(seconds=0.01), threading.Event(), []
+    questions, comes_back, asked = host.BlockingCalls(seconds=0.01), threading.Event(), []
 
     def wait() -> str:
         asked.append(1)
@@ -262,7 +262,7 @@ async def test_a_server_that_is_gone_is_asked_once(tmp_path: Path) -> None:
     answer = questions._asked["/mnt"]
     comes_back.set()
     assert await answer == "here" and len(asked) == 1
-    patient = host.Questions()
+    patient = host.BlockingCalls()
     assert await patient.ask("/mnt", lambda: "there") == "there"
     with pytest.raises(VolumeError, match="No such file"):
         await patient.ask("/mnt", lambda: os.statvfs(tmp_path / "missing"))

@@ -99,4 +99,4 @@ def test_recursive_read_only_if_possible_is_resolved(supported: bool, shown: str
 def test_pods_cgroup_has_the_configured_cfs_period() -> None:
     given = pod(resources={"limits": {"cpu": "2"}})
     found = resources.pod_cgroup_limits(given, enforce_cpu=True, period=10_000)
-    assert (found.cpu_quota, resources.room_for(found, found).cpu_period) == (20_000, 10_000)
+    assert (found.cpu_quota, resources.max_limits(found, found).cpu_period) == (20_000, 10_000)

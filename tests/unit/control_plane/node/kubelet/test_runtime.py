@@ -126,6 +126,6 @@ async def test_the_folder_of_a_containers_logs_is_there_before_the_runtime_is_as
         "spec": {"containers": [{"name": "main"}]},
     }
     context = SimpleNamespace(pull_secrets=(), volumes={}, runtime_handler="")
-    with pytest.raises(containers.ContainerFault, match="no further"):
+    with pytest.raises(containers.ContainerStartError, match="no further"):
         await runner.start(pod, "main", "s", None, context)
     assert (tmp_path / "n_p_u/main").is_dir()

@@ -11,7 +11,7 @@ from control_plane.node.kubelet.cri import labels
 from control_plane.node.kubelet.cri.client import RuntimeCallError
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.cri.state import State
-from control_plane.node.kubelet.runtime.cache import RuntimeCache
+from control_plane.node.kubelet.runtime.pleg import RuntimeCache
 
 
 class Runtime:

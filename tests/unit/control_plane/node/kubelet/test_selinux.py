@@ -92,7 +92,7 @@ def test_a_volume_has_the_labels_that_its_containers_ask_for(
 
 
 def agree(wanted: tuple[str, ...], present: str | None) -> str:
-    return selinux.agree(wanted, present, volume="pv", plugin="p", modes=("ReadWriteOnce",))
+    return selinux.mount_label(wanted, present, volume="pv", plugin="p", modes=("ReadWriteOnce",))
 
 
 def test_pods_of_a_node_share_a_volume_with_one_label_alone() -> None:

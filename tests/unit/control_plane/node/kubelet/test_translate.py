@@ -37,5 +37,7 @@ def test_the_pods_limit_holds_for_containers_without_one() -> None:
 
 def test_a_name_that_the_kernel_cannot_have_is_said() -> None:
     given = pod({}, hostname="h" * 44, subdomain="s", setHostnameAsFQDN=True)
-    with pytest.raises(translate.ConfigFault, match=r"is too long \(64 characters is the max, 67 characters"):
+    with pytest.raises(
+        translate.ContainerConfigError, match=r"is too long \(64 characters is the max, 67 characters"
+    ):
         translate.sandbox(given, 0, dns.Resolver(), "/", NODE)

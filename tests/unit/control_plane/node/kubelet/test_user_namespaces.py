@@ -9,7 +9,7 @@ import pytest
 
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import dns, translate
-from control_plane.node.kubelet.user_namespaces import UNIT, UserNamespaces, UsersFault, ranges
+from control_plane.node.kubelet.user_namespaces import UNIT, UserNamespaceError, UserNamespaces, ranges
 
 
 def folders(root: Path, *names: str) -> None:
@@ -28,7 +28,7 @@ async def test_a_pods_range_is_its_own_and_free_after_its_end(tmp_path: Path) ->
     users = UserNamespaces(str(tmp_path), UNIT, 2)
     assert (await users.of("b")).uids[0].host_id == 2 * UNIT
     assert await users.of("a") == found
-    with pytest.raises(UsersFault, match="could not find an empty slot"):
+    with pytest.raises(UserNamespaceError, match="could not find an empty slot"):
         await users.of("c")
     shutil.rmtree(tmp_path / "pods" / "a")
     assert (await users.of("c")).uids[0].host_id == UNIT
@@ -37,10 +37,10 @@ async def test_a_pods_range_is_its_own_and_free_after_its_end(tmp_path: Path) ->
 async def test_a_range_that_does_not_go_with_the_settings_is_named(tmp_path: Path) -> None:
     folders(tmp_path, "a")
     await UserNamespaces(str(tmp_path), UNIT, 2).of("a")
-    with pytest.raises(UsersFault, match="drain the node"):
+    with pytest.raises(UserNamespaceError, match="drain the node"):
         await UserNamespaces(str(tmp_path), 2 * UNIT, 2).of("a")
     (tmp_path / "pods/a/userns").write_text("{")
-    with pytest.raises(UsersFault, match="invalid user namespace mappings file"):
+    with pytest.raises(UserNamespaceError, match="invalid user namespace mappings file"):
         await UserNamespaces(str(tmp_path), UNIT, 2).of("a")
 
 
@@ -59,7 +59,7 @@ def test_subordinate_ids_of_the_user_kubelet() -> None:
     ],
 )
 def test_subordinate_ids_that_do_not_fit_are_named(text: str, problem: str) -> None:
-    with pytest.raises(UsersFault, match=problem):
+    with pytest.raises(UserNamespaceError, match=problem):
         ranges(text, UNIT, 110)
 
 

@@ -71,5 +71,5 @@ def test_behind_one_cache_if_that_can_be() -> None:
 
 
 def test_more_than_there_are_cannot_be_had() -> None:
-    with pytest.raises(assignment.NotEnough, match="requested=5, available=4"):
+    with pytest.raises(assignment.NotEnoughCpus, match="requested=5, available=4"):
         assignment.packed(SINGLE, cpuset.parse("0,2,4,6"), 5)

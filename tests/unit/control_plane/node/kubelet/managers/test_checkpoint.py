@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from control_plane.node.kubelet import cpuset
-from control_plane.node.kubelet.managers import checkpoint, memory
+from control_plane.node.kubelet.managers import checkpoint, memory_manager
 from control_plane.node.kubelet.managers.errors import StateMismatch
 from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, GIB, SINGLE, container, pod
 from tests.unit.control_plane.node.kubelet.managers.test_cpus import give, manager
@@ -70,8 +70,11 @@ def test_what_is_written_is_read_again(tmp_path: Path) -> None:
     Path(path).write_text(json.dumps(raw))
     assert checkpoint.read_cpus(path) == (made.shared, made.given)
 
-    given, path = memory.MemoryManager(DUAL, {0: {"memory": GIB}}), str(tmp_path / "memory_manager_state")
-    given.give("uid", "c", {"memory": GIB}, memory.Hint(None, False), (), lasting=True)
+    given, path = (
+        memory_manager.MemoryManager(DUAL, {0: {"memory": GIB}}),
+        str(tmp_path / "memory_manager_state"),
+    )
+    given.give("uid", "c", {"memory": GIB}, memory_manager.Hint(None, False), (), lasting=True)
     checkpoint.write_memory(path, given)
     assert checkpoint.read_memory(path) == (given.nodes, given.given)
 

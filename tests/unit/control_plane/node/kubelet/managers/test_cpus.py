@@ -8,24 +8,24 @@ from typing import Any
 import pytest
 
 from control_plane.node.kubelet import cpuset
-from control_plane.node.kubelet.managers import cpus
-from control_plane.node.kubelet.managers.errors import Refused, StateMismatch
-from control_plane.node.kubelet.managers.hints import Hint
+from control_plane.node.kubelet.managers import cpu_manager
+from control_plane.node.kubelet.managers.errors import AllocationError, StateMismatch
 from control_plane.node.kubelet.managers.topology import Topology
+from control_plane.node.kubelet.managers.topology_hints import Hint
 from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, SINGLE, container, pod
 
 
-def manager(machine: Topology = SINGLE, *options: str, reserved: str = "") -> cpus.CpuManager:
+def manager(machine: Topology = SINGLE, *options: str, reserved: str = "") -> cpu_manager.CpuManager:
     amount = Fraction(len(cpuset.parse(reserved)) or 1)
-    return cpus.CpuManager(machine, amount, cpuset.parse(reserved), options)
+    return cpu_manager.CpuManager(machine, amount, cpuset.parse(reserved), options)
 
 
-def give(to: cpus.CpuManager, one: dict[str, Any], near: int | None = None) -> dict[str, str]:
+def give(to: cpu_manager.CpuManager, one: dict[str, Any], near: int | None = None) -> dict[str, str]:
     uid = one["metadata"]["uid"]
     to.begin(uid)
     for container_ in (*one["spec"]["initContainers"], *one["spec"]["containers"]):
         lasting = container_ in one["spec"]["containers"] or container_.get("restartPolicy") == "Always"
-        to.give(uid, container_["name"], cpus.wanted(one, container_), near, lasting=lasting)
+        to.give(uid, container_["name"], cpu_manager.exclusive_cpus(one, container_), near, lasting=lasting)
     return {name: cpuset.text(given) for name, given in to.given.get(uid, {}).items()}
 
 
@@ -40,7 +40,7 @@ def give(to: cpus.CpuManager, one: dict[str, Any], near: int | None = None) -> d
     ],
 )
 def test_whole_processors_of_guaranteed_pods_alone(one: dict[str, Any], count: int) -> None:
-    assert cpus.wanted(pod("u", one), one) == count
+    assert cpu_manager.exclusive_cpus(pod("u", one), one) == count
 
 
 def test_the_system_keeps_the_first_cores_and_pods_get_whole_ones() -> None:
@@ -49,7 +49,9 @@ def test_the_system_keeps_the_first_cores_and_pods_get_whole_ones() -> None:
     assert give(made, pod("a", container("c", "1", "1Gi"))) == {"c": "4"}
     assert give(made, pod("b", container("c", "2", "1Gi"))) == {"c": "1,5"}
     assert made.shared == cpuset.parse("0,2-3,6-7")
-    with pytest.raises(Refused, match="Allocate failed due to not enough cpus available to satisfy request"):
+    with pytest.raises(
+        AllocationError, match="Allocate failed due to not enough cpus available to satisfy request"
+    ):
         give(made, pod("c", container("c", "5", "1Gi")))
     made.keep(["b"])
     assert made.shared == cpuset.parse("0,2-4,6-7")
@@ -95,7 +97,7 @@ def test_processors_near_the_other_things_come_first() -> None:
     ],
 )  # fmt: skip
 def test_whole_cores_or_none(count: str, why: str) -> None:
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(AllocationError) as refused:
         give(manager(SINGLE, "full-pcpus-only"), pod("a", container("c", count, "1Gi")))
     assert (refused.value.reason, str(refused.value)) == ("SMTAlignmentError", why)
 
@@ -125,4 +127,4 @@ def test_what_does_not_go_with_the_machine_is_not_gone_on_with(
 
 def test_without_a_reservation_nothing_would_be_left_to_share() -> None:
     with pytest.raises(ValueError, match="greater than zero"):
-        cpus.CpuManager(SINGLE, Fraction(0), frozenset())
+        cpu_manager.CpuManager(SINGLE, Fraction(0), frozenset())

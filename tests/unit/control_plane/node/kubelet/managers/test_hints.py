@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from control_plane.node.kubelet.managers.hints import ANYWHERE, Hint, Hints, Merger, Policy
+from control_plane.node.kubelet.managers.topology_hints import ANYWHERE, Hint, Hints, Merger, Policy
 from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, LARGE
 
 

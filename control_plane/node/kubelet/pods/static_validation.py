@@ -18,7 +18,7 @@ _DNS_POLICIES: Final = ("ClusterFirstWithHostNet", "ClusterFirst", "Default", "N
 Found = list[errors.FieldError]
 
 
-def faults(pod: v1.Pod) -> Found:
+def validation_errors(pod: v1.Pod) -> Found:
     """Returns the validation errors of a defaulted pod."""
     found: Found = []
     metadata, spec = pod["metadata"], pod["spec"]

@@ -15,15 +15,15 @@ from control_plane.api import v1
 from control_plane.node.kubelet import cpuset, pod_util, resources
 from control_plane.node.kubelet.cpuset import CpuSet
 from control_plane.node.kubelet.managers import assignment
-from control_plane.node.kubelet.managers.errors import Refused, StateMismatch
-from control_plane.node.kubelet.managers.hints import Hint
+from control_plane.node.kubelet.managers.errors import AllocationError, StateMismatch
 from control_plane.node.kubelet.managers.topology import Topology, masks
+from control_plane.node.kubelet.managers.topology_hints import Hint
 
 Given = dict[str, dict[str, CpuSet]]
 """Exclusive CPUs by pod UID and container name."""
 
 
-def wanted(pod: v1.Pod, container: v1.Container) -> int:
+def exclusive_cpus(pod: v1.Pod, container: v1.Container) -> int:
     """Returns the number of exclusive CPUs that a container is entitled to."""
     if pod_util.qos_class(pod) != "Guaranteed" or pod_util.spec_of(pod).get("resources"):
         return 0
@@ -31,9 +31,9 @@ def wanted(pod: v1.Pod, container: v1.Container) -> int:
     return int(amount) if amount.denominator == 1 else 0
 
 
-def wanted_by_pod(pod: v1.Pod) -> int:
+def pod_exclusive_cpus(pod: v1.Pod) -> int:
     """Returns the pod's peak number of exclusive CPUs."""
-    return pod_total(pod, lambda container: wanted(pod, container))
+    return pod_total(pod, lambda container: exclusive_cpus(pod, container))
 
 
 def pod_total(pod: v1.Pod, of: Callable[[v1.Container], int]) -> int:
@@ -63,7 +63,7 @@ class CpuManager:
             )
         try:
             self.reserved = reserved or self._take(machine.all, -int(-amount // 1))
-        except assignment.NotEnough as error:
+        except assignment.NotEnoughCpus as error:
             raise ValueError(f"unable to reserve the required amount of CPUs: {error}") from error
         cores = machine.groups("core", machine.cpus)
         self._reserved_cores = frozenset(
@@ -148,7 +148,7 @@ class CpuManager:
     def give(self, uid: str, name: str, count: int, near: int | None, *, lasting: bool) -> None:
         """Allocates exclusive CPUs. With ``lasting``, later containers of the pod cannot reuse them.
 
-        Raises: Refused.
+        Raises: AllocationError.
         """
         if not count:
             return
@@ -160,8 +160,8 @@ class CpuManager:
                 aligned = self._machine.near(near, free)
                 cpus = self._take(aligned, min(count, len(aligned)))
             cpus |= self._take(free - cpus, count - len(cpus))
-        except assignment.NotEnough as error:
-            raise Refused(str(error)) from error
+        except assignment.NotEnoughCpus as error:
+            raise AllocationError(str(error)) from error
         self.shared -= cpus
         self.given.setdefault(uid, {})[name] = cpus
         self._reusable = self._reusable - cpus if lasting else self._reusable | cpus
@@ -179,7 +179,7 @@ class CpuManager:
                 f"CPUs per core = {threads}"
             )
         if problem:
-            raise Refused(f"SMT Alignment Error: {problem}", "SMTAlignmentError")
+            raise AllocationError(f"SMT Alignment Error: {problem}", "SMTAlignmentError")
 
     def _take(self, free: CpuSet, count: int) -> CpuSet:
         if "distribute-cpus-across-numa" in self._options:

@@ -15,10 +15,10 @@ import msgspec
 from control_plane.api import v1
 from control_plane.node.kubelet import pod_util, resources
 from control_plane.node.kubelet.devices.placement import Block
-from control_plane.node.kubelet.managers import cpus
-from control_plane.node.kubelet.managers.errors import Refused, StateMismatch
-from control_plane.node.kubelet.managers.hints import Hint
+from control_plane.node.kubelet.managers import cpu_manager
+from control_plane.node.kubelet.managers.errors import AllocationError, StateMismatch
 from control_plane.node.kubelet.managers.topology import Topology, mask_of, masks, nodes_of
+from control_plane.node.kubelet.managers.topology_hints import Hint
 
 Reserved = Mapping[int, Mapping[str, int]]
 """Reserved bytes by NUMA node and resource."""
@@ -46,7 +46,7 @@ Nodes = dict[int, NodeState]
 Given = dict[str, dict[str, list[Block]]]
 
 
-def wanted(pod: v1.Pod, container: v1.Container) -> dict[str, int]:
+def requested_memory(pod: v1.Pod, container: v1.Container) -> dict[str, int]:
     if pod_util.qos_class(pod) != "Guaranteed" or pod_util.spec_of(pod).get("resources"):
         return {}
     requests = resources.container_requests(container)
@@ -57,12 +57,12 @@ def wanted(pod: v1.Pod, container: v1.Container) -> dict[str, int]:
     }
 
 
-def wanted_by_pod(pod: v1.Pod) -> dict[str, int]:
+def pod_requested_memory(pod: v1.Pod) -> dict[str, int]:
     """Returns the pod's peak demand for each memory resource that its main containers request."""
-    names = {name for container in pod_util.containers(pod) for name in wanted(pod, container)}
+    names = {name for container in pod_util.containers(pod) for name in requested_memory(pod, container)}
 
     def total(name: str) -> int:
-        return cpus.pod_total(pod, lambda container: wanted(pod, container).get(name, 0))
+        return cpu_manager.pod_total(pod, lambda container: requested_memory(pod, container).get(name, 0))
 
     return {name: total(name) for name in sorted(names)}
 
@@ -93,7 +93,7 @@ def _charge(nodes: Nodes, block: Block, size: int) -> None:
         size -= part
 
 
-def _give_back(nodes: Nodes, block: Block) -> None:
+def _release_block(nodes: Nodes, block: Block) -> None:
     size = block.size
     for number in block.nodes:
         node = nodes[number]
@@ -153,7 +153,7 @@ class MemoryManager:
 
     def release(self, uid: str, name: str) -> None:
         for block in self.given.get(uid, {}).pop(name, ()):
-            _give_back(self.nodes, block)
+            _release_block(self.nodes, block)
         if not self.given.get(uid, True):
             del self.given[uid]
 
@@ -202,7 +202,7 @@ class MemoryManager:
     ) -> None:
         """Allocates a container's memory. ``earlier`` names the init containers that finish before it starts.
 
-        Raises: Refused.
+        Raises: AllocationError.
         """
         if not sizes:
             return
@@ -220,22 +220,24 @@ class MemoryManager:
         if mask is None:
             best = _best(hints)
             if best is None:
-                raise Refused(
+                raise AllocationError(
                     "[memorymanager] failed to get the default NUMA affinity, no NUMA nodes with enough "
                     "memory is available"
                 )
             if preferred and not best.preferred:
-                raise Refused("[memorymanager] failed to find the default preferred hint")
+                raise AllocationError("[memorymanager] failed to find the default preferred hint")
             mask, preferred = best.nodes or 0, best.preferred
         if any(sum(one.free for one in self._tables(mask, name)) < size for name, size in sizes.items()):
             wider = _best(hint for hint in hints if hint.nodes is not None and hint.nodes & mask == mask)
             if wider is None:
-                raise Refused("[memorymanager] failed to find NUMA nodes to extend the current topology hint")
+                raise AllocationError(
+                    "[memorymanager] failed to find NUMA nodes to extend the current topology hint"
+                )
             if preferred and not wider.preferred:
-                raise Refused("[memorymanager] failed to find the extended preferred hint")
+                raise AllocationError("[memorymanager] failed to find the extended preferred hint")
             mask = wider.nodes or 0
         if mask.bit_count() > 1 and self._mixes(mask):
-            raise Refused("[memorymanager] preferred hint violates NUMA node allocation")
+            raise AllocationError("[memorymanager] preferred hint violates NUMA node allocation")
         return mask
 
     def _reuse(self, mask: int, block: Block, *, lasting: bool) -> None:
