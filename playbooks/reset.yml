@@ -107,6 +107,7 @@
           - /etc/containerd/certs.d
           - /etc/cni/net.d
           - /etc/cni
+          - /etc/systemd/logind.conf.d
           - /etc/systemd/system/containerd.service.d
           - /etc/systemd/system/haproxy.service.d
           - /etc/systemd/system/keepalived.service.d

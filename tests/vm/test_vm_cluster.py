@@ -212,7 +212,7 @@ def test_a_reboot_stops_pods_gracefully_and_workloads_return(vm: Vm) -> None:
     before = vm.boot_id()
     vm.shell("systemctl reboot", expect=None)
     eventually(lambda: vm.boot_id() not in ("", before), seconds=SLOW, what="the reboot")
-    assert vm.shell("cat /srv/last") == "saved"
+    assert vm.shell("cat /srv/last; rm /srv/last") == "saved"
     vm.wait_until_ready()
     assert vm.finished("saver")["message"] == "Pod was terminated in response to imminent node shutdown."
     vm.start(idle_pod("client"))
