@@ -83,13 +83,15 @@ def sandbox_changed(pod: v1.Pod, status: PodRuntimeStatus) -> tuple[bool, int, s
     if not status.sandboxes:
         return True, 0, ""
     newest: SandboxStatus = status.sandboxes[0]
+    # A sandbox whose network setup failed has no creation time in containerd 1.6, so it never sorts first.
+    unused = max(sandbox.attempt for sandbox in status.sandboxes) + 1
     ready = sum(sandbox.ready for sandbox in status.sandboxes)
     if ready > 1 or not newest.ready:
-        return True, newest.attempt + 1, newest.id
+        return True, unused, newest.id
     if newest.host_network != pod_util.is_host_network(pod):
-        return True, newest.attempt + 1, ""
+        return True, unused, ""
     if not newest.host_network and not newest.ips:
-        return True, newest.attempt + 1, newest.id
+        return True, unused, newest.id
     return False, newest.attempt, newest.id
 
 

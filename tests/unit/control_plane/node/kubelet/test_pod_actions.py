@@ -249,3 +249,9 @@ def test_containers_of_upstreams_kubelet_and_of_older_releases_count_as_unchange
     for recorded in ("8e45cbd0", labels.container_hash(spec, legacy=True)):
         assert not labels.has_changed(spec, recorded)
         assert labels.has_changed(spec | {"image": "foo/image:v2"}, recorded)
+
+
+def test_a_new_sandbox_does_not_reuse_the_attempt_of_one_without_a_creation_time() -> None:
+    """containerd 1.6 keeps such sandboxes when CNI ADD and DEL both fail, as they do while Calico starts."""
+    left = tuple(SandboxStatus(id=f"s{n}", ready=False, attempt=n, created_at=-1) for n in (0, 1))
+    assert pod_actions.compute(pod(), PodRuntimeStatus(uid="u", sandboxes=left), NOTHING).attempt == 2
