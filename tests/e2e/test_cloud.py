@@ -120,7 +120,7 @@ def test_people_reach_machines_through_the_bastion_alone(cluster: Cluster) -> No
     assert cluster.on("work-1", "id", "-un").strip() == "admin"
     assert "Started kubelet.service" in cluster.kubeforge("logs", "-m", "work-1", "-u", "kubelet").stdout
     assert "All 4 machines of cluster cloudy pass the preflight checks" in cluster.kubeforge("doctor").stdout
-    assert f"API https://{ec2.API}:6443 answers" in cluster.kubeforge("status").stdout
+    assert f"API https://{ec2.API}:6443 is available" in cluster.kubeforge("status").stdout
 
 
 def test_the_written_inventory_is_for_ansible_too(cluster: Cluster) -> None:

@@ -23,7 +23,8 @@ def test_an_image_of_a_file_runs_where_it_was_pushed(
     archive = next(cluster.state.glob("bundle/*/images/busybox.tar"))
     sent = images(cluster, "push", archive, "--name", "shop/tool:1")
     assert re.findall(r"^(\w+): .* for docker.io/shop/tool:1$", sent, re.MULTILINE) == list(NODES)
-    assert images(cluster, "push", archive, "--name", "shop/tool:1").count("up to date") == len(NODES)
+    again = images(cluster, "push", archive, "--name", "shop/tool:1")
+    assert re.findall(r"^(\w+): up to date$", again, re.MULTILINE) == list(NODES)
 
     options = ["--image=shop/tool:1", "--image-pull-policy=Never", "--restart=Never"]
     cluster.kubectl("-n", namespace, "run", "tool", *options, "--command", "--", "sleep", "600")
@@ -41,6 +42,6 @@ def test_an_image_of_a_file_runs_where_it_was_pushed(
 def test_what_cannot_be_pushed_is_refused_in_a_line(cluster: Cluster) -> None:
     assert "is not an image archive" in images(cluster, "push", cluster.inventory, expect=6)
     assert "is not a file" in images(cluster, "push", "nobody/knows:1", expect=6)
-    assert "docker.io/nobody/knows:1, but no node has that image" in images(
+    assert "no node has docker.io/nobody/knows:1" in images(
         cluster, "save", cluster.inventory.with_name("none.tar"), "nobody/knows:1", expect=4
     )

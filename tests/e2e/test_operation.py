@@ -53,7 +53,7 @@ def test_drift_and_stopped_services_are_shown_and_repaired(cluster: Cluster) -> 
 
 def test_status_shows_machines_nodes_and_services(cluster: Cluster) -> None:
     shown = cluster.kubeforge("status").stdout
-    assert "answers" in shown
+    assert ":6443 is available" in shown
     for machine, address in cluster.addresses.items():
         row = rf"^{machine} +{re.escape(address)} .* {re.escape(release.name())} +\d+ active"
         assert re.search(row, shown, re.MULTILINE), shown
