@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from control_plane.lib.datastore_files import record as at_rest
+from control_plane.lib.datastore_files import retention
 from control_plane.lib.s3 import bucket
 from kubeforge import errors
 from kubeforge.cli import common
@@ -106,7 +106,7 @@ def backup(
     loaded, state = common.open_cluster(inventory)
     common.require_converged(loaded, state)
     now = datetime.datetime.now(datetime.UTC)
-    target = Path(file or at_rest.file_name(loaded.settings.name, now))
+    target = Path(file or retention.file_name(loaded.settings.name, now))
     if target.exists():
         raise errors.ConfigError([f"{target} exists"], hint="choose another name, or remove that file")
     if not target.absolute().parent.is_dir():

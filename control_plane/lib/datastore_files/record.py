@@ -1,13 +1,8 @@
-"""The ConfigMap that records the last backup, and the naming of backup files.
-
-File names have the cluster and time, so they sort by age and clusters can share a destination.
-"""
+"""The ConfigMap that records the last backup."""
 
 from __future__ import annotations
 
 import datetime
-import re
-from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -45,18 +40,3 @@ def show(time: datetime.datetime) -> str:
 def seconds(text: str) -> float:
     """Converts a recorded time to Unix seconds, or an empty one to 0."""
     return datetime.datetime.strptime(text, _TIME).replace(tzinfo=datetime.UTC).timestamp() if text else 0.0
-
-
-def file_name(cluster: str, time: datetime.datetime) -> str:
-    return f"{cluster}-{time:%Y%m%d-%H%M%S}.tar"
-
-
-def own(cluster: str, names: Iterable[str]) -> list[str]:
-    """Returns the cluster's backup file names, oldest first."""
-    pattern = re.compile(rf"{re.escape(cluster)}-\d{{8}}-\d{{6}}\.tar")
-    return sorted(name for name in names if pattern.fullmatch(name))
-
-
-def outdated(cluster: str, names: Iterable[str], keep: int) -> list[str]:
-    """Returns the cluster's backup file names except the newest ``keep``."""
-    return own(cluster, names)[:-keep]

@@ -16,7 +16,7 @@ from control_plane.api import errors, meta
 from control_plane.api.meta import Object
 from control_plane.api.resources import CONFIG_MAPS, EVENTS, LEASES
 from control_plane.client.rest import Client, Unavailable
-from control_plane.lib.datastore_files import archive, record
+from control_plane.lib.datastore_files import archive, record, retention
 from control_plane.lib.s3 import bucket
 from control_plane.services.backup import source, targets
 
@@ -83,12 +83,12 @@ def take_backup(settings: Settings, now: datetime.datetime) -> str:
     )
     target.scratch.mkdir(parents=True, exist_ok=True, mode=0o700)
     with tempfile.TemporaryDirectory(prefix=".backup-", dir=target.scratch) as folder:
-        data, made = Path(folder, "data"), Path(folder, record.file_name(settings.cluster, now))
+        data, made = Path(folder, "data"), Path(folder, retention.file_name(settings.cluster, now))
         source.save(settings.datastore, settings.etcd, data)
         archive.write(made, manifest, data, settings.keys.read_bytes() if settings.keys.exists() else b"")
         data.unlink()
         place = target.take(made)
-    for name in record.outdated(settings.cluster, target.names(), settings.keep):
+    for name in retention.outdated(settings.cluster, target.names(), settings.keep):
         target.remove(name)
         log.info("removed %s", name)
     return place

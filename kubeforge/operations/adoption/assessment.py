@@ -17,7 +17,7 @@ from kubeforge.config import families, schema, software, upstream
 from kubeforge.inventory import connection, model
 from kubeforge.operations.adoption import control_plane, keys, machines, nodes, objects
 from kubeforge.operations.adoption.findings import Findings
-from kubeforge.stages.software import switching
+from kubeforge.stages.software import version_skew
 from kubeforge.stages.verify import stage as verify
 
 _OURS = software.numbers(schema.ClusterSettings().kubernetes_version)[:2]
@@ -98,7 +98,7 @@ def assess(surveys: Sequence[machines.Survey], cluster: objects.Objects) -> Asse
         etcd_version=max(members, key=software.numbers, default=""),
         blockers=findings.blockers.render(),
         notes=findings.notes.render(),
-        risks=list(switching.api_skew(oldest, _OURS[1])),
+        risks=list(version_skew.api_skew(oldest, _OURS[1])),
     )
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import paramiko
 
-from control_plane.lib.datastore_files import archive, record
+from control_plane.lib.datastore_files import archive, retention
 from control_plane.lib.files import atomic_write
 from control_plane.lib.s3 import bucket, credentials, signature
 from kubeforge import errors
@@ -39,7 +39,7 @@ def missing(
 ) -> dict[str, str]:
     """Return those of the newest `keep` backups that are not `here`, each with its machine."""
     machines = {name: machine for machine, names in there.items() for name in names}
-    newest = record.own(cluster, {*here, *machines})[-keep:]
+    newest = retention.backups_of(cluster, {*here, *machines})[-keep:]
     return {name: machines[name] for name in newest if name not in here}
 
 
@@ -64,7 +64,7 @@ def fetch(inventory: model.Inventory, state: states.ClusterState) -> tuple[list[
         for name, machine in wanted.items():
             path = f"{settings.backup.on_machines}/{name}"
             _download(inventory, state, machine, path, target / name, verify=True)
-        for name in record.outdated(settings.name, {*here, *wanted}, settings.backup.keep):
+        for name in retention.outdated(settings.name, {*here, *wanted}, settings.backup.keep):
             (target / name).unlink()
     except OSError as error:
         raise errors.ConfigError([f"{error.filename or target}: {error.strerror}"]) from error
@@ -76,14 +76,14 @@ def listing(inventory: model.Inventory, state: states.ClusterState) -> tuple[lis
     settings, name = inventory.settings.backup, inventory.settings.name
     if store := _store(settings):
         with _storage_errors():
-            return [store.url(one) for one in record.own(name, store.names())], []
+            return [store.url(one) for one in retention.backups_of(name, store.names())], []
     there, problems = _on_machines(inventory, state)
     paths = {
         one: f"{machine}:{settings.on_machines}/{one}" for machine, names in there.items() for one in names
     }
     if (target := folder(inventory)) and target.is_dir():
         paths |= {path.name: str(path) for path in target.iterdir()}
-    return [paths[one] for one in record.own(name, paths)], problems
+    return [paths[one] for one in retention.backups_of(name, paths)], problems
 
 
 @contextlib.contextmanager

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 
 from kubeforge import resources
-from kubeforge.config import schema
+from kubeforge.config.images import ImageSettings
 from kubeforge.stages.bundle import cache, images, wheel, wheels
 from kubeforge.state import local as states
 
@@ -34,7 +34,7 @@ class Bundle(msgspec.Struct, frozen=True, kw_only=True):
 
 def run(
     targets: Sequence[wheels.Target],
-    settings: schema.ImageSettings,
+    settings: ImageSettings,
     state: states.ClusterState,
     progress: Progress,
     *,
@@ -55,7 +55,7 @@ def run(
 def _bundle(
     target: wheels.Target,
     package: wheel.NodePackage,
-    settings: schema.ImageSettings,
+    settings: ImageSettings,
     state: states.ClusterState,
     store: cache.Cache,
     progress: Progress,
@@ -89,7 +89,7 @@ def _bundle(
     return _assemble(target, files, requirements, tuple(carried), state.bundle / target.name)
 
 
-def _wanted_images(settings: schema.ImageSettings) -> list[images.Image]:
+def _wanted_images(settings: ImageSettings) -> list[images.Image]:
     named = {images.PAUSE: settings.pause, images.BUSYBOX: settings.test}
     return [image for image in images.IMAGES if not named[image.name]]
 

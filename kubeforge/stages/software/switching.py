@@ -1,7 +1,4 @@
-"""Decides what a switch between our components and upstream's binaries changes and risks. No I/O.
-
-Source: https://kubernetes.io/releases/version-skew-policy/
-"""
+"""Decides what a switch between our components and upstream's binaries changes and risks. No I/O."""
 
 from __future__ import annotations
 
@@ -12,7 +9,7 @@ import msgspec
 from kubeforge.config import node_storage, software, upstream
 from kubeforge.inventory import model
 from kubeforge.inventory import upstream as selection
-from kubeforge.stages.software import installed
+from kubeforge.stages.software import installed, version_skew
 
 Layout = dict[tuple[str, str], str]
 """Upstream's version by machine and component, or "" for our service."""
@@ -60,9 +57,9 @@ def find(
         return {software.numbers(one or ours)[1] for (_, name), one in layout.items() if name == component}
 
     old, new = minors(before, _API), minors(after, _API)
-    risks = list(api_skew(min(old | new), max(old | new)))
+    risks = list(version_skew.api_skew(min(old | new), max(old | new)))
     for name in upstream.COMPONENTS[1:]:
-        risks += _client_skew(name, minors(after, name), new)
+        risks += version_skew.client_skew(name, minors(after, name), new)
     known = set(_losses(inventory, before))
     risks += [loss for loss in _losses(inventory, after) if loss not in known]
     if not portable_containers and any(
@@ -84,32 +81,6 @@ def find(
 
 def _title(version: str) -> str:
     return f"upstream {version}" if version else "KubeForge"
-
-
-def api_skew(oldest: int, newest: int) -> Iterator[str]:
-    """Yield the risk of running API servers of these minor versions on the same data."""
-    if newest - oldest > 1:
-        yield (
-            f"API servers 1.{oldest} and 1.{newest} will use the same data, and Kubernetes supports a "
-            f"difference of only one minor version. A 1.{oldest} server drops fields that it does not know "
-            "when it updates an object, and responds with 404 for newer resources. While both run, clients "
-            f"see either one. Do not use features newer than 1.{oldest} meanwhile."
-        )
-
-
-def _client_skew(name: str, minors: set[int], servers: set[int]) -> Iterator[str]:
-    allowed = 1 if name in upstream.CONTROL_PLANE else 3
-    for minor in sorted(minors):
-        if minor > min(servers):
-            yield (
-                f"{name} 1.{minor} would be newer than the API server 1.{min(servers)}, which the version "
-                "skew policy does not allow. It may ask for resources that this server lacks."
-            )
-        elif max(servers) - minor > allowed:
-            yield (
-                f"{name} 1.{minor} would be {max(servers) - minor} minor versions older than the API server "
-                f"1.{max(servers)}, and the version skew policy allows {allowed}. It ignores newer fields."
-            )
 
 
 def _losses(inventory: model.Inventory, layout: Layout) -> Iterator[str]:

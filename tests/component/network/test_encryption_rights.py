@@ -16,7 +16,7 @@ from control_plane.client.config import load_kubeconfig
 from control_plane.client.rest import Client
 from control_plane.node.network import wireguard
 from kubeforge import resources
-from kubeforge.config import schema
+from kubeforge.config.pod_network import NetworkSettings
 from kubeforge.inventory import load
 from kubeforge.stages.builtin_objects import manifests, stage
 
@@ -27,7 +27,7 @@ TRIES = 400
 
 def addon() -> list[Any]:
     inventory = load.load(ROOT / "inventories/local.yml")
-    network = schema.NetworkSettings(encryption="wireguard")
+    network = NetworkSettings(encryption="wireguard")
     settings = msgspec.structs.replace(inventory.settings, network=network)
     values = manifests.values(msgspec.structs.replace(inventory, settings=settings), b"CA", "", "")
     rendered = manifests.render(resources.path("templates/addons"), values)

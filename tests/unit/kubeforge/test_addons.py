@@ -12,6 +12,7 @@ import pytest
 
 from kubeforge import resources
 from kubeforge.config import cloud, monitoring, node_storage, providers, schema
+from kubeforge.config.images import CsiImages, ImageSettings
 from kubeforge.inventory import load
 from kubeforge.stages.builtin_objects import csi, manifests
 
@@ -64,7 +65,7 @@ def test_a_cloud_has_its_driver_with_a_default_class(provider: str) -> None:
     settings = schema.ClusterSettings(
         name="prod",
         provider=provider,
-        images=schema.ImageSettings(csi=schema.CsiImages(attacher="own/attacher:1")),
+        images=ImageSettings(csi=CsiImages(attacher="own/attacher:1")),
     )
     inventory = msgspec.structs.replace(INVENTORY, settings=settings)
     rendered = manifests.render(FOLDER, manifests.values(inventory, b"CA", "", ""))

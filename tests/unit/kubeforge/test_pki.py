@@ -14,7 +14,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from control_plane.lib.tls import certificate_files, certificates
 from kubeforge import errors
-from kubeforge.config import schema
+from kubeforge.config.api_endpoint import ApiSettings
+from kubeforge.config.pki import Algorithm
 from kubeforge.inventory import load, model
 from kubeforge.stages.pki import encryption, stage
 from kubeforge.state import local as states
@@ -175,7 +176,7 @@ def test_a_new_address_of_the_api_renews_what_carries_it(
     inventory: model.Inventory, state: states.ClusterState
 ) -> None:
     stage.run(inventory, state, NOW)
-    api = schema.ApiSettings(extra_sans=("api.example.org",))
+    api = ApiSettings(extra_sans=("api.example.org",))
     changed = msgspec.structs.replace(
         inventory, settings=msgspec.structs.replace(inventory.settings, api=api)
     )
@@ -223,7 +224,7 @@ def test_an_expired_ca_is_told_with_what_to_do(
 
 
 @pytest.mark.parametrize("algorithm", ["ecdsa-p384", "rsa-2048"])
-def test_keys_are_of_the_algorithm_that_was_chosen(algorithm: schema.Algorithm) -> None:
+def test_keys_are_of_the_algorithm_that_was_chosen(algorithm: Algorithm) -> None:
     authority = certificates.make_authority("ca", algorithm, 10 * DAY, NOW)
     subject = certificates.Subject(common_name="x", usages=("server",), sans=("x", "192.0.2.1"))
     pair = certificates.issue(subject, authority, algorithm, 100 * DAY, NOW)

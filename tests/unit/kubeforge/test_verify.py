@@ -9,6 +9,7 @@ import pytest
 
 from kubeforge import errors
 from kubeforge.config import addons, schema
+from kubeforge.config.pod_network import NetworkSettings
 from kubeforge.stages.verify import external_cni, stage
 
 UNKNOWN = {"key": "node.cloudprovider.kubernetes.io/uninitialized", "value": "true", "effect": "NoSchedule"}
@@ -64,7 +65,7 @@ class BareApi:
 
 
 async def test_nodes_that_wait_for_the_users_own_network_are_no_fault() -> None:
-    settings = schema.ClusterSettings(network=schema.NetworkSettings(plugin="none"))
+    settings = schema.ClusterSettings(network=NetworkSettings(plugin="none"))
     inventory: Any = SimpleNamespace(cluster=INVENTORY.cluster, settings=settings)
     api: Any = BareApi()
     [node] = await stage._nodes_ready(api, inventory, lambda machine, text: None)
@@ -85,7 +86,7 @@ async def test_nodes_that_wait_for_the_users_own_network_are_no_fault() -> None:
 def test_only_a_missing_network_of_the_users_own_is_waited_for(
     plugin: Any, reason: str, expected: bool
 ) -> None:
-    settings = schema.ClusterSettings(network=schema.NetworkSettings(plugin=plugin))
+    settings = schema.ClusterSettings(network=NetworkSettings(plugin=plugin))
     assert external_cni.lack_network(settings, {"cp1": reason}, ["cp1"]) is expected
 
 
@@ -97,7 +98,7 @@ def test_an_add_on_is_given_time_to_bring_the_network() -> None:
 
 def test_who_leaves_parts_out_is_not_sent_to_their_logs() -> None:
     assert "kube-network" in external_cni.hint(schema.ClusterSettings())
-    other = schema.NetworkSettings(plugin="calico")
+    other = NetworkSettings(plugin="calico")
     assert "kube-network" not in external_cni.hint(schema.ClusterSettings(network=other))
     assert "-u kube-proxy" not in external_cni.hint(schema.ClusterSettings(network=other, kube_proxy=False))
 

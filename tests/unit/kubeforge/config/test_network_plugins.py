@@ -9,13 +9,14 @@ import msgspec
 import pytest
 
 from kubeforge.config import addons, families, metal, network_plugins, schema
+from kubeforge.config.pod_network import NetworkSettings
 from kubeforge.stages.addons import cni_manifests
 
 ANNOUNCED = metal.MetalLoadBalancerSettings(addresses=("192.0.2.1",))
 
 
 def settings(plugin: Any = "kubeforge", **fields: Any) -> schema.ClusterSettings:
-    network = schema.NetworkSettings(plugin=plugin, **fields.pop("network", {}))
+    network = NetworkSettings(plugin=plugin, **fields.pop("network", {}))
     return schema.ClusterSettings(network=network, pod_cidr=families.parse("10.7.0.0/16"), **fields)
 
 

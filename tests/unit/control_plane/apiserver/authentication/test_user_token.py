@@ -11,7 +11,7 @@ import pytest
 from control_plane.api.errors import StatusError
 from control_plane.apiserver.authentication import factory, union
 from control_plane.lib.tls import certificates
-from kubeforge.config import schema
+from kubeforge.config.pki import Algorithm
 from kubeforge.stages.pki import user_token
 from tests.unit.control_plane.apiserver.fake_store import FakeStore
 
@@ -20,7 +20,7 @@ RECORD = "kubeforge-user-0123456789"
 
 
 class Setup:
-    def __init__(self, folder: Path, algorithm: schema.Algorithm = "ecdsa-p256") -> None:
+    def __init__(self, folder: Path, algorithm: Algorithm = "ecdsa-p256") -> None:
         self.key = certificates.make_key(algorithm)
         public = folder / "sa.pub"
         public.write_bytes(certificates.public_pem(self.key))
@@ -56,7 +56,7 @@ class Setup:
 
 
 @pytest.mark.parametrize("algorithm", ["ecdsa-p256", "ecdsa-p384", "rsa-2048"])
-async def test_a_person_is_known_by_name_and_groups(tmp_path: Path, algorithm: schema.Algorithm) -> None:
+async def test_a_person_is_known_by_name_and_groups(tmp_path: Path, algorithm: Algorithm) -> None:
     setup = Setup(tmp_path, algorithm)
     assert await setup.who(setup.token()) == ("ana", ("developers", "system:authenticated"))
 

@@ -12,6 +12,7 @@ import pytest
 
 from kubeforge import errors, progress
 from kubeforge.config import schema
+from kubeforge.config.pod_network import NetworkSettings
 from kubeforge.inventory import load, members, model
 from kubeforge.operations.watch import health, loop, observations
 from kubeforge.stages import pipeline
@@ -219,7 +220,7 @@ def test_a_machine_that_answers_is_set_up_again_and_then_not_once_more(
 def test_a_node_that_waits_for_the_users_own_network_is_left_alone(
     plugin: Any, message: str, expected: bool
 ) -> None:
-    settings = schema.ClusterSettings(network=schema.NetworkSettings(plugin=plugin))
+    settings = schema.ClusterSettings(network=NetworkSettings(plugin=plugin))
     ready = {"type": "Ready", "status": "False", "message": message}
     assert (
         observations.is_healthy(settings, {"metadata": {"name": "w1"}, "status": {"conditions": [ready]}})

@@ -1,0 +1,19 @@
+"""The `pki` setting: the key algorithm and the lifetimes of certificates."""
+
+from __future__ import annotations
+
+import datetime
+from typing import Literal
+
+import msgspec
+
+Algorithm = Literal["ecdsa-p256", "ecdsa-p384", "rsa-2048", "rsa-3072", "rsa-4096"]
+
+
+class PkiSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """Key algorithm and lifetimes. A certificate is reissued within `renew_before` of its expiry."""
+
+    algorithm: Algorithm = "ecdsa-p256"
+    ca_lifetime: datetime.timedelta = datetime.timedelta(days=3650)
+    leaf_lifetime: datetime.timedelta = datetime.timedelta(days=365)
+    renew_before: datetime.timedelta = datetime.timedelta(days=30)

@@ -1,0 +1,23 @@
+"""The `network` setting: the plugin, mode and encryption of the pod network."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+
+from kubeforge.config import bgp
+
+
+class NetworkSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The pod network.
+
+    `routes` requires all machines in one subnet, and `vxlan` does not. An `mtu` of 0 is autodetected. With
+    `plugin: none`, users install their own CNI plugin.
+    """
+
+    plugin: Literal["kubeforge", "none", "flannel", "calico", "cilium"] = "kubeforge"
+    mode: Literal["routes", "vxlan"] = "routes"
+    mtu: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
+    encryption: Literal["none", "wireguard", "ipsec"] = "none"
+    bgp: bgp.BgpSettings = bgp.BgpSettings()

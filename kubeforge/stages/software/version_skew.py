@@ -1,0 +1,37 @@
+"""Checks component versions against Kubernetes' version skew policy. No I/O.
+
+Source: https://kubernetes.io/releases/version-skew-policy/
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from kubeforge.config import upstream
+
+
+def api_skew(oldest: int, newest: int) -> Iterator[str]:
+    """Yield the risk of running API servers of these minor versions on the same data."""
+    if newest - oldest > 1:
+        yield (
+            f"API servers 1.{oldest} and 1.{newest} will use the same data, and Kubernetes supports a "
+            f"difference of only one minor version. A 1.{oldest} server drops fields that it does not know "
+            "when it updates an object, and responds with 404 for newer resources. While both run, clients "
+            f"see either one. Do not use features newer than 1.{oldest} meanwhile."
+        )
+
+
+def client_skew(name: str, minors: set[int], servers: set[int]) -> Iterator[str]:
+    """Yield the risks of running a component of these minor versions against those API servers."""
+    allowed = 1 if name in upstream.CONTROL_PLANE else 3
+    for minor in sorted(minors):
+        if minor > min(servers):
+            yield (
+                f"{name} 1.{minor} would be newer than the API server 1.{min(servers)}, which the version "
+                "skew policy does not allow. It may ask for resources that this server lacks."
+            )
+        elif max(servers) - minor > allowed:
+            yield (
+                f"{name} 1.{minor} would be {max(servers) - minor} minor versions older than the API server "
+                f"1.{max(servers)}, and the version skew policy allows {allowed}. It ignores newer fields."
+            )
