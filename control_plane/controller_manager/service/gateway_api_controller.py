@@ -85,12 +85,17 @@ class GatewayApiController:
         self._config_maps = ObjectWatches(context.client, CONFIG_MAPS, context.clock, self._trigger)
         self._named: set[ObjectKey] = set()
         self._services.on_change(self._trigger)
+        self._slices.on_change(self._on_slice)
         self._secrets.on_change(self._on_secret)
         self._nodes.add_handler(on_add=self._trigger, on_update=self._on_node, on_delete=self._trigger)
         self._namespaces.add_handler(on_add=self._trigger, on_update=self._on_namespace)
 
     def _trigger(self, _: Mapping[str, Any]) -> None:
         self._controller.enqueue(_SYNC)
+
+    def _on_slice(self, item: v1.EndpointSlice) -> None:
+        if _is_ours(item):
+            self._trigger(item)
 
     def _on_secret(self, item: Object) -> None:
         if key_of(item) in self._named:
@@ -159,6 +164,7 @@ class GatewayApiController:
         for verdict in found.gateways:
             with self._isolate_errors("/".join(key_of(verdict.gateway))):
                 await self._reconcile_gateway(verdict, nodes, is_balanced=is_balanced)
+        await self._delete_unused_services(objects, is_balanced=is_balanced)
         self._report_refused(found.routes)
         await self._update_route_statuses(objects, found.routes)
         for policy in found.policies:
@@ -283,6 +289,32 @@ class GatewayApiController:
                     await self._client.delete(ENDPOINT_SLICES, name_of(old), key.namespace)
         return list(((present.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ())
 
+    async def _delete_unused_services(
+        self, objects: Mapping[GroupVersionResource, list[Object]], *, is_balanced: bool
+    ) -> None:
+        """Deletes the Services of Gateways that now use node addresses or another controller.
+
+        A Gateway whose class is only missing keeps its Service, so that a typo does not release its address.
+        """
+        foreign = {
+            name_of(one)
+            for one in objects[kinds.CLASSES]
+            if one["spec"]["controllerName"] != gateway_api.CONTROLLER
+        }
+        for gateway in objects.get(kinds.GATEWAYS, ()):
+            if is_balanced and gateway["spec"]["gatewayClassName"] not in foreign:
+                continue
+            key = gateway_api.service_of(key_of(gateway))
+            service = self._services.lister.by_key(key)
+            if (
+                service
+                and _is_ours(service)
+                and is_controlled_by(service, gateway)
+                and not is_deleting(service)
+            ):
+                with self._isolate_errors("/".join(key)):
+                    await self._client.delete(SERVICES, key.name, key.namespace)
+
     async def _put_slice(
         self, namespace: str, name: str, item: v1.EndpointSlice, service: v1.Service
     ) -> None:
@@ -306,3 +338,7 @@ class GatewayApiController:
             )
             with self._isolate_errors(f"certificates of {namespace}"):
                 await self._rights.allow(namespace, *named)
+
+
+def _is_ours(item: Mapping[str, Any]) -> bool:
+    return gateway_api.LABELS.items() <= labels_of(item).items()

@@ -120,6 +120,7 @@ class IngressController:
         self._classes.on_change(self._on_all)
         self._nodes.add_handler(on_add=self._on_all, on_update=self._on_node, on_delete=self._on_all)
         self._services.on_change(self._on_service)
+        self._slices.on_change(self._on_slice)
         self._secrets.on_change(lambda _: self._controller.enqueue(FAULTS))
 
     async def run(self) -> None:
@@ -152,6 +153,10 @@ class IngressController:
         if key_of(item) == (NAMESPACE, SERVICE):
             self._on_all(item)
         self._controller.enqueue(FAULTS)
+
+    def _on_slice(self, item: v1.EndpointSlice) -> None:
+        if gateway_nodes.is_slice_of(item, _SHARED):
+            self._controller.enqueue(OFFER)
 
     async def reconcile(self, key: str) -> float | None:
         namespace, slash, name = key.partition("/")

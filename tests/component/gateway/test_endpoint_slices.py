@@ -2,11 +2,56 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.component.gateway.test_gateways import gateway
 from tests.component.gateway.ways_in import GATEWAY_API, NODE_ADDRESS, NODE_IPV6, WaysIn
 from tests.waiting import eventually
 
 SLICES = "/apis/discovery.k8s.io/v1/endpointslices?labelSelector=kubernetes.io/service-name!=kubernetes"
+
+
+@pytest.fixture
+def web_gateway(ways: WaysIn):
+    ways.manager.stop()
+    ways.manager.start("--gateway=load-balancer", "--node-monitor-grace-period=24h")
+    body = gateway("web", {"name": "http", "port": 8000, "protocol": "HTTP"})
+    body["apiVersion"] = GATEWAY_API.removeprefix("/apis/")
+    assert ways.admin.post(f"{GATEWAY_API}/namespaces/default/gateways", body).status == 201
+    eventually(lambda: len(ways.admin.get(SLICES).json["items"]) == 2, "a slice for each Service")
+    yield
+    assert ways.admin.request("DELETE", f"{GATEWAY_API}/namespaces/default/gateways/web").status == 200
+    eventually(lambda: len(ways.admin.get(SLICES).json["items"]) < 2, "the deletion of the Gateway's slice")
+
+
+@pytest.mark.usefixtures("web_gateway")
+def test_deleted_slices_are_recreated(ways: WaysIn) -> None:
+    for item in ways.admin.get(SLICES).json["items"] * 2:
+        path = "/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices/{name}".format(
+            **item["metadata"]
+        )
+        assert ways.admin.request("DELETE", path).status == 200
+        eventually(lambda: len(ways.admin.get(SLICES).json["items"]) == 2, f"a new {path}")
+
+
+@pytest.mark.parametrize("change", ["mode", "class"])
+@pytest.mark.usefixtures("web_gateway")
+def test_a_load_balancer_is_deleted_when_its_gateway_no_longer_needs_it(ways: WaysIn, change: str) -> None:
+    if change == "mode":
+        ways.manager.stop()
+        ways.manager.start("--gateway=nodes", "--node-monitor-grace-period=24h")
+    else:
+        other = {
+            "apiVersion": GATEWAY_API.removeprefix("/apis/"),
+            "kind": "GatewayClass",
+            "metadata": {"name": "another"},
+            "spec": {"controllerName": "example.com/another"},
+        }
+        assert ways.admin.post(f"{GATEWAY_API}/gatewayclasses", other).status == 201
+        patch = {"spec": {"gatewayClassName": "another"}}
+        assert ways.admin.merge_patch(f"{GATEWAY_API}/namespaces/default/gateways/web", patch).status == 200
+    services = "/api/v1/namespaces/default/services?fieldSelector=spec.type=LoadBalancer"
+    eventually(lambda: not ways.admin.get(services).json["items"], "the deletion of the Service")
 
 
 def test_each_controller_deletes_only_its_own_surplus_slices(ways: WaysIn) -> None:
