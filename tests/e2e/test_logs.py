@@ -12,9 +12,9 @@ from tests.e2e.cluster import IMAGE, Cluster, eventually
 HOST = "10.81.0.1"
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def store(cluster: Cluster) -> Iterator[log_stores.Loki]:
-    """Where the shared cluster's inventory says: at this computer's address on the machines' bridge."""
+    """The log backend of the inventory. The tests share it, because the shippers keep their connections."""
     made = log_stores.Loki(HOST, 13100)
     try:
         yield made
