@@ -44,7 +44,7 @@ def down(
         if provider is None and not exchange.has_keys(state):
             if problems:
                 raise common.unreachable_error(loaded, state, problems)
-            _forget_attempt(state)
+            _remove_keyless_state(state)
     if not state.exists() and not (provider and provider.exists()):
         common.console.print(f"There is no cluster {loaded.settings.name}: nothing to remove.")
         return
@@ -110,7 +110,7 @@ def _needs_key(inventory: model.Inventory, state: states.ClusterState, savers: S
     return bool(savers or dependents.manual(state) or scheduled.lacks_keys(inventory.settings, state))
 
 
-def _forget_attempt(state: states.ClusterState) -> None:
+def _remove_keyless_state(state: states.ClusterState) -> None:
     """Delete a state directory that has no keys, which means that `up` never changed a machine."""
     if state.exists():
         with state.lock():

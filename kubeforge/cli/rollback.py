@@ -1,4 +1,4 @@
-"""`kubeforge rollback`: the release before the last upgrade."""
+"""`kubeforge rollback`: returns the cluster to the release from before the last upgrade."""
 
 from __future__ import annotations
 

@@ -70,7 +70,7 @@ def rotate(
             _confirm_backups(loaded, state, yes=yes)
         view = common.reporter(plain=plain)
         context = pipeline.Context(state=state, reporter=view, now=common.now(), held=held)
-        chosen = _rings(what, loaded, state, own)
+        chosen = _rotations(what, loaded, state, own)
         last = rings.CleanupMarker(state, what)
         try:
             if last.is_under_way():
@@ -155,7 +155,7 @@ def _load_custom_ca(
     return custom_ca.read(certificate, key, common.now(), inventory.settings.pki.renew_before)
 
 
-def _rings(
+def _rotations(
     what: str, inventory: model.Inventory, state: states.ClusterState, own: certificates.Authority | None
 ) -> list[rings.Rotation]:
     settings = inventory.settings.pki

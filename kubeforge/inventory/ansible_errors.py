@@ -62,10 +62,10 @@ def _yaml_problems(file: Path) -> list[str]:
         return list(error.problems)
     if isinstance(document.value, dict) and "plugin" in document.value:
         return []
-    return list(_misshapen(document, "children", document.value, ()))
+    return list(_shape_errors(document, "children", document.value, ()))
 
 
-def _misshapen(
+def _shape_errors(
     document: source.Document, kind: str, value: Any, keys: source_locations.Keys
 ) -> Iterator[str]:
     """Yield an error for each value that should be a mapping. `kind` is hosts, children or vars."""
@@ -87,7 +87,7 @@ def _misshapen(
             yield f"{document.where(here)}: expected a mapping, found {found}; write {example}"
         elif kind == "children":
             for part in ("hosts", "children", "vars"):
-                yield from _misshapen(document, part, below.get(part), (*here, part))
+                yield from _shape_errors(document, part, below.get(part), (*here, part))
 
 
 def hint(problems: list[str]) -> str:

@@ -206,10 +206,7 @@ class AnsibleInventory:
             self._manager._inventory.remove_host(self._manager.get_host(name))
 
     def _refuse(self, warnings: list[Any]) -> None:
-        """Raise errors.ConfigError if a warning means that Ansible skipped part of the inventory.
-
-        Raises: errors.ConfigError where Ansible would go on without a part of the inventory.
-        """
+        """Raise errors.ConfigError if a warning means that Ansible skipped part of the inventory."""
         events = [warning.event for warning in warnings if not _HARMLESS.search(warning.event.msg)]
         problems = ansible_errors.explain(
             [event for event in events if _DROPS.search(event.msg)], self.places

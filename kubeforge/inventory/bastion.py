@@ -9,7 +9,7 @@ from kubeforge.config import cloud, providers
 from kubeforge.state import local as states
 
 TUNNELS = {one.tunnel.mode: one.tunnel for one in providers.CLOUDS.values() if one.tunnel}
-"""By `cloud.access.mode`."""
+"""The clouds' SSH tunnels, by `cloud.access.mode`."""
 
 
 def missing_program(settings: cloud.CloudSettings) -> str:

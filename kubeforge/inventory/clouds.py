@@ -111,7 +111,7 @@ def _outputs_of_stack(state: states.ClusterState) -> cloud.CloudOutputs | None:
 def planned(
     settings: schema.ClusterSettings, outputs: cloud.CloudOutputs | None
 ) -> tuple[model.Machine, ...]:
-    """The nodes and load balancers that shall exist, still without addresses.
+    """Return the nodes and load balancers that the settings ask for, without addresses.
 
     Raises: ValueError, as `layout.machines` does.
     """

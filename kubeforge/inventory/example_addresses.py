@@ -10,10 +10,7 @@ _NETWORKS = ("192.0.2.", "198.51.100.", "203.0.113.", "2001:db8:")
 
 
 def refuse(inventory: model.Inventory) -> None:
-    """Raise errors.ConfigError for each machine that still has an example address.
-
-    Raises: errors.ConfigError with one line for each machine that has such an address.
-    """
+    """Raise errors.ConfigError with a line for each machine that still has an example address."""
     problems = [
         f"{inventory.path}: {machine.name}: {machine.ssh_host} is an example address"
         for machine in inventory.machines

@@ -68,7 +68,7 @@ class Variables:
 
 
 class PlainInventory:
-    """A simple inventory, with the interface of `ansible_reader.Reading`."""
+    """A simple inventory, with the interface of `ansible_reader.AnsibleInventory`."""
 
     def __init__(self, path: Path, content: Any) -> None:
         self.places = source_locations.SourceLocations([path], lambda pattern: [pattern])
@@ -143,7 +143,7 @@ class PlainInventory:
 
 
 def read(sources: model.Sources) -> PlainInventory | None:
-    """Return the inventory where it is plain, and None where Ansible has to read it."""
+    """Return the inventory if it is simple, or None if Ansible has to read it."""
     if len(sources.paths) != 1 or sources.vault_password_files or sources.ask_vault_password:
         return None
     path = Path(sources.paths[0])
@@ -181,10 +181,7 @@ def _configured() -> bool:
 
 
 def _check(node: yaml.Node) -> None:
-    """Raise _NotPlain for YAML that Ansible interprets in its own way.
-
-    Raises: _NotPlain for what Ansible's YAML reads in a way of its own.
-    """
+    """Raise _NotPlain for YAML that Ansible interprets in its own way."""
     if node.tag not in _TAGS or (isinstance(node, yaml.ScalarNode) and _TEMPLATE.search(node.value)):
         raise _NotPlain
     if isinstance(node, yaml.MappingNode):

@@ -202,7 +202,7 @@ class Reader:
         self._seen: set[str] = set()
         self._variables_of: dict[str, Variables] = {}
         self.machines: dict[str, tuple[str, ...]] = {}
-        """Our groups of each host."""
+        """The KubeForge groups of each host."""
         theirs = set(kubespray.GROUPS)
         self._from_kubespray = any(group.replace("-", "_") in theirs for group in reading.groups)
         if self._from_kubespray:
@@ -247,7 +247,7 @@ class Reader:
         return list(self._of(host))
 
     def evaluated(self, host: str, names: Collection[str]) -> dict[str, Any]:
-        """The values of those variables that a host has."""
+        """Evaluate the variables in `names`, skipping those that the host does not have."""
         return self._evaluated(self._of(host), names)
 
     def _evaluated(self, variables: Variables, names: Collection[str]) -> dict[str, Any]:

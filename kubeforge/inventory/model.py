@@ -18,7 +18,7 @@ CONTROL_PLANE_TAINT = {"key": "node-role.kubernetes.io/control-plane", "value": 
 class Sources(msgspec.Struct, frozen=True, kw_only=True):
     """The inventories that the user named, as for `ansible -i`, and the vault password options.
 
-    If `ask_vault_password` is None, an interactive run prompts for a vault that no password file opens.
+    If `ask_vault_password` is None, an interactive run prompts when needed, unless a password file is set.
     """
 
     paths: tuple[str, ...]
@@ -98,7 +98,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def load_balancer(self) -> tuple[Machine, ...]:
-        """Machines that run HAProxy: their own group, or the control plane when it has several machines."""
+        """Machines that run HAProxy: their own group, or else an HA control plane with `api.vip`."""
         own = self.group("load_balancer")
         if own:
             return own
@@ -157,7 +157,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
         return dns.service_address(self.settings.dns, self.settings.service_cidr.first)
 
     def node_taints(self, machine: Machine) -> tuple[Mapping[str, str], ...]:
-        """Return a node's configured taints, or the control-plane taint if there are workers to run pods."""
+        """Return a node's taints. By default, a control-plane-only node is tainted if there are workers."""
         if machine.taints is not None:
             return machine.taints
         dedicated = "control_plane" in machine.groups and "workers" not in machine.groups and self.workers

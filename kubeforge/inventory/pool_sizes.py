@@ -26,7 +26,7 @@ class PoolSize(msgspec.Struct, frozen=True, kw_only=True):
 
 
 Notes = Mapping[str, PoolSize]
-"""By the pool's name."""
+"""The recorded sizes, by pool name."""
 
 
 def read(state: states.ClusterState) -> Notes:

@@ -130,7 +130,7 @@ def renew_kubelets(
 ) -> None:
     """Make the kubelets renew their certificates from the new CA, and wait until they have.
 
-    Raises: errors.VerifyError when one has not.
+    Raises: errors.VerifyError if a kubelet is unreachable or has not renewed by the deadline.
     """
     deadline = time.monotonic() + DEADLINE
     waiting, said = inventory.cluster, ("",) * len(inventory.cluster)
@@ -172,7 +172,7 @@ def renew_pods_tokens(
 ) -> None:
     """Restart the kubelets so that they request new pod tokens, and wait until pods use them.
 
-    Raises: errors.VerifyError when pods keep old ones.
+    Raises: errors.VerifyError if pods still have old tokens at the deadline.
     """
     key, deadline = key_id(old), time.monotonic() + DEADLINE
     waiting, script = inventory.cluster, f"{_HEADERS}; systemctl restart kubelet"

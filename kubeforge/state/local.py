@@ -153,7 +153,7 @@ class ClusterState:
 
     @property
     def backups(self) -> Path:
-        """The datastore's data as it was before an upgrade."""
+        """The backups from before an upgrade or an adoption."""
         return self.root / "backups"
 
     @property

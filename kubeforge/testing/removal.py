@@ -9,8 +9,8 @@ import time
 
 from kubeforge.testing.client import ApiError, Client
 
-#: Deleting a namespace takes dozens of requests, so it waits until no test has started or finished for this
-#: many seconds.
+#: Deleting a namespace takes dozens of requests, so it waits until none has been queued for this many
+#: seconds.
 _QUIET = 0.3
 _GONE = 10.0
 _POLL = 0.01

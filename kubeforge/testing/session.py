@@ -70,7 +70,7 @@ class Session:
         return name
 
     def end(self, namespace: str) -> None:
-        """Delete what the test created, and restore what it changed."""
+        """Delete what the test created, and restore the cluster-scoped objects that it changed."""
         self._namespaces.remove(namespace)
         self._journal.put_back()
 

@@ -21,7 +21,7 @@ FAULTS = 11
 def check(paths: Sequence[Path]) -> Report:
     """Check all manifests in `paths`.
 
-    Raises: errors.DevError: a path is not there, holds no manifest, or the server does not start.
+    Raises: errors.DevError if a path does not exist, no manifest is found, or the server does not start.
     """
     began = time.monotonic()
     sources.require_paths(paths)

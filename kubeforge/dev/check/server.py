@@ -165,7 +165,7 @@ class _Server:
         if resource is None:
             return self._unknown(str(obj["apiVersion"]), manifest.kind)
         if manifest.kind == _NAMESPACE:
-            obj = self._told_of_pods(obj)
+            obj = self._with_warn_label(obj)
         namespace = (manifest.namespace or "default") if resource.namespaced else ""
         if namespace in self._unfit:
             return ServerResponse(error=self._unfit[namespace])
@@ -188,7 +188,7 @@ class _Server:
         others = tuple(one.api_version for one in related if one.kind == kind)
         return ServerResponse(unknown=True, others=others, similar=names[close[0]] if close else "")
 
-    def _told_of_pods(self, namespace: Object) -> Object:
+    def _with_warn_label(self, namespace: Object) -> Object:
         """Add a Pod Security `warn` label to a namespace, because `enforce` ignores pod templates."""
         metadata = namespace.get("metadata")
         labels = metadata.get("labels") if isinstance(metadata, dict) else None

@@ -43,10 +43,7 @@ class Text(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def require_paths(paths: Sequence[Path]) -> None:
-    """Raise errors.DevError if a path does not exist.
-
-    Raises: errors.DevError for a path that is not there.
-    """
+    """Raise errors.DevError if a path does not exist."""
     for path in paths:
         if str(path) != STDIN and not path.exists():
             raise errors.DevError(

@@ -68,7 +68,7 @@ class Adoption:
             ]
             if pending:
                 stages.append(
-                    self._stage(phase, functools.partial(self._roll, pending, self._take, self._give_back))
+                    self._stage(phase, functools.partial(self._roll, pending, self._take, self._revert_wave))
                 )
         stages += [stage for stage in pipeline.STAGES if stage.name == "verify"]
         pipeline.run(self._context, self._inventory, tuple(stages))
@@ -78,7 +78,7 @@ class Adoption:
         self._turn("undo")
         started = [Wave(step.split()[0], (step.split()[1],)) for step in reversed(self._record.started)]
         stages = [
-            self._stage(phase, functools.partial(self._roll, pending, self._give_back, None))
+            self._stage(phase, functools.partial(self._roll, pending, self._revert_wave, None))
             for phase in reversed(PHASES)
             if (pending := [one for one in started if one.kind == phase])
         ]
@@ -184,7 +184,7 @@ class Adoption:
         self._record.done.append(_name(wave))
         self._save()
 
-    def _give_back(self, wave: Wave) -> None:
+    def _revert_wave(self, wave: Wave) -> None:
         self._record.done = [step for step in self._record.done if step != _name(wave)]
         self._save()
         self._play(f"undo_{wave.kind}", wave.machines)

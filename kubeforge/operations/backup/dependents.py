@@ -46,7 +46,7 @@ def _noted(state: states.ClusterState) -> list[str]:
 
 
 def manual(state: states.ClusterState) -> list[str]:
-    """Return the backups without the key that `kubeforge backup` made here, wherever they are now."""
+    """Return the original paths of this host's manual backups that lack the key. They may have moved."""
     return _noted(state) if state.encryption.exists() else []
 
 

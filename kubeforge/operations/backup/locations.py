@@ -132,10 +132,7 @@ def _store(settings: backups.BackupSettings) -> bucket.Bucket | None:
 
 @contextlib.contextmanager
 def _storage_errors() -> Iterator[None]:
-    """Convert object storage errors to contents.InvalidBackup.
-
-    Raises: contents.InvalidBackup for what the store refuses.
-    """
+    """Convert object storage errors to contents.InvalidBackup."""
     try:
         yield
     except bucket.StoreError as error:

@@ -44,7 +44,7 @@ def _arguments(inventory: model.Inventory, **more: Any) -> tuple[str, str]:
 
 
 def save(inventory: model.Inventory, state: states.ClusterState, file: Path, progress: Progress) -> str:
-    """Write a backup to `file` from the first machine that can provide one, and return its name.
+    """Write a backup to `file` from the first machine that can provide one, and return that machine's name.
 
     The file gets its final name only after it has been read back.
 
@@ -112,7 +112,7 @@ def restore(
 ) -> None:
     """Restore the snapshot `data` with `changes` applied, and restart services that cache the old state.
 
-    Raises: errors.ConvergeError; run again, it starts over.
+    Raises: errors.ConvergeError. A repeated run starts over.
     """
     names = [machine.name for machine in datastore_machines(inventory)]
     with tempfile.TemporaryDirectory(prefix="restore.", dir=state.root) as folder:
@@ -136,7 +136,7 @@ def recover(
 ) -> None:
     """Make `survivor` the only etcd member, and restart the services of the `running` machines.
 
-    Raises: errors.ConvergeError; run again, it continues.
+    Raises: errors.ConvergeError. A repeated run resumes.
     """
     limit = ("--limit", ",".join({survivor, *running}))
     arguments = (*_arguments(inventory, kubeforge_survivor=survivor), *limit)

@@ -102,7 +102,7 @@ class Cluster:
             await work()
             await asyncio.sleep(seconds)
 
-    # -- what is asked for
+    # -- polling
 
     async def _look(self, api: rest.Client) -> None:
         """Poll the API's health, the user tokens and the last backup."""
@@ -212,7 +212,7 @@ class Cluster:
         self.comparison = comparison
         self._changed()
 
-    # -- what the page gets
+    # -- data for the page
 
     def snapshot(self) -> bytes:
         """Return everything except the usage history as JSON.

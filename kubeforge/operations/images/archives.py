@@ -192,7 +192,7 @@ class Archive:
 
 @contextlib.contextmanager
 def opened(path: Path, name: str = "") -> Iterator[Archive]:
-    """Open an archive; `name` is for an image without one.
+    """Open an archive. With `name`, it must hold a single image, which gets that name instead of its own.
 
     Raises: errors.BundleError.
     """

@@ -56,7 +56,7 @@ class Contents(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def parse(text: str) -> Contents:
-    """Read what the script prints.
+    """Parse the output of `_LOOK`.
 
     Source: containerd's `ctr images list`; its CRI names each image by its ID too.
     """

@@ -75,7 +75,7 @@ def remove_machines(
     controllers = [member for member in leaving if "control_plane" in member.roles or "etcd" in member.roles]
     others = [member for member in leaving if member not in controllers]
     if sum("etcd" in member.roles for member in controllers) > 1:
-        with _voter(inventory, state, leaving) as (client, asked):
+        with _connect_to_remaining_member(inventory, state, leaving) as (client, asked):
             controllers = changes.dead_first(controllers, etcd.members(client, asked))
     provider = provisioning.provider(inventory, state)
     notes: list[str] = []
@@ -83,7 +83,11 @@ def remove_machines(
         names = [member.name for member in group]
         with contextlib.ExitStack() as stack:
             member = group[0]
-            voter = stack.enter_context(_voter(inventory, state, leaving)) if "etcd" in member.roles else None
+            voter = (
+                stack.enter_context(_connect_to_remaining_member(inventory, state, leaving))
+                if "etcd" in member.roles
+                else None
+            )
             if voter:
                 etcd.check(*voter, member.name)
             if not force:
@@ -104,7 +108,7 @@ def remove_machines(
 
 
 @contextlib.contextmanager
-def _voter(
+def _connect_to_remaining_member(
     inventory: model.Inventory, state: states.ClusterState, leaving: Sequence[members.Member]
 ) -> Iterator[tuple[paramiko.SSHClient, model.Machine]]:
     """Connect to a remaining etcd member.

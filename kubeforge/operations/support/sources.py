@@ -106,7 +106,7 @@ def machine(one: model.Machine, state: states.ClusterState, units: Sequence[str]
 
 
 def cluster(state: states.ClusterState) -> list[File]:
-    """The API server's health checks, Nodes, the status of pods that are not running, and warning Events."""
+    """The API server's health checks, Nodes, the status of pods that are not Ready, and warning Events."""
     files: list[File] = []
 
     async def ask() -> None:

@@ -30,7 +30,7 @@ def drained(
     Raises: errors.VerifyError.
     """
     with _api_errors():
-        open_ones = asyncio.run(_mark_schedulable(state, names))
+        open_ones = asyncio.run(_annotate_schedulable(state, names))
     drain.drain_all(inventory, state, open_ones, progress, control_plane=True)
     yield
     with _api_errors():
@@ -65,7 +65,7 @@ async def uncordon(state: states.ClusterState, names: Collection[str]) -> None:
             await api.patch(NODES, name, change)
 
 
-async def _mark_schedulable(state: states.ClusterState, names: Collection[str]) -> list[str]:
+async def _annotate_schedulable(state: states.ClusterState, names: Collection[str]) -> list[str]:
     """Annotate those of the nodes that are schedulable, and return their names."""
     async with builtin_objects.client(state) as api:
         nodes = (await api.list(NODES)).items
@@ -78,10 +78,7 @@ async def _mark_schedulable(state: states.ClusterState, names: Collection[str]) 
 
 @contextlib.contextmanager
 def _api_errors() -> Iterator[None]:
-    """Convert API errors to errors.VerifyError.
-
-    Raises: errors.VerifyError for what the API says.
-    """
+    """Convert API errors to errors.VerifyError."""
     try:
         yield
     except rest.Unavailable as error:

@@ -61,7 +61,7 @@ def find(
 
 
 def releases(found: Mapping[str, facts.Facts], own: identity.Fingerprint) -> dict[str, str]:
-    """Return what each machine of this cluster runs."""
+    """Return the release that each machine of this cluster runs."""
     return {name: old for name, fact in found.items() if (old := _release(fact, own))}
 
 
@@ -124,7 +124,7 @@ def run(
 
 
 def limit(wave: Wave) -> tuple[str, str]:
-    """Ansible's arguments for these machines alone."""
+    """Return the Ansible arguments that limit a run to the wave's machines."""
     return "--limit", ",".join(wave.machines)
 
 

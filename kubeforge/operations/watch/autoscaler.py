@@ -57,7 +57,7 @@ class Autoscaler:
         if line:
             return msgspec.json.decode(line, type=messages.Answer)
         self._end()
-        raise errors.VerifyError(f"the autoscaler does not respond: {self._last_word()}")
+        raise errors.VerifyError(f"the autoscaler does not respond: {self._last_log_line()}")
 
     def _start(self) -> subprocess.Popen[bytes]:
         return subprocess.Popen(
@@ -68,7 +68,7 @@ class Autoscaler:
             start_new_session=True,  # the parent handles Ctrl-C
         )
 
-    def _last_word(self) -> str:
+    def _last_log_line(self) -> str:
         self._log.seek(0)
         lines = self._log.read().decode(errors="replace").strip().splitlines()
         return lines[-1] if lines else f"timed out after {ANSWER_SECONDS:.0f} s"

@@ -128,7 +128,7 @@ class Watch:
     def _may(self, key: str) -> bool:
         return self._patience.allows(key, self._clock())
 
-    # --- what there is to do
+    # --- choosing an action
 
     def _read(self) -> model.Inventory | None:
         """Return the current inventory, or the last valid one while it has errors."""
@@ -180,7 +180,7 @@ class Watch:
         return (
             self._changed(inventory, state)
             or (self._silent(inventory, state, seen, verdict.silent) if after else None)
-            or self._aged(inventory, state)
+            or self._check_expiry_and_drift(inventory, state)
             or self._scaling(inventory, state)
         )
 
@@ -230,7 +230,9 @@ class Watch:
             return Action(key="repair", text=f"{', '.join(repaired)}: NotReady; configuring again")
         return None
 
-    def _aged(self, inventory: model.Inventory, state: states.ClusterState) -> Action | None:
+    def _check_expiry_and_drift(
+        self, inventory: model.Inventory, state: states.ClusterState
+    ) -> Action | None:
         """Check periodically for expiring certificates and configuration drift."""
         interval = inventory.settings.watch.drift_interval.total_seconds()
         if not interval or not self._is_time("drift", interval):
@@ -287,7 +289,7 @@ class Watch:
             )
         return None
 
-    # --- doing it
+    # --- performing an action
 
     def _do(self, action: Action, inventory: model.Inventory, state: states.ClusterState) -> None:
         if self._report:
@@ -302,7 +304,7 @@ class Watch:
             with self._working(inventory, state) as context:
                 if again:
                     context = msgspec.structs.replace(context, reporter=progress.Silent())
-                self._carry_out(action, inventory, context)
+                self._perform(action, inventory, context)
         except errors.KubeforgeError as error:
             now = self._clock()
             self._failed = dict.fromkeys(action.removed, error.message)
@@ -321,14 +323,14 @@ class Watch:
             self._grown = now
         self._say(f"{f'{action.text}: ' if again else ''}done in {now - began:.0f} s")
 
-    def _carry_out(self, action: Action, inventory: model.Inventory, context: pipeline.Context) -> None:
+    def _perform(self, action: Action, inventory: model.Inventory, context: pipeline.Context) -> None:
         state, before = context.state, pool_sizes.read(context.state)
         if action.notes is not None:
             pool_sizes.write(state, action.notes)
         try:
             wanted = self._load()
             if action.dead:
-                self._take_out(action.dead, wanted, context)
+                self._remove_dead(action.dead, wanted, context)
             # A failing add-on must not make a machine change count as failed.
             bears = action.notes is None and not action.dead
             stages = pipeline.STAGES if bears else pipeline.up_to("retire")
@@ -339,7 +341,9 @@ class Watch:
             raise
         states.write_atomic(state.watched, _digest(self._load()))
 
-    def _take_out(self, dead: tuple[str, ...], inventory: model.Inventory, context: pipeline.Context) -> None:
+    def _remove_dead(
+        self, dead: tuple[str, ...], inventory: model.Inventory, context: pipeline.Context
+    ) -> None:
         if context.held:
             context.held.leave(*dead)
         reached = provisioning.with_connections(inventory, context.state)
@@ -358,7 +362,7 @@ class Watch:
     ) -> None:
         """Restore and publish the previous pool sizes, and uncordon the nodes that were not removed.
 
-        Nodes that are already gone are not recreated.
+        The new sizes stay if a scale-down has already removed all of its nodes.
         """
         present = members.read(context.state)
         staying = tuple(name for name in action.removed if name in present)
@@ -390,7 +394,10 @@ def _line(error: errors.KubeforgeError) -> str:
 
 
 def _digest(inventory: model.Inventory) -> str:
-    """Hash everything that `up` would apply, except addresses, which change with cloud machines."""
+    """Hash the settings, the add-ons' files, and each machine's name, groups, labels and taints.
+
+    Addresses are left out, because they change with cloud machines.
+    """
     machines = [(one.name, one.groups, sorted(one.labels.items()), one.taints) for one in inventory.machines]
     files = sources.fingerprint(inventory)
     return hashlib.sha256(repr((inventory.settings, machines, files)).encode()).hexdigest()

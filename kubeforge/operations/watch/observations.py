@@ -121,7 +121,7 @@ def answers(inventory: model.Inventory, state: states.ClusterState, name: str) -
 
 
 def membership_differences(inventory: model.Inventory, state: states.ClusterState) -> list[str]:
-    """Describe the machines that are only in the inventory or only in the cluster."""
+    """Describe the machines that must join, leave or rejoin the cluster."""
     present = members.read(state)
     lines = [
         f"{one.name} {changes.describe_removal(one, inventory)}"
@@ -134,7 +134,7 @@ def membership_differences(inventory: model.Inventory, state: states.ClusterStat
 def drift(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> list[str]:
     """Return what `up` would change.
 
-    Raises: errors.KubeforgeError when it cannot be found out.
+    Raises: errors.KubeforgeError if the plan cannot be computed.
     """
     found = plans.run(inventory, state, now, Silent().step)
     lines = [f"{machine.name}: {item.text}" for machine in found.machines for item in machine.items]

@@ -34,7 +34,7 @@ WantedBy=multi-user.target
 def quoted(text: str, *, variables: bool = True) -> str:
     """Quote text as one systemd word. `variables` is whether systemd expands `$NAME` there.
 
-    Raises: errors.ConfigError for a line break, which no unit can hold.
+    Raises: errors.ConfigError for a line break or another unprintable character.
     Source: systemd.syntax(7), systemd.service(5).
     """
     if not text.isprintable():

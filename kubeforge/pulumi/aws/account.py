@@ -24,9 +24,9 @@ _NOT_THERE = re.compile(r"no matching|couldn't find|NoSuchEntity|(?i:not ?found)
 
 
 def zones(settings: cloud.CloudSettings, machines: Sequence[layout.Planned]) -> tuple[str, ...]:
-    """Return up to three zones that offer every instance type. Zone names differ between accounts.
+    """Return the configured zones, or else up to three that offer every instance type in this account.
 
-    Raises: ValueError: there is none.
+    Raises: ValueError if no zone offers them all.
     """
     if settings.zones or settings.control_plane.zones or any(pool.zones for pool in settings.pools):
         return layout.zones("aws", settings)
@@ -45,10 +45,7 @@ def zones(settings: cloud.CloudSettings, machines: Sequence[layout.Planned]) -> 
 
 
 def check_quotas(region: str, machines: Sequence[layout.Planned]) -> None:
-    """Raise ValueError if these machines alone exceed the account's vCPU quota.
-
-    Raises: ValueError: the account may not run so many vCPUs, however few run now.
-    """
+    """Raise ValueError if these machines alone exceed the account's vCPU quota."""
     needed: Counter[bool] = Counter()
     cpus = {size: _cpus(size) for size in {one.size for one in machines if _STANDARD.match(one.size)}}
     for one in machines:

@@ -4,9 +4,10 @@
     cluster = kubeforge.AwsCluster("prod", settings=CloudSettings(region="eu-central-1"), ssh_public_key=key)
     pulumi.export("cluster", cluster.outputs)
 
-Unless an existing network is given, it creates a VPC with public and private subnets and a NAT gateway in
-each zone. Machines have encrypted disks and require IMDSv2. The control plane has an IAM role for the
-cloud-controller-manager. The API is behind a network load balancer that checks /readyz.
+Unless an existing network is given, it creates a VPC with a public subnet in each zone. If nodes are private,
+each zone also gets a private subnet and a NAT gateway. Machines have encrypted disks and require IMDSv2. The
+control plane has an IAM role for the cloud-controller-manager. By default, the API is behind a network load
+balancer that checks /readyz.
 """
 
 from __future__ import annotations
@@ -183,7 +184,7 @@ class AwsCluster(pulumi.ComponentResource):
         )
         self._joined(f"{self.name}-private-{zone}", inside, table)
 
-    # -- who may reach what
+    # -- security groups and IAM
 
     def _security_groups(self) -> dict[str, aws.ec2.SecurityGroup]:
         """Create a group for each role, and one for all nodes where the cloud controller opens node ports."""
@@ -256,17 +257,17 @@ class AwsCluster(pulumi.ComponentResource):
             opts=self._below(),
         )
         if self._settings.access.mode == "ssm":
-            self._may_have_sessions(f"{name}-sessions", role)
+            self._allow_sessions(f"{name}-sessions", role)
         return aws.iam.InstanceProfile(name, role=role.name, tags=self._tags, opts=self._below())
 
     def _role_for_sessions(self) -> aws.iam.InstanceProfile:
         """Create the instance profile for machines that need only Session Manager access."""
         name = f"{self.name}-machines"
         role = aws.iam.Role(name, assume_role_policy=tables.MAY_ASSUME, tags=self._tags, opts=self._below())
-        self._may_have_sessions(name, role)
+        self._allow_sessions(name, role)
         return aws.iam.InstanceProfile(name, role=role.name, tags=self._tags, opts=self._below())
 
-    def _may_have_sessions(self, name: str, role: aws.iam.Role) -> None:
+    def _allow_sessions(self, name: str, role: aws.iam.Role) -> None:
         aws.iam.RolePolicy(name, role=role.id, policy=tables.SESSIONS_POLICY, opts=self._below())
 
     # -- machines

@@ -124,7 +124,7 @@ class GcpCluster(pulumi.ComponentResource):
             opts=self._below(),
         )
 
-    # -- who may reach what
+    # -- firewall rules and IAM
 
     def _open_ports(self) -> None:
         """Create the firewall rules. Load balancer rules apply to its backends, by destination address."""
@@ -195,12 +195,10 @@ class GcpCluster(pulumi.ComponentResource):
             opts=self._below(),
         )
         if self._network.project != self._project:
-            self._rights_in_host_project(account, member)
+            self._grant_in_host_project(account, member)
         return account
 
-    def _rights_in_host_project(
-        self, account: gcp.serviceaccount.Account, member: pulumi.Output[str]
-    ) -> None:
+    def _grant_in_host_project(self, account: gcp.serviceaccount.Account, member: pulumi.Output[str]) -> None:
         """Grant permissions in a Shared VPC's host project, which holds the Services' firewall rules."""
         name = f"{self.name}-network"
         role = gcp.projects.IAMCustomRole(
@@ -279,7 +277,7 @@ class GcpCluster(pulumi.ComponentResource):
             scheduling=_spot() if one.spot else None,
             # Another size stops and starts the machine instead of replacing it.
             allow_stopping_for_update=True,
-            # One that somebody stopped is started by the next `up`.
+            # The next `up` starts a machine that was stopped.
             desired_status="RUNNING",
             # The name is in use until the old machine is deleted.
             opts=self._below(ignore_changes=list(_IGNORED), delete_before_replace=True),

@@ -51,10 +51,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def each(items: Iterable[T], work: Callable[[T], Awaitable[R]]) -> list[R]:
-    """Run `work` on the items with limited concurrency. Return ordered results, or raise the first error.
-
-    Raises: the first error.
-    """
+    """Run `work` on the items with limited concurrency. Return ordered results, or raise the first error."""
     slots = asyncio.Semaphore(_TOGETHER)
 
     async def one(item: T) -> R:

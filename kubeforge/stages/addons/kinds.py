@@ -37,7 +37,7 @@ class Kinds:
         return served[kind]
 
     async def of_group(self, group: str, kind: str) -> GroupVersionResource | None:
-        """Return a kind's resource in the group's preferred version, or None if it is not served."""
+        """Return a kind's resource, in the preferred version if possible, or None if it is not served."""
         if not group:
             return (await self._version("v1")).get(kind)
         try:

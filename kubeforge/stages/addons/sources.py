@@ -25,7 +25,7 @@ _FILE_LIMIT = 64 * 2**20
 class Addon(msgspec.Struct, frozen=True, kw_only=True):
     """A loaded add-on: either `manifests`, or a `chart` reference for Helm with `values` as JSON.
 
-    `digest` covers all of its inputs.
+    `digest` covers the manifests, or the chart and its values.
     """
 
     settings: addons.AddonSettings

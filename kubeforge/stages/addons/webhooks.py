@@ -63,7 +63,7 @@ class Webhook(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def find(addons: Sequence[sources.Addon], state: states.ClusterState) -> tuple[Webhook, ...]:
-    """Return those that this run will change; none if the API is unavailable, which later stages handle."""
+    """Return the webhooks of changed or removed add-ons, or none if the API is unavailable."""
 
     async def work() -> tuple[Webhook, ...]:
         async with own.client(state) as api, asyncio.timeout(_RESPONSE):

@@ -1,7 +1,7 @@
 """Cordons and drains nodes before their machines are removed, and then deletes the Nodes.
 
-Evictions respect PodDisruptionBudgets and are retried until the deadline. DaemonSet pods, static pods and all
-pods on an unreachable node are left to stop with the machine.
+Evictions respect PodDisruptionBudgets and are retried until the deadline. DaemonSet pods and static pods are
+left to stop with the machine. Pods on an unreachable node are evicted without waiting for them to terminate.
 
 Source: kubectl drain's rules.
 """
@@ -225,7 +225,7 @@ def nodes(state: states.ClusterState) -> dict[str, members.Member]:
 
 
 async def _delete_nodes(state: states.ClusterState, names: Sequence[str]) -> None:
-    # If this fails, a cloud-controller-manager deletes the Nodes a little later.
+    # Errors are ignored. In a cloud, the cloud-controller-manager deletes the Nodes a little later.
     with contextlib.suppress(rest.Unavailable, api_errors.StatusError):
         async with stage.client(state) as api:
             for name in names:

@@ -18,7 +18,7 @@ FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
 
 
 async def delete_all(api: rest.Client, progress: Progress) -> None:
-    """Delete all LoadBalancer Services and wait up to DEADLINE.
+    """Delete the Services that have the load balancer finalizer, and wait up to DEADLINE.
 
     A timeout is no error, because a remaining load balancer is noticed when the network cannot be deleted.
 

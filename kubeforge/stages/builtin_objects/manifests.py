@@ -1,4 +1,4 @@
-"""Renders the templates of built-in objects, and compares them with live objects. No I/O."""
+"""Renders the templates of built-in objects, and compares them with live objects. No API requests."""
 
 from __future__ import annotations
 

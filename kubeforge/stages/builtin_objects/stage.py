@@ -29,7 +29,7 @@ from kubeforge.waiting import Wait
 
 Progress = Callable[[str, str], None]
 TOKEN_LIFE = datetime.timedelta(hours=2)
-"""The bootstrap token's lifetime. It matters only after an aborted run, since others delete it."""
+"""The bootstrap token's lifetime. It matters only after an aborted run; a complete run deletes the token."""
 API_DEADLINE = 90.0
 NODES_DEADLINE = 120.0
 POLL = 0.25

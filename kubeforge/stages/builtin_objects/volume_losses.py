@@ -51,7 +51,7 @@ def doomed(volumes: Iterable[Object], nodes: Collection[str] | None, *, cloud: b
 
 
 def find(state: states.ClusterState, nodes: Collection[str] | None, *, cloud: bool = False) -> list[Volume]:
-    """Ask the cluster; see `doomed`. Raises: Unknown."""
+    """List the cluster's volumes and filter them with `doomed`. Raises: Unknown."""
 
     async def ask() -> list[Object]:
         async with asyncio.timeout(TIMEOUT), stage.client(state) as api:

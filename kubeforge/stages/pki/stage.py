@@ -111,7 +111,7 @@ class _Run:
             self._machine(machine, cas, token)
         for config in (desired.ADMIN, desired.SUPER_ADMIN):
             self.kubeconfig(self.state.root, OPERATOR, config, cas["ca"])
-        self._remove_strangers()
+        self._remove_departed_machines()
         return Result(
             changes=tuple(self.changes), bootstrap_token=token, warnings=tuple(dict.fromkeys(self.warnings))
         )
@@ -147,12 +147,12 @@ class _Run:
                 raise errors.StateError(
                     f"the {name} CA in {self.state.pki} is damaged: {error}", hint="restore it from a backup"
                 ) from error
-            self._check_life(name, authority)
+            self._check_expiry(name, authority)
         self.shared[f"{path}.crt"] = authority.pair.certificate
         self.shared[f"{path}.key"] = authority.pair.key
         return authority
 
-    def _check_life(self, name: str, authority: certificates.Authority) -> None:
+    def _check_expiry(self, name: str, authority: certificates.Authority) -> None:
         end = authority.certificate.not_valid_after_utc
         if end <= self.now:
             raise errors.StateError(
@@ -348,7 +348,7 @@ class _Run:
             file=file,
         )
 
-    def _remove_strangers(self) -> None:
+    def _remove_departed_machines(self) -> None:
         """Delete the keys of machines that are no longer in the inventory."""
         if not self.state.machines.is_dir():
             return

@@ -21,7 +21,7 @@ _PACKAGE = re.compile(r"^package (\S+): (.+)$")
 _IMAGE = re.compile(r"^image (\S+): (.+)$")
 _SERVICE = re.compile(r"^(\S+): (start|restart|reload|enable|stop|disable)$")
 _LINES = 400
-"""The maximum number of lines in a file's diff. The log has the complete diff."""
+"""The maximum number of lines that are shown of a file's diff."""
 
 
 class Item(msgspec.Struct, frozen=True, kw_only=True):

@@ -46,7 +46,7 @@ def run(
 ) -> model.Plan:
     """Return the plan.
 
-    Raises: errors.KubeforgeError when it cannot be found out.
+    Raises: errors.KubeforgeError if it cannot be computed.
     """
     state.refuse_open_adoption()
     listed = sources.read(inventory)
@@ -87,7 +87,7 @@ def run(
 def departures(inventory: inventories.Inventory, state: states.ClusterState) -> list[model.Item]:
     """Return which machines would leave the cluster.
 
-    Raises: errors.ConfigError when they cannot.
+    Raises: errors.ConfigError if removing them is invalid.
     """
     present = members.read(state)
     if problems := changes.problems(inventory, present):

@@ -36,7 +36,7 @@ echo "swap=$(awk 'NR > 1' /proc/swaps | wc -l)"
 echo "time=$(date +%s)"
 echo "memory_free=$(awk '/^MemAvailable/ {print $2 * 1024}' /proc/meminfo)"
 echo "addresses=$(ip -o addr show 2>/dev/null | awk '{sub("/.*", "", $4); printf "%s ", $4}')"
-# Those that last, with their interfaces.
+# Addresses that are neither temporary nor deprecated, with their interfaces.
 echo "interfaces=$(ip -o addr show scope global 2>/dev/null |
   awk '!/ (temporary|deprecated) / {printf "%s,%s,%s ", $2, $4, / dynamic /}')"
 [ "$(id -u)" = 0 ] && as= || as="sudo -n"
@@ -45,19 +45,19 @@ echo "former=$($as ls /opt/kubeforge/releases 2>/dev/null | head -n 1)"
 echo authorities=$(for file in /etc/kubernetes/pki/ca.crt /etc/kubernetes/pki/etcd/ca.crt \
   /etc/haproxy/kubernetes-ca.crt; do $as sha256sum $file 2>/dev/null | cut -d ' ' -f 1; done)
 for kind in client server; do
-  # Without its kubeconfig the kubelet does not know where to go with the certificate.
+  # A client certificate is of no use without the kubeconfig.
   [ $kind = client ] && ! $as test -e /etc/kubernetes/kubelet.conf && continue
   echo "kubelet_$kind=$($as sed -n '/BEGIN CERT/,/END CERT/p; /END CERT/q' \
     /var/lib/kubelet/pki/kubelet-$kind-current.pem 2>/dev/null | grep -v CERT | tr -d '\n')"
 done
-# What the cluster runs with and cannot change.
+# The current values of immutable settings.
 fixed='cluster-cidr|service-cluster-ip-range|cluster-domain|datastore|etcd-servers'
 units=/etc/systemd/system
 echo flags=$($as sed -nE "s/^ *--($fixed)=([^ ]*).*/\1=\2/p" $units/kube-apiserver.service \
   $units/kube-controller-manager.service $units/cluster-dns.service 2>/dev/null | sort -u
   $as sed -nE -e 's/^clusterDomain: /cluster-domain=/p' -e '/^clusterDNS:$/{n;s/^ *- /cluster-dns=/p}' \
     /var/lib/kubelet/config.yaml 2>/dev/null)
-# What another Kubernetes leaves where it runs or ran.
+# Files of other Kubernetes installations.
 while read -r name path; do
   $as test -e "$path" && echo "foreign=$name $path"
 done <<END
@@ -68,7 +68,7 @@ RKE2 /var/lib/rancher/rke2
 MicroK8s /var/snap/microk8s
 k0s /var/lib/k0s
 END
-# Somebody's settings of services that we would set up: neither ours nor as their package has them.
+# Configuration files that are neither ours nor the package defaults.
 while read -r path package; do
   $as test -s "$path" || continue
   $as grep -q 'Written by KubeForge' "$path" && continue
@@ -85,7 +85,7 @@ for path in /var/lib/etcd /var/lib/containerd /var/lib/kubelet; do
 done
 network=$(ls /etc/cni/net.d 2>/dev/null | grep -E '[.](conf|conflist|json)$' | head -n 1)
 [ -n "$network" ] && echo "network=$network"
-# Whose network the pods of a machine in a cluster have.
+# The network plugin that the machine was set up with.
 plugin=$($as cat /etc/kubeforge/network-plugin 2>/dev/null)
 [ -z "$plugin" ] && $as test -e $units/kube-network.service && plugin=kubeforge
 [ -n "$plugin" ] && echo "network_plugin=$plugin"
@@ -105,7 +105,7 @@ $as ss -Hltnp 2>/dev/null | while read -r _ _ _ local _ users; do
   case $users in *pid=*) pid=${users##*pid=}; pid=${pid%%[!0-9]*} ;; esac
   case $users in *'(("'*) name=${users#*'(("'}; name=${name%%'"'*} ;; esac
   [ -n "$pid" ] && for unit in $($as grep -o '[^/]*\.service' "/proc/$pid/cgroup" 2>/dev/null); do :; done
-  # One that ended meanwhile listens no more.
+  # Skip a process that has exited in the meantime.
   [ -n "$pid" ] && [ ! -e "/proc/$pid" ] && continue
   echo "port=$local ${unit:--} ${name:--}"
 done
@@ -138,7 +138,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     - `foreign` lists files of another Kubernetes, and `settings` third-party service configuration.
     - `network` is the first CNI configuration, and `network_plugin` the configured plugin.
     - `kubelet_client` and `kubelet_server` are the kubelet's certificates in base64.
-    - `flags` are the control plane's flags.
+    - `flags` has the installed services' values for the settings that cannot change.
     - `beside` maps each address to the other IP family's address on the same interface.
     - `versions` has the minor versions of etcd and containerd, if installed.
     """

@@ -19,7 +19,7 @@ _REASONS = {
 
 
 def problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str]:
-    """Yield an error for each setting that differs from what a control-plane machine runs with.
+    """Yield an error for each immutable setting that differs from what a machine runs with.
 
     Flags set through `component_flags` are not checked.
     """

@@ -6,7 +6,7 @@ by name. Bare metal needs none. Every provider keeps these invariants:
 - `ensure` is idempotent. It leaves matching machines alone, starts stopped ones, creates missing ones, and
   returns once all accept SSH. Only `retire` deletes machines, after they are drained and replaced.
 - `destroy` removes everything that `ensure` created, even partially, and succeeds if nothing exists.
-- All calls block. The pipeline runs them in a thread when it needs its event loop.
+- All calls block.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class ProvisionSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The settings from which `provider_for` builds a provider.
 
     `provider` is a provider's name or "none". In `state_dir` (`.kubeforge/<cluster>`), a provider keeps its
-    SSH key, and otherwise only what it can rediscover.
+    SSH keys and, in a cloud, the Pulumi stack.
     """
 
     cluster_name: str

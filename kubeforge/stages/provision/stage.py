@@ -158,7 +158,8 @@ def failed(error: interface.ProvisionError) -> errors.ProvisionFailed:
 def with_connections(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
     """Return the inventory with the SSH keys and addresses that the last `up` used.
 
-    Raises: errors.ConfigError if a machine has an example address.
+    Raises: errors.ConfigError if a machine has an example address; errors.StateError if the provider has not
+    created the machines yet.
     """
     example_addresses.refuse(inventory)
     generated = state.ansible / "inventory.yml"

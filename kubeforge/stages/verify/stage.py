@@ -28,7 +28,7 @@ from kubeforge.state import local as states
 Progress = Callable[[str, str], None]
 NAMESPACE = "kubeforge-verify"
 NODES_DEADLINE = 120.0
-"""Like the next two: seconds without any progress; see `kubeforge.waiting`."""
+"""This and the next two deadlines are seconds without any progress; see `kubeforge.waiting`."""
 CLOUD_DEADLINE = 660.0
 """For nodes that the cloud must initialize. New cloud permissions take up to ten minutes to apply."""
 PODS_DEADLINE = 90.0
@@ -68,7 +68,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
 def run(inventory: model.Inventory, state: states.ClusterState, progress: Progress) -> Result:
     """Verify that the cluster works.
 
-    Raises: errors.VerifyError naming what does not, and where to look.
+    Raises: errors.VerifyError naming the check that failed, and where to look.
     """
     try:
         return asyncio.run(_run(inventory, state, progress))
@@ -269,7 +269,7 @@ async def _outcome(api: rest.Client, node: str, hint: str) -> str:
             )
         if limit.expired:
             raise errors.VerifyError(
-                "\n".join(await _pod_troubles(api, pods)), hint=f"see: kubeforge logs -u kubelet -m {node}"
+                "\n".join(await _pod_problems(api, pods)), hint=f"see: kubeforge logs -u kubelet -m {node}"
             )
         await asyncio.sleep(limit.pause)
 
@@ -309,10 +309,7 @@ def failure(pod: Object) -> str:
 
 
 def _accepted(pod: Object) -> None:
-    """Raise errors.VerifyError if the kubelet rejected the pod, which then fails without containers.
-
-    Raises: errors.VerifyError when a kubelet did not take the pod: it has an end, and no containers.
-    """
+    """Raise errors.VerifyError if the kubelet rejected the pod, which then fails without containers."""
     status = pod.get("status") or {}
     if status.get("phase") == "Failed" and not status.get("containerStatuses"):
         node = pod["spec"]["nodeName"]
@@ -322,7 +319,7 @@ def _accepted(pod: Object) -> None:
         )
 
 
-async def _pod_troubles(api: rest.Client, pods: dict[str, Object]) -> list[str]:
+async def _pod_problems(api: rest.Client, pods: dict[str, Object]) -> list[str]:
     """Say for each pod of the check what keeps it from running, with its latest event."""
     events = (await api.list(api_resources.EVENTS, NAMESPACE)).items
     lines = []

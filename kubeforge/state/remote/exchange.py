@@ -93,7 +93,7 @@ def fetch(
 
     The caller must hold the state directory's lock.
 
-    Raises: errors.StateError when both have changed, or the archive cannot be read or opened.
+    Raises: errors.StateError if the two copies have diverged, or the archive cannot be read or decrypted.
     """
     top = newest(connections, identity.read(state), name)
     here, lasting = _digests(state) if has_keys(state) else ("", "")
@@ -201,10 +201,7 @@ def save_replaced(state: states.ClusterState, data: bytes) -> None:
 
 
 def _check_cluster_name(content: archive.Files, name: str, machine: model.Machine) -> None:
-    """Raise errors.StateError if the archive belongs to a cluster with another name.
-
-    Raises: errors.StateError: a machine can be in a cluster of another name.
-    """
+    """Raise errors.StateError if the archive belongs to a cluster with another name."""
     try:
         cluster = msgspec.json.decode(content["cluster.json"], type=identity.Cluster)
     except (KeyError, msgspec.DecodeError) as error:

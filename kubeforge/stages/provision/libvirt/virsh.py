@@ -22,7 +22,7 @@ _CONNECTION_HINTS = (
 
 
 class Virsh:
-    """A hypervisor. Every method raises interface.ProvisionError."""
+    """A client of one hypervisor. Any method may raise interface.ProvisionError."""
 
     def __init__(self, uri: str) -> None:
         self.uri = uri

@@ -39,7 +39,7 @@ class LocalProvider:
         self, specs: Sequence[interface.MachineSpec], progress: interface.Progress
     ) -> tuple[interface.Machine, ...]:
         """Create or start `specs` and wait until they are reachable. Other machines are left alone."""
-        self._refuse_others()
+        self._check_owner()
         host.prepare(progress, self.settings.release)
         spec = image.specify(self.settings.image, self.settings.release)
         image_name = image.ensure(spec, progress, self.folder / "image.log")
@@ -90,7 +90,7 @@ class LocalProvider:
             for spec in specs
         )
 
-    def _refuse_others(self) -> None:
+    def _check_owner(self) -> None:
         """Check the containers' owner, because two directories can have clusters of the same name.
 
         Raises: interface.ProvisionError if they belong to another state directory.
@@ -148,7 +148,7 @@ class LocalProvider:
 
     def retire(self, progress: interface.Progress, names: Sequence[str] = ()) -> None:
         """Delete the machines `names`; others stay, whether they are in the inventory or not."""
-        self._refuse_others()
+        self._check_owner()
         in_parallel(
             lambda container: self._remove(container, progress),
             [container for container in engine.list_containers(self.cluster) if container.machine in names],
@@ -158,7 +158,7 @@ class LocalProvider:
         """Remove the cluster's machines, volumes, network, rules and keys; the machine image stays for the
         next one.
         """
-        self._refuse_others()
+        self._check_owner()
         if shutil.which("podman"):
             containers = engine.list_containers(self.cluster)
             in_parallel(lambda container: self._remove(container, progress), containers)
@@ -250,7 +250,7 @@ def wait_for_ssh(machine: str, address: str, port: int = 22) -> None:
 
 
 def in_parallel(function: Callable[[Item], None], items: Iterable[Item]) -> None:
-    """Call the function for all items at once; every call ends before the first failure is raised."""
+    """Call the function for up to 16 items at a time. All calls finish before the first failure is raised."""
     with futures.ThreadPoolExecutor(max_workers=16) as pool:
         for result in [pool.submit(function, item) for item in items]:
             result.result()

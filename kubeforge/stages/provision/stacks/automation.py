@@ -256,14 +256,14 @@ class Stack:
             exported = stack.export_stack()  # the lookup needs all inputs, including secret ones
         before = deployment = exported.deployment or {}
         if lost := interrupted_runs.creations(deployment):
-            deployment = interrupted_runs.resolve_pending(deployment, self._look_for(stack, lost))
+            deployment = interrupted_runs.resolve_pending(deployment, self._find_pending(stack, lost))
         deployment = interrupted_runs.unprotected(deployment, release)
         if stays:
             deployment = interrupted_runs.retain_on_delete(deployment, stays)
         if deployment != before:
             stack.import_stack(automation.Deployment(version=exported.version, deployment=deployment))
 
-    def _look_for(
+    def _find_pending(
         self, stack: engine_process.Stack, lost: Sequence[interrupted_runs.PendingCreation]
     ) -> dict[str, str]:
         """Return the IDs of the pending resources that exist in the cloud, by URN."""
