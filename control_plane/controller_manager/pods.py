@@ -101,7 +101,8 @@ def deletion_rank(pod: v1.Pod, now: datetime, related: Mapping[str, int]) -> tup
     """Returns the sort key for scaling down. The lowest key is deleted first.
 
     In order, it prefers pods that are unscheduled, pending, not ready, low in deletion cost, on a crowded
-    node, recently ready, often restarted and new. ``related`` counts the owner's active pods by node name.
+    node, recently ready, often restarted and new. ``related`` counts the active pods of the owner and its
+    sibling ReplicaSets by node name.
 
     Source: ActivePodsWithRanks.
     """

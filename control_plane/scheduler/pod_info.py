@@ -80,7 +80,7 @@ class Port(msgspec.Struct, frozen=True):
 class PodInfo(msgspec.Struct, eq=False):
     """The scheduling properties of a pod. CPU is in millicores, other resources in whole units.
 
-    - ``static_key`` is equal for pods with the same node selector, affinity, tolerations and node name.
+    - ``static_key`` is equal for pods with the same node selector, node affinity, tolerations and node name.
     - ``kind`` is equal if they also have the same requests and images.
     - ``claims`` holds PVC names, and ``resource_claims`` the entries of ``spec.resourceClaims``.
     - ``extended`` lists the extended resources that a ResourceClaim could provide.

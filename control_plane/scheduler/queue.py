@@ -1,7 +1,7 @@
 """The scheduling queue, with its active, backoff and unschedulable pods.
 
-By default, backoff grows from 1 to 10 seconds and ends early when the scheduler is idle. An unschedulable pod
-waits for a cluster change, but for at most five minutes.
+By default, backoff grows from 1 to 10 seconds. It ends early when the scheduler is idle, unless it follows an
+error. An unschedulable pod waits for a cluster change, but for at most five minutes.
 
 Source: k8s.io/kubernetes/pkg/scheduler/backend/queue (scheduling_queue.go, active_queue.go).
 """

@@ -25,7 +25,7 @@ _MAX_IMAGE = 1000 * 1024 * 1024
 
 
 def normalize(raw: Ints, fits: Mask, *, reverse: bool = False) -> Ints | int:
-    """Scales scores so that the best feasible node gets 100.
+    """Scales scores so that the highest among feasible nodes becomes 100, or 0 with ``reverse``.
 
     Source: helper.DefaultNormalizeScore.
     """

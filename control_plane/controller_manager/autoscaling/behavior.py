@@ -144,7 +144,7 @@ def _up_limit(current: int, rules: Object, history: History, now: float) -> int:
     choose = min if rules.get("selectPolicy") == "Min" else max
     limits = []
     for policy in rules["policies"]:
-        # Add back the removed pods to get the count at the start of the period.
+        # Undo recent additions and removals to get the count at the start of the period.
         start = (
             current
             - _recent(history.added, policy["periodSeconds"], now)

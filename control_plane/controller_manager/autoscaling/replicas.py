@@ -1,7 +1,7 @@
 """Calculates replica counts from metric values, which are in milli-units as in upstream.
 
 Unknown usage is estimated conservatively. Pods without metrics count as fully used when scaling down and as
-idle when scaling up. Pods that are still starting count as idle.
+idle when scaling up. Pods that are still starting count as idle when scaling up, and are otherwise ignored.
 
 Source: k8s.io/kubernetes/pkg/controller/podautoscaler/replica_calculator.go, metrics/utilization.go.
 """

@@ -378,7 +378,7 @@ class GarbageCollector:
                 raise
 
     async def _delete_dependents(self, node: Node) -> None:
-        """Deletes the blocking dependents, then removes the foreground deletion finalizer."""
+        """Enqueues the dependents, and removes the foreground deletion finalizer once none is blocking."""
         dependents = self._dependents(node.uid)
         blocking = [
             item

@@ -328,7 +328,7 @@ class NodeLifecycleController:
 
 
 def eviction_rate(members: int, unready: int, options: Options) -> float:
-    """Returns a zone's eviction rate in nodes per second, which drops if most of it is unhealthy.
+    """Returns a zone's eviction rate in nodes per second, which drops during a partial disruption.
 
     Source: node_lifecycle_controller.go (ComputeZoneState, setLimiterInZone).
     """

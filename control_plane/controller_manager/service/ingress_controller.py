@@ -59,7 +59,7 @@ NOT_HELM = "type!=helm.sh/release.v1"
 
 
 def slim_secret(secret: Object) -> Object:
-    """Keeps only certificates and password hashes, because other values can be large."""
+    """Keeps only TLS certificates, their keys and password hashes, because other values can be large."""
     data = secret.get("data") or {}
     kept = {
         name: value if name in ("tls.crt", "tls.key") or htpasswd.is_relevant(name, value) else ""

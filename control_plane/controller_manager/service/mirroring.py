@@ -1,6 +1,6 @@
 """Mirrors the custom Endpoints of selectorless Services to EndpointSlices.
 
-kube-proxy and cluster DNS read only EndpointSlices. There is one slice for each port set and IP family.
+kube-proxy and cluster DNS read only EndpointSlices. There is one slice for each subset and IP family.
 
 Source: k8s.io/kubernetes/pkg/controller/endpointslicemirroring.
 """

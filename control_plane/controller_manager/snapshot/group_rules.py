@@ -63,7 +63,7 @@ def content_name(group: Object) -> str:
 def check_source(group: Object) -> None:
     """Checks that the group specifies exactly one source.
 
-    Raises: Fault.
+    Raises: SnapshotError.
     """
     if is_by_selector(group) == bool(group["spec"]["source"].get("volumeGroupSnapshotContentName")):
         message = "Exactly one of Selector and VolumeGroupSnapshotContentName should be specified"
@@ -88,7 +88,7 @@ def is_bound_to(content: Object, group: Object) -> bool:
 def check_content(group: Object, content: Object) -> None:
     """Checks that the content can be bound to the group.
 
-    Raises: Fault.
+    Raises: SnapshotError.
     """
     name, is_noted = name_of(content), bool(content["spec"]["source"].get("groupSnapshotHandles"))
     if is_by_selector(group) and is_noted:

@@ -86,7 +86,7 @@ class Groups(SnapshotReconciler):
     def holder_of(self, content: Object) -> Object | None:
         """Returns the group that a VolumeSnapshotContent belongs to, if any.
 
-        Raises: Fault.
+        Raises: SnapshotError.
         """
         handle = (content.get("status") or {}).get("volumeGroupSnapshotHandle")
         if not handle:
@@ -144,7 +144,7 @@ class Groups(SnapshotReconciler):
     async def _sync(self, group: Object) -> None:
         """Creates or binds the group's content, creates its members and updates its status.
 
-        Raises: Fault.
+        Raises: SnapshotError.
         """
         group_rules.check_source(group)
         is_new = group_rules.is_by_selector(group)
@@ -221,7 +221,7 @@ class Groups(SnapshotReconciler):
     def _content_for(self, group: Object, group_class: Object) -> Object:
         """Builds the content object for a dynamically provisioned group.
 
-        Raises: Fault.
+        Raises: SnapshotError.
         """
         try:
             if group_class["driver"] == DRIVER:

@@ -121,7 +121,7 @@ class Snapshots(SnapshotReconciler):
     async def _sync(self, snapshot: Object) -> None:
         """Creates or binds the snapshot's content and updates its status.
 
-        Raises: Fault.
+        Raises: SnapshotError.
         """
         rules.check_source(snapshot)
         if rules.owning_group(snapshot) and "persistentVolumeClaimName" in snapshot["spec"]["source"]:
@@ -149,7 +149,7 @@ class Snapshots(SnapshotReconciler):
     async def _sync_member(self, snapshot: Object) -> None:
         """Updates a group member, whose content the group's reconciler creates and binds.
 
-        Raises: Fault.
+        Raises: SnapshotError.
         """
         name = rules.bound_name(snapshot)
         content = await self._store.find(CONTENTS, name) if name else None
@@ -204,7 +204,7 @@ class Snapshots(SnapshotReconciler):
     async def _create(self, snapshot: Object, snapshot_class: Object) -> Object:
         """Protects the source PVC and creates the VolumeSnapshotContent.
 
-        Raises: Fault.
+        Raises: SnapshotError.
         """
         try:
             volume = self._volume(snapshot)
@@ -225,7 +225,7 @@ class Snapshots(SnapshotReconciler):
     async def _write_status(self, snapshot: Object, content: Object) -> None:
         """Copies the content's state to the snapshot's status and records Events.
 
-        Raises: Fault.
+        Raises: SnapshotError.
         """
         group = self._groups.holder_of(content) if self._groups is not None else None
         status = rules.status_of(snapshot, content, name_of(group) if group else "")
@@ -241,7 +241,7 @@ class Snapshots(SnapshotReconciler):
     async def _hold_claim(self, snapshot: Object) -> None:
         """Adds the finalizer that protects the source PVC while the snapshot is taken.
 
-        Raises: Fault.
+        Raises: SnapshotError.
         """
         claim = self._claims.lister.get(rules.source_claim(snapshot), namespace_of(snapshot))
         if claim is None or rules.CLAIM_IN_USE in rules.finalizers(claim):

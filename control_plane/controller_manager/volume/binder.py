@@ -160,20 +160,20 @@ class VolumeBinder:
         name = str(claim["spec"].get("volumeName") or "")
         if not name:
             message = "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!"
-            await self._lose(claim, "ClaimLost", message)
+            await self._mark_lost(claim, "ClaimLost", message)
             return
         # Check the API server, so that a stale cache cannot mark a PVC as Lost.
         volume = self._volumes.lister.get(name) or await self._live(PERSISTENT_VOLUMES, ObjectKey("", name))
         if volume is None:
             message = "Bound claim has lost its PersistentVolume. Data on the volume is lost!"
-            await self._lose(claim, "ClaimLost", message)
+            await self._mark_lost(claim, "ClaimLost", message)
         elif not volume["spec"].get("claimRef") or pvc_matching.is_claimed_by(volume, claim):
             await self._bind(claim, volume)
         else:
             message = "Two claims are bound to the same volume, this one is bound incorrectly"
-            await self._lose(claim, "ClaimMisbound", message)
+            await self._mark_lost(claim, "ClaimMisbound", message)
 
-    async def _lose(self, claim: Object, reason: str, message: str) -> None:
+    async def _mark_lost(self, claim: Object, reason: str, message: str) -> None:
         if (claim.get("status") or {}).get("phase") != "Lost":
             self._recorder.event(claim, "Warning", reason, message)
         await self._set_claim_phase(claim, "Lost")

@@ -1,11 +1,11 @@
 """The Deployment controller: rolls a template out over ReplicaSets, one template each.
 
 ``reconcile`` is a list of steps on a ``Rollout`` (deployment, its ReplicaSets): pause and scale first, then
-the strategy, then status and history. What to write is decided in ``deployment_rollout`` and
-``deployment_status``, how many pods may move in ``rolling_update``.
+the strategy, then status and history. ``deployment_rollout`` and ``deployment_status`` compute the updates,
+and ``rolling_update`` the replica counts. A rollback is an ordinary template change.
 
 Source: k8s.io/kubernetes/pkg/controller/deployment (deployment_controller.go, sync.go, rolling.go,
-recreate.go, progress.go, rollback via kubectl rollout undo is a template change).
+recreate.go, progress.go).
 """
 
 from __future__ import annotations

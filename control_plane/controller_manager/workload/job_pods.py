@@ -159,7 +159,7 @@ class Failures(msgspec.Struct):
         for pod in pods:
             moment = finish_time(pod)
             if moment is None or (is_deleting(pod) and not has_finalizer(pod)):
-                # The Job controller deleted this pod itself.
+                # The pod has no finish time, or is being deleted and is no longer tracked.
                 continue
             if phase_of(pod) == "Succeeded":
                 self.success = max(moment, self.success or moment)

@@ -93,7 +93,11 @@ class ReplicaSetController:
         self._controller.enqueue(key_of(obj))
 
     def _on_pod_status(self, key: ObjectKey) -> None:
-        """Batches only while several pods are not ready, so a rollout of one pod at a time never waits."""
+        """Enqueues the owner after a pod status change.
+
+        Changes are batched only while several pods are not ready, so a rollout of one pod at a time never
+        waits.
+        """
         status = (self._sets.lister.by_key(key) or {}).get("status") or {}
         starting = (status.get("replicas") or 0) - (status.get("readyReplicas") or 0)
         self._controller.queue.add_after(key, STATUS_BATCH_PERIOD if starting > 1 else 0)
@@ -131,7 +135,10 @@ class ReplicaSetController:
         return next_availability(active, int(current["spec"].get("minReadySeconds") or 0), self._clock.now())
 
     async def _scale(self, owner: Object, active: list[v1.Pod]) -> None:
-        """Adds the new pods to ``active``, which saves a status update that would be outdated at once."""
+        """Creates or deletes pods to reach ``spec.replicas``.
+
+        New pods are added to ``active``, which saves a status update that would be outdated at once.
+        """
         wanted = owner["spec"].get("replicas")
         difference = len(active) - int(1 if wanted is None else wanted)
         if difference < 0:

@@ -144,7 +144,7 @@ class StatefulSetController:
         ):
             return
         for pod in condemned:
-            await self._keep_claims(owner, pod, condemned=True)
+            await self._update_claim_owners(owner, pod, condemned=True)
         if not await self._each(
             owner, len(condemned), lambda at: self._remove_condemned(owner, condemned[at], sick)
         ):
@@ -201,7 +201,7 @@ class StatefulSetController:
             return False
         if phase_of(pod) in ("", "Pending"):
             await self._create_claims(owner, pod)
-            await self._keep_claims(owner, pod, condemned=False)
+            await self._update_claim_owners(owner, pod, condemned=False)
         if monotonic and (
             is_deleting(pod)
             or not statefulset_plan.is_healthy(pod, statefulset_plan.min_ready(owner), self._clock.now())
@@ -209,7 +209,7 @@ class StatefulSetController:
             return False
         if not statefulset_plan.identity_matches(owner, pod):
             await self._update_pod(owner, pod)
-        await self._keep_claims(owner, pod, condemned=False)
+        await self._update_claim_owners(owner, pod, condemned=False)
         return True
 
     async def _remove_condemned(self, owner: Object, pod: v1.Pod, sick: str | None) -> bool:
@@ -310,7 +310,7 @@ class StatefulSetController:
             self._recorder.event(owner, "Normal", "SuccessfulCreate", f"{what} success")
         return True
 
-    async def _keep_claims(self, owner: Object, pod: v1.Pod, *, condemned: bool) -> None:
+    async def _update_claim_owners(self, owner: Object, pod: v1.Pod, *, condemned: bool) -> None:
         """Updates the owner references of the pod's PVCs to match the retention policy."""
         for claim in statefulset_plan.claims_for(owner, name_of(pod)):
             present = self._claims.lister.by_key(key_of(claim))

@@ -41,7 +41,7 @@ def ordinal_of(owner: Object, name: str) -> int:
 
 
 def ordinals(owner: Object) -> range:
-    """The ordinals that are to exist."""
+    """Returns the desired ordinals."""
     start = int((owner["spec"].get("ordinals") or {}).get("start") or 0)
     wanted = owner["spec"].get("replicas")
     return range(start, start + (1 if wanted is None else int(wanted)))

@@ -189,7 +189,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     verbosity: int
     logging_format: str
     profiling: bool = False
-    #: One line for each setting that was given and changes nothing here, to be logged at start.
+    #: Warnings about deprecated or ineffective settings, which are logged at startup.
     warnings: tuple[str, ...] = ()
 
 

@@ -1,4 +1,4 @@
-"""Limits on what Services compile to, and the count of them. All are listed in docs/limits.md.
+"""Limits how many rule entries Services compile to. The limits are listed in docs/limits.md.
 
 An entry is an endpoint, address or source range of one port of a Service. Their number is a product, so a few
 small objects could otherwise become millions of rules on every node.

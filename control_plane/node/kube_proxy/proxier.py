@@ -93,7 +93,7 @@ class Proxier:
         self._slices.on_change(self._on_slice)
         self._node.on_change(lambda _: self._touch_all())
         self._ports: dict[ObjectKey, tuple[Entry, ...]] = {}
-        self._rules = MODES[settings.mode](settings, family, self._start_anew)
+        self._rules = MODES[settings.mode](settings, family, self._force_full_sync)
         self._other_modes = [mode for name, mode in MODES.items() if name != settings.mode]
         self._is_written = False
         self._claims = FrontendOwners()
@@ -140,7 +140,7 @@ class Proxier:
             if port.health_check_node_port
         }
 
-    def _start_anew(self) -> None:
+    def _force_full_sync(self) -> None:
         self._rules.renew()
         self._touch_all()
 
@@ -170,7 +170,10 @@ class Proxier:
         return next(iter(self._own_addresses(("InternalIP",))), "")
 
     async def keep_routes(self) -> None:
-        """Runs beside ``run``. The routes of an earlier process stay until the API server responds."""
+        """Maintains the Service CIDR routes, concurrently with ``run``.
+
+        The routes of an earlier process stay until the API server responds.
+        """
         await self._cidrs.wait_for_sync()
         await self._node.wait_for_sync()
         await self._routes.run()
@@ -207,7 +210,7 @@ class Proxier:
                 except subprocesses.CommandError as error:
                     metrics.SYNC_FAILURES[self._settings.mode].labels(self._family).inc()
                     log.error("sync failed, rewriting all rules: %s", error)
-                    self._start_anew()
+                    self._force_full_sync()
                     await self._clock.sleep(self._settings.min_sync_period)
                     continue
                 await self._wait(self._settings.min_sync_period - (self._clock.monotonic() - started))

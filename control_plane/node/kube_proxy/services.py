@@ -223,7 +223,7 @@ def choose(port: ServicePort, endpoints: Iterable[Endpoint], node_name: str, zon
 
 
 def _near(ready: list[Endpoint], node_name: str, zone: str) -> list[Endpoint]:
-    """Endpoints meant for this node, else for its zone, if all of them carry such hints."""
+    """Applies topology hints: returns the endpoints for this node, else for its zone, else all."""
     if all(item.nodes for item in ready):
         here = [item for item in ready if node_name in item.nodes]
         if here:

@@ -106,7 +106,7 @@ def _check_allowlist(config: KubeletConfiguration, path: str) -> None:
 
 
 def without_effect(config: KubeletConfiguration) -> list[str]:
-    """One line for each setting that was given and changes nothing."""
+    """Returns a warning for each non-default setting that has no effect."""
     usual = KubeletConfiguration()
     return [
         *(f"featureGates: {note}" for note in gate_notes(config)),

@@ -1,7 +1,7 @@
 """Node-pressure eviction: evicts pods when memory, disk space or PIDs run low.
 
-Each pass evicts one pod, chosen by ``eviction_order``. Soft thresholds wait for their grace period. Pods that
-exceed their local storage limits are evicted even without node pressure.
+Under pressure, each pass evicts at most one pod, chosen by ``eviction_order``. Soft thresholds wait for their
+grace period. Pods that exceed their local storage limits are evicted even without node pressure.
 
 Source: kubernetes pkg/kubelet/eviction/eviction_manager.go.
 """

@@ -135,7 +135,7 @@ class GarbageCollector:
         return freed
 
     async def free_everything(self) -> None:
-        """Removes all unused images under disk pressure. Pod workers remove dead containers."""
+        """Removes all unused, unpinned images older than imageMinimumGCAge, to relieve disk pressure."""
         await self.free(1 << 62)
 
 

@@ -48,7 +48,7 @@ async def serve(options: Options, stop: asyncio.Event) -> None:
     )
     addresses = startup.node_addresses(options)
     try:
-        # On a slow machine the controller manager, which signs the certificate, may come much later.
+        # On a slow machine the controller manager, which signs the certificate, may start much later.
         async with app.start_extended(clock):
             identity = await startup.runtime_identity(runtime, config.container_runtime_endpoint, clock, stop)
             if identity is None or stop.is_set():

@@ -153,7 +153,7 @@ def build(values: flags.Values) -> Options:
         kubeconfig=values.string("kubeconfig"),
         bootstrap_kubeconfig=values.string("bootstrap-kubeconfig"),
         cert_dir=values.string("cert-dir"),
-        # Symlinks stay: CSI drivers are given paths below it, and their pods mount it under this name.
+        # Do not resolve symlinks: CSI drivers get paths below this one, and mount it under this name.
         root_dir=os.path.abspath(values.string("root-dir")),
         node_ips=values.strings("node-ip"),
         node_labels=values.mapping("node-labels"),

@@ -214,7 +214,7 @@ class PodCertificates:
     async def _ask(self, pod: v1.Pod, source: v1.PodCertificateProjection, now: float) -> _Pending:
         """Generates a key and creates a request.
 
-        Raises: StatusError, Unavailable, KeyFault.
+        Raises: StatusError, Unavailable, KeyGenerationError.
         """
         namespace = meta.namespace_of(pod)
         account = (pod.get("spec") or {}).get("serviceAccountName") or "default"

@@ -184,7 +184,7 @@ def has_privileged(pod: v1.Pod) -> bool:
 
 
 def qos_class(pod: v1.Pod) -> str:
-    """Guaranteed, Burstable or BestEffort by cpu and memory of all containers."""
+    """Returns the QoS class from the pod's status, or else computes it from its CPU and memory resources."""
     known = (pod.get("status") or {}).get("qosClass")
     if known:
         return str(known)
@@ -198,7 +198,7 @@ def qos_class(pod: v1.Pod) -> str:
 
 
 class TooLarge(ValueError):
-    """An environment or command line that no process could be started with."""
+    """The environment or command line is too large to start a process with."""
 
     def __init__(self) -> None:
         size = limits.EXPANDED_LENGTH >> 20

@@ -135,13 +135,13 @@ class Shutdown:
         self._changed()
         if down:
             try:
-                await self._end_all()
+                await self._terminate_pods()
             finally:
                 logind.let_go()
         else:
             await logind.hold()
 
-    async def _end_all(self) -> None:
+    async def _terminate_pods(self) -> None:
         for configured, pods in groups(self._periods, self._active()):
             seconds = int(configured * self._share)
             for pod in pods:

@@ -159,7 +159,7 @@ async def image_folder(runtime: cri_client.RuntimeClient, root_dir: str) -> str:
 
 
 async def container_folder(runtime: cri_client.RuntimeClient) -> str:
-    """Returns the runtime's directory for writable layers, or an empty string if they share the imagefs.
+    """Returns the runtime's directory for writable layers, or an empty string if it reports none.
 
     Source: KEP-4191.
     """

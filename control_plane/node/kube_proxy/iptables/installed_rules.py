@@ -42,7 +42,7 @@ class InstalledRules(msgspec.Struct, frozen=True):
 
 
 def _ends(rule: str) -> tuple[str, str]:
-    """The chain that a rule is in and its target; empty where it has none."""
+    """Returns a rule's chain and target. Both are empty if it has no target."""
     found = _RULE.match(rule)
     return (found[1], found[2]) if found else ("", "")
 

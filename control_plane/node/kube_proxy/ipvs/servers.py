@@ -1,7 +1,7 @@
 """Parses ``ipvsadm`` output and computes the commands that reach the desired virtual servers.
 
 A removed real server is drained: it gets no new connections, and is deleted after its last one closes.
-Datagram protocols are not drained, so the next packet goes to another real server.
+UDP and SCTP are not drained, so the next packet goes to another real server.
 
 Source: ipvsadm(8), k8s.io/kubernetes/pkg/proxy/ipvs (proxier.go, graceful_termination.go).
 """

@@ -63,7 +63,7 @@ class NftablesRules:
         applied, script = self._applied, ""
         try:
             if applied is None:
-                there = await self._standing() if self._keep else None
+                there = await self._installed_table() if self._keep else None
                 script = table.base_table(family=self._family, mark=self._mark, there=there)
                 applied = {_LEFT: ruleset.Ruleset({}, {}, there.affinity)} if there else {}
                 dirty = {*self._wanted, *applied}
@@ -105,7 +105,7 @@ class NftablesRules:
                 self._wanted.pop(key, None)
         return dirty
 
-    async def _standing(self) -> table.InstalledTable:
+    async def _installed_table(self) -> table.InstalledTable:
         listings: list[dict[str, Any]] = []
         for kind in ("chains", "maps", "sets"):
             output = await subprocesses.run("nft", "-j", "-t", "list", kind, self._family)

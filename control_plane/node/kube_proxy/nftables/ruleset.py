@@ -242,7 +242,7 @@ def node_ports(addresses: Iterable[str]) -> Ruleset:
 
 
 def service_cidrs(cidrs: Iterable[str]) -> Ruleset:
-    """The ranges in which traffic to an address without a Service is dropped."""
+    """Builds the set of Service CIDRs, in which traffic to an address without a Service is dropped."""
     return Ruleset({}, {"service-cidrs": dict.fromkeys(cidrs, "")}, {})
 
 

@@ -30,7 +30,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     machine: machine.Machine
     addresses: tuple[str, ...]
     image_fs: str
-    #: A path on the filesystem of the writable layers. It is empty if they share the imagefs.
+    #: A path on the filesystem of the writable layers. It is empty if the runtime reports none.
     container_fs: str = ""
     runtime: RuntimeClient
     identity: startup.RuntimeIdentity

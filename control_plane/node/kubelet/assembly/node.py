@@ -53,9 +53,9 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     async def prepare(self, pod: v1.Pod) -> admission.Rejection | None:
-        return await self._attracts(pod) or await self._make_room(pod)
+        return await self._check_affinity(pod) or await self._preempt_for(pod)
 
-    async def _attracts(self, pod: v1.Pod) -> admission.Rejection | None:
+    async def _check_affinity(self, pod: v1.Pod) -> admission.Rejection | None:
         """Checks node affinity. On a mismatch it rereads the Node, because the cached labels may be stale."""
         api, node = self.base.api, self.base.own_node()
         if api is None or node is None or pod_util.is_static(pod):
@@ -68,7 +68,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
         except (errors.StatusError, rest.Unavailable):
             return refusal
 
-    async def _make_room(self, pod: v1.Pod) -> admission.Rejection | None:
+    async def _preempt_for(self, pod: v1.Pod) -> admission.Rejection | None:
         """Preempts other pods if a critical pod does not fit."""
         if not pod_util.is_critical(pod):
             return None

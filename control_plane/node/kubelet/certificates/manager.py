@@ -67,7 +67,7 @@ async def client_credentials(
 async def _bootstrap(
     config: client_config.ClientConfig, certificates: store.CertificateStore, node_name: str, clock: Clock
 ) -> None:
-    # A key costs a Python process. One for each attempt would slow down an API server that is still starting.
+    # Reuse the key: generating one starts a Python process, which would slow down a starting API server.
     pair = None
 
     async def attempt() -> None:
@@ -182,7 +182,7 @@ class Rotation:
         metrics.SERVER_TTL.set_function(lambda: self._left(server))
         async with asyncio.TaskGroup() as group:
             if self._rotate_client and self._uses_store():
-                group.create_task(self._keep_client(), name="rotate-client")
+                group.create_task(self._rotate_client_certificate(), name="rotate-client")
             if self._request_serving:
                 group.create_task(self._keep_serving(), name="rotate-serving")
 
@@ -194,7 +194,7 @@ class Rotation:
     def _uses_store(self) -> bool:
         return self._client.config.certificate_file == client_store(self._directory).current
 
-    async def _keep_client(self) -> None:
+    async def _rotate_client_certificate(self) -> None:
         certificates = client_store(self._directory)
         while True:
             await self._sleep_until_due(certificates)

@@ -1,6 +1,7 @@
 """Calls the container runtime over its Unix socket (CRI v1, gRPC).
 
-Each RPC has one method and a deadline. Transport errors become ``RuntimeCallError``.
+Each RPC has a method, and all but the event streams have a deadline. Transport errors become
+``RuntimeCallError``.
 
 Source: k8s.io/cri-api/pkg/apis/runtime/v1, k8s.io/cri-client/pkg/remote_runtime.go (deadlines).
 """
@@ -47,7 +48,7 @@ class RuntimeCallError(Exception):
 
 
 def _target(endpoint: str) -> str:
-    """The channel's target of a CRI endpoint: a path, ``unix:///path`` or ``host:port``."""
+    """Returns the gRPC target for a CRI endpoint: a path, ``unix:///path`` or ``host:port``."""
     if endpoint.startswith("/"):
         return f"unix://{endpoint}"
     return endpoint if "://" in endpoint else f"http://{endpoint}"

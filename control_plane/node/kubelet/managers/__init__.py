@@ -1,4 +1,4 @@
 """The CPU Manager, Memory Manager and Topology Manager.
 
-``control_plane.node.kubelet.placement`` imports them only if a policy is configured.
+``control_plane.node.kubelet.placement`` imports them only if a policy is set or a checkpoint exists.
 """

@@ -15,7 +15,7 @@ from control_plane.node.kubelet.managers.topology_hints import Hint, Hints
 
 
 def pod_device_requests(devices: DeviceManager, pod: v1.Pod) -> dict[str, int]:
-    """Returns the pod's peak demand for each device resource."""
+    """Returns, by resource, the main containers' total or, if larger, the largest init container request."""
     total: dict[str, int] = {}
     for container in pod_util.containers(pod):
         for name, count in devices.wanted(container).items():

@@ -235,9 +235,9 @@ class ManagedPlacement(plain.Placement):
         if self._memory is not None:
             nodes = {node for block in self.memory_of(uid, name) for node in block.nodes}
             linux.cpuset_mems = cpuset.text(nodes)
-            self._end_earlier(pod, name)
+            self._release_init_memory(pod, name)
 
-    def _end_earlier(self, pod: v1.Pod, name: str) -> None:
+    def _release_init_memory(self, pod: v1.Pod, name: str) -> None:
         """Frees the memory of the init containers that have finished before container ``name``."""
         assert self._memory is not None
         for container in pod_util.init_containers(pod):

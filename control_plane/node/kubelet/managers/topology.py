@@ -25,7 +25,7 @@ Level = Literal["node", "socket", "core", "cache"]
 
 
 class Cpu(msgspec.Struct, frozen=True):
-    """A logical CPU's location. ``core`` is its lowest sibling's ID, and ``cache`` its last-level cache."""
+    """A logical CPU's location. ``core`` is its lowest sibling's ID, and ``cache`` its L3 cache."""
 
     core: int
     socket: int

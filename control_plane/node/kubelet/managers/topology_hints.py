@@ -77,20 +77,20 @@ class Merger:
             return current if current.preferred else candidate
         have, other = _size(current), _size(candidate)
         if current.preferred or have > least or have == other:
-            return self._fitter(current, candidate)
+            return self._narrower(current, candidate)
         if have == least or other > least:
             return current
         return candidate if other > have else current
 
-    def _fitter(self, current: Hint, candidate: Hint) -> Hint:
+    def _narrower(self, current: Hint, candidate: Hint) -> Hint:
         def key(hint: Hint) -> tuple[int, Fraction, int]:
             assert hint.nodes is not None
-            way = self._way(hint.nodes) if self._closest else Fraction(0)
+            way = self._average_distance(hint.nodes) if self._closest else Fraction(0)
             return _size(hint), way, hint.nodes
 
         return min(current, candidate, key=key)
 
-    def _way(self, mask: int) -> Fraction:
+    def _average_distance(self, mask: int) -> Fraction:
         """Returns the average distance between the NUMA nodes of a mask."""
         nodes = nodes_of(mask)
         ways = [self._machine.nodes[one].distances[other] for one in nodes for other in nodes]

@@ -13,7 +13,7 @@ from control_plane.api import meta, node_affinity, quantity, tolerations, v1
 from control_plane.node.kubelet import pod_util, resources
 
 Rejection = tuple[str, str]
-"""The reason and message."""
+"""The reason and message of a rejection."""
 
 #: Sysctls that a pod can set without affecting other pods.
 SAFE_SYSCTLS = (

@@ -1,7 +1,7 @@
 """A D-Bus connection to the system bus or directly to systemd. jeepney encodes and decodes the messages.
 
 jeepney's own asyncio connection is not used: it cannot receive file descriptors, which logind's inhibitor
-locks are, and it always greets a bus, which systemd's private socket is not.
+locks are, and it always sends Hello, which systemd's private socket does not support.
 
 Source: D-Bus specification (EXTERNAL authentication, passing of file descriptors).
 """

@@ -26,7 +26,7 @@ _TRIES, _PAUSE = 20, 0.1
 
 
 class Logind:
-    """A logind client. Its methods raise OSError, and a failed connection is closed."""
+    """A logind client. Its methods raise OSError, after which the caller must close it."""
 
     def __init__(self, clock: Clock, *, bus: str = "", drop_in: str = _DROP_IN) -> None:
         self._clock, self._drop_in = clock, drop_in

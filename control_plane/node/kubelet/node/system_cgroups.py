@@ -74,9 +74,9 @@ class SystemCgroups:
         PID 0 stands for a process in another PID namespace. Writing it would move the kubelet itself.
         """
         words = self._manager.at("devices", "/", _PROCESSES).split()
-        return [pid for pid in map(int, words) if pid > 1 and not self._is_kernels(pid)]
+        return [pid for pid in map(int, words) if pid > 1 and not self._is_kernel_thread(pid)]
 
-    def _is_kernels(self, pid: int) -> bool:
+    def _is_kernel_thread(self, pid: int) -> bool:
         """Whether a process is a kernel thread or has exited."""
         try:
             os.readlink(f"{self._proc}/{pid}/exe")

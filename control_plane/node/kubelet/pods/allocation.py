@@ -53,7 +53,7 @@ def resources_of(pod: v1.Pod) -> Resources:
 
 
 def _reported(pod: v1.Pod) -> Resources:
-    """The resources of the running containers according to the pod's status, else to its spec."""
+    """Returns the resources that the pod's status reports, falling back to its spec."""
     found, status = resources_of(pod), pod.get("status") or {}
     for one in (*(status.get("containerStatuses") or ()), *(status.get("initContainerStatuses") or ())):
         if one["name"] in found:

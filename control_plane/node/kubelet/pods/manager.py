@@ -184,7 +184,7 @@ class PodManager:
             self._kill_orphans()
             self._count()
             try:
-                await self._tidy()
+                await self._clean_up()
             except (OSError, cgroups.CgroupError) as error:
                 log.info("pod cleanup will be retried: %s", error)
             names = {pod_util.full_name(one.pod) for one in self._workers if one.uid in self._static}
@@ -206,7 +206,7 @@ class PodManager:
             for world in ("desired_state_of_world", "actual_state_of_world"):
                 metrics.VOLUMES.labels(plugin, world).set(count)
 
-    async def _tidy(self) -> None:
+    async def _clean_up(self) -> None:
         services = self._services
         services.references.collect()
         await services.volumes.tidy()

@@ -133,7 +133,7 @@ class PodServices:
             raise SyncFailed("FailedPrepareDynamicResources", text) from error
         uid, handler = meta.uid_of(pod), self._handler(pod)
         self.volumes.prepare_pod(uid)
-        users = await self._own_users(pod, handler)
+        users = await self._user_namespace(pod, handler)
         self.references.register(pod)
         parent = await self.limit(pod, before)
         facts = environment.Facts(
@@ -178,7 +178,7 @@ class PodServices:
         except SyncFailed:
             return False
 
-    async def _own_users(self, pod: v1.Pod, handler: str) -> cri.UserNamespace | None:
+    async def _user_namespace(self, pod: v1.Pod, handler: str) -> cri.UserNamespace | None:
         """Allocates a user namespace if the pod sets ``hostUsers: false``.
 
         Raises: SyncFailed.

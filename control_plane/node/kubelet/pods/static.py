@@ -68,7 +68,7 @@ class Source(Protocol):
     has_synced: bool
 
     async def run(self, on_pods: OnPods) -> None:
-        """Calls ``on_pods`` with all of the source's pods by UID after each read."""
+        """Calls ``on_pods`` with all of the source's pods by UID whenever they may have changed."""
 
 
 def load(text: bytes) -> Any:

@@ -230,7 +230,7 @@ class PodWorker:
         if status["phase"] in ("Succeeded", "Failed"):
             self.state = "done"
             return None
-        deadline = self._past_deadline(status)
+        deadline = self._seconds_to_deadline(status)
         if deadline is not None and deadline <= 0:
             self.failure = (
                 "DeadlineExceeded",
@@ -340,7 +340,7 @@ class PodWorker:
         self._resizing = False
         self._services.record(pod, "Normal", "ResizeCompleted", "Pod resize completed", "")
 
-    def _past_deadline(self, status: v1.PodStatus) -> float | None:
+    def _seconds_to_deadline(self, status: v1.PodStatus) -> float | None:
         """Seconds left of activeDeadlineSeconds, None where there is none."""
         limit = pod_util.spec_of(self.pod).get("activeDeadlineSeconds")
         if limit is None or not status.get("startTime"):
@@ -376,13 +376,13 @@ class PodWorker:
                 devices=services.device_health(self.pod),
             )
         )
-        services.status.set(self.pod, status if terminal else self._not_over(status))
+        services.status.set(self.pod, status if terminal else self._without_terminal_phase(status))
         if self._starting is not None and status["phase"] == "Running":
             metrics.POD_START.observe(services.clock.monotonic() - self._starting)
             self._starting = None
         return status
 
-    def _not_over(self, status: v1.PodStatus) -> v1.PodStatus:
+    def _without_terminal_phase(self, status: v1.PodStatus) -> v1.PodStatus:
         """Withholds a terminal phase until all containers have stopped, because controllers then replace the
         pod.
         """

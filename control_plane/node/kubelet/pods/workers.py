@@ -45,7 +45,7 @@ class PodWorkers:
         return [worker.pod for worker in self]
 
     def active(self) -> list[v1.Pod]:
-        """Returns the pods that are neither terminated nor rejected, with their allocated resources."""
+        """Returns the pods that are syncing or terminating, with their allocated resources."""
         return [worker.allocated for worker in self.holding()]
 
     def holding(self) -> list[PodWorker]:

@@ -173,7 +173,7 @@ class ProbeManager:
                 self._results(kind)[found.id] = success
                 self._on_result(meta.uid_of(pod))
                 if kind == STARTUP or (kind == LIVENESS and not success):
-                    # The startup result is final: either the other probes start or the container is killed.
+                    # A startup result or a liveness failure is final for this container.
                     return
             await self._clock.sleep(period)
 

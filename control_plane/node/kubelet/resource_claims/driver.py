@@ -30,7 +30,7 @@ class ClaimError(Exception):
 
 
 class Driver:
-    """A connection to one DRA driver instance. Calls raise ClaimFault."""
+    """A connection to one DRA driver instance. Calls raise ClaimError."""
 
     def __init__(self, name: str, socket: str, version: str = VERSIONS[0]) -> None:
         self.name, self.socket = name, socket

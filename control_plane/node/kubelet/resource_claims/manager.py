@@ -57,8 +57,8 @@ class Device(msgspec.Struct, frozen=True):
 class Claim(msgspec.Struct):
     """A ResourceClaim's state on this node. ``devices`` is set once all ``drivers`` have prepared it.
 
-    ``entries`` holds each pod's names for it, by UID. ``asked`` lists the drivers that may have received a
-    prepare call, and is None in checkpoints of earlier releases.
+    ``entries`` maps pod UIDs to the ``spec.resourceClaims`` entries that refer to it. ``asked`` lists the
+    drivers that may have received a prepare call, and is None in checkpoints of earlier releases.
     """
 
     namespace: str
@@ -148,9 +148,9 @@ class ClaimManager:
             group.create_task(self._clean_up(), name="claimed-devices-of-lost-drivers")
             while True:
                 name = await self._unheard.get()
-                group.create_task(self._hear(name), name=f"health-of-{name}")
+                group.create_task(self._watch_health(name), name=f"health-of-{name}")
 
-    async def _hear(self, name: str) -> None:
+    async def _watch_health(self, name: str) -> None:
         """Follows a driver's health reports until it is unregistered."""
         try:
             while name in self._drivers:

@@ -39,7 +39,7 @@ class CgroupError(Exception):
 
 
 class Slices(Protocol):
-    """systemd's side of the systemd driver."""
+    """The systemd calls that the systemd cgroup driver needs."""
 
     async def start_slice(self, name: str, properties: dict[str, int]) -> None: ...
 

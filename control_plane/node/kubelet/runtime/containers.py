@@ -158,12 +158,12 @@ class ContainerRunner:
             record("Warning", "Failed", f"Error: {error}")
             raise ContainerStartError("CreateContainerConfigError", str(error), 10.0) from error
         container_id = await tasks.shielded(
-            self._bring_up(uid, sandbox_id, config, sandbox, record), STARTING_SECONDS
+            self._create_and_start(uid, sandbox_id, config, sandbox, record), STARTING_SECONDS
         )
         self._link_log(pod, name, container_id, attempt)
         await self._post_start(pod, spec, container_id, sandbox_id, context, record)
 
-    async def _bring_up(
+    async def _create_and_start(
         self,
         uid: str,
         sandbox_id: str,

@@ -29,7 +29,7 @@ async def pull(
 ) -> dict[str, cri.ImageSpec]:
     """Pulls a container's image volumes and returns their images by volume name.
 
-    Raises: ImageFault.
+    Raises: ImageError.
     """
     found = {}
     for name in {mount["name"] for mount in container.get("volumeMounts") or ()}:
@@ -51,7 +51,7 @@ async def pull(
 def mount(volume_mount: v1.VolumeMount, image: cri.ImageSpec, sub_path: str, runtime: str) -> cri.Mount:
     """Builds an image volume's mount. ``runtime`` is the node's containerRuntimeVersion.
 
-    Raises: ConfigFault if the runtime is too old.
+    Raises: ContainerConfigError if the runtime is too old.
     """
     what = "subPath of image volumes is" if sub_path else "image volumes are"
     translate.check_runtime(runtime, _SINCE[1 if sub_path else 0], what)

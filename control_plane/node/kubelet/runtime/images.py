@@ -156,7 +156,7 @@ class ImageManager:
         try:
             async with self._slots:
                 pulling = self._clock.monotonic()
-                found = await self._pull_and_note(named, image, logins, sandbox)
+                found = await self._pull_and_record(named, image, logins, sandbox)
         except (client.RuntimeCallError, OSError) as error:
             now = self._clock.monotonic()
             self._backoff.advance(key, now)
@@ -176,7 +176,7 @@ class ImageManager:
         )
         return found
 
-    async def _pull_and_note(
+    async def _pull_and_record(
         self,
         named: str,
         image: str,

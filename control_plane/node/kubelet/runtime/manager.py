@@ -96,7 +96,7 @@ class RuntimeManager:
             await asyncio.gather(*(self._containers.kill_planned(pod, kill) for kill in plan.to_kill))
         if not plan.starts or context is None:
             return outcome
-        await self._end_lost(pod)
+        await self._kill_untracked(pod)
         sandbox_id = plan.sandbox_id
         config = self._sandbox_config(pod, plan.attempt, context)
         if plan.create_sandbox:
@@ -114,7 +114,7 @@ class RuntimeManager:
                 outcome.fail(name, fault)
         return outcome
 
-    async def _end_lost(self, pod: v1.Pod) -> None:
+    async def _kill_untracked(self, pod: v1.Pod) -> None:
         """Kills containers that the runtime has lost track of.
 
         This happens if the runtime is killed during a start. A replacement would write to the same files.
@@ -138,10 +138,10 @@ class RuntimeManager:
                 pod, attempt, context.resolver, context.cgroup_parent, self._node, context.users
             )
         except translate.ContainerConfigError as error:
-            self._tell_failure(pod, error)
+            self._record_sandbox_failure(pod, error)
             raise SandboxError(str(error)) from error
 
-    def _tell_failure(self, pod: v1.Pod, error: Exception) -> None:
+    def _record_sandbox_failure(self, pod: v1.Pod, error: Exception) -> None:
         text = f"Failed to create pod sandbox: {error}"
         self._record(pod, "Warning", "FailedCreatePodSandBox", text, "")
 
@@ -153,7 +153,7 @@ class RuntimeManager:
         try:
             sandbox_id = await tasks.shielded(work, containers.STARTING_SECONDS)
         except client.RuntimeCallError as error:
-            self._tell_failure(pod, error)
+            self._record_sandbox_failure(pod, error)
             raise SandboxError(str(error)) from error
         status = await self._cache.sandbox_changed(meta.uid_of(pod), sandbox_id)
         if not status.host_network and not status.ips:
@@ -191,7 +191,7 @@ class RuntimeManager:
         await self._runtime.update_container_resources(container_id, wanted)
 
     async def _reset(self, pod: v1.Pod) -> None:
-        """Kills and removes containers for RestartAllContainers, without hooks or grace period.
+        """Kills and removes containers for RestartAllContainers, with no hooks and minimal grace period.
 
         The triggering containers are removed last, so that the next sync can resume an interrupted reset.
         """
@@ -211,7 +211,7 @@ class RuntimeManager:
     async def kill_pod(
         self, pod: v1.Pod, status: state.PodRuntimeStatus, grace_override: int | None = None
     ) -> None:
-        """Stops main containers at once, then sidecars in reverse order, then the sandboxes.
+        """Stops main containers in parallel, then sidecars in reverse order, then the sandboxes.
 
         All preStop hooks begin together: only the stopping has an order.
 

@@ -83,7 +83,7 @@ class RuntimeCache:
 
     # ---- after our own actions
     async def refresh(self, uid: str) -> state.PodRuntimeStatus:
-        """Rereads a pod and reports any change, which the PLEG would no longer detect."""
+        """Rereads a pod and reports new states, which the PLEG would no longer detect."""
         selector = {labels.POD_UID: uid}
         async with self._turn(uid):
             before = _states(self.get(uid))

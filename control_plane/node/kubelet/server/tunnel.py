@@ -57,7 +57,7 @@ class Head(msgspec.Struct, frozen=True):
 
 
 def parse_head(data: bytes) -> Head | None:
-    """Parses a request head. Returns None if it is incomplete or not HTTP/1.1."""
+    """Parses a request head. Returns None if it is incomplete, too large or malformed."""
     end = data.find(b"\r\n\r\n")
     if not 0 <= end <= HEAD_LIMIT:
         return None

@@ -87,7 +87,7 @@ def _fill(directory: str, payload: Mapping[str, File], group: int | None) -> Non
 
 
 def is_filled(target: str) -> bool:
-    """Whether ``target`` shows what an earlier ``write`` put there."""
+    """Whether an earlier ``write`` has populated ``target``."""
     return os.path.isdir(os.path.join(target, _DATA))
 
 

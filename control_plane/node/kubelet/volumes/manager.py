@@ -1,7 +1,7 @@
 """Sets up and tears down the volumes of pods on disk, below ``<root>/pods/<uid>/volumes``.
 
 ``mount`` is level-triggered: called at every sync of a pod it creates what is missing and brings ConfigMaps,
-Secrets and tokens up to date. What is mounted stays so when its source is gone.
+Secrets and tokens up to date. A volume stays mounted if its source is deleted.
 
 Source: kubernetes pkg/kubelet/volumemanager, pkg/volume/emptydir.
 """
@@ -141,13 +141,13 @@ class VolumeManager:
         return await self._csi.usage(mounted.csi) if self._csi is not None and mounted.csi is not None else ()
 
     def in_use(self) -> list[str]:
-        """Unique names of attached volumes, for the node's status."""
+        """Returns the node's volumesInUse: the attachable volumes that are mounted or awaited."""
         return self._csi.volumes.in_use() if self._csi is not None else []
 
     async def mount(self, pod: v1.Pod, facts: environment.Facts) -> Mapping[str, Mounted]:
         """Mounts a pod's volumes concurrently and returns them by name.
 
-        Raises: MountFailed for the first failure.
+        Raises: MountFailed for the first failed volume that was not set up before. See also ``failures``.
         """
         containers = list(pod_util.all_containers(pod))
         folders = {mount["name"] for one in containers for mount in one.get("volumeMounts") or ()}
@@ -289,7 +289,7 @@ class VolumeManager:
                 raise MountFailed(shown, error) from error
             return Mounted(path=mount.path, read_only=read_only, device=device, claim=name, csi=mount)
         if found["spec"].get("local"):
-            path = await self._on_disk(pod, claim, found, read_only=read_only)
+            path = await self._mount_local(pod, claim, found, read_only=read_only)
             return Mounted(path=path, read_only=read_only, device=device, claim=name, plugin=local.PLUGIN)
         if plugin := next((f"kubernetes.io/{kind}" for kind in remote.KINDS if found["spec"].get(kind)), ""):
             path = await self._remote.mount(
@@ -301,9 +301,11 @@ class VolumeManager:
                 labels=self._labels(pod, volume["name"]),
             )
             return Mounted(path=path, read_only=read_only, device=device, claim=name, plugin=plugin)
-        return Mounted(path=_on_host(found["spec"]), read_only=read_only, device=device, claim=name)
+        return Mounted(path=_prepare_host_path(found["spec"]), read_only=read_only, device=device, claim=name)
 
-    async def _on_disk(self, pod: v1.Pod, claim: meta.Object, volume: meta.Object, *, read_only: bool) -> str:
+    async def _mount_local(
+        self, pod: v1.Pod, claim: meta.Object, volume: meta.Object, *, read_only: bool
+    ) -> str:
         """Sets up a local volume and returns its host path."""
         path = str(volume["spec"]["local"]["path"])
         if volume["spec"].get("volumeMode") != "Block":
@@ -348,7 +350,7 @@ class VolumeManager:
             # Secrets and tokens must never reach a disk.
             mounts.mount_memory(folder, self._tmpfs_size(pod))
         group = (pod_util.spec_of(pod).get("securityContext") or {}).get("fsGroup")
-        _open_to_pod(folder, group, in_memory=in_memory)
+        _set_directory_permissions(folder, group, in_memory=in_memory)
         atomic_writer.write(folder, files, None if group is None else int(group))
 
     def _tmpfs_size(self, pod: v1.Pod) -> int:
@@ -384,7 +386,7 @@ class VolumeManager:
         elif present:
             return
         group = (pod_util.spec_of(pod).get("securityContext") or {}).get("fsGroup")
-        _open_to_pod(folder, group, in_memory=medium == "Memory")
+        _set_directory_permissions(folder, group, in_memory=medium == "Memory")
 
     async def unmount_pod(self, uid: str) -> None:
         """Unmounts a pod's volumes and removes its directory.
@@ -425,7 +427,7 @@ class VolumeManager:
             return []
 
 
-def _on_host(spec: Mapping[str, Any]) -> str:
+def _prepare_host_path(spec: Mapping[str, Any]) -> str:
     """Prepares a hostPath PV and returns its path."""
     if spec.get("hostPath"):
         host_path.prepare(spec["hostPath"]["path"], spec["hostPath"].get("type") or "")
@@ -440,7 +442,7 @@ def _on_host(spec: Mapping[str, Any]) -> str:
     )
 
 
-def _open_to_pod(directory: str, group: int | None, *, in_memory: bool) -> None:
+def _set_directory_permissions(directory: str, group: int | None, *, in_memory: bool) -> None:
     """Sets the group and mode of a volume's top directory. A tmpfs keeps its sticky bit."""
     if group is not None:
         os.chown(directory, -1, int(group))

@@ -154,7 +154,7 @@ def own_file(pod: v1.Pod, default_mode: int) -> tuple[int, int | None]:
 
 
 def references(pod: v1.Pod) -> set[tuple[str, str]]:
-    """(kind, name) of every ConfigMap and Secret a pod's spec mentions."""
+    """(kind, name) of the ConfigMaps and Secrets in a pod's environment, volume files and pull secrets."""
     found: set[tuple[str, str]] = set()
     spec = pod_util.spec_of(pod)
     for container in pod_util.all_containers(pod):

@@ -59,7 +59,7 @@ def files_context(root: str = "/") -> str | None:
     state = os.path.join(root, "sys/fs/selinux")
     if not os.path.exists(os.path.join(state, "enforce")) or os.statvfs(state).f_flag & os.ST_RDONLY:
         return None
-    # This is the only label until a policy is loaded.
+    # Every process has the label "kernel" until a policy is loaded.
     if _text(os.path.join(root, "proc/thread-self/attr/current")).strip("\0\n") == "kernel":
         return None
     policy = _settings(os.path.join(root, _POLICIES, "config")).get("SELINUXTYPE", "")

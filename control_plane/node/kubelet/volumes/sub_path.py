@@ -48,7 +48,7 @@ def requested(mount: v1.VolumeMount, values: dict[str, str]) -> str:
 def bind(volume: str, sub_path: str, target: str, user: str) -> str:
     """Bind-mounts a subPath at ``target`` and returns ``target``. A missing subPath becomes a directory.
 
-    Raises: VolumeError, which names only the mount's ``user``, to hide host details from pod authors.
+    Raises: VolumeError, which names only the volumeMount (``user``), to hide host details from pod authors.
     """
     try:
         return _bind(volume, sub_path, target)
@@ -62,7 +62,7 @@ def _bind(volume: str, sub_path: str, target: str) -> str:
         for point in mounts.mount_points_below(target):
             mounts.unmount(point, lazy=True)
         os.makedirs(os.path.dirname(target), mode=0o750, exist_ok=True)
-        # What an earlier start left may be of the other type: the pod can swap a file for a directory.
+        # Recreate the mount point, because the pod may have swapped a file for a directory.
         safe_remove.remove_tree(target)
         if stat.S_ISDIR(os.fstat(handle).st_mode):
             os.mkdir(target, 0o750)

@@ -36,9 +36,8 @@ Record = Callable[[meta.Object, str, str, str], None]
 class Target(msgspec.Struct, frozen=True):
     """A mounted volume to expand. Every operation on it holds ``lock``.
 
-    ``grow`` takes the new size and returns whether it did anything.
-
-    Raises: VolumeError, DriverError.
+    ``grow`` takes the new size, and returns False if the driver does not support node expansion. It raises
+    VolumeError or DriverError.
     """
 
     name: str
@@ -88,7 +87,7 @@ def status_of(claim: meta.Object, state: str, condition: meta.Object | None = No
 
 
 class Expander:
-    """Expands volumes when due. Each pod sync calls ``expand`` for every mounted volume."""
+    """Expands volumes when due. Each pod sync calls ``expand`` for its CSI and writable local PVCs."""
 
     def __init__(self, api: rest.Client, clock: Clock, node_name: str, record: Record) -> None:
         self._api = api
@@ -151,8 +150,10 @@ class Expander:
     async def _give_up(
         self, claim: meta.Object, target: Target, size: str, error: client.DriverError
     ) -> None:
-        """Records a failure. If the requested size has since changed, the controller is made to
-        start over.
+        """Records a failure in the PVC's status.
+
+        The resize becomes infeasible if the driver says so, or if it fails again after the requested size has
+        changed. The controller can then start over.
         """
         if error.code is Code.FAILED_PRECONDITION:
             self._not_in_use.add(target.path)

@@ -78,7 +78,7 @@ class Mount(msgspec.Struct, frozen=True):
 
 
 class CsiVolumes:
-    """Tracks staged and published volumes. It calls ``on_in_use_change`` when ``in_use`` changes."""
+    """Tracks staged and published volumes. It calls ``on_in_use_change`` if ``in_use`` may change."""
 
     def __init__(
         self,

@@ -100,7 +100,7 @@ class Initiator:
 
         Raises: VolumeError, CommandError.
         """
-        await self._make_face(disk)
+        await self._create_iface(disk)
         reason = ""
         for portal in disk.portals:
             if portal in present:
@@ -162,7 +162,7 @@ class Initiator:
         except subprocesses.CommandError as error:
             log.info("iscsi: %s", error)
 
-    async def _make_face(self, disk: Disk) -> None:
+    async def _create_iface(self, disk: Disk) -> None:
         """Clones the volume's iface with the custom initiator name.
 
         Raises: CommandError.

@@ -44,8 +44,8 @@ _PLUGIN: Final = "kubernetes.io/iscsi"
 
 
 class DiskState(msgspec.Struct, frozen=True, kw_only=True):
-    """A disk's state file. ``ours`` maps the kubelet's portals to ifaces, and ``label`` is the
-    SELinux label.
+    """A disk's state file. ``ours`` maps the portals that the kubelet logged in to onto their ifaces, and
+    ``label`` is the SELinux label.
     """
 
     disk: initiator.Disk
@@ -157,7 +157,7 @@ class IscsiVolumes:
         """
         for folder, damaged in self._read().items():
             if damaged is None:
-                _leave_damaged(folder, uid)
+                _release_damaged(folder, uid)
         for folder, notes in self._notes():
             pods = os.path.join(folder, "pods")
             for user in [one for one in os.listdir(pods) if one.startswith(f"{uid}~")]:
@@ -214,7 +214,7 @@ def _write(folder: str, notes: DiskState, user: str) -> None:
     atomic_write.sync(os.path.join(folder, "pods"))
 
 
-def _leave_damaged(folder: str, uid: str) -> None:
+def _release_damaged(folder: str, uid: str) -> None:
     """Drops a pod's use of a disk whose target is unknown. Raises VolumeError while the disk is mounted."""
     pods, staged = os.path.join(folder, "pods"), os.path.join(folder, "mount")
     users = os.listdir(pods)
