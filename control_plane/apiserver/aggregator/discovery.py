@@ -107,7 +107,7 @@ class Discovery:
         self._generation = 0
         self._made: dict[str, tuple[tuple[int, int, int], Any]] = {}
 
-    # -- finding out
+    # -- fetching
 
     async def run(self) -> None:
         """Refreshes the remote discovery data until cancelled."""

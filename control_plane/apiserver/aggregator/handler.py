@@ -97,7 +97,7 @@ class Aggregator:
         self._openapi = openapi.Documents(endpoint.openapi, self._services, self._transport, clock)
         self._registered = False
 
-    # -- life
+    # -- lifecycle
 
     async def run(self, *, first: bool) -> None:
         """Runs the controllers until cancelled. Only the ``first`` worker process writes."""

@@ -166,7 +166,9 @@ class Transport:
         *,
         fresh: bool,
     ) -> Connection:
-        """Sends the request headers. ``fresh`` forces a new connection for requests that cannot be retried.
+        """Sends the request headers, and on a reused connection also waits for the response headers.
+
+        ``fresh`` forces a new connection for requests that cannot be retried.
 
         Raises: NoService, Unreachable.
         """

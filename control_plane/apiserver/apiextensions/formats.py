@@ -84,7 +84,7 @@ def _uri(text: str) -> bool:
         return False
     try:
         parts = urlsplit(text)
-        parts.port  # noqa: B018 - raises when it is none
+        parts.port  # noqa: B018 - raises for an invalid port
     except ValueError:
         return False
     if re.search(r"%(?![0-9a-fA-F]{2})", text.partition("?")[0]) or " " in (parts.netloc or ""):

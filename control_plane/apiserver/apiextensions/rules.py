@@ -47,7 +47,7 @@ class _Stop(Exception):
 
 
 class Compiled(NamedTuple):
-    """A compiled rule or its compilation error. An empty rule has neither."""
+    """A compiled rule or its compilation error. An empty rule is an error."""
 
     rule: Object
     program: Program | None

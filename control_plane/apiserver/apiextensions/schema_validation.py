@@ -168,7 +168,7 @@ def _is_unsupported(schema: Object) -> bool:
 
 
 def _depth(schema: Any) -> int:
-    """How deep a JSON value nests."""
+    """Estimates a schema's nesting depth as half the depth of its JSON."""
     level, depth = [schema], 0
     while level and depth <= _MAX_DEPTH * 3:
         depth += 1
@@ -186,7 +186,7 @@ class _SchemaContext(msgspec.Struct, frozen=True, kw_only=True):
     """The context of a schema node.
 
     ``cardinality`` is the maximum number of its values, or None if unbounded. ``uncorrelated`` is the first
-    enclosing list or map whose old values cannot be matched.
+    enclosing list whose old values cannot be matched.
     """
 
     is_root: bool = False

@@ -74,7 +74,7 @@ def _composite(detail: str) -> FieldError:
 
 
 class _Lazy:
-    """A check that is compiled when it is first needed: most objects use few of the fields there are."""
+    """A check that is compiled when it is first needed: most objects use few of their schema's fields."""
 
     __slots__ = ("check", "schema")
 
@@ -92,12 +92,12 @@ class _Compiler:
     def compile(self, schema: Object) -> Check:
         wanted, nullable = _types(schema), bool(schema.get("nullable"))
         format_check = _format(schema.get("format") or "")
-        # A known format makes upstream skip the type check of texts and lists, unless a number is wanted.
+        # A known format makes upstream skip the type check of strings and lists, unless the type is numeric.
         lenient = format_check is not None and not _NUMERIC.intersection(wanted)
         label = ",".join(wanted)
         accepted = frozenset(wanted)
         typed = bool(wanted) or format_check is not None
-        base = (2 if typed else 0) + 4  # type, composite, common and the whole
+        base = (2 if typed else 0) + 4  # Upstream counts these checks as passed.
         enum = _enum(schema)
         composite = _composites(schema)
         by_kind: dict[str, Check | None] = {

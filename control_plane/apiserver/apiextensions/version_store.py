@@ -24,7 +24,6 @@ _HEAD = 512
 #: The conversion cache's limits, in objects and bytes.
 _REMEMBERED = 4096
 _REMEMBERED_BYTES = 16 << 20
-#: Conversions in a row before others get their turn.
 _encode = msgspec.json.Encoder().encode
 
 
@@ -123,7 +122,7 @@ class VersionStore:
     async def _from_stored(self, obj: Object) -> Object:
         return (await self._converter.convert([obj], self._version))[0]
 
-    # -- the part of the store that writes
+    # -- the store's methods for single objects
 
     async def get(self, prefix: str, namespace: str, name: str) -> Entry | None:
         entry = await self._store.get(prefix, namespace, name)

@@ -60,7 +60,7 @@ class OidcAuthenticator:
         )
 
     def _expressions(self) -> None:
-        """CEL is loaded only where an expression is used."""
+        """Compiles the configured expressions. CEL is only imported if there are any."""
         settings, mappings = self._settings, self._settings.claim_mappings
         self._username: Any = None
         self._groups: Any = None
@@ -92,7 +92,7 @@ class OidcAuthenticator:
             expression = claims.Expression(user_rule.expression, program, "user info validation rule")
             self._user_rules.append(claims.Rule(expression, user_rule.message))
 
-    # -- life
+    # -- lifecycle
 
     def start(self) -> None:
         self._provider.start()

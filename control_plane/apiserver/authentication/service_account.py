@@ -129,7 +129,7 @@ class ServiceAccountAuthenticator:
         return interface.TokenResult(claims.user, matching)
 
     async def _used(self, known: _Verified, audiences: tuple[str, ...]) -> interface.TokenResult:
-        """Records metrics, audit annotations and warnings for stale and legacy tokens."""
+        """Records metrics, audit annotations and warnings for extended and legacy tokens."""
         claims, now, uses = known.claims, self._now(), legacy_token.USES.total
         if not claims.legacy_token:
             late = int(now) - int(claims.warn_after)

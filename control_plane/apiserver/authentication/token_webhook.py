@@ -26,7 +26,7 @@ class Poster(Protocol):
 
 
 class TokenWebhook:
-    """Sends TokenReviews of the given ``version``. Audiences default to ``api_audiences``."""
+    """Sends TokenReviews of the given ``version``. A response without audiences means ``api_audiences``."""
 
     def __init__(self, client: Poster, version: str, api_audiences: tuple[str, ...]) -> None:
         self._client = client

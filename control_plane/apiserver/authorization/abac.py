@@ -71,7 +71,7 @@ class _Unversioned(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     namespace: str = ""
 
     def converted(self) -> Policy:
-        """Converts the policy. Omitted fields match everything, and all authenticated users."""
+        """Converts the policy. Omitted fields are wildcards, and no subject means all authenticated users."""
         everybody = "*" in (self.user, self.group) or not (self.user or self.group)
         return Policy(
             user="" if everybody else self.user,

@@ -80,7 +80,7 @@ class Authorization(union.UnionAuthorizer):
             config_reload_metrics.metrics("authorization").count("success")
             config_reload_metrics.metrics("authorization").applied(config_reload_metrics.digest(self._data))
 
-    # -- which
+    # -- building the chain
 
     def _from_flags(self) -> list[union.Named]:
         options = self._options

@@ -1,7 +1,7 @@
 """Tracks which objects each node can access through its pods.
 
 node ← pod ← secret, configmap, serviceaccount, resourceclaim, pvc ← pv ← secret; node ← volumeattachment,
-resourceslice, podcertificaterequest. Edges are counted per node, so that a question is a dictionary look-up.
+resourceslice, podcertificaterequest. Edges are counted per node, so that a check is a dictionary lookup.
 
 Source: kubernetes/plugin/pkg/auth/authorizer/node/{graph.go,graph_populator.go},
 pkg/api/v1/{pod,persistentvolume}.

@@ -129,7 +129,7 @@ class RBACAuthorizer:
         self._granted.clear()
         self._answers.clear()
 
-    # -- questions
+    # -- decisions
 
     async def authorize(self, attributes: interface.AuthorizationAttributes) -> interface.Decision:
         return self.decide(attributes)

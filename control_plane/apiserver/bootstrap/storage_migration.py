@@ -81,7 +81,7 @@ class Migrator:
             pausing.cancel()
 
     def _is_leader(self) -> bool:
-        """Whether no API server that is alive comes before this one."""
+        """Whether this server's identity Lease sorts first among those of the live API servers."""
         now = self._clock.now()
         for entry in self._store.scan("leases", identity.NAMESPACE):
             if entry.labels.get(identity.IDENTITY_LABEL) != identity.IDENTITY or entry.name >= self._own:

@@ -32,7 +32,7 @@ _PATCH_LEVELS: Final = 2
 
 
 async def read(request: http.Request, context: RequestContext, target: Target) -> bytes:
-    """The body. The request becomes heavy if the body or the stored object is large.
+    """Reads the body. The request becomes heavy if the body or the stored object is large.
 
     Raises: StatusError 413.
     """
@@ -123,5 +123,5 @@ def check_depth(new: Object, old: Object | None) -> None:
 
 
 def _content(obj: Object) -> Object:
-    """The result of a patch has not been type-checked yet, so its metadata can be anything."""
+    """Strips the managed fields. A patch result is not type-checked yet, so its metadata can be anything."""
     return managed_fields.without_managed_fields(obj) if isinstance(obj.get("metadata"), dict) else obj

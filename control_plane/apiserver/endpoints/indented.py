@@ -34,7 +34,7 @@ def to_yaml(data: bytes) -> bytes:
 
 
 def _flow(data: bytes) -> bytes:
-    """JSON as one line of YAML, which does not allow some characters that JSON does, or ends a line there."""
+    """Makes JSON valid one-line YAML by escaping the characters that YAML forbids or reads as newlines."""
     return data if data.isascii() and b"\x7f" not in data else data.decode().translate(_ESCAPES).encode()
 
 

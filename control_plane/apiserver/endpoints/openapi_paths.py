@@ -173,7 +173,7 @@ def _of_resource(resource: scheme.Resource, base: str) -> Iterator[tuple[str, me
         yield collection, item | {"parameters": [_shared(name, resource) for name in shared]}
     if resource.namespaced and "list" in resource.verbs:
         everywhere = {"get": _operation(resource, "list", everywhere=True)}
-        # Path items hold the list's parameters here, because there is but one operation.
+        # The list across all namespaces has no namespace parameter.
         yield f"{base}/{resource.resource}", everywhere | {"parameters": [_shared("pretty", resource)]}
     item = {
         _VERBS[verb][0]: _operation(resource, verb)
@@ -310,7 +310,7 @@ def _kind(kind: meta.GroupVersionKind) -> meta.Object:
 
 @cache
 def _query(name: str) -> meta.Object:
-    """The result is shared and must not be changed."""
+    """Returns a query parameter's definition, which is shared and must not be changed."""
     type_, description = _PARAMETERS[name]
     return {
         "name": name,

@@ -62,7 +62,7 @@ async def serve(
     else:
         document = await bodies.decode(context, target, patch_body.decode, data)
         if media == JSON_PATCH:
-            await _weigh_operations(context, data, document)
+            await _flag_costly_operations(context, data, document)
         transform = await budget.run(_transform, context, target, chosen, media, data, document)
     validating = write.validating_update(target, context, chosen, "PatchOptions")
     namespace, name = target.namespace(context), context.info.name
@@ -79,8 +79,8 @@ async def serve(
     return await write.respond(request, context, reply, form, target, 201 if created else 200)
 
 
-async def _weigh_operations(context: RequestContext, data: bytes, document: Any) -> None:
-    """Even a short JSON patch can create a large or a deep object, by copying and moving its parts."""
+async def _flag_costly_operations(context: RequestContext, data: bytes, document: Any) -> None:
+    """Flags a JSON patch that may create a large or deep object, as even a short copy or move can."""
     operations = document[: limits.JSON_PATCH_OPERATIONS] if isinstance(document, list) else ()
     names = [operation.get("op") for operation in operations if isinstance(operation, dict)]
     # An operation adds at most one level for each slash of its path and each bracket of its value.

@@ -32,7 +32,7 @@ _EVENT_PREFIXES = {
     for kind in ("ADDED", "MODIFIED", "DELETED", "BOOKMARK", "ERROR")
 }
 _TAIL = b"}\n"
-#: Bytes from which the part of an object that a table needs is cached.
+#: For objects of at least this many bytes, the part that a table or metadata list needs is cached.
 _REDUCE_FROM = 16 << 10
 _PARTIAL = b'{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/%b","metadata":%b}'
 _KIND = ("kind", "apiVersion")

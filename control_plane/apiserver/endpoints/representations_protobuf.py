@@ -17,7 +17,7 @@ from control_plane.apiserver import budget
 from control_plane.apiserver.endpoints import encoded_cache, representations, responses
 from control_plane.apiserver.storage.interface import Entry, Event
 
-#: Any kind will do to convert metadata, which is field 1 here as in PartialObjectMetadata.
+#: This kind stands in for PartialObjectMetadata, because metadata is field 1 in both.
 _WITH_METADATA = "io.k8s.api.core.v1.ConfigMap"
 
 

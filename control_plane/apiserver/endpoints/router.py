@@ -34,7 +34,7 @@ _READ = ("GET", "HEAD")
 #: Token verifiers may cache these for an hour.
 _OPENID = ("/.well-known/openid-configuration", "/openid/v1/jwks")
 _FIXED = ("/debug", *(f"/{endpoint}" for endpoint in health.ENDPOINTS))
-#: Paths whose errors are Status objects, as upstream's router sends them.
+#: Paths whose 405 errors are Status objects, as upstream's router sends them.
 _ROUTED = ("/api", "/version", "/openid/", "/.well-known/")
 _NOT_FOUND = "404 page not found\n"
 

@@ -19,7 +19,7 @@ from control_plane.apiserver.filters.exchange import Exchange
 _PRIVATE = ("x-remote-user", "x-remote-uid", "x-remote-group", "x-remote-extra-")
 #: Users that are counted by their own name.
 _NAMED_USERS = frozenset(("admin", "client", "kube_proxy"))
-#: Most requests have no other headers.
+#: A request with only these headers, as most are, is not scanned for private ones.
 _COMMON_HEADERS = ("host", "accept", "accept-encoding", "user-agent", "content-type", "content-length")
 
 

@@ -134,7 +134,7 @@ class _Mode:
             verb = f"impersonate-on:{self._name}:{attributes.verb}"
             await self._authorize(msgspec.structs.replace(attributes, verb=verb))
         requestor = attributes.user
-        await self._authorize(self._name_question(requestor, wanted.name))
+        await self._authorize(self._username_attributes(requestor, wanted.name))
         if wanted.uid:
             await self._authorize(self._question(requestor, _AUTHENTICATION, "uids", wanted.uid))
         await self._check_groups(requestor, wanted)
@@ -164,7 +164,7 @@ class _Mode:
             namespace=namespace,
         )
 
-    def _name_question(self, requestor: UserInfo, name: str) -> AuthorizationAttributes:
+    def _username_attributes(self, requestor: UserInfo, name: str) -> AuthorizationAttributes:
         account = _service_account(name)
         if account is not None:
             namespace, account_name = account

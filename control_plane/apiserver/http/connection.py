@@ -116,7 +116,7 @@ class HttpConnection(asyncio.Protocol):
         else:
             if self.head_since or self._incoming is not None:
                 # These are headers or trailers. ``on_body`` resets the count for body data.
-                self._head_grows(len(data))
+                self._count_header_bytes(len(data))
             elif between and self.current is not None and not self._queue:
                 self._usual.learn(self.current, data)
 
@@ -138,7 +138,7 @@ class HttpConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.lost = True
-        self._head_over()
+        self._reset_header_bytes()
         self.server.connections.discard(self)
         self._queue.clear()
         for waiter in self._drain_waiters:
@@ -197,7 +197,7 @@ class HttpConnection(asyncio.Protocol):
         if self._head_size > HEADER_LIMIT:
             self._reject(431, "Request Header Fields Too Large")
 
-    def _head_grows(self, size: int) -> None:
+    def _count_header_bytes(self, size: int) -> None:
         """Counts incomplete header bytes, because the parser only reports a header once it is complete."""
         self._head_bytes += size
         too_large = self._head_bytes > HEADER_LIMIT
@@ -209,7 +209,7 @@ class HttpConnection(asyncio.Protocol):
             self._refusal = (431, "Request Header Fields Too Large", "")
             self._broken()
 
-    def _head_over(self) -> None:
+    def _reset_header_bytes(self) -> None:
         self._head_bytes = 0
         if self._large_head:
             self._large_head = False
@@ -223,7 +223,7 @@ class HttpConnection(asyncio.Protocol):
         parser = self._parser
         assert parser is not None
         self.head_since = 0.0
-        self._head_over()
+        self._reset_header_bytes()
         request = Request(self, parser.get_method().decode("latin-1"), self._target)
         headers = request.headers
         for raw_name, raw_value in self._pairs:
@@ -272,7 +272,7 @@ class HttpConnection(asyncio.Protocol):
             self._incoming.wake()
             self._incoming = None
 
-    # -- a request's life
+    # -- request lifecycle
 
     @functools.cached_property
     def _loop(self) -> asyncio.AbstractEventLoop:

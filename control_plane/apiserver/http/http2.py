@@ -174,7 +174,7 @@ class Http2Connection(asyncio.Protocol):
         if out and not self.lost:
             self.paused = self._outlet.write(b"".join(out))
 
-    # -- answers
+    # -- responses
 
     def head(self, number: int, fields: Pairs, *, end: bool) -> None:
         block = hpack.encode(fields)

@@ -159,7 +159,7 @@ class FrameReader:
                 asyncio.get_running_loop().call_soon(self._next_turn)
 
     def _preface(self, data: bytes) -> int:
-        """Returns the number of bytes consumed."""
+        """Checks the connection preface and returns the number of bytes consumed."""
         if not data.startswith(frames.PREFACE[: len(data)]):
             raise Http2ConnectionError(frames.PROTOCOL_ERROR, "the connection preface is wrong")
         self._has_preface = len(data) >= len(frames.PREFACE)

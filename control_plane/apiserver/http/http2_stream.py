@@ -144,7 +144,7 @@ class Http2Stream:
         increment, self.room = frames.U32.pack(_BODY_WINDOW - self.room), _BODY_WINDOW
         self._connection.write(frames.frame(frames.WINDOW_UPDATE, 0, self.number, increment))
 
-    # -- the answer
+    # -- the response
 
     @property
     def unsent(self) -> int:
@@ -232,12 +232,12 @@ class Http2Stream:
     def finish(self, request: Request) -> None:
         self.current = None
         self.task = None
-        self._be_swept()
+        self._enable_timeouts()
         self.idle_since = self.server.clock()
         if not self.lost:
             self._connection.answered(self, request)
 
-    def _be_swept(self) -> None:
+    def _enable_timeouts(self) -> None:
         """Re-enables timeout checks, because the client may never read the rest of the response."""
         if self in self.server.endless:
             self.server.endless.remove(self)
@@ -245,7 +245,7 @@ class Http2Stream:
                 self.server.connections.add(self)
 
     def close(self) -> None:
-        self._be_swept()
+        self._enable_timeouts()
         if not self.ending:
             self.abort()
         elif not self.pending and not self.lost:
@@ -258,7 +258,7 @@ class Http2Stream:
     def gone(self) -> None:
         """Handles a reset stream or a lost connection."""
         self.lost = True
-        self._be_swept()
+        self._enable_timeouts()
         self.pending.clear()
         self.wake()
         request = self.current

@@ -19,7 +19,7 @@ def decode(
 
 
 class BuiltinCoding:
-    """The part of ``interface.Registry`` that reads bodies, for kinds with a definition."""
+    """The part of ``interface.Registry`` that reads bodies, for built-in kinds."""
 
     kind: GroupVersionKind
 

@@ -97,7 +97,7 @@ class Catalog:
         return self._kinds.get((group, version, kind))
 
     def served(self, group: str, version: str, resource: str) -> Served | None:
-        """What a source published; None for built-in resources."""
+        """Returns a custom resource's entry, or None for built-in resources."""
         return self._custom.get((group, version, resource))
 
     def group_versions(self) -> tuple[tuple[str, str], ...]:

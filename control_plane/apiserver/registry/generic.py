@@ -104,7 +104,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
     # ---- creating
 
     def _begin(self, obj: Object, namespace: str) -> Object:
-        """Names the object's kind and gives it its system fields; returns its metadata."""
+        """Sets a new object's kind, apiVersion and system fields, and returns its metadata."""
         obj["kind"], obj["apiVersion"] = self.resource.kind, self.api_version
         metadata: Object = dict(obj.get("metadata") or {})
         obj["metadata"] = metadata

@@ -90,7 +90,7 @@ class OpenWatch(msgspec.Struct, frozen=True):
 class Registry(Protocol):
     """One resource or subresource. Verbs that it lacks raise ``method_not_supported``.
 
-    Keys are the *requested* group version's: ``kind`` is what goes over the wire.
+    Objects are in the requested group version, and ``kind`` is the kind that clients see.
     """
 
     kind: GroupVersionKind

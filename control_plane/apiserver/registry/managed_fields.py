@@ -61,7 +61,7 @@ def manager_of(field_manager: str, user_agent: str) -> str:
     return text.decode(errors="ignore")
 
 
-# ---- what the writes do
+# ---- the field manager
 
 
 class FieldManager:
@@ -196,7 +196,7 @@ class FieldManager:
         except Conflicts as conflicts:
             if manager != _KUBECTL:
                 raise _conflict(conflicts) from conflicts
-            left = self._beyond_last_applied(before, conflicts)
+            left = self._without_last_applied_conflicts(before, conflicts)
             if left.found:
                 raise _conflict(left) from conflicts
             merged, owners = await self._applied(before, config, managed, identity, True)
@@ -256,7 +256,7 @@ class FieldManager:
 
     # -- client-side apply
 
-    def _beyond_last_applied(self, live: Object, conflicts: Conflicts) -> Conflicts:
+    def _without_last_applied_conflicts(self, live: Object, conflicts: Conflicts) -> Conflicts:
         """Drops the conflicts on fields that are unchanged since the last client-side apply."""
         allowed = self._last_applied_fields(live)
         if not allowed:

@@ -60,7 +60,7 @@ class _Review(BaseRegistry):
         return answer
 
     def _invalid(self, found: list[FieldError]) -> StatusError:
-        """Upstream names no kind here."""
+        """Builds a 422 error without a kind or name, as upstream does."""
         return errors.invalid("", "", found, self._group)
 
 

@@ -70,7 +70,7 @@ def decode_token(token: str, key_prefix: str) -> tuple[str, int]:
     """The key to start at, and the revision to read (-1: newest).
 
     Raises:
-        StatusError: 400 for anything that this server did not write.
+        StatusError: 400 for a malformed token.
     """
     raw = b""
     try:

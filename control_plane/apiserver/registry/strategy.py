@@ -3,7 +3,7 @@
 A strategy is made of small pure functions. ``default``, ``prepare_create`` and ``prepare_update`` change the
 new object in place (its top level and its ``metadata`` belong to the request; anything deeper is copied
 before it is changed on an update, because a patched object shares parts with the old one). ``validate``
-functions only look.
+functions change nothing.
 
 Source: k8s.io/apiserver/pkg/registry/rest (create.go, update.go, delete.go).
 """

@@ -37,7 +37,7 @@ class NamedCertificate(msgspec.Struct, frozen=True):
 
 
 def parse(text: str) -> NamedCertificate:
-    """A value of ``--tls-sni-cert-key``. Raises: UsageError."""
+    """Parses a value of ``--tls-sni-cert-key``. Raises: UsageError."""
     certificate, comma, rest = text.partition(",")
     key, colon, names = rest.partition(":")
     if not comma or not certificate.strip() or not key.strip() or (colon and not names.strip()):

@@ -118,7 +118,7 @@ def _untrusted_certificate() -> tuple[str, bytes]:
 
 
 def _shown(certificate: str, key: bytes, *, leave_to_us: bool) -> bytes | None:
-    """The certificate that a server sees of a client with this one; None when the handshake fails."""
+    """Runs an in-memory handshake and returns the client certificate that the server got, or None."""
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     for context in (server, client):
         tls_chain.load(context, key + certificate.encode())

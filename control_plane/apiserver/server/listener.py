@@ -73,7 +73,7 @@ class Acceptor:
         self._protocol = protocol
         self._context = context
         self._turns = HandshakeQueue()
-        # In order of arrival, or of their turn.
+        # In order of arrival. A connection moves to the end when its handshake starts.
         self._pending: dict[asyncio.Task[None], None] = {}
         self._loop = asyncio.get_running_loop()
         #: Handshakes that have failed.

@@ -216,7 +216,7 @@ class EtcdBackend:
                 raise errors.StatusError(500, "", error.details) from error
             raise BackendUnavailable(f"etcd: {error.details}") from error
 
-    # -- what became of a write whose answer was lost
+    # -- the outcome of a write whose response was lost
 
     async def _at(self, key: bytes, revision: int) -> KeyValue | None:
         answer = await self._call("range", pb.RangeRequest(key=key, revision=revision))

@@ -140,7 +140,7 @@ class Members:
         self._loop = asyncio.get_running_loop()
         self._members = [Member(endpoint, self._tls) for endpoint in self._endpoints]
         self.current = self._members[0]
-        self._watchdog = self._loop.create_task(self._watch_over(), name="etcd-watchdog")
+        self._watchdog = self._loop.create_task(self._monitor_member(), name="etcd-watchdog")
 
     async def close(self) -> None:
         tasks = [task for task in (self._watchdog, self._heart, self._contest) if task is not None]
@@ -223,7 +223,7 @@ class Members:
         if contest is not None:
             await asyncio.wait([contest], timeout=max(0.0, deadline - self._loop.time()))
 
-    # -- contests
+    # -- member selection
 
     def _start_selection(self, *, suspicion: bool, reason: str) -> None:
         if self._contest is None:
@@ -282,9 +282,9 @@ class Members:
                 runner.cancel()
             await asyncio.gather(*runners, return_exceptions=True)
 
-    # -- watching over the present member
+    # -- monitoring the current member
 
-    async def _watch_over(self) -> None:
+    async def _monitor_member(self) -> None:
         while True:
             await asyncio.sleep(_TICK)
             now = self._loop.time()

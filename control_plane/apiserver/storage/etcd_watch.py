@@ -40,7 +40,7 @@ async def watch(
     """Yields batches of changes. Before each stream, ``confirm`` checks that the history is intact.
 
     Raises:
-        RevisionCompacted: changes from ``start`` on are gone, or never were (a restored backup).
+        RevisionCompacted: changes from ``start`` on were compacted, or an older backup was restored.
         EventsLost: etcd skipped a revision.
     """
     pause = _PAUSE

@@ -115,7 +115,7 @@ class Backend(Protocol):
         """Deletes the key if its mod revision is ``expected``; returns the deletion's revision.
 
         Raises:
-            RevisionMismatch: it is not.
+            RevisionMismatch: the key is missing or has another revision.
         """
 
     @property
@@ -148,7 +148,7 @@ class Backend(Protocol):
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
-    """A cached object. ``data`` is its ready JSON (storage version, with resourceVersion)."""
+    """A cached object. ``data`` is the JSON to serve (storage version, with resourceVersion)."""
 
     key: str
     namespace: str
@@ -191,7 +191,7 @@ class Interest(msgspec.Struct, frozen=True):
 
 
 class Page(msgspec.Struct, frozen=True):
-    """A list result in key order. ``next_key`` is where to go on ("" at the end); ``remaining`` counts the
+    """A list result in key order. ``next_key`` starts the next page ("" at the end); ``remaining`` counts the
     objects after it, ``None`` if a filter makes that unknown."""
 
     entries: list[Entry]
@@ -349,7 +349,7 @@ class Store(Protocol):
         """
 
     async def delete(self, prefix: str, namespace: str, name: str, validate: Validate | None = None) -> Entry:
-        """Removes it now; returns the last state with the deletion's revision. Raises ``KeyError`` if
+        """Deletes an object; returns its last state with the deletion's revision. Raises ``KeyError`` if
         missing."""
 
     async def delete_unreadable(
@@ -386,7 +386,7 @@ class Transformer(Protocol):
         """
 
     def concerns(self, key: str) -> bool:
-        """Whether values at ``key`` are changed at all."""
+        """Whether values at ``key`` have an encryption provider configured."""
 
     def stale(self, key: str, value: bytes) -> bool:
         """Whether a value uses an outdated provider or key, so that even a no-op update rewrites it.

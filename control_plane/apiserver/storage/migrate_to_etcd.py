@@ -31,7 +31,7 @@ async def _keys(backend: Backend) -> AsyncIterator[tuple[str, int]]:
 
 
 async def move(database: sqlite3.Connection, target: Backend, now: float) -> int:
-    """Return how many objects were copied."""
+    """Replaces the target's data with the live SQLite keys, and returns how many were copied."""
     async for key, revision in _keys(target):
         await target.delete(key, revision)
     rows = database.execute(_LIVE)

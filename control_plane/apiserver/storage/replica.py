@@ -102,7 +102,7 @@ class Replica:
         self._mending = asyncio.Event()
         self.problem = "the watch cache is not loaded yet"
 
-    # -- who takes part
+    # -- resources and subscribers
 
     def register(
         self, prefix: str, attributes: Attributes, *, namespaced: bool, normalize: Normalize | None = None
@@ -193,7 +193,7 @@ class Replica:
                 return resource
         return None
 
-    # -- life
+    # -- lifecycle
 
     async def start(self) -> None:
         """Starts the backend, loads the cache and begins to watch.
@@ -334,7 +334,7 @@ class Replica:
     # -- changes
 
     def apply(self, batch: Sequence[BackendEvent]) -> None:
-        """Takes changes from the watch; whole revisions, in order."""
+        """Applies a batch of changes from the watch, which holds whole revisions in order."""
         reached = self.gate.revision
         touched: dict[Resource, list[Event]] = {}
         for change in batch:
@@ -371,7 +371,7 @@ class Replica:
             log.warning("the watch cache has not seen revision %d in %.0f s", own.revision, timeout)
 
     def _drain(self) -> None:
-        """Applies held changes whose turn has come."""
+        """Applies the held local changes that directly follow the cache's revision."""
         while (own := self._held.pop(self.gate.revision + 1, None)) is not None:
             event = self._apply_own(own)
             if event is not None:

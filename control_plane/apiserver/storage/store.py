@@ -66,7 +66,7 @@ class CachedStore:
         # A revision that was not compacted at the last check, and when that result expires.
         self._kept, self._kept_until = 0, 0.0
 
-    # -- life
+    # -- lifecycle
 
     def register(
         self, prefix: str, attributes: Attributes, *, namespaced: bool, normalize: Normalize | None = None
@@ -406,7 +406,7 @@ class CachedStore:
         await self._replica.settle(LocalChange(resource, namespace, name, revision, entry), _SETTLE_SECONDS)
         return entry
 
-    # -- followers
+    # -- watches and subscribers
 
     def watch(
         self, prefix: str, namespace: str = "", *, start: int = 0, interest: Interest | None = None
@@ -424,7 +424,7 @@ class CachedStore:
 
 
 def paginate(entries: list[Entry], revision: int, matches: Filter | None, limit: int) -> Page:
-    """The first ``limit`` entries that match (0: all), and where to go on."""
+    """The first ``limit`` entries that match (0: all), and the key of the next page."""
     if matches is None:
         if not limit or len(entries) <= limit:
             return Page(entries, revision)

@@ -42,7 +42,7 @@ class UnreadableValue(Exception):
 
 
 def encode(obj: Object) -> bytes:
-    """The value at rest. ``obj`` is left as it is.
+    """Encodes an object as JSON without its resourceVersion. ``obj`` is not modified.
 
     Raises:
         KeyError: kind, apiVersion or metadata is missing.
@@ -91,7 +91,7 @@ def decode_partly(value: bytes, paths: tuple[str, ...]) -> Object | None:
     # Skipped strings are not checked for valid UTF-8.
     if not value.endswith(b"\n") or (head := _HEAD.match(value)) is None or not value.isascii():
         return None
-    if b".k8s.io/v1beta1" in head[0]:  # `renewed` may have to convert all of it
+    if b".k8s.io/v1beta1" in head[0]:  # `normalized` may have to convert all of it
         return None
     try:
         obj = projection.of(paths).decode(value)

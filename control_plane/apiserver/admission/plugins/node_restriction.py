@@ -214,7 +214,7 @@ class NodeRestriction(plugin.Plugin):
             if meta.owner_references(new) != meta.owner_references(old):
                 raise plugin.forbidden(attributes, f'node "{name}" is not allowed to modify ownerReferences')
 
-    # -- what its pods use
+    # -- PVCs and service account tokens
 
     async def _claim(self, name: str, attributes: AdmissionAttributes) -> None:
         if attributes.subresource != "status":
@@ -305,7 +305,7 @@ class NodeRestriction(plugin.Plugin):
         bound = self._objects.peek("persistentvolumes", "", volume_name) if volume_name else None
         return str((((bound or {}).get("spec") or {}).get("csi") or {}).get("driver") or "")
 
-    # -- its lease and the like
+    # -- Leases, CSINodes, ResourceSlices and certificate requests
 
     async def _lease(self, name: str, attributes: AdmissionAttributes) -> None:
         if attributes.namespace != node.LEASE_NAMESPACE:

@@ -62,8 +62,8 @@ class AuditAnnotationResult(msgspec.Struct, frozen=True):
 class Matching(msgspec.Struct, frozen=True):
     """The result of a policy's match conditions.
 
-    ``failure`` describes the errors for a policy that fails closed. ``excluded`` means that a condition was
-    false.
+    ``failure`` describes an exceeded cost budget, or the errors of a policy that fails closed. ``excluded``
+    means that a condition was false.
     """
 
     fulfilled: bool

@@ -2,7 +2,7 @@
 
 Admission adds to ``status.used`` before an object is stored. A recount releases the usage of objects that
 were deleted or never stored. It waits until the quota has been idle briefly, because a reservation precedes
-its object. Every change is eventually followed by a recount.
+its object. Every change to a quota is eventually followed by a recount.
 
 Source: kubernetes/pkg/controller/resourcequota.
 """

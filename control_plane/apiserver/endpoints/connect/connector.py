@@ -129,7 +129,7 @@ class Connector:
         return entry.decode()
 
     async def _may_create(self, context: RequestContext) -> None:
-        """Requires ``create``, so that the GET of a WebSocket handshake cannot run commands with ``get``."""
+        """Requires ``create`` for a WebSocket handshake, so that ``get`` alone cannot run commands."""
         info = context.info
         decision = await self._authorizer.authorize(extra_permissions.creating(context))
         if not decision.allowed:

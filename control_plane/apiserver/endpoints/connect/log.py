@@ -24,7 +24,7 @@ _PROTOCOLS = ("binary.k8s.io", _BASE64)
 
 
 def kubelet_query(query: options.Query, pod_name: str = "") -> dict[str, str]:
-    """Checked parameters for the kubelet. Raises StatusError 400 or 422."""
+    """Validates the log options and returns the kubelet's query. Raises StatusError 400 or 422."""
     result = {name: "true" for name in _FLAGS if options.boolean(query, name)}
     problems: list[FieldError] = []
     for name, least in (("tailLines", 0), ("limitBytes", 1), ("sinceSeconds", 1)):
@@ -85,7 +85,7 @@ async def serve(
         if not 200 <= source.status < 300:
             raise _failure(source.status, (await source.read_all(_ERROR_LIMIT)).decode(errors="replace"), pod)
         if websocket.is_upgrade(request):
-            await _by_messages(request, source)
+            await _send_over_websocket(request, source)
             return None
         responses.add_warnings(request, context)
         out = request.start(200, "text/plain")
@@ -100,7 +100,7 @@ async def serve(
     return None
 
 
-async def _by_messages(request: http.Request, source: upstream.Upstream) -> None:
+async def _send_over_websocket(request: http.Request, source: upstream.Upstream) -> None:
     """The log as WebSocket messages. Source: k8s.io/apiserver/pkg/util/wsstream/stream.go."""
     offered = websocket.protocols(request)
     chosen = next((name for name in _PROTOCOLS if name in offered), "")

@@ -203,7 +203,7 @@ def _first_port(pod: Object) -> int:
 def backend_root(raw_path: str, namespace: str) -> str:
     """The path under which the client sees the backend's root, still percent-encoded.
 
-    It is counted, not searched: names and namespaces may begin with ``proxy`` too.
+    It is found by counting segments, because names and namespaces may begin with ``proxy`` too.
     """
     # /api/v1/namespaces/NAMESPACE/RESOURCE/NAME/proxy or /api/v1/nodes/NAME/proxy
     length = 8 if namespace else 6

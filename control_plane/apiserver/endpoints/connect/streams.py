@@ -2,7 +2,7 @@
 
 A SPDY client is connected through as it is, and so is a port-forward that tunnels SPDY in WebSocket
 messages. exec and attach over WebSocket are translated: each channel of the WebSocket is a SPDY stream
-towards the kubelet; ``forwarding`` does so for port-forwards of older clients.
+towards the kubelet; ``port_forward`` does so for port-forwards of older clients.
 
 Source: KEP-4006; k8s.io/apimachinery/pkg/util/remotecommand, k8s.io/apiserver/pkg/util/proxy
 (streamtranslator.go, streamtunnel.go).

@@ -114,7 +114,7 @@ class Auditor:
     async def ended(
         self, exchange: Exchange, response: http.Response | None, error: errors.StatusError | None
     ) -> None:
-        """Emits ResponseComplete, before the response is sent."""
+        """Emits ResponseComplete, before a buffered response is sent or after a streamed one."""
         record = exchange.record
         if not isinstance(record, Record):
             return

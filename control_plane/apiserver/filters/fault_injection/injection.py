@@ -91,7 +91,7 @@ def _refusal(code: int, retry_after: int, exchange: Exchange) -> Exception:
 
 
 class HandlerFaults:
-    """Injects one request's watch and webhook faults. Implements ``request.Accidents``.
+    """Injects one request's watch and webhook faults. Implements ``request.FaultHooks``.
 
     ``running`` returns the current rules. An open watch registers itself in the shared set ``watches``.
     """

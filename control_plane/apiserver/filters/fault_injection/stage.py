@@ -83,7 +83,7 @@ class FaultInjector:
                     await injection.inject(rule, exchange)
 
     async def serve(self, request: http.Request, name: str) -> http.Response:
-        """GET all, PUT and DELETE one set. Raises: StatusError."""
+        """Lists all rule sets, or gets, replaces or deletes one. Raises: StatusError."""
         if request.method == "GET" and not name:
             return _json({name: ordered.report() for name, ordered in self._sets.items()})
         if not name:

@@ -62,7 +62,7 @@ class Demand(msgspec.Struct, frozen=True):
 
 
 def smoothed(previous: float, demand: Demand) -> float:
-    """Follows a rise at once and a fall slowly."""
+    """Returns the smoothed seat demand, which rises immediately and decays slowly."""
     envelope = demand.average + demand.deviation
     return max(envelope, SMOOTHING * previous + (1 - SMOOTHING) * envelope)
 

@@ -63,7 +63,7 @@ class Queue:
 
 
 class Ticket:
-    """One request in a level. Awaitable while it waits; ``finish`` gives its seats back."""
+    """One request in a level. A queued request awaits ``waiter``, and ``finish`` releases its seats."""
 
     __slots__ = (
         "arrival_r",
@@ -162,7 +162,7 @@ class QueueSet:
     def idle(self) -> bool:
         return not self.waiting and not self.executing
 
-    # -- a request's life
+    # -- request lifecycle
 
     def begin(
         self,

@@ -33,7 +33,8 @@ def most_seats(nominal: int) -> int:
 class WatchCounts:
     """Counts the watchers that a write notifies.
 
-    Watches on one field value, such as a kubelet's pods, are excluded because an event reaches at most one.
+    Watches with a field selector, such as a kubelet's pods, are excluded unless it selects one name, because
+    an event rarely reaches more than one of them.
     """
 
     def __init__(self) -> None:
@@ -109,7 +110,7 @@ class Estimator:
         return max(MINIMUM_SEATS, min(most, -(-objects // OBJECTS_PER_SEAT)))
 
     def _watch(self, exchange: Exchange, most: int) -> int:
-        """A watch that begins with a list costs that list; one that resumes costs nothing much."""
+        """A watch that begins with a list costs that list; one that resumes takes one seat."""
         version = exchange.query.get("resourceVersion")
         if version and version[0] not in ("", "0"):
             return MINIMUM_SEATS

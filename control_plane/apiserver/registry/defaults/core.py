@@ -160,6 +160,6 @@ def resource_quota(obj: Object) -> None:
 
 
 def event(obj: Object) -> None:
-    """Upstream encodes these two structs always."""
+    """Adds empty ``involvedObject`` and ``source`` fields, which upstream always serializes."""
     obj.setdefault("involvedObject", {})
     obj.setdefault("source", {})

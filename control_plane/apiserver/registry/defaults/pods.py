@@ -270,7 +270,7 @@ def _host_ports(containers: Iterable[Object]) -> None:
 
 
 def _pod_level(spec: Object) -> None:
-    """Pod-level requests and limits follow from the containers' where only one of them is given."""
+    """Defaults pod-level hugepage limits and, if the pod has limits, its missing requests."""
     resources = spec.get("resources")
     if not resources:
         return
@@ -318,7 +318,7 @@ def _aggregate(spec: Object, field: str) -> dict[str, str]:
     return result
 
 
-def _agree_on_addresses(status: Object) -> None:
+def _sync_pod_ips(status: Object) -> None:
     """Keeps ``podIP`` and the first of ``podIPs`` in sync, for clients that know only one.
 
     Source: kubernetes/kubernetes pkg/apis/core/v1/conversion.go (Convert_v1_PodStatus_To_core_PodStatus).
@@ -332,7 +332,7 @@ def _agree_on_addresses(status: Object) -> None:
 
 def pod(obj: Object) -> None:
     if obj.get("status"):
-        _agree_on_addresses(obj["status"])
+        _sync_pod_ips(obj["status"])
     spec = obj.get("spec")
     if spec is None:
         spec = obj["spec"] = {}
@@ -353,7 +353,7 @@ def pod(obj: Object) -> None:
 
 
 def template(holder: Object, *, optional: bool = False) -> None:
-    """The pod template in a workload's spec. Where it is not optional, a missing one is an empty one."""
+    """Defaults a workload's pod template, and creates a missing one unless it is ``optional``."""
     found = holder.get("template")
     if found is None:
         if optional:

@@ -19,7 +19,7 @@ def fill(spec: Object, old_spec: Object | None, configured: Sequence[str]) -> li
     """Sets ``ipFamilyPolicy`` and ``ipFamilies`` in place. ``configured`` has the primary family first."""
     if spec.get("type") == "ExternalName":
         return []
-    if old_spec is not None and _stays_as_preferred(spec, old_spec):
+    if old_spec is not None and _is_unchanged_prefer_dual_stack(spec, old_spec):
         return []
     headless = spec.get("clusterIP") == "None"
     bare_headless = headless and not spec.get("selector")
@@ -71,7 +71,7 @@ def fill(spec: Object, old_spec: Object | None, configured: Sequence[str]) -> li
     return found
 
 
-def _stays_as_preferred(spec: Object, old_spec: Object) -> bool:
+def _is_unchanged_prefer_dual_stack(spec: Object, old_spec: Object) -> bool:
     """Whether a PreferDualStack Service is unchanged, and so ignores changes of the cluster's families."""
     compared = ("type", "ipFamilyPolicy", "ipFamilies", "clusterIPs")
     return spec.get("ipFamilyPolicy") == "PreferDualStack" and all(

@@ -110,7 +110,7 @@ class ServiceLifecycle:
             with contextlib.suppress(KeyError):  # The endpoints controller was faster.
                 await self.store.delete(ENDPOINTS, namespace, name)
 
-    # ---- taking
+    # ---- allocation
 
     async def _settle(
         self, context: RequestContext, obj: Object, spec: Object, old_spec: Object | None

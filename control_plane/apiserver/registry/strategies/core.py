@@ -165,7 +165,7 @@ def create_volume(context: RequestContext, obj: Object) -> None:
 
 
 def volume_status(context: RequestContext, new: Object, old: Object) -> None:
-    """Notes when the phase changes, unless the client does."""
+    """Sets ``lastPhaseTransitionTime`` on a phase change, unless the client has updated it."""
     status, old_status = new.get("status") or {}, old.get("status") or {}
     moment, before = status.get("lastPhaseTransitionTime"), old_status.get("lastPhaseTransitionTime")
     if status.get("phase") != old_status.get("phase"):
@@ -178,7 +178,7 @@ def volume_status(context: RequestContext, new: Object, old: Object) -> None:
 _SNAPSHOT = ("snapshot.storage.k8s.io", "VolumeSnapshot")
 
 
-def _drop_odd_source(spec: Object) -> None:
+def _drop_unsupported_source(spec: Object) -> None:
     """Drops alpha cross-namespace sources, and a ``dataSource`` that is not a PVC or snapshot.
 
     Source: DropDisabledFields, EnforceDataSourceBackwardsCompatibility (KEP 1495).
@@ -195,11 +195,11 @@ def _drop_odd_source(spec: Object) -> None:
 def create_claim(context: RequestContext, obj: Object) -> None:
     obj["status"] = {"phase": "Pending"}
     spec = obj["spec"]
-    _drop_odd_source(spec)
-    _agree_on_source(spec)
+    _drop_unsupported_source(spec)
+    _sync_data_sources(spec)
 
 
-def _agree_on_source(spec: Object) -> None:
+def _sync_data_sources(spec: Object) -> None:
     """Keeps ``dataSource`` and ``dataSourceRef`` in sync for clients that know only one.
 
     Source: NormalizeDataSources.
@@ -215,8 +215,8 @@ def update_claim(context: RequestContext, new: Object, old: Object) -> None:
     old_spec = old.get("spec") or {}
     spec = new["spec"] = dict(new.get("spec") or {})
     if old_spec.get("dataSource") is None and old_spec.get("dataSourceRef") is None:
-        _drop_odd_source(spec)
-    _agree_on_source(spec)
+        _drop_unsupported_source(spec)
+    _sync_data_sources(spec)
 
 
 def _controller_fields(obj: Object) -> dict[str, str]:

@@ -82,7 +82,7 @@ def _merge_keys(term: Object, field: str, operator: str, labels: dict[str, str])
     term["labelSelector"] = {**selector, "matchExpressions": expressions}
 
 
-def _take_annotated_apparmor(context: RequestContext, obj: Object) -> None:
+def _copy_apparmor_annotations(context: RequestContext, obj: Object) -> None:
     """Copies deprecated AppArmor annotations to the corresponding fields.
 
     Source: applyAppArmorVersionSkew.
@@ -109,7 +109,7 @@ def _take_annotated_apparmor(context: RequestContext, obj: Object) -> None:
 
 def prepare_create(context: RequestContext, obj: Object) -> None:
     spec = obj["spec"]
-    _take_annotated_apparmor(context, obj)
+    _copy_apparmor_annotations(context, obj)
     status: Object = {"phase": "Pending", "qosClass": qos.of_spec(spec)}
     if spec.get("schedulingGates"):
         condition = _gated_condition(1)

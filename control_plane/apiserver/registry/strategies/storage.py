@@ -33,7 +33,7 @@ def _create_attachment(context: RequestContext, obj: Object) -> None:
     obj["status"] = {"attached": False}
 
 
-def _count_driver(context: RequestContext, new: Object, old: Object) -> None:
+def _increment_driver_generation(context: RequestContext, new: Object, old: Object) -> None:
     """Increments a CSIDriver's generation, which starts unset, when its spec changes."""
     if new.get("spec") != old.get("spec"):
         new["metadata"]["generation"] = (old["metadata"].get("generation") or 0) + 1
@@ -63,7 +63,7 @@ STRATEGIES: dict[tuple[str, str], Strategy] = {
     (_STORAGE, "csidrivers"): Strategy(
         default=defaults.csi_driver,
         validate=storage.driver,
-        prepare_update=(_count_driver,),
+        prepare_update=(_increment_driver_generation,),
         validate_update=storage.driver_update,
         unconditional_update=False,
     ),

@@ -16,7 +16,7 @@ from control_plane.apiserver.request import RequestContext
 
 
 def _status(**fields: int | None) -> PrepareCreate:
-    """A first status that holds the counts which upstream's encoding always shows."""
+    """Returns a hook that sets the initial status to the fields that upstream always serializes."""
 
     def prepare(context: RequestContext, obj: Object) -> None:
         obj["status"] = dict(fields)
@@ -47,7 +47,8 @@ def create_job(context: RequestContext, obj: Object) -> None:
     generated = {_LEGACY_NAME: name, _NAME: name, _LEGACY_UID: uid, _UID: uid}
     metadata["labels"] = {**generated, **(given or {})}
     if not own.get("labels") or own["labels"] is given:
-        # A job without labels of its own has its template's (see `defaults.workloads.job`), these included.
+        # A Job without labels gets its template's labels, including the generated ones (see
+        # `defaults.workloads.job`).
         own["labels"] = dict(metadata["labels"])
     selector = spec.get("selector") or {}
     spec["selector"] = {**selector, "matchLabels": {_UID: uid, **(selector.get("matchLabels") or {})}}
@@ -98,7 +99,7 @@ def job_fields(obj: Object) -> dict[str, str]:
 
 
 def _deployment_generation(obj: Object) -> object:
-    """A deployment's annotations count too: they are part of rollbacks."""
+    """Returns what increments a Deployment's generation: its spec and its annotations."""
     return obj.get("spec"), obj["metadata"].get("annotations") or {}
 
 

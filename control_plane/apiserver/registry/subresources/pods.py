@@ -392,7 +392,7 @@ class ResizeRegistry(GenericRegistry):
         for field in ("containers", "initContainers"):
             current, wanted = old_spec.get(field) or [], spec.get(field) or []
             if [item.get("name") for item in current] != [item.get("name") for item in wanted]:
-                merged[field] = wanted  # Refused by the validation, which says why.
+                merged[field] = wanted  # Validation rejects this.
             elif current:
                 merged[field] = [_resized(item, want) for item, want in zip(current, wanted, strict=True)]
         if spec.get("resources") is not None:

@@ -64,7 +64,7 @@ _MAX_REPEATED = 32
 def _of_spec(holder: Object, prefix: str) -> list[str]:
     spec = holder.get("spec") or {}
     annotations = (holder.get("metadata") or {}).get("annotations") or {}
-    # Only annotation keys matter. Validation has just encoded this spec.
+    # Only annotation keys are hashed. Validation has just encoded this spec.
     mark = pod_spec_cache.reuse_spec_hash(spec, *annotations)
     if mark in _WARNING_FREE_SPECS:
         return []
@@ -142,7 +142,7 @@ def _duplicates(items: list[Object] | tuple[Object, ...], field: str, path: str)
 
 
 def claim_spec(spec: Object, path: str) -> Iterator[str]:
-    """A persistent volume claim's spec."""
+    """Warns about fractional storage quantities in a PVC spec."""
     resources = spec.get("resources") or {}
     for side in ("requests", "limits"):
         yield from common.of_bytes(resources.get(side), ("storage",), f"{path}.resources.{side}")

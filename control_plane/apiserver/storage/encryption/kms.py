@@ -86,7 +86,7 @@ class Plugin:
         #: The monotonic time until which decryption calls are skipped.
         self.paused_until = 0.0
 
-    # -- life
+    # -- lifecycle
 
     async def start(self) -> None:
         """Probes the plugin and starts polling. It is not an error if the plugin is not running yet."""
