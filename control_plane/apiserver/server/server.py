@@ -112,7 +112,7 @@ class HttpServer:
         return self._context.current
 
     async def maintain(self) -> None:
-        """Runs as long as the server: deadlines, idle connections, changed certificates."""
+        """Enforces timeouts, frees memory and reloads certificates until cancelled."""
         refreshed = trimmed = expired = self.clock()
         while True:
             await asyncio.sleep(SWEEP_INTERVAL)
@@ -181,14 +181,14 @@ class HttpServer:
             connection.abort()
 
     def _running(self) -> int:
-        """Requests that are not long-running."""
+        """Counts the running requests, except long-running ones."""
         return sum(
             connection.current is not None and bool(connection.current.deadline)
             for connection in self.connections
         )
 
     async def _until(self, done: Callable[[], bool], deadline: float) -> None:
-        while not done() and self.clock() < deadline:  # noqa: ASYNC110 - once in a lifetime
+        while not done() and self.clock() < deadline:  # noqa: ASYNC110 - only at shutdown
             await asyncio.sleep(0.02)
 
     async def _end_streams(self, period: float) -> None:

@@ -131,7 +131,10 @@ class ReloadingContext:
         return tuple(stamps)
 
     def refresh(self) -> bool:
-        """Whether there is a new context. A half-written pair raises ``UsageError`` and the old one stays."""
+        """Reloads the files if one changed, and returns whether it did.
+
+        A partly written key pair raises ``UsageError``, and the old context stays in use.
+        """
         stamp = self._stat()
         if stamp == self._stamp:
             return False

@@ -37,7 +37,10 @@ _REPORT_INTERVALS: Final = (0.1, 1.0)
 
 
 def default_count(cpus: float, memory: int) -> int:
-    """Half of the CPUs. The rest is for etcd, the controller manager and the scheduler."""
+    """Returns half the number of CPUs, limited by memory and ``MOST_BY_DEFAULT``.
+
+    The other CPUs are for etcd, the controller manager and the scheduler.
+    """
     return max(1, min(int(cpus + 1) // 2, memory // MEMORY_EACH, MOST_BY_DEFAULT))
 
 

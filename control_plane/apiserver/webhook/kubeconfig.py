@@ -28,7 +28,7 @@ DEFAULT_BACKOFF = Backoff()
 
 
 def default_should_retry(error: CallFailed) -> bool:
-    """Reset connections, time-outs, 500, 429 and whatever came with Retry-After."""
+    """Returns true for reset connections, timeouts, 429, 500, 504 and responses with Retry-After."""
     return error.retry
 
 

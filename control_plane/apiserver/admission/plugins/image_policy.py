@@ -23,7 +23,7 @@ AUDIT_PREFIX: Final = "imagepolicywebhook.image-policy.k8s.io/"
 FAILED_OPEN: Final = "alpha.image-policy.k8s.io/failed-open"
 CACHE_SIZE: Final = 1024
 _EPHEMERAL: Final = plugin.Target("", "pods", "ephemeralcontainers")
-#: The timeout for one webhook call, including retries.
+#: The timeout for each attempt to call the webhook.
 TIMEOUT_SECONDS: Final = 30.0
 
 

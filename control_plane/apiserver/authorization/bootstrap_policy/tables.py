@@ -1,4 +1,4 @@
-"""The notation of the policy tables: rules, roles and bindings in a line each.
+"""Helpers that build the bootstrap RBAC rules, roles and bindings.
 
 Words of a rule are separated by blanks; the core group is written ``core``.
 """

@@ -90,7 +90,7 @@ def _phase_reason(status: Mapping[str, Any]) -> str:
 def _initialization(
     status: Mapping[str, Any], init: Mapping[str, Any], sidecars: set[str]
 ) -> tuple[bool, str, int, _Restarts, _Restarts]:
-    """Whether init containers still hold the pod back, the reason then, and the sidecars that are ready."""
+    """Returns (initializing, reason, ready sidecars, all init restarts, sidecar restarts)."""
     ready, restarts, sidecar_restarts = 0, _Restarts(), _Restarts()
     for index, container in enumerate(status.get("initContainerStatuses") or ()):
         restarts.add(container)

@@ -145,7 +145,7 @@ def signing_request_update(new: Object, old: Object) -> list[FieldError]:
 
 
 def signing_request_conditions(new: Object, old: Object, *, approval: bool) -> list[FieldError]:
-    """Approved and Denied exclude each other, come by ``approval`` only and are never taken back."""
+    """Validates a CSR's conditions and certificate. Only ``approval`` can add Approved or Denied."""
     found = common.only_new(_conditions, new, old)
     status, old_status = new.get("status") or {}, old.get("status") or {}
     certificate, old_certificate = status.get("certificate") or "", old_status.get("certificate") or ""

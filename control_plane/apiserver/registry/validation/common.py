@@ -210,7 +210,7 @@ _MAX_DIGITS = 18
 
 
 def whole_number(text: str) -> int | None:
-    """Parses ASCII digits that fit into 64 bits, or returns None."""
+    """Parses up to 18 ASCII digits, or returns None."""
     plain = text.isascii() and text.isdigit() and len(text) <= _MAX_DIGITS
     return int(text) if plain else None
 

@@ -142,7 +142,7 @@ def validate_images(containers: list[Object] | None, path: str, found: Found) ->
 
 
 def _resize_policy(policies: list[Object], restart: str, path: str, found: Found) -> None:
-    """Errors are about the whole list, as upstream has them."""
+    """Validates ``resizePolicy``. As upstream, only duplicate errors include the list index."""
     seen: set[str] = set()
     for index, item in enumerate(policies):
         name, policy = item.get("resourceName") or "", item.get("restartPolicy") or ""
@@ -197,7 +197,7 @@ def validate_containers(spec: Object, pod: PodContext, path: str, found: Found) 
     for index, container in enumerate(regular):
         where = f"{path}.containers[{index}]"
         _common(container, pod, where, found)
-        _claim_name(container, names, where, found)
+        _check_unique_name(container, names, where, found)
         probes.validate_lifecycle_and_probes(container, pod.grace, pod.system, where, found)
         if container.get("restartPolicy") is not None or container.get("restartPolicyRules"):
             _restart_policy(container, where, found)
@@ -216,7 +216,7 @@ def validate_init_containers(spec: Object, pod: PodContext, path: str, found: Fo
             _restart_policy(container, where, found)
         elif container.get("restartPolicyRules"):
             found.append(errors.field_required(f"{where}.restartPolicy", _NO_POLICY))
-        _claim_name(container, names, where, found)
+        _check_unique_name(container, names, where, found)
         _host_ports([container], f"{path}.initContainers", found)
         if container.get("restartPolicy") == "Always":
             probes.validate_lifecycle_and_probes(container, pod.grace, pod.system, where, found)
@@ -232,7 +232,7 @@ def validate_init_containers(spec: Object, pod: PodContext, path: str, found: Fo
                 found.append(errors.field_invalid(place, "RestartContainer", text))
 
 
-def _claim_name(container: Object, names: set[str], path: str, found: Found) -> None:
+def _check_unique_name(container: Object, names: set[str], path: str, found: Found) -> None:
     name = container.get("name") or ""
     if name in names:
         found.append(errors.field_duplicate(f"{path}.name", name))
@@ -264,7 +264,7 @@ def validate_ephemeral_containers(spec: Object, pod: PodContext, path: str, foun
     for index, container in enumerate(ephemeral):
         where = f"{path}.ephemeralContainers[{index}]"
         _common(container, pod, where, found)
-        _claim_name(container, names, where, found)
+        _check_unique_name(container, names, where, found)
         target = container.get("targetContainerName")
         if target and target not in others:
             found.append(errors.field_not_found(f"{where}.targetContainerName", target))

@@ -1,4 +1,4 @@
-"""Validation of the core group besides pods and services.
+"""Validation of ConfigMaps, Secrets, Namespaces, Nodes and ReplicationControllers.
 
 Source: kubernetes/kubernetes pkg/apis/core/validation/validation.go, events.go.
 """
@@ -203,7 +203,7 @@ def _declared_features(names: Sequence[str], found: Found) -> None:
             found.append(errors.field_invalid(path, name, text))
 
 
-def _node_at_any_time(obj: Object) -> list[FieldError]:
+def _node_status_errors(obj: Object) -> list[FieldError]:
     found: Found = []
     _taints_and_amounts(obj, found)
     return found
@@ -238,7 +238,7 @@ def _node_addresses(obj: Object, found: Found) -> None:
 
 
 def node_status_update(new: Object, old: Object) -> list[FieldError]:
-    found = common.only_new(_node_at_any_time, new, old)
+    found = common.only_new(_node_status_errors, new, old)
     _node_addresses(new, found)
     return found
 

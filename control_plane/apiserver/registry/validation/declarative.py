@@ -161,7 +161,7 @@ def _declares(fields: Fields, error: FieldError) -> Rule | None:
 
 
 def _covered(error: FieldError, rule: Rule, fixed: set[str]) -> bool:
-    """Whether a field that may not change keeps upstream from looking at the declared rule."""
+    """Whether upstream skips the declarative rule because an immutable field changed."""
     if any(error.field.startswith(f"{path}.") for path in fixed):
         return True
     return rule == "all" and error.field in fixed

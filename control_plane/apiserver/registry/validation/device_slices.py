@@ -58,7 +58,7 @@ def _slice(obj: Object, old: Object | None) -> list[FieldError]:
         found.append(errors.field_invalid(path, generation, "must be greater than or equal to zero"))
     if old is not None:
         _fixed(spec, old.get("spec") or {}, found)
-    _which_nodes(spec, _NODES, _ONE_OF_NODES, "spec", found)
+    _check_node_selection(spec, _NODES, _ONE_OF_NODES, "spec", found)
     devices, counters = spec.get("devices"), spec.get("sharedCounters")
     if devices is not None and counters is not None:
         text = "only one of `sharedCounters` or `devices` is allowed"
@@ -82,7 +82,9 @@ def _fixed(spec: Object, old: Object, found: Found) -> None:
         common.immutable(spec.get(field), old.get(field), f"spec.{field}", found)
 
 
-def _which_nodes(holder: Object, fields: tuple[str, ...], text: str, path: str, found: Found) -> None:
+def _check_node_selection(
+    holder: Object, fields: tuple[str, ...], text: str, path: str, found: Found
+) -> None:
     """Requires exactly one of the node selection fields."""
     whole = "perDeviceNodeSelection" in fields
     name, selector = holder.get("nodeName"), holder.get("nodeSelector")
@@ -175,7 +177,7 @@ def _device(device: Object, per_device: bool, path: str, found: Found) -> None:
     unique((item.get("counterSet") or "" for item in consumed or ()), where, found)
     each(device.get("taints"), MAX_TAINTS, _taint, f"{path}.taints", found)
     if per_device:
-        _which_nodes(device, _NODES[:3], _ONE_OF_DEVICE, path, found)
+        _check_node_selection(device, _NODES[:3], _ONE_OF_DEVICE, path, found)
     elif any(device.get(field) is not None for field in _NODES[:3]):
         text = (
             "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to "

@@ -46,7 +46,7 @@ def _env_name_problems(name: str) -> tuple[str, ...]:
 def validate_object_field(
     reference: Object, supported: tuple[str, ...], path: str, found: Found, *, all_keys: bool
 ) -> None:
-    """A ``fieldRef``. ``all_keys``: whole label and annotation maps may be asked for, as volumes may."""
+    """Validates a ``fieldRef``. ``all_keys`` allows whole label and annotation maps, for volumes."""
     if not reference.get("apiVersion"):
         found.append(errors.field_required(f"{path}.apiVersion"))
         return
@@ -71,7 +71,7 @@ def validate_object_field(
 
 
 _WHOLE_MAPS = ("metadata.annotations", "metadata.labels")
-#: Downward API fields that environment variables cannot use. ``spec.host`` is a legacy alias.
+#: The other known field paths. Environment variables can only use the legacy alias ``spec.host``.
 _OTHER_LABELS = (*_WHOLE_MAPS, "spec.restartPolicy", "spec.schedulerName", "status.phase", "spec.host")
 _CONVERTED = {"spec.host": "spec.nodeName"}
 
@@ -192,7 +192,7 @@ def _value_from(variable: Object, source: Object, path: str, found: Found) -> bo
 
 
 def validate_environment(container: Object, path: str, found: Found) -> bool:
-    """Returns whether a variable comes from a file."""
+    """Validates ``env`` and ``envFrom``, and returns whether a variable uses ``fileKeyRef``."""
     of_file = False
     for index, variable in enumerate(container.get("env") or ()):
         name = variable.get("name") or ""

@@ -17,7 +17,7 @@ from control_plane.apiserver.request import RequestContext
 
 _MODERN_GROUP = "events.k8s.io"
 _FOREIGN = "does not match event.namespace"
-#: The length limits of new-style Events: bytes for the message, and characters otherwise.
+#: The length limits of new-style Events, in bytes.
 _LIMITS: Final = (("reportingInstance", 128), ("action", 128), ("reason", 128), ("message", 1024))
 
 

@@ -1,4 +1,4 @@
-"""Validation of extensions and aggregation, besides what their schemas require.
+"""Validation of CustomResourceDefinitions and APIServices, including their required fields.
 
 Source: k8s.io/apiextensions-apiserver, k8s.io/kube-aggregator pkg/apis/*/validation.
 """

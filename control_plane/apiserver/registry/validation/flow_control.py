@@ -181,7 +181,7 @@ def _verbs(rule: Object, path: str, found: Found) -> None:
         found.append(errors.field_not_supported(f"{path}.verbs", verbs, sorted(_VERBS)))
 
 
-def _alone(rule: Object, field: str, what: str, path: str, found: Found) -> None:
+def _check_wildcard_list(rule: Object, field: str, what: str, path: str, found: Found) -> None:
     values = rule.get(field) or []
     if not values:
         text = f"resource rules must supply at least one {what}"
@@ -196,8 +196,8 @@ _PLURALS = {"apiGroups": "api groups", "resources": "resources"}
 
 def _resource_rule(rule: Object, path: str, found: Found) -> None:
     _verbs(rule, path, found)
-    _alone(rule, "apiGroups", "api group", path, found)
-    _alone(rule, "resources", "resource", path, found)
+    _check_wildcard_list(rule, "apiGroups", "api group", path, found)
+    _check_wildcard_list(rule, "resources", "resource", path, found)
     namespaces = rule.get("namespaces") or []
     if not namespaces and not rule.get("clusterScope"):
         text = "resource rules that are not cluster scoped must supply at least one namespace"

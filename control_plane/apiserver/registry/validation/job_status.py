@@ -17,7 +17,7 @@ from control_plane.apiserver.registry.validation.common import Found
 _CONDITIONS: Final = "status.conditions"
 
 
-def _true(obj: Object) -> set[str]:
+def _true_conditions(obj: Object) -> set[str]:
     return {
         item.get("type") or ""
         for item in (obj.get("status") or {}).get("conditions") or ()
@@ -26,7 +26,7 @@ def _true(obj: Object) -> set[str]:
 
 
 def _conditions(text: str, found: Found) -> None:
-    """Upstream does not show the conditions."""
+    """Adds an error for ``status.conditions``. As upstream, it omits the value."""
     found.append(errors.field_invalid_hidden(_CONDITIONS, text))
 
 
@@ -46,7 +46,7 @@ def _at_any_time(obj: Object) -> list[FieldError]:
             elif uid in seen:
                 found.append(errors.field_duplicate(path, uid))
             seen.add(uid)
-    true = _true(obj)
+    true = _true_conditions(obj)
     _end(status, true, found)
     if true & {"Complete", "Failed"}:
         _finished(obj.get("spec") or {}, status, uncounted, found)
@@ -140,7 +140,7 @@ def _overlap(one: list[tuple[int, int]], other: list[tuple[int, int]]) -> int | 
 def job_status_update(new: Object, old: Object) -> list[FieldError]:
     found = common.only_new(_at_any_time, new, old)
     status, old_status = new.get("status") or {}, old.get("status") or {}
-    spec, true, was = new.get("spec") or {}, _true(new), _true(old)
+    spec, true, was = new.get("spec") or {}, _true_conditions(new), _true_conditions(old)
     for kind in ("Failed", "Complete", "FailureTarget"):
         if kind in was and kind not in true:
             _conditions(f"cannot disable the terminal {kind}=True condition", found)

@@ -21,7 +21,7 @@ def _at_any_time(obj: Object) -> list[FieldError]:
 
 
 def validate_update(new: Object, old: Object) -> list[FieldError]:
-    """A mirror pod stays one, and AppArmor profiles are fixed."""
+    """Validates changed annotations. The mirror pod and AppArmor annotations are immutable."""
     after = (new.get("metadata") or {}).get("annotations") or {}
     before = (old.get("metadata") or {}).get("annotations") or {}
     if after == before:

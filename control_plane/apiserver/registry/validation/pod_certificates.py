@@ -139,7 +139,7 @@ def update(new: Object, old: Object) -> list[FieldError]:
     return found
 
 
-# ---- the answer
+# ---- status
 
 
 def status_update(new: Object, old: Object, now: datetime) -> list[FieldError]:

@@ -70,7 +70,7 @@ def _nominated(status: Object, old_status: Object, spec: Object, found: Found) -
         found.append(errors.field_forbidden(where, text))
 
 
-# ---- what is over stays over
+# ---- container state transitions
 
 
 def _transitions(status: Object, old_status: Object, spec: Object, found: Found) -> None:

@@ -164,7 +164,7 @@ def _checked_affinity(new: Object | None, old: Object | None, found: Found) -> O
 
 
 def _check_term(new: Object, old: Object, path: str, found: Found) -> None:
-    """Terms are alternatives: an empty one, which matches nothing, must not begin to match."""
+    """Allows only appending requirements to a term. An empty term matches nothing and must stay empty."""
     if not old.get("matchExpressions") and not old.get("matchFields"):
         if new.get("matchExpressions") or new.get("matchFields"):
             found.append(errors.field_invalid(path, new, _NOT_NARROWER))

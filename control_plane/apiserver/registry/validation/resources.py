@@ -35,7 +35,7 @@ def validate_resources(
     limits, requests = resources.get("limits") or {}, resources.get("requests") or {}
     for side, amounts in (("limits", limits), ("requests", requests)):
         for name, text in amounts.items():
-            sound, where = _is_sound(name, text, of_pod), f"{path}.{side}[{name}]"
+            sound, where = _is_valid(name, text, of_pod), f"{path}.{side}[{name}]"
             if not sound:
                 _name(name, where, found, of_pod)
                 resource_names.amount(name, text, where, found)
@@ -51,7 +51,7 @@ def validate_resources(
 
 
 @memo.bounded_cache(16_384)
-def _is_sound(name: str, text: str, of_pod: bool) -> bool:
+def _is_valid(name: str, text: str, of_pod: bool) -> bool:
     """Whether a resource name and quantity are valid. Cached, because pods repeat the same values."""
     found: Found = []
     _name(name, "", found, of_pod)
@@ -139,13 +139,13 @@ def validate_pod_resources(spec: Object, claims: Collection[str], path: str, fou
         text = "claims may not be set for Resources at pod-level"
         found.append(errors.field_forbidden(f"{where}.claims", text))
     validate_resources(resources, claims, where, found, of_pod=True)
-    _together(spec, resources, where, found)
+    _check_against_containers(spec, resources, where, found)
 
 
 def aggregate(spec: Object, side: str) -> dict[str, str]:
     """Returns the peak total of the containers' requests or limits.
 
-    Sidecars run on beside all that start after them; the other init containers run alone.
+    A regular init container is counted together with the sidecars that start before it.
 
     Source: k8s.io/component-helpers/resource/helpers.go (AggregateContainerRequests, -Limits).
     """
@@ -184,7 +184,7 @@ def _raise_to(sums: dict[str, str], amounts: dict[str, str]) -> None:
             sums[name] = text
 
 
-def _together(spec: Object, resources: Object, path: str, found: Found) -> None:
+def _check_against_containers(spec: Object, resources: Object, path: str, found: Found) -> None:
     for side in ("requests", "limits"):
         own = resources.get(side) or {}
         for name, text in aggregate(spec, side).items() if own else ():

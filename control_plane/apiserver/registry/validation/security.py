@@ -186,7 +186,7 @@ def validate_container_context(context: Object, path: str, found: Found, *, host
     _apparmor(context.get("appArmorProfile"), f"{path}.appArmorProfile", found)
 
 
-# ---- annotations of the time before the fields
+# ---- legacy seccomp and AppArmor annotations
 
 
 def validate_annotations(annotations: Mapping[str, str], spec: Object, path: str, found: Found) -> None:
@@ -237,7 +237,7 @@ def _mismatch(value: str, profile: Object, kind: str, defaults: tuple[str, ...])
     return ""
 
 
-def _refuse_mismatch(
+def _reject_mismatch(
     value: str, profile: Object, kind: str, defaults: tuple[str, ...], path: str, found: Found
 ) -> None:
     part = _mismatch(value, profile, kind, defaults)
@@ -252,13 +252,13 @@ def _match_seccomp(annotations: Mapping[str, str], spec: Object, path: str, foun
     profile = (spec.get("securityContext") or {}).get("seccompProfile")
     if profile is not None and SECCOMP_POD in annotations:
         where = f"{path}.securityContext.seccompProfile"
-        _refuse_mismatch(annotations[SECCOMP_POD], profile, "seccomp", defaults, where, found)
+        _reject_mismatch(annotations[SECCOMP_POD], profile, "seccomp", defaults, where, found)
     for container, base in containers_with_paths(spec, path):
         own = (container.get("securityContext") or {}).get("seccompProfile")
         value = annotations.get(f"{SECCOMP_CONTAINER}{container.get('name')}")
         if own is not None and value is not None:
             where = f"{base}.securityContext.seccompProfile"
-            _refuse_mismatch(value, own, "seccomp", defaults, where, found)
+            _reject_mismatch(value, own, "seccomp", defaults, where, found)
 
 
 def _match_apparmor(annotations: Mapping[str, str], spec: Object, path: str, found: Found) -> None:
@@ -270,4 +270,4 @@ def _match_apparmor(annotations: Mapping[str, str], spec: Object, path: str, fou
         value = annotations.get(f"{APPARMOR_CONTAINER}{container.get('name')}")
         if profile is not None and value is not None:
             where = f"{base}.securityContext.appArmorProfile"
-            _refuse_mismatch(value, profile, "apparmor", ("runtime/default",), where, found)
+            _reject_mismatch(value, profile, "apparmor", ("runtime/default",), where, found)

@@ -1,6 +1,6 @@
-"""Validation of apps, batch and autoscaling.
+"""Validation of the apps group.
 
-Source: kubernetes/kubernetes pkg/apis/{apps,batch,autoscaling}/validation/validation.go.
+Source: kubernetes/kubernetes pkg/apis/apps/validation/validation.go.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ def deployment(obj: Object) -> list[FieldError]:
     return found
 
 
-def _selector_is_kept(new: Object, old: Object, found: Found) -> None:
+def _check_selector_unchanged(new: Object, old: Object, found: Found) -> None:
     after, before = ((obj.get("spec") or {}).get("selector") for obj in (new, old))
     common.immutable(after, before, "spec.selector", found, common.SELECTOR)
 
@@ -105,7 +105,7 @@ def deployment_update(new: Object, old: Object) -> list[FieldError]:
     if new.get("spec") == old.get("spec"):
         return []
     found = common.only_new(deployment, new, old)
-    _selector_is_kept(new, old, found)
+    _check_selector_unchanged(new, old, found)
     return found
 
 
@@ -121,7 +121,7 @@ def replica_set_update(new: Object, old: Object) -> list[FieldError]:
     if new.get("spec") == old.get("spec"):
         return []
     found = common.only_new(replica_set, new, old)
-    _selector_is_kept(new, old, found)
+    _check_selector_unchanged(new, old, found)
     return found
 
 
@@ -168,7 +168,7 @@ def daemon_set_update(new: Object, old: Object) -> list[FieldError]:
     if new.get("spec") == old.get("spec"):
         return []
     found: Found = []
-    _selector_is_kept(new, old, found)
+    _check_selector_unchanged(new, old, found)
     return found + common.only_new(daemon_set, new, old)
 
 
@@ -190,7 +190,7 @@ def controller_revision_update(new: Object, old: Object) -> list[FieldError]:
     return found
 
 
-# ---- status: counts that cannot be
+# ---- status
 
 
 def _counts(new: Object, old: Object, names: tuple[str, ...], parts: tuple[str, ...]) -> list[FieldError]:
