@@ -51,12 +51,20 @@ def secret_name(machine: model.Machine, variable: str) -> str:
     return f"KUBEFORGE_{variable}_{machine.name}"
 
 
+_END_OF_PASSWORD = "kubeforge-end-of-password"
+# sudo reads the password only if it needs one. Otherwise the command would get it as input.
+_SKIP_PASSWORD = f'while read -r line; do [ "$line" = {_END_OF_PASSWORD} ] && exec "$@"; done; exit 1'
+
+
 def as_root(machine: model.Machine, command: str) -> tuple[str, str]:
-    """Return the command wrapped to run as root, and the input that sudo reads first."""
+    """Return the command wrapped to run as root, and the text to send before its own input."""
     if machine.ssh_user == "root":
         return command, ""
     password = machine.variables.get("ansible_become_password")
-    return (f"sudo -n {command}", "") if password is None else (f"sudo -S -p '' {command}", f"{password}\n")
+    if password is None:
+        return f"sudo -n {command}", ""
+    wrapped = f"sudo -S -p '' sh -c {shlex.quote(_SKIP_PASSWORD)} sh {command}"
+    return wrapped, f"{password}\n{_END_OF_PASSWORD}\n"
 
 
 def ssh_arguments(machine: model.Machine) -> list[str]:

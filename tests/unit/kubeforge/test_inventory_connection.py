@@ -47,7 +47,9 @@ def test_ssh_takes_an_ipv6_address_in_brackets_before_a_port() -> None:
 
 def test_sudo_gets_its_password_where_there_is_one() -> None:
     assert connection.as_root(machine(), "id") == ("sudo -n id", "")
-    assert connection.as_root(machine(ansible_become_password="x"), "id") == ("sudo -S -p '' id", "x\n")
+    command, stdin = connection.as_root(machine(ansible_become_password="s3cret"), "id")
+    assert command.startswith("sudo -S ") and "s3cret" not in command
+    assert stdin.startswith("s3cret\n")
     assert connection.as_root(machine(ansible_user="root"), "id") == ("id", "")
 
 

@@ -89,3 +89,21 @@ def test_output_that_breaks_off_is_not_complete():
     marker = framing.new_marker()
     frame = framing.Unframed(io.BytesIO(marker + b"half").read, marker)
     assert (frame.read(), frame.complete) == (b"half", False)
+
+
+@pytest.mark.parametrize(
+    "asks", ["", 'IFS= read -r given; [ "$given" = "s3 cret" ] || exit 1'], ids=["passwordless", "password"]
+)
+def test_the_sudo_password_never_reaches_the_command(connect, tmp_path, monkeypatch, asks):
+    (tmp_path / "sudo").write_text(f'#!/bin/sh\n{asks}\nshift 3\nexec "$@"\n')
+    (tmp_path / "sudo").chmod(0o755)
+    command = lock.command(str(tmp_path / "lock"))
+    monkeypatch.setattr(lock, "command", lambda: command)
+    machine, connection = connect(user="admin")
+    machine.variables["ansible_become_password"] = "s3 cret"
+    with connection as client:
+        held = lock.MachineLock(client, machine, lock.Holder(who="ana", since="now", what="up", run="1"))
+        assert (tmp_path / "lock").read_text().startswith('{"who": "ana"')
+        held.release()
+        assert machines.as_root(client, machine, "cat", "state") == "state"
+        assert nodes.write(client, machine, "cat", [b"\n\0tar"]) == "\n\0tar"
