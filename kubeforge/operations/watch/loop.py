@@ -394,11 +394,14 @@ def _line(error: errors.KubeforgeError) -> str:
 
 
 def _digest(inventory: model.Inventory) -> str:
-    """Hash the settings, the add-ons' files, and each machine's name, groups, labels and taints.
+    """Hash the settings, add-on files, and each machine's name, groups, labels, taints and kubelet settings.
 
     Addresses are left out, because they change with cloud machines.
     """
-    machines = [(one.name, one.groups, sorted(one.labels.items()), one.taints) for one in inventory.machines]
+    machines = [
+        (one.name, one.groups, sorted(one.labels.items()), one.taints, one.kubelet)
+        for one in inventory.machines
+    ]
     files = sources.fingerprint(inventory)
     return hashlib.sha256(repr((inventory.settings, machines, files)).encode()).hexdigest()
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from kubeforge import errors, progress
@@ -226,3 +227,13 @@ def test_a_node_that_waits_for_the_users_own_network_is_left_alone(
         observations.is_healthy(settings, {"metadata": {"name": "w1"}, "status": {"conditions": [ready]}})
         is expected
     )
+
+
+def test_a_machines_kubelet_settings_are_part_of_the_digest(tmp_path: Path) -> None:
+    old = model.Machine(name="w1", address="192.0.2.21", groups=("workers",))
+    new = msgspec.structs.replace(old, kubelet=msgspec.structs.replace(old.kubelet, max_pods=50))
+    before, after = (
+        model.Inventory(path=tmp_path, settings=schema.ClusterSettings(), machines=(one,))
+        for one in (old, new)
+    )
+    assert loop._digest(before) != loop._digest(after)
