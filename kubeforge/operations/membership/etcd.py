@@ -22,8 +22,8 @@ _CTL = (
     f"ETCDCTL_API=3 etcdctl --command-timeout=5s --endpoints=https://127.0.0.1:2379 --cacert={_PKI}/ca.crt "
     f"--cert={_PKI}/healthcheck-client.crt --key={_PKI}/healthcheck-client.key"
 )
-# The exit code only shows that some member is unhealthy. The output shows which.
-_LOOK = f"{_CTL} member list -w json; {_CTL} endpoint health --cluster -w json 2>/dev/null || true"
+# The health check's exit code only shows that some member is unhealthy. The output shows which.
+_LOOK = f"{_CTL} member list -w json || exit; {_CTL} endpoint health --cluster -w json 2>/dev/null || true"
 
 
 def members(client: paramiko.SSHClient, machine: model.Machine) -> list[changes.EtcdMember]:

@@ -126,14 +126,16 @@ def _connect_to_remaining_member(
         with contextlib.ExitStack() as stack:
             try:
                 client = stack.enter_context(ssh.connect(machine, state.known_hosts))
-            except ssh.Unreachable as error:
+                etcd.members(client, machine)  # its etcd may be down although SSH works
+            except (ssh.Unreachable, errors.VerifyError) as error:
                 problems.append(str(error))
                 continue
             yield client, machine
             return
     raise errors.VerifyError(
         "\n".join(problems) or "no etcd member would remain, so the cluster's data would be lost",
-        hint="an etcd member can be removed only while a remaining member is reachable",
+        hint="an etcd member can be removed only while a remaining member is reachable; "
+        "if quorum is lost, bring machines back, or run: kubeforge recover-etcd",
     )
 
 
