@@ -99,6 +99,11 @@ async def _delete_claims(api: rest.Client, volumes: list[Object]) -> None:
             for volume in pod["spec"].get("volumes", ())
             if "persistentVolumeClaim" in volume
         }
+        used |= {
+            (pod["metadata"]["namespace"], f"{name_of(pod)}-{volume['name']}")
+            for volume in pod["spec"].get("volumes", ())
+            if "ephemeral" in volume
+        }
         if used & names:
             await _delete(api, PODS, pod)
 
