@@ -136,7 +136,9 @@ def fetch(
     else:
         common.require_state(loaded, state)
         own = (loaded.settings.images.pause, loaded.settings.images.test)
-        names = tuple(dict.fromkeys([*_running(state), *(references.full(one) for one in own if one)]))
+        names = tuple(
+            dict.fromkeys([*_running(state), *(references.full_if_valid(one) for one in own if one)])
+        )
     looked = nodes.each(chosen, state, nodes.read_contents)
     wanted, missing = save.choose(names, looked)
     if missing and images:

@@ -132,7 +132,7 @@ def run(
                 raise
             sent = whole
             _import(client, machine, sent, progress)
-        pinned = {references.full(name) for name in contents.images if contents.images[name].pinned}
+        pinned = {references.full_if_valid(name) for name in contents.images if contents.images[name].pinned}
         if pin and (unpinned := [image.name for _, image in sources if image.name not in pinned]):
             _pin(client, machine, unpinned)
         return PushResult(

@@ -34,6 +34,11 @@ def full(name: str) -> str:
     return f"{host}/{rest}@{digest}" if digest else f"{host}/{rest}:{tag or 'latest'}"
 
 
+def full_if_valid(name: str) -> str:
+    """Expand a name like `full`, but leave an invalid one unchanged. Pods and containerd can hold those."""
+    return full(name) if _NAME.fullmatch(name) else name
+
+
 def by_digest(name: str, digest: str) -> str:
     """Return a fully qualified name with the digest instead of its tag."""
     path, has_digest, _ = name.partition("@")

@@ -45,7 +45,7 @@ def of_pods(pods: Iterable[Object]) -> tuple[str, ...]:
             for volume in spec.get("volumes") or ()
             if volume.get("image", {}).get("reference")
         }
-    return tuple(sorted({references.full(name) for name in found}))
+    return tuple(sorted({references.full_if_valid(name) for name in found}))
 
 
 def choose(

@@ -140,3 +140,8 @@ def test_a_damaged_layer_is_not_kept(tmp_path: Path) -> None:
         wanted = save.ImageSource(name="app:1", digest=digest, architecture="amd64", machine="w1")
         with pytest.raises(errors.BundleError, match="arrived damaged"):
             save.Writer(file).image(wanted, fetch)
+
+
+def test_an_invalid_image_name_in_a_pod_is_reported_as_missing() -> None:
+    names = save.of_pods([{"spec": {"containers": [{"image": "Nginx"}]}}])
+    assert save.choose(names, {}) == ((), ("Nginx",))
