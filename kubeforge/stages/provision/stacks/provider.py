@@ -284,9 +284,19 @@ class StackProvider:
             if (was := old.get(machine.name)) and was.provider_id == machine.provider_id
             for address in (machine.address, machine.public_address)
         }
+        stale = {
+            address
+            for machine in (*old.values(), *now.machines)
+            for address in (machine.address, machine.public_address)
+        } - kept
         known = self.state.known_hosts
         if known.exists():
-            lines = [line for line in known.read_text().splitlines() if _host(line) in kept]
+            # A name that OpenSSH has hashed may be a stale address too.
+            lines = [
+                line
+                for line in known.read_text().splitlines()
+                if _host(line) not in stale and not line.startswith("|")
+            ]
             states.write_atomic(known, "".join(f"{line}\n" for line in lines))
 
     def _wait_for(

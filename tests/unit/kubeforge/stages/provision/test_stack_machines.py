@@ -112,3 +112,15 @@ def test_what_stays_is_forgotten_instead_of_deleted() -> None:
     group, machine = {"type": "a:Group", "urn": "g"}, {"type": "a:Machine", "urn": "m"}
     found = interrupted_runs.retain_on_delete({"resources": [group, machine]}, "a:Group")
     assert found["resources"] == [{**group, "retainOnDelete": True}, machine]
+
+
+def test_only_host_keys_of_new_and_deleted_machines_are_dropped(tmp_path: Path, stack: Stack) -> None:
+    made = cluster(tmp_path, "gcp", 1, 2)
+    hybrid = "198.51.100.7 ssh-ed25519 A\n[edge.example]:2222 ssh-ed25519 B\n"
+    stays, goes = (f"10.80.128.{stack.number(name)} ssh-ed25519 C\n" for name in ("work-1", "work-2"))
+    states.write_atomic(made.state.known_hosts, hybrid + stays + "|1|salt|hash ssh-ed25519 D\n")
+    made.ensure((), nothing)
+    assert made.state.known_hosts.read_text() == hybrid
+    states.write_atomic(made.state.known_hosts, hybrid + stays + goes)
+    cluster(tmp_path, "gcp", 1, 1).retire(nothing)
+    assert made.state.known_hosts.read_text() == hybrid + stays
