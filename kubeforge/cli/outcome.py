@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import sys
 import time
 import traceback
@@ -54,6 +55,9 @@ def run(app: typer.Typer, arguments: list[str]) -> int:
     except BrokenPipeError:
         return 0
     except Exception as error:
+        if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
+            _print_error(errors.KubeforgeError(str(error), hint="free some disk space on this computer"))
+            return 1
         path = _write_traceback()
         stderr.print(f"error: {type(error).__name__}: {error}", markup=False, soft_wrap=True)
         stderr.print(

@@ -119,6 +119,8 @@ def connect(machine: model.Machine, known_hosts: Path) -> Iterator[paramiko.SSHC
             "set ansible_user and ansible_ssh_private_key_file, or load the key into the SSH agent",
         ) from error
     except (OSError, paramiko.SSHException, EOFError) as error:
+        if is_local_error(client, error):
+            raise
         reason = str(error) or type(error).__name__
         if isinstance(error, ssh_exception.NoValidConnectionsError):
             # The error's message is generic. The causes are stored for each address.
@@ -135,6 +137,16 @@ def connect(machine: model.Machine, known_hosts: Path) -> Iterator[paramiko.SSHC
         ) from error
     finally:
         client.close()
+
+
+def is_local_error(client: paramiko.SSHClient, error: Exception) -> bool:
+    """Return whether an error comes from this computer, such as a full disk, and not from the connection.
+
+    paramiko's own errors have no errno, and an error of its socket closes the transport.
+    """
+    transport = client.get_transport()
+    connected = transport is not None and transport.is_authenticated()
+    return connected and isinstance(error, OSError) and error.errno is not None
 
 
 def run(client: paramiko.SSHClient, command: str, stdin: str = "", timeout: float = 120.0) -> Output:

@@ -165,6 +165,8 @@ def _run(
             yield chunk
         code, problem = running.finish()
     except (OSError, EOFError, paramiko.SSHException) as error:
+        if ssh.is_local_error(client, error):
+            raise errors.BundleError(f"an image archive cannot be read: {error}") from error
         raise ssh.Unreachable(
             machine.name, f"the connection broke: {str(error) or type(error).__name__}", "try again"
         ) from error

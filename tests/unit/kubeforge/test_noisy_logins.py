@@ -1,11 +1,13 @@
 """Machines whose login shell prints text, or whose sudo is slow, over a real SSH connection."""
 
+import errno
 import hashlib
 import io
 import random
 
 import pytest
 
+from kubeforge import errors
 from kubeforge.inventory import model
 from kubeforge.operations.images import nodes
 from kubeforge.ssh import client as ssh
@@ -107,3 +109,22 @@ def test_the_sudo_password_never_reaches_the_command(connect, tmp_path, monkeypa
         held.release()
         assert machines.as_root(client, machine, "cat", "state") == "state"
         assert nodes.write(client, machine, "cat", [b"\n\0tar"]) == "\n\0tar"
+
+
+@pytest.mark.parametrize("number", [errno.ENOSPC, errno.EPIPE])
+def test_a_local_error_is_not_an_ssh_failure(connect, number):
+    with pytest.raises(OSError, match="local"), connect()[1]:
+        raise OSError(number, "local")
+
+
+def test_an_unreadable_archive_is_not_an_ssh_failure(connect, tmp_path):
+    machine, connection = connect()
+    chunks = (path.read_bytes() for path in [tmp_path / "missing.tar"])
+    with pytest.raises(errors.BundleError, match=r"missing\.tar"), connection as client:
+        nodes.write(client, machine, "cat", chunks)
+
+
+def test_a_timeout_after_the_login_is_an_ssh_failure(connect):
+    with pytest.raises(ssh.Unreachable), connect()[1] as client:
+        running = framing.Command(client, "cat", 0.2)
+        running.stdout.read()
