@@ -124,6 +124,7 @@ def pod(found: Object, usage: tuple[float, float] | None, now: float) -> Row:
         "ready": f"{ready}/{count}",
         "restarts": sum(int(one.get("restartCount") or 0) for one in statuses),
         "created": created,
+        "finished": (found.get("status") or {}).get("phase") in ("Succeeded", "Failed"),
         "asks": [cpu, memory],
         "uses": list(usage) if usage else None,
         "images": [str(one.get("image")) for one in found["spec"].get("containers") or ()],
@@ -140,7 +141,7 @@ def node(found: Object, pods: Sequence[Row], usage: tuple[float, float] | None) 
     status = found.get("status") or {}
     ready = _condition(found, "Ready")
     has = status.get("allocatable") or {}
-    running = [one for one in pods if one["tone"] != "done"]
+    running = [one for one in pods if not one["finished"]]
     pressures = [
         one["type"]
         for one in status.get("conditions") or ()

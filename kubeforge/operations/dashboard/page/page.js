@@ -198,7 +198,7 @@ const draw = {
   pending() {
     const list = make("div");
     return [list, () => {
-      const rows = data.pods.filter((one) => !one.node && one.tone !== "done").map((pod) => waiting(pod));
+      const rows = data.pods.filter((one) => !one.node && !one.finished).map((pod) => waiting(pod));
       if (rows.length) fill(list, rows, (one) => one.pod.uid, picture);
       else fill(list, [0], String, () => make("section", { class: "panel" }, make("p", { class: "well" }, tone("ok", "All pods are scheduled."))));
     }];
@@ -397,7 +397,7 @@ function redraw() {
 function update() {
   if (!data) return;
   const troubled = data.attention.filter((one) => one.tone === "bad").length;
-  const counts = { overview: [data.attention.length, troubled ? "bad" : "warn"], pending: [data.pods.filter((one) => !one.node && one.tone !== "done").length, "warn"], inventory: [data.differences.length, "warn"] };
+  const counts = { overview: [data.attention.length, troubled ? "bad" : "warn"], pending: [data.pods.filter((one) => !one.node && !one.finished).length, "warn"], inventory: [data.differences.length, "warn"] };
   fill(find("pages"), PAGES.map(([name, title]) => [name, title, name === page, counts[name] || [0]]), (one) => one[0], ([name, title, here, [count, kind]]) =>
     make("a", { href: `#${name}`, "aria-current": here ? "page" : undefined }, title, count > 0 && make("b", { class: kind }, `${count}`)));
   find("cluster").textContent = data.name;

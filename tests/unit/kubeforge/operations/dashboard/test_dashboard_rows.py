@@ -90,7 +90,7 @@ def test_a_node_tells_what_is_used_asked_for_and_there() -> None:
         },
     }
     running = pod({"phase": "Running", **container(ready=True)}, nodeName="w1")
-    found = rows.node(node, [running, {**running, "tone": "done"}], (1.5, 2.0))
+    found = rows.node(node, [running, pod({"phase": "Succeeded"})], (1.5, 2.0))
     assert (found["has"], found["asked"], found["uses"]) == (
         [4.0, 8.0 * 1024**3],
         [0.25, 1024.0**3],
@@ -139,3 +139,10 @@ def test_the_worst_comes_first_and_the_same_trouble_once() -> None:
         ("warn", "The cluster has no recorded backup"),
         ("warn", "w3 is new"),
     ]
+
+
+def test_failed_pods_do_not_count_towards_a_nodes_requests() -> None:
+    crashing = pod({"phase": "Running", **container(waiting={"reason": "CrashLoopBackOff"})})
+    evicted = pod({"phase": "Failed", "reason": "Evicted"})
+    found = rows.node({"metadata": {"name": "w1"}, "spec": {}}, [crashing, evicted], None)
+    assert (found["pods"], found["asked"]) == (1, [0.25, 1024.0**3])
