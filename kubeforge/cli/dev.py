@@ -177,7 +177,7 @@ def dev(
             return _run(command, running.kubeconfig)
         try:
             _print_access(running.server, str(running.kubeconfig))
-            console.print("Press Ctrl-C to stop it and delete its data.")
+            console.print(f"Press Ctrl-C to stop it and {'keep' if data else 'delete'} its data.")
             running.wait()
         except KeyboardInterrupt:
             return 0
