@@ -307,7 +307,8 @@ class Stack:
             self._settle(stack, release)
             return stack.up(on_event=watch.event, color="never", refresh=True, show_secrets=False)
 
-        return Result(tuple(watch.changes), self._run(watch, make).outputs[OUTPUT].value)
+        done = self._run(watch, make)
+        return Result(tuple(watch.changes), done.outputs[OUTPUT].value)
 
     def destroy(self, on_resource: OnResource, *, stays: str = "") -> None:
         """Delete all resources except those of the type `stays`, then remove the stack.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -124,3 +125,13 @@ def test_only_host_keys_of_new_and_deleted_machines_are_dropped(tmp_path: Path, 
     states.write_atomic(made.state.known_hosts, hybrid + stays + goes)
     cluster(tmp_path, "gcp", 1, 1).retire(nothing)
     assert made.state.known_hosts.read_text() == hybrid + stays
+
+
+def test_an_update_returns_its_changes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def run(watch: Any, action: Any) -> Any:
+        watch.changes.append(("create", "a:Machine", "cp1"))
+        return SimpleNamespace(outputs={automation.OUTPUT: SimpleNamespace(value={})})
+
+    made = automation.Stack("prod", tmp_path, backend="", configuration={}, program=dict)
+    monkeypatch.setattr(made, "_run", run)
+    assert made.up(lambda *_: None).changes == (("create", "a:Machine", "cp1"),)
