@@ -318,7 +318,7 @@ class EvictionRegistry(BaseRegistry):
                 selector = selectors.from_object((budget.get("spec") or {}).get("selector"))
             except selectors.SelectorError:
                 continue  # An invalid selector matches no pod.
-            if not selector.empty and selector.matches(meta.labels_of(pod)):
+            if selector.matches(meta.labels_of(pod)):
                 found.append(budget)
         if len(found) > 1:
             raise StatusError(
