@@ -56,8 +56,8 @@ class PolicyParameters(plugin.Plugin):
 
     async def _binding(self, attributes: AdmissionAttributes, spec: Object) -> None:
         ref = spec.get("paramRef")
-        old = ((attributes.old_object or {}).get("spec") or {}).get("paramRef")
-        if ref is None or ref == old:
+        old = (attributes.old_object or {}).get("spec") or {}
+        if ref is None or (ref == old.get("paramRef") and spec.get("policyName") == old.get("policyName")):
             return
         policies = _BINDINGS[attributes.resource]
         policy = await self._objects.get(policies, "", spec.get("policyName") or "")
