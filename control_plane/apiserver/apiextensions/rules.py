@@ -143,11 +143,13 @@ class _Node:
 
     def _compiled(self) -> list[Compiled]:
         if self._rules is None:
-            self._rules = []
+            compiled: list[Compiled] = []
             type_ = cel_schemas.from_schema(self.schema, is_resource_root=self.is_root)
             if type_ is not None:
-                self._rules = [compile_rule(rule, type_) for rule in self.schema[schemas.VALIDATIONS]]
+                compiled = [compile_rule(rule, type_) for rule in self.schema[schemas.VALIDATIONS]]
                 self._convert = cel_schemas.converter(type_)
+            # Set last, because other threads use the rules and the converter as soon as this is set.
+            self._rules = compiled
         return self._rules
 
     def validate(self, run: _Run, new: Any, old: Any, path: str, was: Any, ancestors: _Unchanged) -> None:

@@ -122,3 +122,17 @@ def test_a_budget_ends_evaluation_with_one_error() -> None:
     with pytest.raises(evaluation.TooCostly):
         ruled.validate({"spec": list(range(300))}, None, quick=True)
     assert ruled.validate({"spec": list(range(300))}, None) == []
+
+
+def test_rules_apply_while_another_request_compiles_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    ruled = root(SMALL)
+    concurrent: list[object] = []
+
+    def interrupt(*arguments: Any) -> Any:
+        monkeypatch.undo()
+        concurrent.extend(ruled.validate({"spec": 6}, None))
+        return rules.compile_rule(*arguments)
+
+    monkeypatch.setattr(rules, "compile_rule", interrupt)
+    (problem,) = ruled.validate({"spec": 6}, None)
+    assert concurrent == [problem]
