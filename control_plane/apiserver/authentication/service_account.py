@@ -158,7 +158,7 @@ class ServiceAccountAuthenticator:
         """
         header, payload = peek_token(token)
         issuer = payload.get("iss")
-        if issuer not in self._issuers and issuer != LEGACY_ISSUER:
+        if not isinstance(issuer, str) or (issuer not in self._issuers and issuer != LEGACY_ISSUER):
             return None
         failure: Exception | None = None
         for key in self._keys.candidates(str(header.get("kid") or "")):

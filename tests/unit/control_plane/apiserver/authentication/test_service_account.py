@@ -321,3 +321,9 @@ async def test_only_tokens_bound_to_a_pod_are_extended(ec_cluster: Cluster, boun
         await ec_cluster.token(expirationSeconds=3607, boundObjectRef=bound)
     )
     assert claims["exp"] - claims["iat"] == 3607
+
+
+@pytest.mark.parametrize("claims", [b'{"iss": []}', b'{"iss": {}}'])
+async def test_a_non_string_issuer_is_not_authenticated(ec_cluster: Cluster, claims: bytes) -> None:
+    token = f"e30.{base64.urlsafe_b64encode(claims).decode().rstrip('=')}.e30"
+    assert await ec_cluster.authenticator.authenticate_token(token, ()) is None
