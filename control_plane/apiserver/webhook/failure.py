@@ -121,7 +121,7 @@ _OWN_WORDS = {403: "Forbidden", 406: "NotAcceptable", 415: "UnsupportedMediaType
 
 def of_response(code: int, body: bytes, retry_after: str) -> CallFailed:
     """Converts an unsuccessful response to an error."""
-    seconds = float(retry_after) if retry_after.isdigit() else None
+    seconds = float(retry_after) if retry_after.isascii() and retry_after.isdigit() else None
     # The responses that are worth a retry.
     retry = code in (429, 500, 504) or seconds is not None
     try:

@@ -5,8 +5,10 @@ Source: k8s.io/apiserver/pkg/util/flowcontrol/request (list_work_estimator.go, m
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 
+from control_plane.api import go_numbers
 from control_plane.apiserver.filters.exchange import Exchange
 
 MINIMUM_SEATS = 1
@@ -105,8 +107,10 @@ class Estimator:
             return MINIMUM_SEATS
         limit = query.get("limit") if query else None
         objects = stored
-        if limit and limit[0].isdigit() and int(limit[0]) and not info.label_selector:
-            objects = min(stored, int(limit[0]))
+        if limit and not info.label_selector:
+            with contextlib.suppress(ValueError):  # The handler rejects an invalid limit.
+                if (page := go_numbers.parse(limit[0])) > 0:
+                    objects = min(stored, page)
         return max(MINIMUM_SEATS, min(most, -(-objects // OBJECTS_PER_SEAT)))
 
     def _watch(self, exchange: Exchange, most: int) -> int:

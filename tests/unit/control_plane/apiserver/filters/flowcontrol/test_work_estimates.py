@@ -74,3 +74,8 @@ def test_watches_are_counted_for_what_they_see() -> None:
 
 def test_one_request_never_takes_more_than_a_part_of_its_level() -> None:
     assert [work_estimator.most_seats(nominal) for nominal in (1, 13, 49, 245)] == [1, 2, 7, 10]
+
+
+@pytest.mark.parametrize("limit", ["²", "9" * 5000, "-1"], ids=["superscript", "huge", "negative"])
+def test_an_invalid_limit_costs_a_full_list(limit: str) -> None:
+    assert _estimate(_exchange("list", {"limit": [limit]}), 250) == (3, 0, 0.0)
