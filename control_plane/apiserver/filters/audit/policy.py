@@ -124,9 +124,10 @@ def _resource_matches(entry: GroupResources, info: RequestInfo) -> bool:
     if not entry.resources:
         return True
     combined = f"{info.resource}/{info.subresource}" if info.subresource else info.resource
-    named = not entry.resource_names or info.name in entry.resource_names
+    if entry.resource_names and info.name not in entry.resource_names:
+        return False
     for resource in entry.resources:
-        if resource in (combined, "*") and named:
+        if resource in (combined, "*"):
             return True
         if info.subresource and resource.startswith("*/") and resource[2:] == info.subresource:
             return True

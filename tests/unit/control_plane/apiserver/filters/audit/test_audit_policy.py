@@ -145,3 +145,10 @@ def test_the_legacy_format_is_one_line() -> None:
         'user="alice" groups="\\"a\\",\\"b\\"" as="<self>" asgroups="<lookup>" user-agent="curl" '
         'namespace="<none>" uri="/version" response="200"'
     )
+
+
+@pytest.mark.parametrize("resource", ["pods/*", "*/status"])
+def test_resource_names_restrict_wildcards(resource: str) -> None:
+    rule = _rule(resources=[{"resources": [resource], "resourceNames": ["a"]}])
+    assert rule.matches(_ALICE, _info(name="a", subresource="status"))
+    assert not rule.matches(_ALICE, _info(name="b", subresource="status"))
