@@ -13,6 +13,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver import budget
 from control_plane.apiserver.admission import objects, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes
+from control_plane.apiserver.admission.quota import usage
 
 ANNOTATION = "kubernetes.io/limit-ranger"
 _CLAIMS = plugin.Target("", "persistentvolumeclaims")
@@ -178,15 +179,4 @@ def _resources(container: Mapping[str, Any]) -> dict[str, Resources]:
 
 def _pod_total(spec: Object, field: str) -> Resources:
     """Returns the pod's effective requests or limits, for the resources that it sets."""
-    total: dict[str, str] = {}
-    for container in spec.get("containers") or ():
-        for name, amount in _resources(container)[field].items():
-            total[name] = quantity.add(total[name], amount) if name in total else amount
-    for container in spec.get("initContainers") or ():
-        for name, amount in _resources(container)[field].items():
-            if container.get("restartPolicy") == "Always":
-                total[name] = quantity.add(total[name], amount) if name in total else amount
-            elif name not in total or quantity.parse(amount) > quantity.parse(total[name]):
-                total[name] = amount
-    # Pod-level resources replace the containers' total only for the names that they state.
-    return {**total, **_resources(spec)[field]}
+    return usage.pod_resources(spec, field, overhead={})

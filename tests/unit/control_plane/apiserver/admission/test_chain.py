@@ -295,3 +295,20 @@ def test_quota_is_asked_last(server: Server) -> None:
         "ResourceQuota",
     ]
     assert names.index("NamespaceLifecycle") < names.index("ServiceAccount") < names.index("PodSecurity")
+
+
+@pytest.mark.parametrize(("order", "total"), [("sidecar init", 6), ("init sidecar", 4)])
+async def test_limit_ranges_add_earlier_sidecars_to_init_containers(
+    server: Server, order: str, total: int
+) -> None:
+    limits = [{"type": "Pod", "max": {"cpu": "1"}}]
+    server.store.put(
+        "limitranges", {"metadata": {"name": "l", "namespace": "shop"}, "spec": {"limits": limits}}
+    )
+    fields: dict[str, Any] = {
+        "sidecar": {"restartPolicy": "Always", "resources": {"limits": {"cpu": "2"}}},
+        "init": {"resources": {"limits": {"cpu": "4"}}},
+    }
+    containers = [{"name": name, "image": "i", **fields[name]} for name in order.split()]
+    with pytest.raises(StatusError, match=f"per Pod is 1, but limit is {total}"):
+        await server.send("CREATE", "pods", pod(initContainers=containers))
