@@ -120,6 +120,7 @@ def _limits(first: int) -> dict[str, tuple[int, Writer]]:
     return {key: (first + place, writer) for place, (key, writer) in enumerate(_LIMITS)}
 
 
+_EXTERNAL_DOCS: Final = message({"description": (1, text), "url": (2, text)}, extensions=3)
 _SCHEMA: Final = message(
     {
         "$ref": (1, text),
@@ -140,6 +141,7 @@ _SCHEMA: Final = message(
         "properties": (25, named(_schema)),
         "discriminator": (26, text),
         "readOnly": (27, boolean),
+        "externalDocs": (29, _EXTERNAL_DOCS),
         "example": (30, anything),
     },
     extensions=31,
@@ -193,7 +195,14 @@ def _parameter(number: int, value: Mapping[str, Any]) -> bytes:
     else:
         place, writer = _PLACES[value["in"]]
         inner = _block(2, writer(place, value))
-    return _block(number, _block(1, inner))
+    return _block(number, inner)
+
+
+def _or_reference(writer: Writer) -> Writer:
+    """Returns a writer for a message that holds either a value or a `$ref` to a shared one."""
+    return lambda number, value: _block(
+        number, _block(2, text(1, value["$ref"])) if "$ref" in value else writer(1, value)
+    )
 
 
 _RESPONSE: Final = message({"description": (1, text), "schema": (2, within(1, _schema))}, extensions=5)
@@ -202,11 +211,12 @@ _OPERATION: Final = message(
         "tags": (1, repeated(text)),
         "summary": (2, text),
         "description": (3, text),
+        "externalDocs": (4, _EXTERNAL_DOCS),
         "operationId": (5, text),
         "produces": (6, repeated(text)),
         "consumes": (7, repeated(text)),
-        "parameters": (8, repeated(_parameter)),
-        "responses": (9, named(within(1, _RESPONSE))),
+        "parameters": (8, repeated(_or_reference(_parameter))),
+        "responses": (9, named(_or_reference(_RESPONSE))),
         "schemes": (10, repeated(text)),
         "deprecated": (11, boolean),
     },
@@ -215,7 +225,7 @@ _OPERATION: Final = message(
 _METHODS: Final = ("get", "put", "post", "delete", "options", "head", "patch")
 _PATH_ITEM: Final = message(
     {method: (number, _OPERATION) for number, method in enumerate(_METHODS, 2)}
-    | {"parameters": (9, repeated(_parameter))},
+    | {"parameters": (9, repeated(_or_reference(_parameter)))},
     extensions=10,
 )
 _API_KEY: Final = message({"type": (1, text), "name": (2, text), "in": (3, text), "description": (4, text)})
@@ -245,4 +255,5 @@ def encode(document: Mapping[str, Any]) -> bytes:
 def join(rest: Mapping[str, Any], paths: bytes, definitions: bytes) -> bytes:
     """Builds a document from encoded `entries` and the remaining fields."""
     head = b"".join(writer(number, rest[key]) for key, (number, writer) in _DOCUMENT.items())
-    return head + _block(8, paths) + _block(9, definitions)
+    shared = named(_parameter)(10, rest["parameters"]) if rest.get("parameters") else b""
+    return head + _block(8, paths) + _block(9, definitions) + shared

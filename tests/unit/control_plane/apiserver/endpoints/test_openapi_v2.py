@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.apiserver.endpoints import openapi_parts, openapi_v2
+from control_plane.apiserver.endpoints import openapi_parts, openapi_protobuf, openapi_v2
 
 STRING = {"type": "string"}
 PRESERVE = "x-kubernetes-preserve-unknown-fields"
@@ -81,3 +81,26 @@ def test_only_parts_that_have_changed_are_made_again() -> None:
     }
     document("a")
     assert made == ["a", "b", "c", "a"]
+
+
+def test_protobuf_encodes_shared_parameters() -> None:
+    document = {
+        "swagger": "2.0",
+        "info": {},
+        "security": [],
+        "securityDefinitions": {},
+        "definitions": {},
+        "paths": {"/a": {"parameters": [{"$ref": "#/parameters/p"}]}},
+        "parameters": {"p": {"in": "body"}},
+    }
+    data = openapi_protobuf.encode(document)
+    # PathItem.parameters (9), json_reference (2), _ref (1).
+    assert b"\x4a\x12\x12\x10\x0a\x0e#/parameters/p" in data
+    # Document.parameters (10), a named entry, body_parameter (1), in (3).
+    assert data.endswith(b"\x52\x0f\x0a\x0d\x0a\x01p\x12\x08\x0a\x06\x1a\x04body")
+
+
+def test_protobuf_encodes_external_docs() -> None:
+    schema = openapi_v2.from_v3({"externalDocs": {"description": "d", "url": "u"}})
+    # Schema.external_docs (29), description (1), url (2).
+    assert openapi_protobuf.entries("definitions", {"K": schema}).endswith(b"\xea\x01\x06\x0a\x01d\x12\x01u")
