@@ -113,7 +113,11 @@ def slices_of(store: Store, namespace: str, name: str) -> Iterator[Object]:
 
 
 def _numbers(slice_: Object, name: str) -> list[int]:
-    return [int(item["port"]) for item in slice_.get("ports") or () if (item.get("name") or "") == name]
+    return [
+        int(item["port"])
+        for item in slice_.get("ports") or ()
+        if item.get("port") and (item.get("name") or "") == name
+    ]
 
 
 def _ready_addresses(slice_: Object) -> Iterator[Any]:

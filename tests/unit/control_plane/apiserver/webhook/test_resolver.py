@@ -83,3 +83,10 @@ def test_a_service_leads_nowhere(
 def test_the_servers_own_service_is_the_server(store: Store) -> None:
     own = resolver.StoreResolver(store, loopback=("127.0.0.1", 6443))
     assert own.resolve("default", "kubernetes", 443) == ("127.0.0.1", 6443)
+
+
+def test_an_endpoint_port_without_a_number_is_skipped(store: Store) -> None:
+    unnumbered = slice_("0", "plain", "https", 0, "10.1.0.5") | {"ports": [{"name": "https"}]}
+    cast(FakeStore, store).put("endpointslices", unnumbered)
+    assert resolver.StoreResolver(store, endpoints=True).resolve("ns", "plain", 443) == ("10.1.0.1", 9443)
+    assert resolver.has_ready_endpoint(store, "ns", "plain", "https")
