@@ -83,6 +83,11 @@ def _annotated_tolerations(text: str, path: str, found: Found) -> None:
         found.append(errors.field_invalid(path, _TOLERATIONS, str(error)))
         return
     if isinstance(tolerations, list) and all(isinstance(item, dict) for item in tolerations):
+        for field in ("key", "operator", "value", "effect"):
+            # Empty values of other types count as absent, because earlier releases stored them.
+            if not all(isinstance(item.get(field) or "", str) for item in tolerations):
+                found.append(errors.field_invalid(path, _TOLERATIONS, f"`{field}` must be a string"))
+                return
         scheduling.validate_tolerations(tolerations, f"{path}.{_TOLERATIONS}", found)
 
 

@@ -456,3 +456,20 @@ def test_a_status_is_checked_against_the_one_before(
     before: dict[str, Any], after: dict[str, Any], wanted: list[str]
 ) -> None:
     assert texts(pod_updates.validate_pod_status_update(pod(after), pod(before))) == wanted
+
+
+@pytest.mark.parametrize(
+    ("annotation", "valid"),
+    [
+        ('[{"key": 1}]', False),
+        ('[{"key": "a", "value": true}]', False),
+        ('[{"key": "a", "operator": "Gt", "value": 1}]', False),
+        ('[{"key": "a", "effect": ["NoExecute"]}]', False),
+        # Earlier releases stored these, so they must stay valid.
+        ('[{"key": "a", "value": false}]', True),
+        ('[{"key": "a", "effect": "NoExecute", "tolerationSeconds": "5"}]', True),
+    ],
+)
+def test_field_types_in_the_tolerations_annotation(annotation: str, valid: bool) -> None:
+    obj = pod({"metadata.annotations": {"scheduler.alpha.kubernetes.io/tolerations": annotation}})
+    assert [error.field for error in pods.validate_pod(obj)] == ([] if valid else ["metadata.annotations"])
