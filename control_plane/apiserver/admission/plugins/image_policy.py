@@ -66,7 +66,7 @@ def _seconds(name: str, value: int, unit: float, least: float, most: float, defa
     if value == 0:
         return default
     seconds = value * unit
-    if not least < seconds <= most:
+    if not least <= seconds <= most:
         shown = format_duration(least) if least else "1ns"
         raise ValueError(
             f"ImagePolicyWebhook: {name}: valid value is between {shown} and {format_duration(most)}, got "

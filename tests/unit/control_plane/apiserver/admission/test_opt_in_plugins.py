@@ -334,3 +334,8 @@ async def test_only_new_images_have_to_be_pulled() -> None:
     other = pod(containers=[{"name": "c", "image": "j", "imagePullPolicy": "Never"}])
     changed = await server.send("UPDATE", "pods", other, old)
     assert changed["spec"]["containers"][0]["imagePullPolicy"] == "Always"
+
+
+def test_image_policy_accepts_the_minimum_durations() -> None:
+    policy = _policy(allowTTL=1, denyTTL=1, retryBackoff=1)
+    assert (policy.allow_ttl, policy.deny_ttl, policy.retry_backoff) == (1.0, 1.0, 0.001)
