@@ -32,6 +32,7 @@ from control_plane.api.resources import (
 )
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
+from control_plane.client.rest import Unavailable
 from control_plane.component_base.flags import UsageError, read_file
 from control_plane.controller_manager.access import node_names
 from control_plane.controller_manager.context import ControllerContext
@@ -376,7 +377,7 @@ class CsrCleaner:
                 if is_stale(csr, self._clock.now()):
                     try:
                         await self._client.delete(CERTIFICATE_SIGNING_REQUESTS, name_of(csr))
-                    except StatusError as error:
+                    except (StatusError, Unavailable) as error:
                         if not is_not_found(error):
                             log.warning("CSR %s could not be deleted: %s", name_of(csr), error)
             await self._clock.sleep(3600.0)

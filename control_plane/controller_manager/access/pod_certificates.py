@@ -13,6 +13,7 @@ from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import Object, metadata, name_of, namespace_of, parse_time, uid_of
 from control_plane.api.resources import CLUSTER_TRUST_BUNDLES, POD_CERTIFICATE_REQUESTS
 from control_plane.client.controller import Controller
+from control_plane.client.rest import Unavailable
 from control_plane.component_base.flags import read_file
 from control_plane.controller_manager.context import ControllerContext
 
@@ -45,7 +46,7 @@ class PodCertificateRequestCleaner:
             name, namespace = name_of(request), namespace_of(request)
             try:
                 await self._client.delete(POD_CERTIFICATE_REQUESTS, name, namespace, uid=uid_of(request))
-            except StatusError as error:
+            except (StatusError, Unavailable) as error:
                 if not is_not_found(error):
                     log.warning("request %s/%s could not be deleted: %s", namespace, name, error)
 

@@ -7,17 +7,24 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from control_plane.api.meta import format_time
-from control_plane.api.resources import CLUSTER_TRUST_BUNDLES, POD_CERTIFICATE_REQUESTS
+from control_plane.api.resources import (
+    CERTIFICATE_SIGNING_REQUESTS,
+    CLUSTER_TRUST_BUNDLES,
+    POD_CERTIFICATE_REQUESTS,
+)
 from control_plane.client.informer import SharedInformerFactory
-from control_plane.controller_manager.access import pod_certificates
+from control_plane.controller_manager.access import certificates, pod_certificates
 from control_plane.controller_manager.context import ControllerContext, Options
 from control_plane.lib.clock import FakeClock
-from tests.unit.control_plane.client.fake_server import FakeServer
+from tests.unit.control_plane.client.fake_server import FakeServer, unreachable
 
 
 class Server(FakeServer):
     async def delete(self, resource: Any, name: str, namespace: str = "", *, uid: str = "") -> None:
+        self.fail("delete")
         self.remove(resource, name, namespace)
 
     def names(self, resource: Any) -> list[str]:
@@ -59,5 +66,33 @@ async def test_the_serving_authority_has_one_bundle_named_by_its_content(tmp_pat
     (name,) = server.names(CLUSTER_TRUST_BUNDLES)
     assert name == "kubernetes.io:kube-apiserver-serving:384fb9a44fabe158be2757b9"
     assert server.objects[CLUSTER_TRUST_BUNDLES.resource, "", name]["spec"] == {**spec, "trustBundle": "PEM"}
+    for task in tasks:
+        task.cancel()
+
+
+@pytest.mark.parametrize(
+    ("cleaner", "resource"),
+    [
+        (certificates.CsrCleaner, CERTIFICATE_SIGNING_REQUESTS),
+        (pod_certificates.PodCertificateRequestCleaner, POD_CERTIFICATE_REQUESTS),
+    ],
+)
+async def test_a_cleaner_survives_an_unreachable_api_server(cleaner: Any, resource: Any) -> None:
+    errors = [unreachable()]
+
+    def fail_once(verb: str) -> None:
+        if verb == "delete" and errors:
+            raise errors.pop()
+
+    server, clock = Server(), FakeClock()
+    server.fail = fail_once
+    stamp = format_time(clock.now() - timedelta(days=2))
+    server.store(resource, {"metadata": {"name": "old", "uid": "old", "creationTimestamp": stamp}})
+    made = context(server, clock)
+    tasks = [asyncio.create_task(work) for work in (made.informers.run(), cleaner(made).run())]
+    await clock.advance(0)
+    assert not errors and server.names(resource) == ["old"]
+    await clock.advance(3600)
+    assert server.names(resource) == []
     for task in tasks:
         task.cancel()
