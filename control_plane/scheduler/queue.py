@@ -205,7 +205,7 @@ class SchedulingQueue:
         return moves > len(self._latest) or any(_helps(item, plugins) for plugins in latest)
 
     def _back_off(self, item: Queued) -> None:
-        delay = min(self._first_backoff * 2 ** (max(item.attempts, 1) - 1), self._max_backoff)
+        delay = min(self._first_backoff * 2 ** min(max(item.attempts - 1, 0), 60), self._max_backoff)
         due = item.since + delay
         if due <= self._clock.monotonic():
             self._activate(item)

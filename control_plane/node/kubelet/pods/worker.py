@@ -221,7 +221,7 @@ class PodWorker:
 
     def _next_retry(self) -> float:
         self._failures += 1
-        return float(min(_FIRST_RETRY * 2**self._failures, _MAX_RETRY))
+        return float(min(_FIRST_RETRY * 2 ** min(self._failures, 60), _MAX_RETRY))
 
     async def _sync_steps(self) -> float | None:
         services = self._services

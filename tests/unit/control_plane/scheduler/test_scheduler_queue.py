@@ -158,3 +158,13 @@ async def test_a_waiting_taker_gets_the_next_pod() -> None:
     await asyncio.sleep(0)
     queue.add(info("p"))
     assert (await taker).info.name == "p"
+
+
+async def test_backoff_does_not_overflow_after_many_attempts() -> None:
+    clock = FakeClock()
+    queue = SchedulingQueue(clock)
+    queue.add(info("p"))
+    failed(queue, "p", "X").attempts = 2000
+    await clock.advance(10)
+    queue.move_all()
+    assert popped(queue) == "p"
