@@ -75,6 +75,9 @@ _PASSING = ("InsecureFrontendValidationMode",)
 _ANCESTORS = 16
 """The maximum number of ancestors in a policy's status."""
 _IPS = "kubeforge.io/load-balancer-ips"
+_COPIED_LABELS = "kubeforge.io/gateway-labels"
+_COPIED_ANNOTATIONS = "kubeforge.io/gateway-annotations"
+"""These two Service annotations list the keys that came from the Gateway, so that they can be removed."""
 _API = GroupVersionKind(kinds.GROUP, "v1", "Gateway")
 
 
@@ -233,6 +236,9 @@ def service(
     key = gateway_api.service_of(key_of(gateway))
     infrastructure = gateway["spec"].get("infrastructure") or {}
     asked = sorted(requested_addresses(gateway))
+    labels = infrastructure.get("labels") or {}
+    annotations = {**(infrastructure.get("annotations") or {}), **({_IPS: ",".join(asked)} if asked else {})}
+    copied = {_COPIED_LABELS: sorted(labels), _COPIED_ANNOTATIONS: sorted(annotations)}
     known = {
         one["port"]: one.get("nodePort") for one in ((present or {}).get("spec") or {}).get("ports") or ()
     }
@@ -243,14 +249,11 @@ def service(
             "name": key.name,
             "namespace": key.namespace,
             "labels": {
-                **(infrastructure.get("labels") or {}),
+                **labels,
                 **gateway_api.LABELS,
                 gateway_api.GATEWAY_NAME: gateway_api.label_of(name_of(gateway)),
             },
-            "annotations": {
-                **(infrastructure.get("annotations") or {}),
-                **({_IPS: ",".join(asked)} if asked else {}),
-            },
+            "annotations": annotations | {name: ",".join(keys) for name, keys in copied.items() if keys},
             "ownerReferences": [new_controller_reference(gateway, _API)],
         },
         "spec": {
@@ -272,9 +275,10 @@ def _service_port(port: int, node_port: int | None) -> v1.ServicePort:
 def is_up_to_date(present: v1.Service, wanted: v1.Service) -> bool:
     """Returns whether a Service already has the desired metadata, ports, type and IP families."""
     ports = [(one["name"], one["port"]) for one in present["spec"].get("ports") or ()]
+    merged = corrected(present, wanted)
     return (
-        labels_of(wanted).items() <= labels_of(present).items()
-        and annotations_of(wanted).items() <= annotations_of(present).items()
+        labels_of(merged) == labels_of(present)
+        and annotations_of(merged) == annotations_of(present)
         and ports == [(one["name"], one["port"]) for one in wanted["spec"]["ports"]]
         and present["spec"].get("type") == "LoadBalancer"
         and gateway_nodes.has_families(present, wanted["spec"])
@@ -284,8 +288,12 @@ def is_up_to_date(present: v1.Service, wanted: v1.Service) -> bool:
 def corrected(present: v1.Service, wanted: v1.Service) -> v1.Service:
     """Applies the desired state to a Service, preserving other labels, annotations and fields."""
     meta = present["metadata"].copy()
-    meta["labels"] = {**labels_of(present), **labels_of(wanted)}
-    meta["annotations"] = {**annotations_of(present), **annotations_of(wanted)}
+    labels, annotations = dict(labels_of(present)), dict(annotations_of(present))
+    for name, values in ((_COPIED_LABELS, labels), (_COPIED_ANNOTATIONS, annotations)):
+        for key in annotations.pop(name, "").split(","):
+            values.pop(key, None)
+    meta["labels"] = {**labels, **labels_of(wanted)}
+    meta["annotations"] = {**annotations, **annotations_of(wanted)}
     return {**present, "metadata": meta, "spec": {**present["spec"], **wanted["spec"]}}
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
+import pytest
+
 from control_plane.api.meta import Object, equivalent
 from control_plane.controller_manager.service import gateway_objects
 from control_plane.node.gateway import gateway_api
@@ -72,7 +74,10 @@ def test_a_service_keeps_its_node_ports_and_what_others_have_written_there() -> 
     assert gateway_objects.is_up_to_date(made, wanted)
     assert [one.get("nodePort") for one in made["spec"]["ports"]] == [31000, None]
     assert made["spec"]["clusterIP"] == "10.0.0.1" and made["metadata"]["labels"]["mine"] == "x"
-    assert made["metadata"]["annotations"] == {"kubeforge.io/address-pool": "public"}
+    assert made["metadata"]["annotations"] == {
+        "kubeforge.io/address-pool": "public",
+        "kubeforge.io/gateway-annotations": "kubeforge.io/address-pool",
+    }
 
 
 def test_a_gateway_tells_that_it_lets_clients_in_whatever_they_show_as_long_as_it_does() -> None:
@@ -90,3 +95,24 @@ def test_a_gateway_tells_that_it_lets_clients_in_whatever_they_show_as_long_as_i
     assert reasons(open_["conditions"])["InsecureFrontendValidationMode"] == "ConfigurationChanged"
     closed = asking("AllowValidOnly", open_)
     assert set(reasons(closed["conditions"])) == {*GOOD, "Other"}
+
+
+@pytest.mark.parametrize(
+    "removed",
+    [
+        {"addresses": [ADDRESS]},
+        {"infrastructure": {"annotations": {"a": "1", "b": "2"}}},
+        {"infrastructure": {"labels": {"a": "1"}}},
+    ],
+)
+def test_settings_removed_from_a_gateway_are_removed_from_its_service(removed: Object) -> None:
+    item = gateway(listener())
+    listeners = [one for one, _ in planned(item).gateways[0].listeners]
+    present = gateway_objects.service({**item, "spec": item["spec"] | removed}, listeners, None, {})
+    wanted = gateway_objects.service(item, listeners, present, {})
+    assert present is not None and wanted is not None
+    present["metadata"]["annotations"]["third-party"] = "x"
+    assert not gateway_objects.is_up_to_date(present, wanted)
+    made = gateway_objects.corrected(present, wanted)
+    assert made["metadata"] == {**wanted["metadata"], "annotations": {"third-party": "x"}}
+    assert gateway_objects.is_up_to_date(made, wanted)
