@@ -100,7 +100,10 @@ def _endpoint(address: Object, ready: bool) -> v1.Endpoint:
 
 def _shape(item: v1.EndpointSlice) -> tuple[object, ...]:
     """Returns a slice's IP family and ports. If these change, the slice is replaced."""
-    ports = [(port.get("name"), port.get("protocol"), port.get("port")) for port in item.get("ports") or ()]
+    ports = [
+        (port.get("name"), port.get("protocol"), port.get("port"), port.get("appProtocol"))
+        for port in item.get("ports") or ()
+    ]
     return item["addressType"], *ports
 
 

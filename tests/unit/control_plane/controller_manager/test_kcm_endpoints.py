@@ -162,3 +162,12 @@ def test_only_endpoints_of_services_without_a_selector_are_mirrored(
 ) -> None:
     endpoints: Object = {"metadata": {"name": "s", "namespace": "ns", "labels": labels}}
     assert mirroring.is_mirrored(endpoints, service(selector=selector)) is mirrored
+
+
+def test_a_mirrored_slice_no_longer_matches_when_app_protocol_changes() -> None:
+    def shape(**port: str) -> object:
+        subset = {"addresses": [{"ip": "192.0.2.1"}], "ports": [{"port": 80, **port}]}
+        (made,) = mirroring.slices_for({"metadata": {"name": "s", "uid": "u"}, "subsets": [subset]})
+        return mirroring._shape(made)
+
+    assert shape() != shape(appProtocol="http") != shape(appProtocol="kubernetes.io/h2c")
