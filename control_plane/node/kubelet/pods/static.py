@@ -166,7 +166,7 @@ def _default(spec: v1.PodSpec) -> None:
 
 
 class Directory:
-    """The static pod source for ``staticPodPath``."""
+    """The static pod source for ``staticPodPath``, which names a directory or one manifest."""
 
     kind = "file"
 
@@ -204,16 +204,21 @@ class Directory:
         os.read(descriptor, 65536)
         self._changed.set()
 
+    def _paths(self) -> list[str]:
+        if not os.path.isdir(self._directory):
+            return [self._directory]
+        names = sorted(os.listdir(self._directory))
+        return [os.path.join(self._directory, name) for name in names if not name.startswith(".")]
+
     def _read(self, on_pods: OnPods) -> None:
         try:
-            names = sorted(os.listdir(self._directory)) if os.path.isdir(self._directory) else []
+            paths = self._paths()
         except OSError as error:
             log.error("cannot read static pod directory %s: %s", self._directory, error)
             return
         present: dict[str, tuple[tuple[float, int], v1.Pod]] = {}
-        for name in names:
-            path = os.path.join(self._directory, name)
-            if name.startswith(".") or not os.path.isfile(path):
+        for path in paths:
+            if not os.path.isfile(path):
                 continue
             known = self._by_file.get(path)
             try:

@@ -77,3 +77,16 @@ async def test_a_manifest_that_is_broken_holds_up_no_other(tmp_path: Path) -> No
         found = await told.get()
         task.cancel()
     assert [pod["metadata"]["name"] for pod in found.values()] == ["a-n"]
+
+
+async def test_static_pod_path_may_name_one_file(tmp_path: Path) -> None:
+    (tmp_path / "a.yaml").write_text(HEAD)
+    (tmp_path / "b.yaml").write_text(HEAD.replace("name: a", "name: b"))
+    updates: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
+    async with asyncio.timeout(10):
+        task = asyncio.create_task(
+            static.Directory(str(tmp_path / "a.yaml"), "n", 60).run(updates.put_nowait)
+        )
+        found = await updates.get()
+        task.cancel()
+    assert [pod["metadata"]["name"] for pod in found.values()] == ["a-n"]
