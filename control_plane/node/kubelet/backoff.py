@@ -9,13 +9,14 @@ from __future__ import annotations
 class Backoff:
     """Doubles a delay from ``initial`` up to ``maximum`` seconds.
 
-    The delay resets after twice the maximum without a failure. The caller passes all times in seconds of one
-    clock.
+    The delay resets after ``reset`` seconds without a failure, by default twice the maximum. The caller
+    passes all times in seconds of one clock.
     """
 
-    def __init__(self, initial: float, maximum: float) -> None:
-        self.initial = initial
+    def __init__(self, initial: float, maximum: float, reset: float | None = None) -> None:
+        self.initial = min(initial, maximum)
         self.maximum = maximum
+        self._reset = 2 * maximum if reset is None else reset
         self._entries: dict[str, tuple[float, float]] = {}
 
     def delay(self, key: str) -> float:
@@ -46,4 +47,4 @@ class Backoff:
             del self._entries[key]
 
     def _expired(self, last: float, moment: float) -> bool:
-        return moment - last > 2 * self.maximum
+        return moment - last > self._reset

@@ -1,7 +1,7 @@
 """Decides how long an exited container waits in CrashLoopBackOff before it is restarted.
 
 The first restart is immediate. The delay then starts at 10 seconds and doubles up to a maximum. It resets
-when the container has run for twice the maximum, or when the hash of its spec changes.
+when the container has run for 10 minutes, or when the hash of its spec changes.
 
 Source: kubernetes pkg/kubelet/kuberuntime/kuberuntime_manager.go (doBackOff).
 """
@@ -14,6 +14,7 @@ from control_plane.node.kubelet.backoff import Backoff
 from control_plane.node.kubelet.cri import state
 
 _INITIAL_SECONDS: Final = 10.0
+_RESET_SECONDS: Final = 600.0
 
 
 class Wait(NamedTuple):
@@ -27,7 +28,7 @@ class CrashLoopBackOff:
     """Tracks the restart delay of each container."""
 
     def __init__(self, maximum: float) -> None:
-        self._backoff = Backoff(_INITIAL_SECONDS, maximum)
+        self._backoff = Backoff(_INITIAL_SECONDS, maximum, _RESET_SECONDS)
 
     def check(self, pod_uid: str, previous: state.ContainerStatus | None, now: float) -> Wait | None:
         """Returns the wait, or None if the container may start now, which counts as an attempt."""

@@ -21,8 +21,15 @@ def test_the_delay_doubles_up_to_the_maximum() -> None:
         now += delay
 
 
-@pytest.mark.parametrize(("at", "spec_hash"), [(61, "a"), (1, "b")], ids=["ran-long", "spec-changed"])
+@pytest.mark.parametrize(("at", "spec_hash"), [(601, "a"), (1, "b")], ids=["ran-long", "spec-changed"])
 def test_the_delay_resets(at: int, spec_hash: str) -> None:
     backoff = CrashLoopBackOff(30)
     backoff.check("pod", exited(0), 0)
     assert backoff.check("pod", exited(at, spec_hash), at) is None
+
+
+@pytest.mark.parametrize("ran", [0, 599])
+def test_a_short_maximum_limits_the_first_delay_but_not_the_reset_period(ran: int) -> None:
+    backoff = CrashLoopBackOff(2)
+    backoff.check("pod", exited(0), 0)
+    assert backoff.check("pod", exited(ran), ran) == (2, 2)
