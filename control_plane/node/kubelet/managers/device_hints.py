@@ -10,20 +10,19 @@ from collections.abc import Collection, Mapping
 from control_plane.api import v1
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.devices.manager import DeviceManager, nodes_mask
+from control_plane.node.kubelet.managers.cpu_manager import pod_total
 from control_plane.node.kubelet.managers.topology import masks
 from control_plane.node.kubelet.managers.topology_hints import Hint, Hints
 
 
 def pod_device_requests(devices: DeviceManager, pod: v1.Pod) -> dict[str, int]:
-    """Returns, by resource, the main containers' total or, if larger, the largest init container request."""
-    total: dict[str, int] = {}
-    for container in pod_util.containers(pod):
-        for name, count in devices.wanted(container).items():
-            total[name] = total.get(name, 0) + count
-    for container in pod_util.init_containers(pod):
-        for name, count in devices.wanted(container).items():
-            total[name] = max(total.get(name, 0), count)
-    return total
+    """Returns the pod's peak demand for each device resource, including that of sidecars."""
+    names = {name for container in pod_util.all_containers(pod) for name in devices.wanted(container)}
+
+    def total(name: str) -> int:
+        return pod_total(pod, lambda container: devices.wanted(container).get(name, 0))
+
+    return {name: total(name) for name in sorted(names)}
 
 
 def of(

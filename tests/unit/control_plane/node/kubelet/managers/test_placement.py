@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Mapping
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,6 +18,7 @@ from control_plane.node.kubelet import config, options, placement
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, State
 from control_plane.node.kubelet.devices.manager import DeviceManager
+from control_plane.node.kubelet.managers import device_hints
 from control_plane.node.kubelet.managers.placement import ManagedPlacement
 from tests.unit.control_plane.node.kubelet.managers.machines import container, pod
 from tests.unit.control_plane.node.kubelet.managers.test_topology import write
@@ -196,3 +198,13 @@ def test_without_policies_the_managers_are_not_even_loaded() -> None:
     )
     answer = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert answer.stdout == "False\n"
+
+
+@pytest.mark.parametrize(("init", "total"), [(1, 3), (4, 5)])
+def test_pod_scope_adds_the_devices_of_sidecars(init: int, total: int) -> None:
+    def using(count: int, **fields: str) -> dict[str, Any]:
+        return {"resources": {"limits": {"example.com/gpu": count}}, **fields}
+
+    devices: Any = SimpleNamespace(wanted=lambda one: one["resources"]["limits"])
+    spec: Any = {"initContainers": [using(1, restartPolicy="Always"), using(init)], "containers": [using(2)]}
+    assert device_hints.pod_device_requests(devices, {"spec": spec}) == {"example.com/gpu": total}
