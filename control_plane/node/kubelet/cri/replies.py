@@ -47,6 +47,7 @@ def container_status(
         restart_count=int(annotations.get(labels.RESTART_COUNT, "0") or 0),
         log_path=status.log_path,
         cpu_shares=linux.cpu_shares,
+        cpu_period=linux.cpu_period,
         cpu_quota=linux.cpu_quota,
         memory_limit=linux.memory_limit_in_bytes,
         user=user,

@@ -41,6 +41,7 @@ class ContainerStatus(msgspec.Struct, frozen=True, kw_only=True):
     restart_count: int = 0
     log_path: str = ""
     cpu_shares: int = 0
+    cpu_period: int = 0
     cpu_quota: int = 0
     memory_limit: int = 0
     user: tuple[int, int, tuple[int, ...]] | None = None

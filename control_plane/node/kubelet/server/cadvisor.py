@@ -114,6 +114,6 @@ def _runtime(usage: Usage) -> Iterator[kernel_stats.Sample]:
 def _limits(status: state.ContainerStatus) -> Iterator[kernel_stats.Sample]:
     yield "spec_memory_limit_bytes", {}, status.memory_limit
     yield "spec_cpu_shares", {}, status.cpu_shares
-    yield "spec_cpu_period", {}, _CFS_PERIOD
+    yield "spec_cpu_period", {}, status.cpu_period or _CFS_PERIOD
     if status.cpu_quota > 0:
         yield "spec_cpu_quota", {}, status.cpu_quota

@@ -6,6 +6,7 @@ import pytest
 
 from control_plane.node.kubelet.cri import replies
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.server import cadvisor
 
 
 @pytest.mark.parametrize("ipv6_first", [False, True])
@@ -14,3 +15,10 @@ def test_a_pods_addresses_are_in_the_order_of_its_nodes(ipv6_first: bool) -> Non
     told = cri.PodSandboxNetworkStatus(ip="10.244.0.5", additional_ips=[cri.PodIP(ip="fd00::5")])
     found = replies.sandbox_status(cri.PodSandboxStatus(network=told), ipv6_first=ipv6_first).ips
     assert found == (("fd00::5", "10.244.0.5") if ipv6_first else ("10.244.0.5", "fd00::5"))
+
+
+@pytest.mark.parametrize(("period", "reported"), [(20_000, 20_000), (0, 100_000)])
+def test_cadvisor_reports_the_containers_cpu_period(period: int, reported: int) -> None:
+    resources = cri.ContainerResources(linux=cri.LinuxContainerResources(cpu_period=period))
+    status = replies.container_status(cri.ContainerStatus(resources=resources), "s", runtime="containerd")
+    assert ("spec_cpu_period", {}, reported) in list(cadvisor._limits(status))
