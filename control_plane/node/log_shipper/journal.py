@@ -67,6 +67,10 @@ class Journal:
             self._room.set()
         return found, cursor
 
+    def lag(self) -> float:
+        """Returns the age in seconds of the oldest waiting entry, or 0 if there is none."""
+        return self._clock.now().timestamp() - self._waiting[0][0].time / 1e9 if self._waiting else 0.0
+
     async def run(self) -> None:
         while True:
             await self._follow()

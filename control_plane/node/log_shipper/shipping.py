@@ -110,7 +110,7 @@ class Shipper:
             await self._store.close()
 
     async def step(self) -> bool:
-        """Sends one batch and returns whether log files filled it, so that more may be waiting."""
+        """Sends one batch and returns whether the log files or the journal have a backlog."""
         batch = self._files.take()
         found, cursor = self._units.take(spool.BATCH) if self._units else ([], "")
         if lines := [*batch.records, *found]:
@@ -120,7 +120,8 @@ class Shipper:
             self._units.cursor = cursor
         if self._clock.monotonic() - self._saved_at >= _SAVED:
             self._keep()
-        return batch.more
+        # Fresh entries wait for the next poll, so that a steady trickle is still batched.
+        return batch.more or (self._units is not None and self._units.lag() > INTERVAL)
 
     def _keep(self) -> None:
         positions = Positions(self._files.positions(), self._units.cursor if self._units else "")

@@ -12,7 +12,7 @@ import pytest
 import uvloop
 
 from control_plane.component_base import serving
-from control_plane.lib.clock import RealClock
+from control_plane.lib.clock import FakeClock, RealClock
 from control_plane.node.log_shipper import journal, records, shipping, spool
 from control_plane.node.log_shipper.backends import elasticsearch, interface, loki, syslog
 from tests import log_stores
@@ -271,3 +271,24 @@ def test_an_entry_of_the_journal_has_its_unit_and_cursor() -> None:
     )
     assert (told := journal.entry(of_systemd)) and told[0].source.unit == "etcd"
     assert journal.entry(b"-- No entries --\n") is None
+
+
+@pytest.mark.parametrize(("age", "more"), [(60, True), (0, False)], ids=["backlog", "fresh"])
+async def test_a_journal_backlog_is_sent_without_pausing(
+    age: int, more: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(spool, "BATCH", 4)
+    clock = FakeClock()
+    units = journal.Journal(["kubelet"], "", clock)
+    for text in ("one", "two"):
+        units._put(line(text)._replace(time=int((clock.now().timestamp() - age) * 1e9)), text)
+    server = log_stores.Loki()
+    store = loki.Loki(settings("loki", server.port), "w1")
+    files = spool.Spool(str(tmp_path / "pods"), str(tmp_path / "spool"))
+    sender = shipping.Shipper(store, files, units, str(tmp_path / "positions.json"), clock)
+    try:
+        assert (await sender.step(), units.cursor) == (more, "one")
+        assert (await sender.step(), units.cursor) == (False, "two")
+    finally:
+        await store.close()
+        server.close()
