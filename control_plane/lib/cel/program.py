@@ -75,10 +75,10 @@ class Program:
     @property
     def cost(self) -> CostEstimate:
         """The static estimate, made when first asked for."""
-        if self.cost_ is None:
-            assert self._estimate is not None
-            self.cost_ = self._estimate()
+        if estimate := self._estimate:  # Read once, because another thread may clear it.
+            self.cost_ = estimate()
             self._estimate = None
+        assert self.cost_ is not None
         return self.cost_
 
     @property
