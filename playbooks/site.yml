@@ -1,7 +1,7 @@
 ---
 # Makes every machine what the inventory says; the same playbook for the first time, a change and no change.
 # Nothing waits for another machine before the last play: services are started without waiting and find each other.
-# On a running cluster it runs several times, as a rollout: see kubeforge/operations/upgrade/changes.py.
+# On a running cluster it runs several times, as a rollout: see kubeforge/operations/upgrade/config_rollout.py.
 # The roles' variables are made by group_vars from what `kubeforge` has checked, and the project's tests hold them against
 # the roles' argument specs; doing that again in every run would be a quarter of its steps.
 

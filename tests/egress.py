@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 
 import yaml
 
-from kubeforge.stages.provision.local import archives, host, image, network, provider
+from kubeforge.stages.provision.local import apt_sources, host, image, network, provider
 
 _ALLOW, _REJECT = "30000", "30001"
 """Rule priorities: after the local table, before the main one."""
@@ -79,7 +79,7 @@ def _rule(family: str, action: str, priority: str, bridge: str, *rest: str) -> s
 
 
 def _mirror_addresses(release_name: str) -> set[str]:
-    urls = [proxy] if (proxy := image.apt_proxy()) else [one.uri for one in archives.sources(release_name)]
+    urls = [proxy] if (proxy := image.apt_proxy()) else [one.uri for one in apt_sources.sources(release_name)]
     hosts = {urlsplit(url).hostname for url in urls} - {None}
     return {str(found[4][0]) for name in hosts for found in socket.getaddrinfo(name, None, socket.AF_INET)}
 

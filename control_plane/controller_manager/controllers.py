@@ -48,9 +48,9 @@ from control_plane.controller_manager.service.mirroring import EndpointSliceMirr
 from control_plane.controller_manager.snapshot.controller import SnapshotController
 from control_plane.controller_manager.volume.attach_detach import AttachDetachController
 from control_plane.controller_manager.volume.binder import VolumeBinder
+from control_plane.controller_manager.volume.clone_node_selection import PlacementController
 from control_plane.controller_manager.volume.ephemeral import EphemeralVolumeController
 from control_plane.controller_manager.volume.expander import VolumeExpander
-from control_plane.controller_manager.volume.placement import PlacementController
 from control_plane.controller_manager.volume.protection import (
     AttributesClassProtectionController,
     ClaimProtectionController,

@@ -15,7 +15,7 @@ from control_plane.lib.s3 import bucket
 from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.inventory import model
-from kubeforge.operations.backup import check, contents, dependents, locations, record
+from kubeforge.operations.backup import check, contents, keyless_backups, locations, record
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.state import encryption
 from kubeforge.state import local as states
@@ -124,7 +124,7 @@ def backup(
     size = target.stat().st_size / 2**20
     common.console.print(f"Saved {size:.1f} MiB of {source} to {target}.", soft_wrap=True)
     if datastore.lacks_keys(state):
-        dependents.note(state, target)
+        keyless_backups.note(state, target)
         common.console.print(
             (
                 "It does not contain the encryption key of its Secrets. To restore it into a new "

@@ -12,7 +12,7 @@ from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.config import node_storage
 from kubeforge.inventory import clouds, hybrid, model
-from kubeforge.operations.backup import dependents
+from kubeforge.operations.backup import keyless_backups
 from kubeforge.operations.membership import stage as membership
 from kubeforge.progress import Reporter
 from kubeforge.stages.builtin_objects import cloud_cleanup, volume_losses
@@ -71,7 +71,7 @@ def down(
         kept: dict[str, int] | None = {}
         # etcd members on machines that are not deleted keep a snapshot.
         savers = [one.name for one in own if one in loaded.etcd] if state.super_kubeconfig.exists() else []
-        key = dependents.keep_key(state, common.now()) if _needs_key(loaded, state, savers) else None
+        key = keyless_backups.keep_key(state, common.now()) if _needs_key(loaded, state, savers) else None
         view.stage_started("down")
         try:
             if own and state.super_kubeconfig.exists():
@@ -107,7 +107,7 @@ def _needs_key(inventory: model.Inventory, state: states.ClusterState, savers: S
     """Return whether snapshots or backups that outlive the cluster need its encryption key."""
     if not state.encryption.exists():
         return False
-    return bool(savers or dependents.manual(state) or scheduled.lacks_keys(inventory.settings, state))
+    return bool(savers or keyless_backups.manual(state) or scheduled.lacks_keys(inventory.settings, state))
 
 
 def _remove_keyless_state(state: states.ClusterState) -> None:

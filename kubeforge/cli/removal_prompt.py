@@ -9,7 +9,7 @@ import typer
 from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.inventory import clouds, members, model
-from kubeforge.operations.membership import changes
+from kubeforge.operations.membership import removal_plan
 from kubeforge.stages.builtin_objects import drain, volume_losses
 from kubeforge.state import local as states
 
@@ -22,16 +22,16 @@ def confirm(inventory: model.Inventory, state: states.ClusterState, *, yes: bool
     Raises: errors.ConfigError if there is no terminal.
     """
     present = members.read(state)
-    found = changes.departures(inventory, present)
+    found = removal_plan.departures(inventory, present)
     replaced = clouds.replaced(inventory, state)
-    if not (found or replaced) or changes.problems(inventory, present):
+    if not (found or replaced) or removal_plan.problems(inventory, present):
         return  # the problems are reported later, with all others
     nodes = drain.nodes(state)
     left = [one.name for one in found.gone if one.roles == ("workers",) and nodes and one.name not in nodes]
     members.leave(state, left)
     lines = [f"{name} is replaced by a new machine: {why}" for name, why in replaced.items()]
     lines += [
-        f"{one.name} {changes.describe_removal(one, inventory)}"
+        f"{one.name} {removal_plan.describe_removal(one, inventory)}"
         for one in found.all
         if one.name not in left and one.name not in replaced
     ]

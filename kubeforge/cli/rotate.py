@@ -18,8 +18,8 @@ from kubeforge import errors, progress
 from kubeforge.cli import common
 from kubeforge.inventory import members, model
 from kubeforge.operations import rotation, users
-from kubeforge.operations.backup import dependents
-from kubeforge.operations.membership import changes
+from kubeforge.operations.backup import keyless_backups
+from kubeforge.operations.membership import removal_plan
 from kubeforge.stages import pipeline
 from kubeforge.stages.pki import custom_ca, desired, encryption
 from kubeforge.stages.pki import rotation as rings
@@ -62,8 +62,8 @@ def rotate(
     own = _load_custom_ca(what, certificate, key, loaded)
     common.require_converged(loaded, state)
     with common.working(loaded, state, "rotate") as held:
-        if leaving := changes.departures(loaded, members.read(state)).all:
-            problems = [f"{one.name} {changes.describe_removal(one, loaded)}" for one in leaving]
+        if leaving := removal_plan.departures(loaded, members.read(state)).all:
+            problems = [f"{one.name} {removal_plan.describe_removal(one, loaded)}" for one in leaving]
             raise errors.ConfigError(problems, hint="remove those machines first, with: kubeforge up")
         replaces_encryption_key = what in ("encryption", "all")
         if replaces_encryption_key:
@@ -86,7 +86,7 @@ def rotate(
             for ring in chosen:
                 ring.forget()
             if replaces_encryption_key:
-                dependents.forget(state)
+                keyless_backups.forget(state)
             pipeline.run(context, loaded)
             last.end()
             held.publish(loaded.settings.name, new=False)
@@ -98,7 +98,7 @@ def rotate(
 
 def _confirm_backups(inventory: model.Inventory, state: states.ClusterState, *, yes: bool) -> None:
     """Name the backups that need the old encryption key, and ask if there is a terminal."""
-    if not (backups := dependents.every(inventory, state)):
+    if not (backups := keyless_backups.every(inventory, state)):
         return
     common.show(
         [

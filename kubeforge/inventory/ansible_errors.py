@@ -15,7 +15,7 @@ from ansible.plugins.loader import inventory_loader
 
 from kubeforge import errors
 from kubeforge.config import decode
-from kubeforge.inventory import source, source_locations, text
+from kubeforge.inventory import source_locations, text, yaml_reader
 
 VAULT_HINT = (
     "supply the vault password with --vault-password-file, ANSIBLE_VAULT_PASSWORD_FILE or --ask-vault-pass"
@@ -57,7 +57,7 @@ def to_config_error(error: AnsibleError, where: source_locations.SourceLocations
 def _yaml_problems(file: Path) -> list[str]:
     """Return the errors that our own YAML reader finds in a file."""
     try:
-        document = source.read(file)
+        document = yaml_reader.read(file)
     except errors.ConfigError as error:
         return list(error.problems)
     if isinstance(document.value, dict) and "plugin" in document.value:
@@ -66,7 +66,7 @@ def _yaml_problems(file: Path) -> list[str]:
 
 
 def _shape_errors(
-    document: source.Document, kind: str, value: Any, keys: source_locations.Keys
+    document: yaml_reader.Document, kind: str, value: Any, keys: source_locations.Keys
 ) -> Iterator[str]:
     """Yield an error for each value that should be a mapping. `kind` is hosts, children or vars."""
     if isinstance(value, str | None):

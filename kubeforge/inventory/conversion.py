@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from kubeforge import errors
-from kubeforge.inventory import connection, kubespray, load, model, source, text
+from kubeforge.inventory import connection, kubespray, load, model, text, yaml_reader
 from kubeforge.inventory.importers import corefile, k0sctl, k3s_ansible, kubeadm
 from kubeforge.inventory.importers.result import NOT_COPIED, Imported, taint
 
@@ -24,7 +24,7 @@ def convert(kind: str, sources: model.Sources) -> Imported:
     path = sources.paths[0]
     if kind in _DOCUMENTS:
         importer, kinds = _DOCUMENTS[kind]
-        documents = source.read_all(Path(path))
+        documents = yaml_reader.read_all(Path(path))
         present = {str(one.get("kind")).lower() for one in documents if isinstance(one, dict)}
         if present.isdisjoint(map(str.lower, kinds)):
             raise errors.ConfigError(
@@ -50,7 +50,7 @@ def add_corefile(path: Path, result: Imported) -> None:
     except OSError as error:
         raise errors.ConfigError([f"{path}: cannot be read: {error.strerror}"]) from error
     if re.search(r'kind"?: "?ConfigMap', content):
-        for document in source.read_all(path):
+        for document in yaml_reader.read_all(path):
             for config_map in (document.get("items") if isinstance(document, dict) else None) or [document]:
                 corefile.add_config_map(config_map, result)
     else:

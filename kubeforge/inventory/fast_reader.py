@@ -17,7 +17,7 @@ from typing import Any
 import yaml
 
 from kubeforge import errors
-from kubeforge.inventory import kubespray, model, source, source_locations, text
+from kubeforge.inventory import kubespray, model, source_locations, text, yaml_reader
 
 _GROUP = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _HOST = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
@@ -158,7 +158,7 @@ def read(sources: model.Sources) -> PlainInventory | None:
         return None
     try:
         content = text.clean_yaml(text.decode(path.read_bytes(), str(path)))
-        return PlainInventory(path, source.construct(content, _check))
+        return PlainInventory(path, yaml_reader.construct(content, _check))
     except (_NotPlain, OSError, errors.ConfigError, yaml.YAMLError):
         return None
 

@@ -12,7 +12,7 @@ from collections.abc import Collection
 import msgspec
 
 from kubeforge import errors
-from kubeforge.inventory import hybrid, model, source
+from kubeforge.inventory import hybrid, model, yaml_reader
 from kubeforge.state import local as states
 
 ROLES = ("control_plane", "etcd", "workers")
@@ -72,7 +72,7 @@ def _of_last_run(state: states.ClusterState) -> tuple[Member, ...]:
     generated = state.ansible / "inventory.yml"
     if not generated.exists():
         return ()
-    everything = source.read(generated).value["all"]
+    everything = yaml_reader.read(generated).value["all"]
     groups = {name: set(group["hosts"]) for name, group in everything["children"].items()}
     return tuple(
         Member(

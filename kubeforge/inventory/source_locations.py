@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
 from kubeforge import errors
-from kubeforge.inventory import source, text
+from kubeforge.inventory import text, yaml_reader
 
 Keys = tuple[str, ...]
 SETTINGS = ("all", "vars", "kubeforge")
@@ -53,7 +53,7 @@ class SourceLocations:
         """Return `file:line: path` of a key right under a group."""
         for file in self._files:
             if file.is_file() and _is_yaml(file):
-                document = source.read(file)
+                document = yaml_reader.read(file)
                 for keys, line in document.lines.items():
                     if keys[-2:] == (group, key):
                         return f"{document.shown}:{line}: {'.'.join(keys)}"
@@ -83,7 +83,7 @@ class SourceLocations:
 
     def _in_yaml(self, file: Path, host: str, group: str) -> tuple[str, Keys] | None:
         try:
-            document = source.read(file)
+            document = yaml_reader.read(file)
         except errors.ConfigError:
             return None
         for keys, line in document.lines.items():

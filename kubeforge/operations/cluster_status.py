@@ -19,7 +19,7 @@ from kubeforge.inventory import members, model
 from kubeforge.operations import machine_status, users
 from kubeforge.operations.backup import locations, quorum
 from kubeforge.operations.backup import record as backups
-from kubeforge.operations.membership import changes
+from kubeforge.operations.membership import removal_plan
 from kubeforge.stages.addons import report
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.provision import stage as provisioning
@@ -81,7 +81,9 @@ def collect(inventory: model.Inventory, state: states.ClusterState, now: datetim
         api = FromApi(problem=f"is unavailable: {builtin_objects.reason(error)}")
     except api_errors.StatusError as error:
         api = FromApi(problem=f"returns an error: {error.message}")
-    differences = list(changes.differences(inventory, members.read(state), (node.name for node in api.nodes)))
+    differences = list(
+        removal_plan.differences(inventory, members.read(state), (node.name for node in api.nodes))
+    )
     if state.adoption.exists():
         differences.append("The adoption is open: run `kubeforge adopt` with --finish or --undo.")
     versions = {name: one.versions for name, one in found.items()}

@@ -20,9 +20,9 @@ from kubeforge.config import network_plugins
 from kubeforge.inventory import example_addresses, members, model
 from kubeforge.operations.images import push as images
 from kubeforge.operations.images import stage as archives
-from kubeforge.operations.membership import changes, lost_volumes
+from kubeforge.operations.membership import lost_volumes, removal_plan
 from kubeforge.operations.membership import stage as membership
-from kubeforge.operations.upgrade import changes as rollouts
+from kubeforge.operations.upgrade import config_rollout as rollouts
 from kubeforge.operations.upgrade import etcd, nodes, os_updates, software, upgrade
 from kubeforge.stages.addons import sources as addon_sources
 from kubeforge.stages.addons import stage as addon_stage
@@ -153,12 +153,12 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
             f"{', '.join(waiting)} yet, so verification stays off; run kubeforge up once more"
         )
     present = members.read(context.state)
-    if problems := changes.problems(outcome.inventory, present):
+    if problems := removal_plan.problems(outcome.inventory, present):
         raise errors.ConfigError(problems, hint="nothing was changed")
     fresh = {name for name, fact in found.items() if not ownership.is_ours(fact, own)}
     for warning in lost_volumes.warnings(outcome.inventory, context.state, fresh):
         context.reporter.note(f"warning: {warning}")
-    first, last = changes.order(outcome.inventory, present)
+    first, last = removal_plan.order(outcome.inventory, present)
     inventory = checks.with_second_addresses(outcome.inventory, found)
     outcome = _with(outcome, inventory=inventory, facts=found, departing=first, departing_last=last)
     pending = software.prepare(inventory, found, context.state, lambda text: context.reporter.step("", text))

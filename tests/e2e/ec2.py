@@ -19,7 +19,7 @@ import yaml
 
 from kubeforge.pulumi.aws import cluster as component
 from kubeforge.stages.provision import interface
-from kubeforge.stages.provision.local import archives, engine, host, image, keys, network, provider
+from kubeforge.stages.provision.local import apt_sources, engine, host, image, keys, network, provider
 from tests.component.kubeforge.cloud import conftest
 from tests.component.kubeforge.cloud.aws_cloud import AwsCloud
 from tests.component.kubeforge.cloud.aws_engine import Inputs, Made
@@ -103,7 +103,7 @@ def run_metal(key: Path) -> None:
     # What is public is in that network too, but nobody there answers for it.
     network.batch([f"route add {API} via {own.gateway}"], namespace=port.namespace)
     files = provider.machine_files("metal1", METAL, pair, keys.generate())
-    files |= provider.name_servers(archives.DEBIAN, provider.resolver())
+    files |= provider.name_servers(apt_sources.DEBIAN, provider.resolver())
     spec = interface.MachineSpec(name="metal1", address=METAL)
     engine.create(CLUSTER, spec, port, image.specify("full", "bookworm").name, engine.Owner("", ""), files)
     engine.start(CLUSTER, "metal1")
@@ -137,7 +137,7 @@ class Machines(AwsCloud):
         files = provider.machine_files(
             machine, address, keys.KeyPair(private=b"", public=""), keys.generate()
         )
-        files |= provider.name_servers(archives.DEBIAN, provider.resolver())
+        files |= provider.name_servers(apt_sources.DEBIAN, provider.resolver())
         files["/root/.ssh/authorized_keys"] = (0o600, b"")
         files["/etc/ssh/operator.pub"] = (0o644, found["KeyPairs"][0]["PublicKey"].encode())
         files["/etc/sudoers.d/cloud"] = (0o440, f"{component.SSH_USER} ALL=(ALL) NOPASSWD:ALL\n".encode())

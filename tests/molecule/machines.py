@@ -26,7 +26,7 @@ from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.preflight import facts
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.provision.local import archives
+from kubeforge.stages.provision.local import apt_sources
 from kubeforge.state import local as state
 
 
@@ -52,7 +52,7 @@ def create(inventory: model.Inventory, folder: state.ClusterState, target: Path)
     admin = certificate_files.client_pair(folder.super_kubeconfig.read_text())
     assert admin is not None
     state.write_atomic(target.parent.parent / "admin.pem", admin.certificate + admin.key)
-    release = archives.RELEASES[inventory.settings.local.release]
+    release = apt_sources.RELEASES[inventory.settings.local.release]
     python = wheels.Target(
         python=facts.PYTHONS[release.distribution.id, release.version], arch=wheels.own_arch()
     )

@@ -17,7 +17,6 @@ from control_plane.apiserver.admission.plugins import (
     certificates,
     event_rate_limit,
     image_policy,
-    internal,
     limit_ranger,
     namespace_lifecycle,
     networking,
@@ -31,6 +30,7 @@ from control_plane.apiserver.admission.plugins import (
     pod_toleration_restriction,
     pods,
     priority,
+    rbac_escalation,
     resource_quota,
     runtime_class,
     service_account,
@@ -261,6 +261,6 @@ def build_admission(
     chosen: list[plugin.Plugin] = [PLUGINS[name](parts) for name in chosen_plugins(options)]
     steps: list[plugin.Plugin] = [policies.parameters(parts.objects, versions, authorizer)]
     if authorizer.rbac is not None:
-        steps.append(internal.RBACEscalation(escalation.EscalationCheck(authorizer, authorizer.rbac)))
+        steps.append(rbac_escalation.RBACEscalation(escalation.EscalationCheck(authorizer, authorizer.rbac)))
     last = [p for p in chosen if p.name in _LAST]
     return chain.Chain([*(p for p in chosen if p not in last), *steps, *last])

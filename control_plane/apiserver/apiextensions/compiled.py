@@ -25,7 +25,7 @@ from control_plane.apiserver.apiextensions import (
     listtypes,
     pruning,
     schemas,
-    values,
+    value_validation,
 )
 
 #: Strings that look like numbers can match too, which only costs a traversal.
@@ -75,8 +75,8 @@ class Compiled:
         return status is not None and status.get("default") is not None
 
     @cached_property
-    def _check(self) -> values.Check:
-        return values.compile_root(self.schema)
+    def _check(self) -> value_validation.Check:
+        return value_validation.compile_root(self.schema)
 
     @cached_property
     def _lists(self) -> listtypes.Check | None:
@@ -182,7 +182,7 @@ class Compiled:
 
     def validate(self, obj: Object) -> list[FieldError]:
         found: list[FieldError] = []
-        self._check(obj, "", found, values.MISSING)
+        self._check(obj, "", found, value_validation.MISSING)
         return found
 
     def validate_update(self, new: Object, old: Object) -> list[FieldError]:

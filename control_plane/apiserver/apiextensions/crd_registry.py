@@ -14,7 +14,7 @@ from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver import budget
 from control_plane.apiserver.apiextensions import conditions, crd_info, schemas
-from control_plane.apiserver.apiextensions.values import quoted
+from control_plane.apiserver.apiextensions.value_validation import quoted
 from control_plane.apiserver.registry import deletion
 from control_plane.apiserver.registry.generic import GenericRegistry
 from control_plane.apiserver.registry.interface import (

@@ -11,7 +11,14 @@ import msgspec
 
 from control_plane.api.errors import FieldError, field_invalid
 from control_plane.api.meta import Object
-from control_plane.apiserver.apiextensions import defaulting, embedded, listtypes, pruning, schemas, values
+from control_plane.apiserver.apiextensions import (
+    defaulting,
+    embedded,
+    listtypes,
+    pruning,
+    schemas,
+    value_validation,
+)
 
 
 def validate(schema: Object, path: str, *, pruned: bool = True) -> Iterator[FieldError]:
@@ -49,7 +56,7 @@ def _validate_one(schema: Object, path: str, pruned: bool) -> Iterator[FieldErro
         for error in found:
             yield msgspec.structs.replace(error, field=f"{path}.{error.field.removeprefix('.')}")
         return
-    values.compile_root(schema)(default, path, found, values.MISSING)
+    value_validation.compile_root(schema)(default, path, found, value_validation.MISSING)
     # Messages use paths relative to the default value.
     found = [
         msgspec.structs.replace(error, message=_relative(error.message, error.field, path)) for error in found

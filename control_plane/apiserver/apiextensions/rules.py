@@ -19,7 +19,7 @@ import msgspec
 from control_plane.api import errors
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
-from control_plane.apiserver.apiextensions import fieldpaths, schemas, values
+from control_plane.apiserver.apiextensions import fieldpaths, schemas, value_validation
 from control_plane.apiserver.apiextensions.evaluation import TooCostly, forgiven
 from control_plane.lib.cel import errors as cel_errors
 from control_plane.lib.cel import limits, types
@@ -103,7 +103,9 @@ class RuleSet:
         """
         run = _Run(_INLINE_COST_LIMIT if quick else limits.RUNTIME_CEL_COST_BUDGET, quick)
         with contextlib.suppress(_Stop):
-            self._node.validate(run, new, old, path, values.MISSING if old is None else old, _changed)
+            self._node.validate(
+                run, new, old, path, value_validation.MISSING if old is None else old, _changed
+            )
         return run.found
 
 
@@ -165,16 +167,16 @@ class _Node:
         if isinstance(new, dict):
             self._validate_map(run, new, old, path, was, ancestors)
         elif isinstance(new, list) and self.item is not None:
-            before = values.correlated(new, old, self.keys)
-            inherited = ancestors if was is values.MISSING else partial(schemas.same, new, was)
+            before = value_validation.correlated(new, old, self.keys)
+            inherited = ancestors if was is value_validation.MISSING else partial(schemas.same, new, was)
             for index, inner in enumerate(new):
-                found = values.MISSING if before is None else before[index]
+                found = value_validation.MISSING if before is None else before[index]
                 self.item.validate(
                     run,
                     inner,
-                    None if found is values.MISSING else found,
+                    None if found is value_validation.MISSING else found,
                     f"{path}[{index}]",
-                    found if was is not values.MISSING else values.MISSING,
+                    found if was is not value_validation.MISSING else value_validation.MISSING,
                     inherited,
                 )
 
@@ -182,7 +184,7 @@ class _Node:
         self, run: _Run, new: Object, old: Any, path: str, was: Any, ancestors: _Unchanged
     ) -> None:
         before: Mapping[str, Any] = old if isinstance(old, dict) else {}
-        inherited: _Unchanged | None = ancestors if was is values.MISSING else None
+        inherited: _Unchanged | None = ancestors if was is value_validation.MISSING else None
         for name, inner in new.items():
             node = self.fields.get(name)
             if node is not None:
@@ -195,7 +197,12 @@ class _Node:
                 inherited = partial(schemas.same, new, was)
             known = isinstance(was, dict) and name in was
             node.validate(
-                run, inner, before.get(name), where, was[name] if known else values.MISSING, inherited
+                run,
+                inner,
+                before.get(name),
+                where,
+                was[name] if known else value_validation.MISSING,
+                inherited,
             )
 
     def _run(self, run: _Run, new: Any, old: Any, path: str, was: Any, ancestors: _Unchanged) -> None:
@@ -321,7 +328,7 @@ def _inner(schema: Object | None) -> _Node | None:
 
 
 def _ratchets(new: Any, was: Any, ancestors: _Unchanged) -> bool:
-    if was is not values.MISSING:
+    if was is not value_validation.MISSING:
         return schemas.same(new, was)
     return ancestors()
 

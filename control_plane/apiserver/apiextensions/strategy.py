@@ -14,7 +14,7 @@ from control_plane.api.meta import Object
 from control_plane.api.structured.values import go_plain, go_type
 from control_plane.apiserver.apiextensions.compiled import Compiled
 from control_plane.apiserver.apiextensions.crd_info import CrdInfo, ScalePaths, Version
-from control_plane.apiserver.apiextensions.values import quoted
+from control_plane.apiserver.apiextensions.value_validation import quoted
 from control_plane.apiserver.registry.strategy import Strategy
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Attributes

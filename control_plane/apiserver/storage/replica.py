@@ -22,7 +22,7 @@ import msgspec
 
 from control_plane.apiserver.storage import paging, value
 from control_plane.apiserver.storage.cache import ROOT, History, ResourceCache
-from control_plane.apiserver.storage.freshness import RevisionGate
+from control_plane.apiserver.storage.consistent_reads import RevisionGate
 from control_plane.apiserver.storage.interface import (
     Attributes,
     Backend,

@@ -16,7 +16,7 @@ from control_plane.api import errors
 from control_plane.api.meta import Object
 from control_plane.apiserver import budget
 from control_plane.apiserver.storage import compaction, paging, value
-from control_plane.apiserver.storage.freshness import Freshness
+from control_plane.apiserver.storage.consistent_reads import Freshness
 from control_plane.apiserver.storage.interface import (
     Attributes,
     Backend,

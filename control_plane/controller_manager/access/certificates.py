@@ -34,7 +34,7 @@ from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.client.rest import Unavailable
 from control_plane.component_base.flags import UsageError, read_file
-from control_plane.controller_manager.access import node_names
+from control_plane.controller_manager.access import serving_certificate_sans
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.lib.tls import certificates
 
@@ -210,7 +210,9 @@ class CsrApprover:
                 await self._approve(
                     csr, "Auto approving self kubelet client certificate after SubjectAccessReview."
                 )
-            elif not node_names.may_join(spec.get("username") or "", _node_of(request), await self._record()):
+            elif not serving_certificate_sans.may_join(
+                spec.get("username") or "", _node_of(request), await self._record()
+            ):
                 log.warning("CSR %s: the token of %s is not for this node", name, spec.get("username"))
             elif await self._may(spec, "nodeclient"):
                 await self._approve(
@@ -256,22 +258,22 @@ class CsrApprover:
         node = self._nodes.lister.get(_node_of(request))
         if node is None:
             return False
-        known = node_names.permitted(node, self._nodes.lister.list(), await self._record())
+        known = serving_certificate_sans.permitted(node, self._nodes.lister.list(), await self._record())
         names = _names(request)
         assert names is not None
         asked = {str(item) for item in names.get_values_for_type(x509.DNSName)}
         asked.update(str(item) for item in names.get_values_for_type(x509.IPAddress))
-        return {node_names.canonical(item) for item in asked} <= known
+        return {serving_certificate_sans.canonical(item) for item in asked} <= known
 
-    async def _record(self) -> node_names.Record:
+    async def _record(self) -> serving_certificate_sans.Record:
         try:
-            found = await self._client.get(CONFIG_MAPS, node_names.RECORD, "kube-system")
+            found = await self._client.get(CONFIG_MAPS, serving_certificate_sans.RECORD, "kube-system")
         except StatusError as error:
             # If the ConfigMap was never created, the permission to read it may be missing too.
             if error.code not in (403, 404):
                 raise
-            return node_names.Record()
-        return node_names.read(found)
+            return serving_certificate_sans.Record()
+        return serving_certificate_sans.read(found)
 
     async def _approve(self, csr: Object, message: str) -> None:
         now = format_time(self._clock.now())

@@ -22,7 +22,7 @@ from control_plane.component_base.kubelet_configuration import (
     read,
 )
 from control_plane.lib.duration import format_duration
-from control_plane.node.kubelet.runtime import pull_policy
+from control_plane.node.kubelet.runtime import credential_verification
 
 __all__ = ["API_VERSION", "X509", "KubeletConfiguration", "decode", "load", "to_object", "without_effect"]
 
@@ -100,7 +100,7 @@ def _check_allowlist(config: KubeletConfiguration, path: str) -> None:
         text = "imagePullCredentialsVerificationPolicy is not NeverVerifyAllowlistedImages"
         raise UsageError(f"{path}: can't set {name} if {text}")
     for pattern in allowed:
-        problem = pull_policy.problem(pattern)
+        problem = credential_verification.problem(pattern)
         if problem:
             raise UsageError(f"{path}: {name}: {pattern!r}: {problem}")
 

@@ -5,7 +5,12 @@ from __future__ import annotations
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet.cri import client as cri_client
 from control_plane.node.kubelet.options import Options
-from control_plane.node.kubelet.runtime import credential_providers, images, pull_policy, pull_records
+from control_plane.node.kubelet.runtime import (
+    credential_providers,
+    credential_verification,
+    images,
+    pull_records,
+)
 
 
 def build(
@@ -15,7 +20,7 @@ def build(
     accounts: credential_providers.Accounts | None,
 ) -> tuple[images.ImageManager, pull_records.PullRecords]:
     config = options.config
-    verifier = pull_policy.verifier(
+    verifier = credential_verification.verifier(
         config.image_pull_credentials_verification_policy, config.preloaded_images_verification_allowlist
     )
     records = pull_records.PullRecords(options.root_dir, clock, verifier)

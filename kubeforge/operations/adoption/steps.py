@@ -16,7 +16,7 @@ from kubeforge.inventory import members, model
 from kubeforge.operations.adoption import handover, inspection, objects, record, storage
 from kubeforge.operations.backup import contents
 from kubeforge.operations.backup import stage as datastore
-from kubeforge.operations.upgrade import changes, rollout
+from kubeforge.operations.upgrade import config_rollout, rollout
 from kubeforge.operations.upgrade.waves import Wave
 from kubeforge.stages import pipeline
 from kubeforge.stages.converge import stage as converge
@@ -123,7 +123,7 @@ class Adoption:
             self._context.held.publish(self._inventory.settings.name, new=False)
 
     def _play(self, tag: str, names: Sequence[str] = ()) -> None:
-        variables = {"kubeforge_api_server_port": changes.api_port(self._inventory)}
+        variables = {"kubeforge_api_server_port": config_rollout.api_port(self._inventory)}
         arguments = (
             "--tags",
             f"adopt_{tag}",

@@ -23,7 +23,7 @@ from kubeforge.inventory import members, model
 from kubeforge.operations import machine_status, users
 from kubeforge.operations.backup import record
 from kubeforge.operations.dashboard import alerts, pending, rows
-from kubeforge.operations.membership import changes
+from kubeforge.operations.membership import removal_plan
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.plan import stage as plan
 from kubeforge.stages.provision import stage as provisioning
@@ -236,7 +236,7 @@ class Cluster:
         nodes = [rows.node(one, on.get(name_of(one), ()), self._usage.get(name_of(one))) for one in found]
         names = [one["name"] for one in nodes]
         present = members.read(self._state)
-        differences = list(changes.differences(self._inventory, present, names)) if self._synced else []
+        differences = list(removal_plan.differences(self._inventory, present, names)) if self._synced else []
         certificates = [*self._certificates, *self._people]
         return {
             "revision": self.revision,

@@ -13,7 +13,7 @@ import paramiko
 
 from kubeforge import errors
 from kubeforge.inventory import members, model
-from kubeforge.operations.membership import changes, etcd
+from kubeforge.operations.membership import etcd, removal_plan
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.builtin_objects import drain, local_volume_cleanup
 from kubeforge.stages.converge import stage as converge
@@ -66,7 +66,7 @@ def remove_machines(
 
     Raises: errors.VerifyError if etcd would lose quorum or pods are not evicted within `timeout` seconds.
     """
-    holders = {member.name for member in changes.data_holders(members.read(state))}
+    holders = {member.name for member in removal_plan.data_holders(members.read(state))}
     if holders and holders <= {member.name for member in leaving}:
         raise errors.VerifyError(
             f"removing {', '.join(sorted(holders))} would lose all of the cluster's data",
@@ -76,7 +76,7 @@ def remove_machines(
     others = [member for member in leaving if member not in controllers]
     if sum("etcd" in member.roles for member in controllers) > 1:
         with _connect_to_remaining_member(inventory, state, leaving) as (client, asked):
-            controllers = changes.dead_first(controllers, etcd.members(client, asked))
+            controllers = removal_plan.dead_first(controllers, etcd.members(client, asked))
     provider = provisioning.provider(inventory, state)
     notes: list[str] = []
     for group in ([others] if others else []) + [[member] for member in controllers]:

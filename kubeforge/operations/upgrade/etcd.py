@@ -18,7 +18,7 @@ from kubeforge import progress
 from kubeforge.config import software
 from kubeforge.inventory import model
 from kubeforge.operations.backup import stage as datastore
-from kubeforge.operations.upgrade import changes, rollout, waves
+from kubeforge.operations.upgrade import config_rollout, rollout, waves
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.preflight import facts
@@ -101,7 +101,7 @@ def run(
     def play(playbook: str, step: Step, wave: waves.Wave) -> None:
         (name,) = wave.machines
         variables = {
-            "kubeforge_rollout": {"step": "apply", "api_port": changes.api_port(inventory)},
+            "kubeforge_rollout": {"step": "apply", "api_port": config_rollout.api_port(inventory)},
             "etcd_cluster_exists": True,
             "etcd_members": members,
             "etcd_release": msgspec.to_builtins(step.members[name]),
@@ -125,5 +125,5 @@ def run(
             functools.partial(play, PLAYBOOK, step),
             reporter.step,
             f"the upgrade to etcd {step.version}",
-            revert=functools.partial(play, changes.REVERT, step),
+            revert=functools.partial(play, config_rollout.REVERT, step),
         )

@@ -20,7 +20,7 @@ from kubeforge import errors, progress
 from kubeforge.config.watch import WatchSettings
 from kubeforge.inventory import clouds, hybrid, members, model, pool_sizes
 from kubeforge.operations import replacement
-from kubeforge.operations.membership import changes
+from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.membership import stage as membership
 from kubeforge.operations.watch import autoscaler, checkout, health, observations, pools
 from kubeforge.operations.watch.backoff import Backoff, MessageDeduplicator
@@ -189,7 +189,7 @@ class Watch:
         if (not lines and applied == _digest(inventory)) or not self._may("inventory"):
             return None
         present = members.read(state)
-        gone = changes.departures(inventory, present).gone
+        gone = removal_plan.departures(inventory, present).gone
         names = ", ".join(one.name for one in gone)
         refused = (
             f"{names}: most machines were removed from the inventory; if that is intended, run: kubeforge up"

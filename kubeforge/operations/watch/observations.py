@@ -15,7 +15,7 @@ from control_plane.lib.tls import certificate_files
 from kubeforge import errors
 from kubeforge.config import schema
 from kubeforge.inventory import clouds, hybrid, members, model
-from kubeforge.operations.membership import changes
+from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.upgrade import nodes as emptied
 from kubeforge.operations.watch import health
 from kubeforge.progress import Silent
@@ -124,8 +124,8 @@ def membership_differences(inventory: model.Inventory, state: states.ClusterStat
     """Describe the machines that must join, leave or rejoin the cluster."""
     present = members.read(state)
     lines = [
-        f"{one.name} {changes.describe_removal(one, inventory)}"
-        for one in changes.departures(inventory, present).all
+        f"{one.name} {removal_plan.describe_removal(one, inventory)}"
+        for one in removal_plan.departures(inventory, present).all
     ]
     lines += [f"{one.name} is new" for one in inventory.machines if one.name not in present]
     return lines

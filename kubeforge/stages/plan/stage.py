@@ -18,7 +18,7 @@ from kubeforge import errors
 from kubeforge.inventory import clouds, connection, members
 from kubeforge.inventory import model as inventories
 from kubeforge.operations.images import stage as images
-from kubeforge.operations.membership import changes
+from kubeforge.operations.membership import removal_plan as changes
 from kubeforge.operations.upgrade import software, upgrade
 from kubeforge.stages.addons import sources
 from kubeforge.stages.addons import stage as addons

@@ -25,7 +25,7 @@ from control_plane.apiserver.request import UserInfo
 from control_plane.component_base import delegated_auth
 from control_plane.component_base.front_proxy import FrontProxy
 from control_plane.controller_manager.access import certificates as csrs
-from control_plane.controller_manager.access import node_names
+from control_plane.controller_manager.access import serving_certificate_sans
 from control_plane.lib.tls import certificates
 from tests.unit.control_plane.apiserver.admission.chain_server import Server
 from tests.unit.control_plane.controller_manager.world import World
@@ -189,8 +189,8 @@ async def test_alternative_names_that_no_approver_reads_are_not_signed(tmp_path:
 )
 def test_a_node_cannot_claim_a_taken_name_in_another_spelling(address: str) -> None:
     node = {"metadata": {"name": "n1"}, "status": {"addresses": [{"address": address}]}}
-    record = node_names.Record(api=["api.example.com", "10.96.0.1"])
-    assert node_names.permitted(node, [node, {"metadata": {"name": "n2"}}], record) == {"n1"}
+    record = serving_certificate_sans.Record(api=["api.example.com", "10.96.0.1"])
+    assert serving_certificate_sans.permitted(node, [node, {"metadata": {"name": "n2"}}], record) == {"n1"}
 
 
 def test_an_aggregated_server_reads_the_same_identity() -> None:

@@ -13,7 +13,7 @@ from kubeforge import errors
 from kubeforge.cli import main
 from kubeforge.config import cloud, providers
 from kubeforge.inventory import clouds, connection, hybrid, load, members, model
-from kubeforge.operations.membership import changes
+from kubeforge.operations.membership import removal_plan
 from kubeforge.stages.converge import variables
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
@@ -296,9 +296,9 @@ def test_workers_of_ones_own_stand_beside_a_clouds_machines(tmp_path: Path) -> N
     # It leaves as any machine of one's own, and is never deleted; workers of pools are the provider's.
     members.join(state, inventory)
     moved = load.load(write(tmp_path, HYBRID, OWN.replace("192.0.2.1", "192.0.2.2")))
-    assert [one.name for one in changes.departures(moved, members.read(state)).changed] == ["w1"]
+    assert [one.name for one in removal_plan.departures(moved, members.read(state)).changed] == ["w1"]
     without = load.load(write(tmp_path, HYBRID.replace("count: 2", "count: 1")))
-    assert [one.name for one in changes.departures(without, members.read(state)).all] == ["w1"]
+    assert [one.name for one in removal_plan.departures(without, members.read(state)).all] == ["w1"]
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import yaml
 from control_plane.api import node_storage
 from kubeforge.cli import common, down, main, rotate
 from kubeforge.inventory import load
-from kubeforge.operations.backup import contents, dependents
+from kubeforge.operations.backup import contents, keyless_backups
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.membership import lost_volumes
 from kubeforge.stages.builtin_objects import volume_losses
@@ -85,7 +85,7 @@ def test_down_keeps_the_key_of_the_snapshot_that_it_saves(cluster, monkeypatch, 
 
 def test_rotation_names_the_backups_that_need_the_old_key(cluster, tmp_path, capsys):
     inventory, state = cluster
-    dependents.note(state, tmp_path / "monday.tar")
+    keyless_backups.note(state, tmp_path / "monday.tar")
     states.write_atomic(state.backups / "before-upgrade-1.db", "a backup without keys")
     rotate._confirm_backups(inventory, state, yes=True)
     printed = capsys.readouterr().out

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kubeforge import errors
-from kubeforge.inventory import load, source, text
+from kubeforge.inventory import load, text, yaml_reader
 
 YAML = """\
 # Zürich
@@ -86,7 +86,7 @@ def test_values_and_block_texts_keep_every_character() -> None:
 def test_what_cannot_be_meant_is_told_with_its_line(tmp_path: Path, content: bytes, expected: str) -> None:
     file = tmp_path / "i.yml"
     file.write_bytes(content)
-    for read in (source.read, source.read_all, load.load):
+    for read in (yaml_reader.read, yaml_reader.read_all, load.load):
         with pytest.raises(errors.ConfigError) as raised:
             read(file)
         assert expected in raised.value.message

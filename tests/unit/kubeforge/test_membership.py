@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from kubeforge.inventory import load, members, model
-from kubeforge.operations.membership import changes
+from kubeforge.operations.membership import removal_plan
 from kubeforge.stages.plan import stage as plan
 from kubeforge.state import local as states
 
@@ -59,7 +59,7 @@ def test_machines_that_left_the_inventory_or_changed_their_part_leave(
     tmp_path: Path, before: str, after: str, first: list[str], last: list[str]
 ) -> None:
     old = present(inventory(tmp_path, *before.split()))
-    found = changes.order(inventory(tmp_path, *after.split()), old)
+    found = removal_plan.order(inventory(tmp_path, *after.split()), old)
     assert (names(found[0]), names(found[1])) == (first, last)
 
 
@@ -69,14 +69,14 @@ def test_in_a_cloud_only_the_control_plane_leaves_before_others_are_changed(tmp_
     after = inventory(tmp_path, "c1", "w1")
     settings = msgspec.structs.replace(after.settings, provider="gcp")
     now = msgspec.structs.replace(after, settings=settings)
-    assert names(changes.departures(now, old).all) == ["c2", "c3"]
+    assert names(removal_plan.departures(now, old).all) == ["c2", "c3"]
 
 
 def test_a_worker_with_another_address_joins_anew_and_the_only_control_plane_stays(tmp_path: Path) -> None:
     old = present(inventory(tmp_path, "c1", "w1"))
     moved = inventory(tmp_path, "c1", "w1", addresses={"c1": 7, "w1": 8})
-    assert names(changes.departures(moved, old).changed) == ["w1"]
-    assert "its address changed from" in changes.describe_removal(old["w1"], moved)
+    assert names(removal_plan.departures(moved, old).changed) == ["w1"]
+    assert "its address changed from" in removal_plan.describe_removal(old["w1"], moved)
 
 
 @pytest.mark.parametrize(
@@ -97,13 +97,13 @@ def test_a_worker_with_another_address_joins_anew_and_the_only_control_plane_sta
 )
 def test_what_would_lose_data_is_refused(tmp_path: Path, before: str, after: str, problem: str) -> None:
     old = present(inventory(tmp_path, *before.split()))
-    assert problem in "\n".join(changes.problems(inventory(tmp_path, *after.split()), old))
+    assert problem in "\n".join(removal_plan.problems(inventory(tmp_path, *after.split()), old))
 
 
 def test_a_renamed_machine_is_told_apart_from_a_new_one(tmp_path: Path) -> None:
     old = present(inventory(tmp_path, "c1", "w1", addresses={"w1": 9}))
     renamed = inventory(tmp_path, "c1", "w2", addresses={"w2": 9})
-    (problem,) = changes.problems(renamed, old)
+    (problem,) = removal_plan.problems(renamed, old)
     assert problem.startswith("w2: its address belongs to w1") and problem.endswith("kubeforge remove w1")
 
 
@@ -121,8 +121,8 @@ def test_a_renamed_machine_is_told_apart_from_a_new_one(tmp_path: Path) -> None:
 def test_a_member_leaves_only_with_a_quorum_before_and_after(
     healthy: dict[str, int], name: str, problem: str
 ) -> None:
-    found = [changes.EtcdMember(id=one, name=one, healthy=bool(well)) for one, well in healthy.items()]
-    said = changes.quorum_problem(found, name)
+    found = [removal_plan.EtcdMember(id=one, name=one, healthy=bool(well)) for one, well in healthy.items()]
+    said = removal_plan.quorum_problem(found, name)
     assert problem in said and bool(problem) == bool(said)
 
 
@@ -130,9 +130,9 @@ def test_dead_members_leave_before_those_whose_votes_they_need(tmp_path: Path) -
     """With c3 dead, c2 could not leave first: c1 would have no quorum."""
     leaving = present(inventory(tmp_path, "c1", "c2", "c3"))
     del leaving["c1"]
-    found = [changes.EtcdMember(id=one, name=one, healthy=one != "c3") for one in ("c1", "c2", "c3")]
-    for member in changes.dead_first(leaving.values(), found):
-        assert not changes.quorum_problem(found, member.name)
+    found = [removal_plan.EtcdMember(id=one, name=one, healthy=one != "c3") for one in ("c1", "c2", "c3")]
+    for member in removal_plan.dead_first(leaving.values(), found):
+        assert not removal_plan.quorum_problem(found, member.name)
         found = [one for one in found if one.name != member.name]
     assert [one.name for one in found] == ["c1"]
 
@@ -156,6 +156,6 @@ def test_a_plan_tells_who_leaves(tmp_path: Path) -> None:
 
 def test_the_only_member_does_not_change_its_address_while_others_join(tmp_path: Path) -> None:
     old = present(inventory(tmp_path, "c1"))
-    assert not changes.problems(inventory(tmp_path, "c1", addresses={"c1": 7}), old)
+    assert not removal_plan.problems(inventory(tmp_path, "c1", addresses={"c1": 7}), old)
     grown = inventory(tmp_path, "c1", "c2", "c3", addresses={"c1": 7}, api={"vip": "192.0.2.9"})
-    assert "with the new address first" in changes.problems(grown, old)[0]
+    assert "with the new address first" in removal_plan.problems(grown, old)[0]

@@ -10,7 +10,7 @@ import pytest
 
 from kubeforge.config import cloud, layout, machines, schema
 from kubeforge.inventory import load, members, model, pool_sizes
-from kubeforge.operations.membership import changes
+from kubeforge.operations.membership import removal_plan
 from kubeforge.stages.converge import variables
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
@@ -53,7 +53,7 @@ def test_a_smaller_pool_keeps_the_lowest_numbers_and_a_larger_one_the_addresses(
     before = read(tmp_path)
     members.join(state_of(before), before)
     smaller = load.load(write(tmp_path, (POOL % "").replace("2", "1"), HOSTS))
-    assert [one.name for one in changes.departures(smaller, members.read(state_of(before))).gone] == [
+    assert [one.name for one in removal_plan.departures(smaller, members.read(state_of(before))).gone] == [
         "burst-2"
     ]
     larger = load.load(write(tmp_path, (POOL % "").replace("2", "3"), HOSTS))
@@ -66,7 +66,7 @@ def test_machines_of_another_size_are_replaced_by_new_ones(tmp_path: Path) -> No
     members.join(state_of(before), before)
     after = read(tmp_path, ', size: "cpu=1"')
     assert names(after) == ["burst-3", "burst-4"]
-    gone = changes.departures(after, members.read(state_of(after))).gone
+    gone = removal_plan.departures(after, members.read(state_of(after))).gone
     assert [one.name for one in gone] == ["burst-1", "burst-2"]
 
 

@@ -11,7 +11,7 @@ import pytest
 from kubeforge import errors, progress
 from kubeforge.inventory import clouds, load, members, model
 from kubeforge.operations import replacement
-from kubeforge.operations.membership import changes
+from kubeforge.operations.membership import removal_plan
 from kubeforge.stages import pipeline
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.provision.stacks import provider
@@ -55,8 +55,8 @@ class Pipeline:
         made._wait = lambda arguments, machine: None
         made.ensure(provisioning.specs(inventory), nothing)
         present = members.read(self.state)
-        assert changes.problems(inventory, present) == []
-        for member in changes.departures(inventory, present).all:
+        assert removal_plan.problems(inventory, present) == []
+        for member in removal_plan.departures(inventory, present).all:
             made.retire(nothing, [member.name])
             members.leave(self.state, [member.name])
         if self.fails_at == len(self.rounds) + 1:

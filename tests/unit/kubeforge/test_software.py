@@ -13,7 +13,7 @@ from kubeforge import errors
 from kubeforge.config import software
 from kubeforge.inventory import load
 from kubeforge.inventory import upstream as selection
-from kubeforge.operations.upgrade import changes, etcd
+from kubeforge.operations.upgrade import config_rollout, etcd
 from kubeforge.stages.software import downloads, installed, stage, switching
 from tests import releases
 
@@ -162,5 +162,5 @@ def test_only_a_switch_with_losses_or_skew_needs_confirmation(inventory):
 
 def test_nodes_go_first_to_an_older_version_and_last_to_a_newer_one(inventory):
     older, ours = inventory(upstream={"version": "1.34.3", "components": ["all"]}), inventory()
-    assert changes.order(older, ["cp1", "w1"], switch(older))[0].machines == ("w1",)
-    assert changes.order(ours, ["cp1", "w1"], switch(ours, "1.34.3"))[0].machines == ("cp1",)
+    assert config_rollout.order(older, ["cp1", "w1"], switch(older))[0].machines == ("w1",)
+    assert config_rollout.order(ours, ["cp1", "w1"], switch(ours, "1.34.3"))[0].machines == ("cp1",)

@@ -11,7 +11,7 @@ from control_plane.node.kubelet.assembly.node import Node
 from control_plane.node.kubelet.assembly.plugins import Plugins
 from control_plane.node.kubelet.assembly.storage import Storage
 from control_plane.node.kubelet.pods.manager import PodManager
-from control_plane.node.kubelet.pods.services import PodServices
+from control_plane.node.kubelet.pods.worker_dependencies import PodServices
 from control_plane.node.kubelet.probes.manager import ProbeManager
 from control_plane.node.kubelet.runtime import cgroups, translate
 from control_plane.node.kubelet.runtime.containers import ContainerRunner

@@ -14,7 +14,7 @@ from fractions import Fraction
 from control_plane.api import v1
 from control_plane.node.kubelet import cpuset, pod_util, resources
 from control_plane.node.kubelet.cpuset import CpuSet
-from control_plane.node.kubelet.managers import assignment
+from control_plane.node.kubelet.managers import cpu_selection
 from control_plane.node.kubelet.managers.errors import AllocationError, StateMismatch
 from control_plane.node.kubelet.managers.topology import Topology, masks
 from control_plane.node.kubelet.managers.topology_hints import Hint
@@ -63,7 +63,7 @@ class CpuManager:
             )
         try:
             self.reserved = reserved or self._take(machine.all, -int(-amount // 1))
-        except assignment.NotEnoughCpus as error:
+        except cpu_selection.NotEnoughCpus as error:
             raise ValueError(f"unable to reserve the required amount of CPUs: {error}") from error
         cores = machine.groups("core", machine.cpus)
         self._reserved_cores = frozenset(
@@ -160,7 +160,7 @@ class CpuManager:
                 aligned = self._machine.near(near, free)
                 cpus = self._take(aligned, min(count, len(aligned)))
             cpus |= self._take(free - cpus, count - len(cpus))
-        except assignment.NotEnoughCpus as error:
+        except cpu_selection.NotEnoughCpus as error:
             raise AllocationError(str(error)) from error
         self.shared -= cpus
         self.given.setdefault(uid, {})[name] = cpus
@@ -184,6 +184,6 @@ class CpuManager:
     def _take(self, free: CpuSet, count: int) -> CpuSet:
         if "distribute-cpus-across-numa" in self._options:
             group = self._machine.cpus_per_core if "full-pcpus-only" in self._options else 1
-            return assignment.spread(self._machine, free, count, group)
+            return cpu_selection.spread(self._machine, free, count, group)
         by_cache = "prefer-align-cpus-by-uncorecache" in self._options
-        return assignment.packed(self._machine, free, count, by_cache=by_cache)
+        return cpu_selection.packed(self._machine, free, count, by_cache=by_cache)

@@ -20,8 +20,8 @@ from control_plane.node.kubelet import metrics, pod_util
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.node import admission
 from control_plane.node.kubelet.pods.mirror import MirrorClient
-from control_plane.node.kubelet.pods.services import PodServices
 from control_plane.node.kubelet.pods.worker import PodWorker
+from control_plane.node.kubelet.pods.worker_dependencies import PodServices
 from control_plane.node.kubelet.pods.workers import PodWorkers
 from control_plane.node.kubelet.resource_claims.driver import ClaimError
 from control_plane.node.kubelet.runtime import cgroups

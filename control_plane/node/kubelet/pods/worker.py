@@ -20,7 +20,7 @@ from control_plane.client import rest
 from control_plane.node.kubelet import metrics, object_cache, pod_actions, pod_util
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.pods import allocation
-from control_plane.node.kubelet.pods.services import PodServices, SyncFailed
+from control_plane.node.kubelet.pods.worker_dependencies import PodServices, SyncFailed
 from control_plane.node.kubelet.resource_claims.driver import ClaimError
 from control_plane.node.kubelet.runtime import cgroups, containers, manager
 from control_plane.node.kubelet.status import facts, generate

@@ -25,7 +25,7 @@ from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
 from control_plane.node.kubelet.cri import client
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.runtime import keyring, pull_policy
+from control_plane.node.kubelet.runtime import credential_verification, keyring
 
 log = logging.getLogger(__name__)
 
@@ -121,7 +121,7 @@ class PullRecords:
     ``reference`` an ID.
     """
 
-    def __init__(self, root: str, clock: Clock, verify: pull_policy.Verify) -> None:
+    def __init__(self, root: str, clock: Clock, verify: credential_verification.Verify) -> None:
         self._pulling = os.path.join(root, "image_manager", "pulling")
         self._pulled = os.path.join(root, "image_manager", "pulled")
         self._clock = clock

@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 
 from kubeforge.stages.provision import interface
-from kubeforge.stages.provision.local import archives, command
+from kubeforge.stages.provision.local import apt_sources, command
 
 PACKAGES = {
     "podman": "podman",
@@ -40,7 +40,7 @@ KEYRING_RELEASE = "trixie"
 def missing_packages(found: frozenset[str], *, keyring: bool) -> tuple[str, ...]:
     """Return the packages to install, given the programs that were `found`."""
     lacking = [package for program, package in PACKAGES.items() if program not in found]
-    return (*lacking, *(() if keyring else (archives.DEBIAN.keyring_package,)))
+    return (*lacking, *(() if keyring else (apt_sources.DEBIAN.keyring_package,)))
 
 
 def prepare(progress: interface.Progress, release: str) -> None:
@@ -50,11 +50,11 @@ def prepare(progress: interface.Progress, release: str) -> None:
     """
     require_linux_root()
     found = frozenset(program for program in PACKAGES if shutil.which(program))
-    packages = missing_packages(found, keyring=archives.DEBIAN.keyring.exists())
+    packages = missing_packages(found, keyring=apt_sources.DEBIAN.keyring.exists())
     if packages:
         progress("", f"installing {' '.join(packages)}")
         install(packages)
-    distribution = archives.RELEASES[release].distribution
+    distribution = apt_sources.RELEASES[release].distribution
     if not distribution.keyring.exists():
         progress("", f"installing {distribution.keyring_package}")
         install_from_debian(distribution.keyring_package)
@@ -97,12 +97,12 @@ def install_from_debian(package: str) -> None:
 
     A temporary apt directory keeps the host's package sources unchanged.
     """
-    source = archives.sources(KEYRING_RELEASE)[0]
+    source = apt_sources.sources(KEYRING_RELEASE)[0]
     hint = f"check that this computer can reach {source.uri}"
     with tempfile.TemporaryDirectory(prefix="kubeforge-apt-") as folder:
         for name in ("lists/partial", "archives/partial"):
             (Path(folder) / name).mkdir(parents=True)
-        keyring = archives.DEBIAN.keyring
+        keyring = apt_sources.DEBIAN.keyring
         (Path(folder) / "sources.list").write_text(
             f"deb [signed-by={keyring}] {source.uri} {source.suite} main\n"
         )

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 
 from kubeforge.stages.provision import interface
-from kubeforge.stages.provision.local import archives, command
+from kubeforge.stages.provision.local import apt_sources, command
 
 REPOSITORY = "localhost/kubeforge-machine"
 BARE_PACKAGES = (
@@ -45,7 +45,7 @@ class ImageSpec(msgspec.Struct, frozen=True, kw_only=True):
     kind: str
     release: str
     packages: tuple[str, ...]
-    sources: tuple[archives.Source, ...]
+    sources: tuple[apt_sources.Source, ...]
     script: str
     proxy: str = ""
 
@@ -69,8 +69,8 @@ def specify(kind: str, release: str, *, root: Path = Path("/")) -> ImageSpec:
     return ImageSpec(
         kind=kind,
         release=release,
-        packages=KINDS[kind] + archives.RELEASES[release].packages,
-        sources=archives.sources(release, root),
+        packages=KINDS[kind] + apt_sources.RELEASES[release].packages,
+        sources=apt_sources.sources(release, root),
         script=script,
         proxy=apt_proxy(),
     )
@@ -86,7 +86,7 @@ def apt_proxy() -> str:
 
 def build_command(spec: ImageSpec, script: Path) -> list[str]:
     """Return the mmdebstrap call that writes the image's tar to its standard output."""
-    distribution = archives.RELEASES[spec.release].distribution
+    distribution = apt_sources.RELEASES[spec.release].distribution
     options = ["--mode=root", "--variant=minbase", "--format=tar", f"--keyring={distribution.keyring}"]
     options += [
         '--aptopt=Acquire::Languages "none"',
@@ -112,7 +112,7 @@ def ensure(spec: ImageSpec, progress: interface.Progress, log: Path) -> str:
     """
     if command.succeeds(["podman", "image", "exists", spec.name]):
         return spec.name
-    system = f"{archives.RELEASES[spec.release].distribution.title} {spec.release}"
+    system = f"{apt_sources.RELEASES[spec.release].distribution.title} {spec.release}"
     progress("", f"building the machine image ({spec.kind}, {system}; only once on this computer)")
     script = importlib.resources.files(__package__).joinpath("image", "customize.sh")
     log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

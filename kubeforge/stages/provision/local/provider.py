@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from kubeforge.stages.provision import interface
-from kubeforge.stages.provision.local import archives, cgroups, engine, host, image, keys, network
+from kubeforge.stages.provision.local import apt_sources, cgroups, engine, host, image, keys, network
 
 SSH_TIMEOUT = 60.0
 """Seconds that a machine may take to accept SSH. It usually takes two."""
@@ -72,7 +72,7 @@ class LocalProvider:
             network.connect(self.network, port)
             if not container:
                 files = machine_files(spec.name, port.address, operator, host_keys[spec.name])
-                files |= name_servers(archives.RELEASES[self.settings.release].distribution, resolver())
+                files |= name_servers(apt_sources.RELEASES[self.settings.release].distribution, resolver())
                 owner = engine.Owner(operator.public, str(self.folder.parent))
                 engine.create(self.cluster, spec, port, image_name, owner, files)
             engine.start(self.cluster, spec.name)
@@ -209,7 +209,7 @@ def machine_files(
     }
 
 
-def name_servers(distribution: archives.Distribution, resolver: bytes) -> dict[str, tuple[int, bytes]]:
+def name_servers(distribution: apt_sources.Distribution, resolver: bytes) -> dict[str, tuple[int, bytes]]:
     """Return the resolver configuration file that the distribution uses (path: mode, content)."""
     if not distribution.resolved:
         return {"/etc/resolv.conf": (0o644, resolver)}

@@ -15,7 +15,7 @@ from control_plane.apiserver.apiextensions import (
     jsonpath,
     listtypes,
     pruning,
-    values,
+    value_validation,
 )
 
 STRING = {"type": "string"}
@@ -126,9 +126,9 @@ def test_a_default_is_never_shared() -> None:
     assert other == {"a": {"b": []}}
 
 
-def check(schema: dict[str, Any], value: Any, old: Any = values.MISSING) -> list[str]:
+def check(schema: dict[str, Any], value: Any, old: Any = value_validation.MISSING) -> list[str]:
     found: list[FieldError] = []
-    values.compile_root(schema)(value, "", found, old)
+    value_validation.compile_root(schema)(value, "", found, old)
     return [str(error) for error in found]
 
 

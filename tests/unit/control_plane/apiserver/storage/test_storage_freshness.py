@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from control_plane.apiserver.storage.freshness import Freshness, RevisionGate
+from control_plane.apiserver.storage.consistent_reads import Freshness, RevisionGate
 from control_plane.apiserver.storage.interface import BackendUnavailable
 
 

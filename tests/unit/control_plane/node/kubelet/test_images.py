@@ -16,10 +16,10 @@ from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.cri.client import RuntimeCallError
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import (
+    credential_verification,
     image_volumes,
     images,
     keyring,
-    pull_policy,
     pull_records,
     translate,
 )
@@ -59,7 +59,7 @@ def make(tmp_path: Path) -> Make:
     def manager(
         registry: Registry, clock: FakeClock, policy: PullPolicy = "NeverVerifyPreloadedImages"
     ) -> images.ImageManager:
-        records = pull_records.PullRecords(str(tmp_path), clock, pull_policy.verifier(policy, ()))
+        records = pull_records.PullRecords(str(tmp_path), clock, credential_verification.verifier(policy, ()))
         logins = keyring.Keyring(lambda: keyring.read(registry.node_logins), registry.provided)
         return images.ImageManager(registry, clock, logins, records)  # type: ignore[arg-type]
 

@@ -11,7 +11,7 @@ import pytest
 
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.runtime import keyring, pull_policy, pull_records
+from control_plane.node.kubelet.runtime import credential_verification, keyring, pull_records
 
 IMAGE, ID = "registry.example/a:1", "sha256:1"
 LOGIN = keyring.RegistryCredentials(place="x", username="me", origin=keyring.Origin("Secret", "1", "n", "s"))
@@ -22,7 +22,7 @@ async def nothing() -> Sequence[keyring.RegistryCredentials]:
 
 
 def records(folder: Path, clock: FakeClock | None = None) -> pull_records.PullRecords:
-    verify = pull_policy.verifier("NeverVerifyPreloadedImages", ())
+    verify = credential_verification.verifier("NeverVerifyPreloadedImages", ())
     return pull_records.PullRecords(str(folder), clock or FakeClock(), verify)
 
 
@@ -102,7 +102,7 @@ async def test_records_go_with_their_images(tmp_path: Path) -> None:
     ],
 )
 def test_listed_images_need_no_login(pattern: str, listed: bool) -> None:
-    verify = pull_policy.verifier("NeverVerifyAllowlistedImages", [pattern])
+    verify = credential_verification.verifier("NeverVerifyAllowlistedImages", [pattern])
     assert verify(IMAGE, True) is not listed
     assert verify(IMAGE, False) is not listed
 
@@ -111,5 +111,5 @@ def test_listed_images_need_no_login(pattern: str, listed: bool) -> None:
     "pattern", ["", "*", "/*", "a.example/*/b", "a.example/b*", "a.example/b:1", "a.example/", " a.example/b"]
 )
 def test_a_pattern_that_would_match_nothing_is_refused(pattern: str) -> None:
-    assert pull_policy.problem(pattern)
-    assert not pull_policy.problem("a.example/b")
+    assert credential_verification.problem(pattern)
+    assert not credential_verification.problem("a.example/b")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.stages.provision.local import archives
+from kubeforge.stages.provision.local import apt_sources
 
 SIGNED = "Signed-By: /usr/share/keyrings/debian-archive-keyring.gpg\n"
 DEB822 = f"""\
@@ -44,16 +44,16 @@ def debian(tmp_path: Path) -> Path:
 
 def test_image_uses_the_mirror_of_the_computer_and_no_third_party(debian: Path) -> None:
     (debian / "etc/apt/sources.list.d/debian.sources").write_text(DEB822)
-    assert archives.host_sources("bookworm", debian) == (
-        archives.Source("http://mirror.example/debian", "bookworm"),
-        archives.Source("http://mirror.example/debian", "bookworm-updates"),
-        archives.Source("http://mirror.example/security", "bookworm-security"),
+    assert apt_sources.host_sources("bookworm", debian) == (
+        apt_sources.Source("http://mirror.example/debian", "bookworm"),
+        apt_sources.Source("http://mirror.example/debian", "bookworm-updates"),
+        apt_sources.Source("http://mirror.example/security", "bookworm-security"),
     )
 
 
 def test_another_release_uses_the_same_mirror(debian: Path) -> None:
     (debian / "etc/apt/sources.list.d/debian.sources").write_text(DEB822)
-    assert archives.Source("http://mirror.example/debian", "trixie") in archives.host_sources(
+    assert apt_sources.Source("http://mirror.example/debian", "trixie") in apt_sources.host_sources(
         "trixie", debian
     )
 
@@ -62,11 +62,13 @@ def test_another_release_uses_the_same_mirror(debian: Path) -> None:
     ("line", "expected"),
     [
         pytest.param(
-            "deb http://m/debian bookworm main", [archives.Source("http://m/debian", "bookworm")], id="plain"
+            "deb http://m/debian bookworm main",
+            [apt_sources.Source("http://m/debian", "bookworm")],
+            id="plain",
         ),
         pytest.param(
             "deb [arch=amd64 trusted=no] http://m/debian bookworm main # why",
-            [archives.Source("http://m/debian", "bookworm")],
+            [apt_sources.Source("http://m/debian", "bookworm")],
             id="options",
         ),
         pytest.param(
@@ -78,15 +80,15 @@ def test_another_release_uses_the_same_mirror(debian: Path) -> None:
         pytest.param("", [], id="empty"),
     ],
 )
-def test_one_line_sources(line: str, expected: list[archives.Source]) -> None:
-    assert archives.parse_one_line([line], archives.DEBIAN) == expected
+def test_one_line_sources(line: str, expected: list[apt_sources.Source]) -> None:
+    assert apt_sources.parse_one_line([line], apt_sources.DEBIAN) == expected
 
 
 def test_another_system_falls_back_to_the_public_archive(tmp_path: Path) -> None:
     (tmp_path / "etc/apt").mkdir(parents=True)
     (tmp_path / "etc/os-release").write_text("ID=ubuntu\nVERSION_CODENAME=noble\n")
     (tmp_path / "etc/apt/sources.list").write_text("deb http://archive.ubuntu.com/ubuntu noble main\n")
-    assert archives.host_sources("bookworm", tmp_path) == ()
+    assert apt_sources.host_sources("bookworm", tmp_path) == ()
 
 
 def test_a_computer_with_ubuntu_gives_its_mirror_to_ubuntu_machines(tmp_path: Path) -> None:
@@ -96,10 +98,10 @@ def test_a_computer_with_ubuntu_gives_its_mirror_to_ubuntu_machines(tmp_path: Pa
         "Types: deb\nURIs: http://mirror.example/ubuntu\nSuites: noble noble-backports\n"
         "Components: main universe\nSigned-By: /usr/share/keyrings/ubuntu-archive-keyring.gpg\n"
     )
-    assert archives.host_sources("jammy", tmp_path) == (
-        archives.Source("http://mirror.example/ubuntu", "jammy"),
+    assert apt_sources.host_sources("jammy", tmp_path) == (
+        apt_sources.Source("http://mirror.example/ubuntu", "jammy"),
     )
-    assert archives.host_sources("trixie", tmp_path) == ()
+    assert apt_sources.host_sources("trixie", tmp_path) == ()
 
 
 @pytest.mark.parametrize(
@@ -111,4 +113,4 @@ def test_a_computer_with_ubuntu_gives_its_mirror_to_ubuntu_machines(tmp_path: Pa
     ],
 )
 def test_public_archive_has_the_computers_machine_type(release: str, machine: str, archive: str) -> None:
-    assert archives.public_sources(release, machine)[0] == archives.Source(archive, release)
+    assert apt_sources.public_sources(release, machine)[0] == apt_sources.Source(archive, release)

@@ -11,7 +11,7 @@ import pytest
 from kubeforge.config import machines
 from kubeforge.stages.preflight import facts
 from kubeforge.stages.provision import interface
-from kubeforge.stages.provision.local import archives, image
+from kubeforge.stages.provision.local import apt_sources, image
 
 
 def test_name_follows_from_everything_the_image_is_made_from_but_the_proxy() -> None:
@@ -19,7 +19,7 @@ def test_name_follows_from_everything_the_image_is_made_from_but_the_proxy() -> 
         kind="full",
         release="bookworm",
         packages=("a",),
-        sources=archives.public_sources("bookworm", "x86_64"),
+        sources=apt_sources.public_sources("bookworm", "x86_64"),
         script="x",
     )
     changed = [
@@ -55,6 +55,6 @@ def test_ubuntu_is_made_of_its_own_archive_and_checked_by_its_own_keys(tmp_path:
 
 def test_every_release_that_may_be_named_is_known_and_supported() -> None:
     named = typing.get_args(typing.get_type_hints(machines.LocalSettings)["release"])
-    assert set(named) == set(archives.RELEASES)
-    for release in archives.RELEASES.values():
+    assert set(named) == set(apt_sources.RELEASES)
+    for release in apt_sources.RELEASES.values():
         assert (release.distribution.id, release.version) in facts.PYTHONS

@@ -12,7 +12,7 @@ import pytest
 import kubeforge.pulumi
 from kubeforge.stages import provision
 from kubeforge.stages.provision import interface
-from kubeforge.stages.provision.local import archives, engine, host, keys, network, provider
+from kubeforge.stages.provision.local import apt_sources, engine, host, keys, network, provider
 
 
 def settings(name: str) -> interface.ProvisionSettings:
@@ -75,8 +75,8 @@ def test_loopback_resolver_is_replaced_by_what_it_asks(tmp_path: Path) -> None:
 
 def test_name_servers_are_told_where_the_distribution_looks_for_them() -> None:
     given = b"# ours\nnameserver 192.0.2.1\nnameserver 192.0.2.2\nsearch example.org\noptions edns0\n"
-    assert provider.name_servers(archives.DEBIAN, given) == {"/etc/resolv.conf": (0o644, given)}
-    assert provider.name_servers(archives.UBUNTU, given) == {
+    assert provider.name_servers(apt_sources.DEBIAN, given) == {"/etc/resolv.conf": (0o644, given)}
+    assert provider.name_servers(apt_sources.UBUNTU, given) == {
         "/etc/systemd/resolved.conf.d/machine.conf": (
             0o644,
             b"[Resolve]\nDNS=192.0.2.1 192.0.2.2\nDomains=example.org\n",

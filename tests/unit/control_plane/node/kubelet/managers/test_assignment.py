@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from control_plane.node.kubelet import cpuset
-from control_plane.node.kubelet.managers import assignment
+from control_plane.node.kubelet.managers import cpu_selection
 from control_plane.node.kubelet.managers.topology import Topology
 from tests.unit.control_plane.node.kubelet.managers.machines import DUAL, LARGE, SINGLE
 
@@ -35,7 +35,7 @@ _BOTH = [
     ],
 )
 def test_processors_are_taken_close_together(machine: Topology, free: str, count: int, taken: str) -> None:
-    assert assignment.packed(machine, cpuset.parse(free), count) == cpuset.parse(taken)
+    assert cpu_selection.packed(machine, cpuset.parse(free), count) == cpuset.parse(taken)
 
 
 @pytest.mark.parametrize(
@@ -61,15 +61,15 @@ def test_processors_are_taken_close_together(machine: Topology, free: str, count
 def test_processors_are_spread_evenly(
     machine: Topology, free: str, count: int, group: int, taken: str
 ) -> None:
-    assert assignment.spread(machine, cpuset.parse(free), count, group) == cpuset.parse(taken)
+    assert cpu_selection.spread(machine, cpuset.parse(free), count, group) == cpuset.parse(taken)
 
 
 def test_behind_one_cache_if_that_can_be() -> None:
     free = cpuset.parse("8-39,48-79")
-    assert assignment.packed(LARGE, free, 6) == cpuset.parse("8-9,10,48-50")
-    assert assignment.packed(LARGE, free, 6, by_cache=True) == cpuset.parse("10-12,50-52")
+    assert cpu_selection.packed(LARGE, free, 6) == cpuset.parse("8-9,10,48-50")
+    assert cpu_selection.packed(LARGE, free, 6, by_cache=True) == cpuset.parse("10-12,50-52")
 
 
 def test_more_than_there_are_cannot_be_had() -> None:
-    with pytest.raises(assignment.NotEnoughCpus, match="requested=5, available=4"):
-        assignment.packed(SINGLE, cpuset.parse("0,2,4,6"), 5)
+    with pytest.raises(cpu_selection.NotEnoughCpus, match="requested=5, available=4"):
+        cpu_selection.packed(SINGLE, cpuset.parse("0,2,4,6"), 5)

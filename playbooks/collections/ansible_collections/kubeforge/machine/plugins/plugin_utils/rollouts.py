@@ -1,4 +1,4 @@
-"""The base of actions that take part in a rollout (`kubeforge.operations.upgrade.changes`).
+"""The base of actions that take part in a rollout (`kubeforge.operations.upgrade.config_rollout`).
 
 The variable `kubeforge_rollout` selects the `step`; without it, changes are applied directly.
 
