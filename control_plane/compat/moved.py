@@ -485,6 +485,10 @@ NAMES = {
         "Standing": "InstalledTable",
         "standing": "parse_installed",
     },
+    "control_plane.node.kube_proxy.services": {
+        "choose": "control_plane.node.kube_proxy.endpoint_selection.choose",
+        "by_policy": "control_plane.node.kube_proxy.endpoint_selection.by_policy",
+    },
     "control_plane.node.kube_proxy.stale_udp_flows": {"forget": "delete_stale"},
     "control_plane.node.kubelet.certificates.keys": {"KeyFault": "KeyGenerationError"},
     "control_plane.node.kubelet.certificates.requests": {"RequestRefused": "RequestDenied"},

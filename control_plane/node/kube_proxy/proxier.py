@@ -36,6 +36,7 @@ from control_plane.lib.clock import Clock
 from control_plane.node.kube_proxy import interfaces, limits, metrics, service_routes, stale_udp_flows
 from control_plane.node.kube_proxy.address_conflicts import FrontendOwners
 from control_plane.node.kube_proxy.config import IPTABLES, IPVS, NFTABLES, Settings
+from control_plane.node.kube_proxy.endpoint_selection import choose
 from control_plane.node.kube_proxy.iptables.rules import IptablesRules
 from control_plane.node.kube_proxy.ipvs.rules import IpvsRules
 from control_plane.node.kube_proxy.mode import Entry, Node, Rules
@@ -46,7 +47,6 @@ from control_plane.node.kube_proxy.services import (
     SERVICE_NAME,
     ServicePort,
     addresses,
-    choose,
     service_ports,
     slice_endpoints,
     slices_by_port,

@@ -14,9 +14,10 @@ from typing import Final
 
 import msgspec
 
+from control_plane.node.kube_proxy.endpoint_selection import by_policy
 from control_plane.node.kube_proxy.iptables import chains
 from control_plane.node.kube_proxy.mode import Entry, Node, allowed_sources
-from control_plane.node.kube_proxy.services import Backends, Endpoint, ServicePort, by_policy
+from control_plane.node.kube_proxy.services import Backends, Endpoint, ServicePort
 
 #: Rules by table and chain. None marks an existing chain with unknown rules.
 Tables = Mapping[str, Mapping[str, tuple[str, ...] | None]]

@@ -16,9 +16,10 @@ from typing import Final
 import msgspec
 
 from control_plane.component_base import nftables
+from control_plane.node.kube_proxy.endpoint_selection import by_policy
 from control_plane.node.kube_proxy.mode import Entry, Node, allowed_sources
 from control_plane.node.kube_proxy.nftables.table import TABLE
-from control_plane.node.kube_proxy.services import Backends, Endpoint, ServicePort, by_policy
+from control_plane.node.kube_proxy.services import Backends, Endpoint, ServicePort
 
 _FEW: Final = 32
 

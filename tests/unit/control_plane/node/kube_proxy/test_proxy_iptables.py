@@ -10,10 +10,11 @@ from typing import Any
 
 import pytest
 
+from control_plane.node.kube_proxy.endpoint_selection import choose
 from control_plane.node.kube_proxy.iptables import chains, ruleset
 from control_plane.node.kube_proxy.iptables.installed_rules import parse_installed
 from control_plane.node.kube_proxy.mode import Node
-from control_plane.node.kube_proxy.services import Endpoint, choose, service_ports
+from control_plane.node.kube_proxy.services import Endpoint, service_ports
 
 
 def service(name: str, ip: str, ingress: str = "", port: dict[str, Any] | None = None, **spec: Any) -> Any:

@@ -10,12 +10,13 @@ import pytest
 from control_plane.component_base import subprocesses
 from control_plane.component_base.flags import UsageError
 from control_plane.node.kube_proxy.config import IpvsSettings
+from control_plane.node.kube_proxy.endpoint_selection import choose
 from control_plane.node.kube_proxy.ipvs import kernel, servers
 from control_plane.node.kube_proxy.ipvs.ruleset import Compiler, Part
 from control_plane.node.kube_proxy.ipvs.servers import Balancing, DesiredServer, InstalledServer, RealServer
 from control_plane.node.kube_proxy.ipvs.table import base_table
 from control_plane.node.kube_proxy.mode import Node
-from control_plane.node.kube_proxy.services import Endpoint, choose, service_ports
+from control_plane.node.kube_proxy.services import Endpoint, service_ports
 
 WEB = ("tcp", "10.96.0.1", 80)
 DNS = ("udp", "10.96.0.1", 53)

@@ -6,16 +6,11 @@ from typing import Any
 
 import pytest
 
+from control_plane.node.kube_proxy.endpoint_selection import choose
 from control_plane.node.kube_proxy.mode import Node
 from control_plane.node.kube_proxy.nftables import ruleset as rules
 from control_plane.node.kube_proxy.nftables import table
-from control_plane.node.kube_proxy.services import (
-    Endpoint,
-    choose,
-    service_ports,
-    slice_endpoints,
-    without_local,
-)
+from control_plane.node.kube_proxy.services import Endpoint, service_ports, slice_endpoints, without_local
 
 
 def service(name: str = "web", **spec: Any) -> dict[str, Any]:
