@@ -6,17 +6,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from kubeforge.config import (
-    addons,
-    bgp,
-    cloud,
-    kubelets,
-    machines,
-    metal,
-    registries,
-    runtimes,
-    schema,
-)
+from kubeforge.config import addons, bgp, cloud, kubelets, local_machines, metal, registries, runtimes, schema
 from kubeforge.inventory import validate
 
 _COMPONENTS = ", ".join(f"`{name}`" for name in validate.COMPONENTS)
@@ -587,7 +577,7 @@ SECTIONS = (
             "taints": "Node taints: `[{key: dedicated, value: gpu, effect: NoSchedule}]`.",
             "kubelet": _KUBELET,
         },
-        machines.LocalPool,
+        local_machines.LocalPool,
     ),
     Section(
         "Virtual machines on libvirt",

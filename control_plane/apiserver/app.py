@@ -25,7 +25,15 @@ from control_plane.apiserver.apiextensions import extensions, serving
 from control_plane.apiserver.authentication import factory as authentication
 from control_plane.apiserver.authorization import factory as authorization
 from control_plane.apiserver.bootstrap import hooks, storage_migration
-from control_plane.apiserver.endpoints import health, resources, router, table, versions, watch, watch_metrics
+from control_plane.apiserver.endpoints import (
+    admission_conversion,
+    health,
+    resources,
+    router,
+    table,
+    watch,
+    watch_metrics,
+)
 from control_plane.apiserver.endpoints.connect import connector as connect
 from control_plane.apiserver.endpoints.connect import kubelet
 from control_plane.apiserver.filters import chain, impersonation
@@ -36,10 +44,10 @@ from control_plane.apiserver.registry import manifests as registry_manifests
 from control_plane.apiserver.registry import registries
 from control_plane.apiserver.registry.validation import security
 from control_plane.apiserver.server import (
+    configured_filters,
     debug,
     listener,
     options,
-    overload_protection,
     server,
     server_metrics,
     tls,
@@ -144,7 +152,7 @@ class ApiServer:
             ),
             self.store,
             self.authorizer,
-            versions.Versions(self.registries.catalog),
+            admission_conversion.Versions(self.registries.catalog),
             self.services,
             self.admission_folders,
             find_kind=self.registries.catalog.for_kind,
@@ -167,7 +175,7 @@ class ApiServer:
             self.store,
             self.registries,
         )
-        self.guards = overload_protection.ConfiguredFilters(
+        self.guards = configured_filters.ConfiguredFilters(
             settings, self.store, self.registries.catalog, worker.usage if worker else None
         )
         self.checks = self._health_checks()

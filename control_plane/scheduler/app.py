@@ -19,7 +19,7 @@ from control_plane.lib.clock import Clock, RealClock
 from control_plane.scheduler import configz
 from control_plane.scheduler.config import Settings, render_config, settings_of
 from control_plane.scheduler.extenders import Extenders
-from control_plane.scheduler.pod_resources import PodResources
+from control_plane.scheduler.resource_metrics import PodResources
 
 log = logging.getLogger(__name__)
 

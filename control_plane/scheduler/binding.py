@@ -19,7 +19,6 @@ from control_plane.client.rest import Unavailable
 from control_plane.lib.clock import Clock
 from control_plane.scheduler import preemption
 from control_plane.scheduler.custom_plugins import PluginError
-from control_plane.scheduler.decisions import Decider, Decision
 from control_plane.scheduler.devices.binder import DeviceBinder, DevicesNotBound
 from control_plane.scheduler.devices.claims import LEFT_OVER, NOT_HERE
 from control_plane.scheduler.extenders import ExtenderError, Extenders
@@ -31,6 +30,7 @@ from control_plane.scheduler.plugins import ProfileSettings
 from control_plane.scheduler.pod_info import PodInfo
 from control_plane.scheduler.pod_writer import SCHEDULER_ERROR, UNSCHEDULABLE, PodWriter
 from control_plane.scheduler.queue import Queued, SchedulingQueue
+from control_plane.scheduler.scheduling_cycle import Decider, Decision
 from control_plane.scheduler.volume_binder import VolumeBinder, VolumesNotBound
 
 log = logging.getLogger(__name__)

@@ -18,7 +18,6 @@ from control_plane.component_base.flag_tables.kube_scheduler import FLAG_SET
 from control_plane.component_base.flags import UsageError, Values
 from control_plane.lib.duration import parse_duration
 from control_plane.scheduler import custom_plugins
-from control_plane.scheduler.arguments import KINDS, Arguments
 from control_plane.scheduler.config_schema import (
     ClientConnection,
     KubeSchedulerConfiguration,
@@ -29,6 +28,7 @@ from control_plane.scheduler.config_schema import (
     problems,
 )
 from control_plane.scheduler.extenders import ExtenderConfig
+from control_plane.scheduler.plugin_arguments import KINDS, Arguments
 from control_plane.scheduler.plugins import (
     ABSENT,
     FILTERS,

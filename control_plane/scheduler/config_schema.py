@@ -13,8 +13,8 @@ from typing import Any, Final
 import msgspec
 
 from control_plane.lib.duration import parse_duration
-from control_plane.scheduler.arguments import Strict
 from control_plane.scheduler.extenders import ExtenderConfig
+from control_plane.scheduler.plugin_arguments import Strict
 
 DEFAULT_NAME: Final = "default-scheduler"
 

@@ -14,8 +14,8 @@ from control_plane.api.meta import Object
 from control_plane.component_base.flags import Values
 from control_plane.lib.duration import format_duration, parse_duration
 from control_plane.scheduler import config
-from control_plane.scheduler.arguments import KINDS, Arguments
 from control_plane.scheduler.config_schema import Plugin, PluginSet, Profile
+from control_plane.scheduler.plugin_arguments import KINDS, Arguments
 from control_plane.scheduler.plugins import GANGS
 
 #: The default plugins, in upstream's order.

@@ -17,7 +17,7 @@ from control_plane.api import v1
 from control_plane.api.meta import Object, controller_of
 from control_plane.api.resources import REPLICA_SETS, REPLICATION_CONTROLLERS, SERVICES, STATEFUL_SETS
 from control_plane.client.informer import Informer, SharedInformerFactory
-from control_plane.scheduler.arguments import PodTopologySpreadArgs, SpreadConstraint
+from control_plane.scheduler.plugin_arguments import PodTopologySpreadArgs, SpreadConstraint
 from control_plane.scheduler.pod_info import PodInfo, Spread, spread_of
 
 SYSTEM = (

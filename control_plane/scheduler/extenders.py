@@ -20,7 +20,7 @@ from control_plane.api.meta import Object, name_of
 from control_plane.client.config import ClientConfig
 from control_plane.client.rest import Client, Unavailable
 from control_plane.lib.duration import parse_duration
-from control_plane.scheduler.arguments import Strict
+from control_plane.scheduler.plugin_arguments import Strict
 from control_plane.scheduler.pod_info import PodInfo, slim_pod
 
 log = logging.getLogger(__name__)

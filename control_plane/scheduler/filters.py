@@ -17,7 +17,6 @@ import numpy as np
 from control_plane.api import v1
 from control_plane.scheduler import node_matching as nodes
 from control_plane.scheduler import volume_filters
-from control_plane.scheduler.arguments import Arguments
 from control_plane.scheduler.custom_plugins import PluginError
 from control_plane.scheduler.devices.claims import Devices, FatalReason
 from control_plane.scheduler.node_table import (
@@ -32,6 +31,7 @@ from control_plane.scheduler.node_table import (
     declared_features,
     in_namespace,
 )
+from control_plane.scheduler.plugin_arguments import Arguments
 from control_plane.scheduler.pod_info import PodInfo, Spread, Term
 from control_plane.scheduler.queue import EXTENDER
 from control_plane.scheduler.requests import Resources

@@ -20,7 +20,6 @@ from control_plane.lib.clock import Clock
 from control_plane.scheduler import preemption
 from control_plane.scheduler.binding import Binder
 from control_plane.scheduler.custom_plugins import PluginError
-from control_plane.scheduler.decisions import Decider, Decision
 from control_plane.scheduler.devices.allocator import AllocationFailed
 from control_plane.scheduler.extenders import ExtenderError
 from control_plane.scheduler.filters import FilterResult
@@ -29,6 +28,7 @@ from control_plane.scheduler.metrics import ALGORITHM
 from control_plane.scheduler.pod_info import PodInfo
 from control_plane.scheduler.pod_writer import SCHEDULER_ERROR
 from control_plane.scheduler.queue import EXTENDER, Queued
+from control_plane.scheduler.scheduling_cycle import Decider, Decision
 
 log = logging.getLogger(__name__)
 

@@ -19,7 +19,6 @@ import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, format_time, get_condition, key_of
 from control_plane.client.informer import Informer
-from control_plane.scheduler.decisions import Decision
 from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.pod_info import PodInfo
 from control_plane.scheduler.pod_writer import SCHEDULER_ERROR, UNSCHEDULABLE
@@ -32,6 +31,7 @@ from control_plane.scheduler.preemption import (
     violating_pdbs,
 )
 from control_plane.scheduler.queue import Queued, SchedulingQueue
+from control_plane.scheduler.scheduling_cycle import Decision
 
 TOO_FEW: Final = "waiting for minCount pods from a gang to be scheduled"
 _SCHEDULED: Final = "PodGroupInitiallyScheduled"

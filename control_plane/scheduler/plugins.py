@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import msgspec
 
-from control_plane.scheduler.arguments import Arguments
 from control_plane.scheduler.custom_plugins import CustomPlugin
+from control_plane.scheduler.plugin_arguments import Arguments
 
 #: Filters of the default profile, in upstream's order.
 FILTERS = (

@@ -12,9 +12,9 @@ from functools import cache
 import numpy as np
 from numpy.typing import NDArray
 
-from control_plane.scheduler.arguments import CPU_AND_MEMORY, ResourceSpec, Shape
 from control_plane.scheduler.filters import View
 from control_plane.scheduler.node_table import Ints, Mask
+from control_plane.scheduler.plugin_arguments import CPU_AND_MEMORY, ResourceSpec, Shape
 from control_plane.scheduler.pod_info import PodInfo
 
 MAX = 100

@@ -1,7 +1,7 @@
 """The main scheduling loop and the informer event handlers that feed it.
 
-The loop pops a pod, chooses a node with ``decisions.py`` and assumes the pod there. Bindings, evictions and
-status updates (``binding.py``) run in background tasks.
+The loop pops a pod, chooses a node with ``scheduling_cycle.py`` and assumes the pod there. Bindings,
+evictions and status updates (``binding.py``) run in background tasks.
 
 Source: k8s.io/kubernetes/pkg/scheduler (schedule_one.go, eventhandlers.go).
 """
@@ -40,7 +40,6 @@ from control_plane.client.rest import Client
 from control_plane.lib.clock import Clock
 from control_plane.scheduler import preemption
 from control_plane.scheduler.binding import Binder
-from control_plane.scheduler.decisions import Decider
 from control_plane.scheduler.default_spread import DefaultSpread
 from control_plane.scheduler.devices.binder import DeviceBinder
 from control_plane.scheduler.extenders import Extenders, keep_full_pod
@@ -54,6 +53,7 @@ from control_plane.scheduler.plugins import ProfileSettings
 from control_plane.scheduler.pod_info import PodInfo, nominated_node_of, parse, slim_pod
 from control_plane.scheduler.pod_writer import PodWriter
 from control_plane.scheduler.queue import SchedulingQueue
+from control_plane.scheduler.scheduling_cycle import Decider
 from control_plane.scheduler.volume_binder import VolumeBinder
 
 #: The number of decisions after which the loop yields to other tasks.

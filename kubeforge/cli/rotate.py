@@ -21,12 +21,16 @@ from kubeforge.operations import rotation, users
 from kubeforge.operations.backup import keyless_backups
 from kubeforge.operations.membership import removal_plan
 from kubeforge.stages import pipeline
-from kubeforge.stages.pki import custom_ca, desired, encryption
+from kubeforge.stages.pki import custom_ca, desired_certificates, encryption
 from kubeforge.stages.pki import rotation as rings
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
 
-AUTHORITIES: dict[str, desired.Ca] = {"ca": "ca", "etcd-ca": "etcd/ca", "front-proxy-ca": "front-proxy-ca"}
+AUTHORITIES: dict[str, desired_certificates.Ca] = {
+    "ca": "ca",
+    "etcd-ca": "etcd/ca",
+    "front-proxy-ca": "front-proxy-ca",
+}
 WHAT = (*AUTHORITIES, "service-accounts", "encryption", "all")
 Answer = TypeVar("Answer")
 
@@ -160,9 +164,9 @@ def _rotations(
 ) -> list[rings.Rotation]:
     settings = inventory.settings.pki
 
-    def make(path: desired.Ca) -> certificates.Authority:
+    def make(path: desired_certificates.Ca) -> certificates.Authority:
         return own or certificates.make_authority(
-            desired.AUTHORITIES[path], settings.algorithm, settings.ca_lifetime, common.now()
+            desired_certificates.AUTHORITIES[path], settings.algorithm, settings.ca_lifetime, common.now()
         )
 
     found: dict[str, rings.Rotation] = {
@@ -198,7 +202,7 @@ def _renew_one(
             rotation.renew_kubelets(reached, state, ring.new(), common.now(), view.step)
         forget = functools.partial(rotation.distrust_ca, path=ring.path, old=ring.old())
         asyncio.run(_with_api(inventory, state, forget))
-        told = f"The CA {desired.AUTHORITIES[ring.path]} was rotated."
+        told = f"The CA {desired_certificates.AUTHORITIES[ring.path]} was rotated."
         return f"{told} Copies of the old admin.conf no longer work." if ring.path == "ca" else told
     if isinstance(ring, rings.ServiceAccountKeyRotation):
         asyncio.run(_with_api(inventory, state, rotation.renew_token_secrets))

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from control_plane.api import address_ranges
-from kubeforge.config import families, machines
+from kubeforge.config import families, local_machines
 
 USER = "kubeforge"
 """The account that cloud-init creates, with sudo and without a password."""
@@ -35,7 +35,7 @@ class LibvirtSettings(msgspec.Struct, frozen=True, kw_only=True):
     gateway: families.Address | None = None
     dns_servers: tuple[str, ...] = ()
     sizes: Sizes = Sizes()
-    pools: tuple[machines.LocalPool, ...] = ()
+    pools: tuple[local_machines.LocalPool, ...] = ()
     pool_addresses: str = ""
 
     @property
@@ -50,21 +50,21 @@ class LibvirtSettings(msgspec.Struct, frozen=True, kw_only=True):
         """
         return address_ranges.parse_all([self.pool_addresses])[0]
 
-    def size(self, groups: Sequence[str], pool_size: str = "") -> machines.Size:
+    def size(self, groups: Sequence[str], pool_size: str = "") -> local_machines.Size:
         """Return a VM's complete size. In several groups, it gets the largest amount of each resource."""
         found = [
             parse_size(f"{getattr(Sizes(), group)},{getattr(self.sizes, group)},{pool_size}")
             for group in groups
         ]
-        return machines.Size(*map(max, zip(*map(msgspec.structs.astuple, found), strict=True)))
+        return local_machines.Size(*map(max, zip(*map(msgspec.structs.astuple, found), strict=True)))
 
 
-def parse_size(text: str) -> machines.Size:
+def parse_size(text: str) -> local_machines.Size:
     """Read `cpu=2,memory=4Gi,disk=30Gi`.
 
     Raises: ValueError.
     """
-    size = machines.parse_size(text, has_disk=True)
+    size = local_machines.parse_size(text, has_disk=True)
     if size.cpu is not None and not size.cpu.is_integer():
         raise ValueError(f"a VM cannot have {size.cpu} CPUs; use a whole number")
     return size

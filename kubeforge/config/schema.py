@@ -19,8 +19,8 @@ from kubeforge.config import (
     gateway,
     http_proxy,
     images,
+    local_machines,
     logs,
-    machines,
     metal,
     monitoring,
     pki,
@@ -51,7 +51,7 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
         str, msgspec.Meta(pattern=DNS_LABEL, description="lowercase letters, digits and dashes")
     ] = "kubeforge"
     provider: Provider = "none"
-    local: machines.LocalSettings = machines.LocalSettings()
+    local: local_machines.LocalSettings = local_machines.LocalSettings()
     libvirt: vms.LibvirtSettings = vms.LibvirtSettings()
     cloud: clouds.CloudSettings = clouds.CloudSettings()
     kubernetes_version: str = "1.37.0"
@@ -105,6 +105,6 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
         return self.provider in ("local", "libvirt")
 
     @property
-    def hosted(self) -> machines.LocalSettings | vms.LibvirtSettings:
+    def hosted(self) -> local_machines.LocalSettings | vms.LibvirtSettings:
         """The settings with the network and the pools of such machines."""
         return self.libvirt if self.provider == "libvirt" else self.local

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from kubeforge import errors
-from kubeforge.config import cloud, kubelets, layout, providers, schema
+from kubeforge.config import cloud, cloud_layout, kubelets, providers, schema
 from kubeforge.inventory import bastion, model
 from kubeforge.state import local as states
 
@@ -89,8 +89,8 @@ def replaced(inventory: model.Inventory, state: states.ClusterState) -> dict[str
     outputs = read_outputs(state) if is_cloud(inventory.settings) else None
     if outputs is None:
         return {}
-    asked = layout.with_zones(inventory.settings.cloud, outputs.zones)
-    return layout.replaced(inventory.settings.provider, asked, outputs.machines)
+    asked = cloud_layout.with_zones(inventory.settings.cloud, outputs.zones)
+    return cloud_layout.replaced(inventory.settings.provider, asked, outputs.machines)
 
 
 def _outputs_of_stack(state: states.ClusterState) -> cloud.CloudOutputs | None:
@@ -117,7 +117,7 @@ def planned(
     """
     present = outputs.machines if outputs else ()
     own = {pool.name: pool.kubelet for pool in settings.cloud.pools}
-    asked = layout.with_zones(settings.cloud, outputs.zones) if outputs else settings.cloud
+    asked = cloud_layout.with_zones(settings.cloud, outputs.zones) if outputs else settings.cloud
     return tuple(
         model.Machine(
             name=one.name,
@@ -127,7 +127,7 @@ def planned(
             taints=one.taints if one.taints else None,
             kubelet=own.get(one.pool, kubelets.KubeletSettings()),
         )
-        for one in layout.machines(settings.provider, asked, present)
+        for one in cloud_layout.machines(settings.provider, asked, present)
         if one.group != "bastion"
     )
 
@@ -153,7 +153,7 @@ def complete(
     balancers = [one.public_address for one in outputs.machines if one.group == "load_balancer"]
     names = dict.fromkeys((*api.extra_sans, *balancers))
     api = msgspec.structs.replace(api, host=api.host or outputs.api_host, extra_sans=tuple(names))
-    asked = layout.with_zones(inventory.settings.cloud, outputs.zones)
+    asked = cloud_layout.with_zones(inventory.settings.cloud, outputs.zones)
     settings = msgspec.structs.replace(inventory.settings, api=api, cloud=asked)
     return msgspec.structs.replace(inventory, settings=settings, machines=machines)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kubeforge.config import kubelets, machines
+from kubeforge.config import kubelets, local_machines
 from kubeforge.inventory import model, pool_sizes, source_locations
 
 _FLAGS = {
@@ -27,7 +27,7 @@ def problems(inventory: model.Inventory) -> Iterator[tuple[source_locations.Keys
     for place, size, settings in _all(inventory):
         if settings == kubelets.KubeletSettings():
             continue
-        reserved = machines.reserved(size) if inventory.settings.provider == "local" else {}
+        reserved = local_machines.reserved(size) if inventory.settings.provider == "local" else {}
         for keys, text in kubelets.problems(settings, reserved):
             yield (*place, "kubelet", *keys), text
         for flag, name in _FLAGS.items():
@@ -42,7 +42,7 @@ def _all(inventory: model.Inventory) -> Iterator[tuple[source_locations.Keys, st
     seen = []
     for number, pool in enumerate(pool_sizes.pools(inventory.settings), start=1):
         seen.append(pool.kubelet)
-        size = pool.size if isinstance(pool, machines.LocalPool) else ""
+        size = pool.size if isinstance(pool, local_machines.LocalPool) else ""
         yield (*source_locations.SETTINGS, provider, "pools", str(number)), size, pool.kubelet
     for machine in inventory.machines:
         if machine.kubelet not in seen:

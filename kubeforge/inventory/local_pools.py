@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator, Mapping, Sequence
 
-from kubeforge.config import families, machines, schema
+from kubeforge.config import families, local_machines, schema
 from kubeforge.inventory import clouds, members, model
 
 
@@ -42,7 +42,9 @@ def planned(
     return tuple(found)
 
 
-def _names(pool: machines.LocalPool, named: set[str], present: Mapping[str, members.Member]) -> list[str]:
+def _names(
+    pool: local_machines.LocalPool, named: set[str], present: Mapping[str, members.Member]
+) -> list[str]:
     taken = {
         int(number): member
         for name, member in present.items()

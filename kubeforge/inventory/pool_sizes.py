@@ -11,10 +11,10 @@ from typing import TypeVar
 import msgspec
 
 from kubeforge import errors
-from kubeforge.config import cloud, machines, schema
+from kubeforge.config import cloud, local_machines, schema
 from kubeforge.state import local as states
 
-Pool = TypeVar("Pool", cloud.NodePool, machines.LocalPool)
+Pool = TypeVar("Pool", cloud.NodePool, local_machines.LocalPool)
 
 
 class PoolSize(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,7 +50,7 @@ def write(state: states.ClusterState, notes: Notes) -> None:
     states.write_atomic(state.pools, msgspec.json.format(text) + b"\n")
 
 
-def pools(settings: schema.ClusterSettings) -> Sequence[cloud.NodePool | machines.LocalPool]:
+def pools(settings: schema.ClusterSettings) -> Sequence[cloud.NodePool | local_machines.LocalPool]:
     """The pools of the cluster's provider."""
     if settings.is_hosted:
         return settings.hosted.pools
@@ -79,7 +79,7 @@ def _scaled(pool: Pool, notes: Notes) -> Pool:
     return msgspec.structs.replace(pool, count=count, without=without)
 
 
-def _size(pool: cloud.NodePool | machines.LocalPool, note: PoolSize) -> tuple[int, tuple[str, ...]]:
+def _size(pool: cloud.NodePool | local_machines.LocalPool, note: PoolSize) -> tuple[int, tuple[str, ...]]:
     count = note.count if note.asked == pool.count else pool.count
     if pool.max is not None:
         count = min(count, pool.max)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
-from kubeforge.config import cloud, decode, layout, libvirt, machines, providers, schema
+from kubeforge.config import cloud, cloud_layout, decode, libvirt, local_machines, providers, schema
 from kubeforge.config.providers import interface
 
 CLOUD_NAME = 20
@@ -105,7 +105,7 @@ def _cloud_dns(settings: schema.ClusterSettings) -> Found:
 def _cloud_pools(settings: schema.ClusterSettings) -> Found:
     cloud = settings.cloud
     yield from _pools(cloud.pools, _setting("cloud", "pools"))
-    zones = layout.zones(settings.provider, cloud)
+    zones = cloud_layout.zones(settings.provider, cloud)
     for zone in cloud.control_plane.zones:
         if zone not in zones:
             yield (
@@ -134,7 +134,7 @@ def _local_pools(settings: schema.ClusterSettings) -> Found:
             settings.libvirt.pool_range()
         except ValueError as error:
             yield _setting("libvirt", "pool_addresses"), str(error)
-    parse_size = libvirt.parse_size if settings.provider == "libvirt" else machines.parse_size
+    parse_size = libvirt.parse_size if settings.provider == "libvirt" else local_machines.parse_size
     for number, pool in enumerate(settings.hosted.pools, start=1):
         try:
             parse_size(pool.size)
@@ -142,7 +142,7 @@ def _local_pools(settings: schema.ClusterSettings) -> Found:
             yield _setting(settings.provider, "pools", str(number), "size"), f"pool {pool.name}: {error}"
 
 
-def _pools(pools: Sequence[cloud.NodePool | machines.LocalPool], place: tuple[str, ...]) -> Found:
+def _pools(pools: Sequence[cloud.NodePool | local_machines.LocalPool], place: tuple[str, ...]) -> Found:
     seen: set[str] = set()
     for number, pool in enumerate(pools, start=1):
         here = (*place, str(number))
@@ -179,7 +179,9 @@ def _cloud_network(settings: schema.ClusterSettings) -> Found:
         yield _setting("cloud", *key.split(".")), text
     try:
         if not cloud.existing.given:
-            layout.subnets(cloud.network, len(layout.zones(settings.provider, cloud)), public=True)
+            cloud_layout.subnets(
+                cloud.network, len(cloud_layout.zones(settings.provider, cloud)), public=True
+            )
     except ValueError as error:
         yield _setting("cloud", "network"), str(error)
     if settings.network.mode != "vxlan":

@@ -23,7 +23,7 @@ from control_plane.lib.tls import certificates
 from kubeforge import errors
 from kubeforge.inventory import model
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.preflight import kubelets
+from kubeforge.stages.preflight import kubelet_certificates
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.state import local as states
 from kubeforge.state.remote import machines
@@ -139,7 +139,7 @@ def renew_kubelets(
         left = [
             (one, text)
             for one, fact, text in zip(waiting, found, said, strict=True)
-            if not kubelets.are_signed_by(fact, authority, now)
+            if not kubelet_certificates.are_signed_by(fact, authority, now)
         ]
         if not left:
             return

@@ -23,7 +23,7 @@ from kubeforge.operations.images import stage as archives
 from kubeforge.operations.membership import lost_volumes, removal_plan
 from kubeforge.operations.membership import stage as membership
 from kubeforge.operations.upgrade import config_rollout as rollouts
-from kubeforge.operations.upgrade import etcd, nodes, os_updates, software, upgrade
+from kubeforge.operations.upgrade import draining, etcd, os_updates, software, upgrade
 from kubeforge.stages.addons import sources as addon_sources
 from kubeforge.stages.addons import stage as addon_stage
 from kubeforge.stages.addons import webhooks
@@ -35,7 +35,7 @@ from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.converge import ansible, backups
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.pki import stage as pki
-from kubeforge.stages.preflight import checks, facts, immutable_settings, kubelets, ownership
+from kubeforge.stages.preflight import checks, facts, immutable_settings, kubelet_certificates, ownership
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
@@ -147,7 +147,9 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
     found = preflight.run(outcome.inventory, context.state.known_hosts, context.reporter.step, own)
     told = next((fact.identity.cluster for fact in found.values() if fact.identity), None)
     identity.ensure(context.state, outcome.inventory.settings.name, context.now, told)
-    if waiting := kubelets.enable_verification(outcome.inventory, found, context.state, context.now):
+    if waiting := kubelet_certificates.enable_verification(
+        outcome.inventory, found, context.state, context.now
+    ):
         context.reporter.note(
             "warning: the API servers cannot verify the kubelet certificates of "
             f"{', '.join(waiting)} yet, so verification stays off; run kubeforge up once more"
@@ -205,7 +207,7 @@ def make_pki(context: Context, outcome: Outcome) -> Outcome:
     if context.state.is_new:
         states.write_atomic(context.state.unborn, "")
     renewals.import_renewed(outcome.inventory, context.state, context.now)
-    joining = kubelets.joining(outcome.inventory, outcome.facts, context.state, context.now)
+    joining = kubelet_certificates.joining(outcome.inventory, outcome.facts, context.state, context.now)
     result = pki.run(outcome.inventory, context.state, context.now, joining=joining)
     for warning in result.warnings:
         context.reporter.note(f"warning: {warning}")
@@ -333,7 +335,7 @@ def apply_builtin_objects(context: Context, outcome: Outcome) -> Outcome:
     token = outcome.pki.bootstrap_token if outcome.pki else ""
     changed = builtin_objects.run(outcome.inventory, context.state, token, context.reporter.step)
     pki.remove_bootstrap_token(context.state)
-    if emptied := nodes.uncordon_drained(context.state):
+    if emptied := draining.uncordon_drained(context.state):
         context.reporter.note(f"uncordoned after a failed run: {', '.join(emptied)}")
     extended = addon_stage.has_records(context.state)
     return _with(outcome, addons=(*outcome.addons, *changed), extended=extended)

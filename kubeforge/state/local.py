@@ -126,7 +126,7 @@ class ClusterState:
 
     @property
     def verify_kubelets(self) -> Path:
-        """Exists once API servers verify kubelets; see `kubeforge.stages.preflight.kubelets`."""
+        """Exists once API servers verify kubelets; see `kubeforge.stages.preflight.kubelet_certificates`."""
         return self.root / "verify-kubelets"
 
     @property

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from control_plane.apiserver.authentication import certificates
+from control_plane.apiserver.authentication import chain_verification
 from control_plane.apiserver.authentication.interface import PeerCertificate
 
 _NOW = datetime(2027, 1, 1, tzinfo=UTC)
@@ -41,11 +41,11 @@ def _issue(subject: str, issuer: str) -> x509.Certificate:
 
 
 @functools.cache
-def _trusted() -> certificates.CertificateAuthorities:
+def _trusted() -> chain_verification.CertificateAuthorities:
     with tempfile.NamedTemporaryFile() as file:
         file.write(_issue(_ROOT, _ROOT).public_bytes(serialization.Encoding.PEM))
         file.flush()
-        return certificates.CertificateAuthorities(file.name, _NOW.timestamp)
+        return chain_verification.CertificateAuthorities(file.name, _NOW.timestamp)
 
 
 @functools.cache

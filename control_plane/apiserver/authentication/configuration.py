@@ -334,7 +334,7 @@ def domain_prefixed_path(key: str) -> Iterator[str]:
 
 
 def _compiles(text: str, at: str, variable: str, *, boolean: bool = False) -> Iterator[str]:
-    from control_plane.apiserver.authentication import claims
+    from control_plane.apiserver.authentication import cel_expressions as claims
     from control_plane.lib.cel.errors import CompileError
 
     try:
@@ -349,6 +349,6 @@ def _compiles(text: str, at: str, variable: str, *, boolean: bool = False) -> It
 def _uses(text: str, claim: str) -> bool:
     if not text:
         return False
-    from control_plane.apiserver.authentication import claims
+    from control_plane.apiserver.authentication import cel_expressions as claims
 
     return claims.selects(text, claim)

@@ -15,12 +15,12 @@ import msgspec
 
 from control_plane.apiserver.authentication import (
     bootstrap_token,
-    certificates,
+    chain_verification,
     interface,
-    issuer,
-    keys,
     request_header,
     service_account,
+    service_account_issuer,
+    service_account_keys,
     token_cache,
     union,
     x509,
@@ -103,7 +103,7 @@ def build_authenticator(
     if options.requestheader_client_ca_file:
         authenticators.append(
             request_header.RequestHeaderAuthenticator(
-                certificates.CertificateAuthorities(options.requestheader_client_ca_file, now),
+                chain_verification.CertificateAuthorities(options.requestheader_client_ca_file, now),
                 request_header.RequestHeaders(
                     allowed_names=options.requestheader_allowed_names,
                     username=_lower(options.requestheader_username_headers),
@@ -114,13 +114,13 @@ def build_authenticator(
             )
         )
     if options.client_ca_file:
-        authorities = certificates.CertificateAuthorities(options.client_ca_file, now)
+        authorities = chain_verification.CertificateAuthorities(options.client_ca_file, now)
         authenticators.append(x509.ClientCertificateAuthenticator(authorities, now))
     if options.verification_key_files and options.service_account_issuers:
         tokens.append(
             service_account.ServiceAccountAuthenticator(
                 options.service_account_issuers,
-                keys.load_verification_keys(options.verification_key_files),
+                service_account_keys.load_verification_keys(options.verification_key_files),
                 store,
                 lookup=options.service_account_lookup,
                 api_audiences=options.audiences,
@@ -137,7 +137,7 @@ def build_authenticator(
     if options.enable_user_token_auth:
         from control_plane.apiserver.authentication import user_token
 
-        signers = keys.load_verification_keys(options.verification_key_files)
+        signers = service_account_keys.load_verification_keys(options.verification_key_files)
         tokens.append(AudienceAgnostic(user_token.UserTokenAuthenticator(signers, store, now), audiences))
     # This comes after service accounts, because earlier authenticators also receive all later ones' tokens.
     jwt, anonymous = _jwt(options)
@@ -264,16 +264,16 @@ def _cached(
 
 def build_token_issuer(
     options: AuthenticationOptions, store: Store, *, now: Callable[[], float] = time.time
-) -> issuer.TokenIssuer | None:
+) -> service_account_issuer.TokenIssuer | None:
     """Builds the service account token issuer, or returns None without a signing key.
 
     Raises: OSError, ValueError.
     """
     if not options.service_account_signing_key_file or not options.service_account_issuers:
         return None
-    return issuer.TokenIssuer(
+    return service_account_issuer.TokenIssuer(
         options.service_account_issuers[0],
-        keys.load_signing_key(options.service_account_signing_key_file),
+        service_account_keys.load_signing_key(options.service_account_signing_key_file),
         store,
         api_audiences=options.audiences,
         max_expiration=int(options.service_account_max_token_expiration.total_seconds()),
@@ -282,14 +282,14 @@ def build_token_issuer(
     )
 
 
-def build_issuer_discovery(options: AuthenticationOptions) -> issuer.IssuerDiscovery | None:
+def build_issuer_discovery(options: AuthenticationOptions) -> service_account_issuer.IssuerDiscovery | None:
     """Builds the OIDC discovery documents, or returns None unless the issuer is an HTTPS URL."""
     issuers = options.service_account_issuers
     if not issuers or not issuers[0].startswith("https://") or not options.verification_key_files:
         return None
     jwks_uri = options.service_account_jwks_uri or issuers[0].rstrip("/") + "/openid/v1/jwks"
-    verification_keys = keys.load_verification_keys(options.verification_key_files)
-    return issuer.IssuerDiscovery.build(issuers[0], jwks_uri, verification_keys)
+    verification_keys = service_account_keys.load_verification_keys(options.verification_key_files)
+    return service_account_issuer.IssuerDiscovery.build(issuers[0], jwks_uri, verification_keys)
 
 
 def _lower(names: tuple[str, ...]) -> tuple[str, ...]:

@@ -12,7 +12,7 @@ from typing import Any
 
 from control_plane.api import errors
 from control_plane.apiserver import request
-from control_plane.apiserver.authentication import configuration, fetch, interface
+from control_plane.apiserver.authentication import configuration, interface, provider_requests
 from control_plane.apiserver.authentication.openid_provider import (
     ALGORITHMS,
     Claims,
@@ -40,7 +40,9 @@ class OidcAuthenticator:
     ) -> None:
         issuer = settings.issuer
         self._algorithms = tuple(algorithms)
-        self._fetcher = fetch.Fetcher(credentials.tls_context(issuer.certificate_authority.encode()))
+        self._fetcher = provider_requests.Fetcher(
+            credentials.tls_context(issuer.certificate_authority.encode())
+        )
         self._now = now
         self._settings = settings
         self._provider = self._make_provider(issuer.url, issuer.discovery_url)
@@ -72,7 +74,7 @@ class OidcAuthenticator:
         texts = (mappings.username.expression, mappings.groups.expression, mappings.uid.expression)
         if not (any(texts) or mappings.extra or claim_rules or settings.user_validation_rules):
             return
-        from control_plane.apiserver.authentication import claims
+        from control_plane.apiserver.authentication import cel_expressions as claims
 
         def made(text: str, what: str) -> claims.Expression | None:
             return claims.Expression(text, claims.compile_claims(text), what) if text else None
@@ -151,7 +153,7 @@ class OidcAuthenticator:
         for rule in self._claim_rules:
             rule.check("claim validation expression", claims=claims)
         if self._user_rules:
-            from control_plane.apiserver.authentication.claims import show_user
+            from control_plane.apiserver.authentication.cel_expressions import show_user
 
             for rule in self._user_rules:
                 rule.check("user info validation rule", user=show_user(user))
@@ -221,7 +223,7 @@ class OidcAuthenticator:
         if source.get("endpoint"):
             try:
                 claims[claim] = await self._resolve(claim, source)
-            except (fetch.FetchError, InvalidToken) as error:
+            except (provider_requests.FetchError, InvalidToken) as error:
                 raise ValueError(f"{trouble}while getting distributed claim {claim!r}: {error}") from error
 
     async def _resolve(self, claim: str, source: Mapping[str, Any]) -> Any:

@@ -22,7 +22,7 @@ from jwt import PyJWS, PyJWTError
 from jwt.algorithms import ECAlgorithm, RSAAlgorithm
 from prometheus_client import Gauge, Histogram
 
-from control_plane.apiserver.authentication import fetch
+from control_plane.apiserver.authentication import provider_requests
 from control_plane.component_base import config_reload_metrics
 
 log = logging.getLogger(__name__)
@@ -73,7 +73,7 @@ class Provider:
     def __init__(
         self,
         issuer: str,
-        fetcher: fetch.Fetcher,
+        fetcher: provider_requests.Fetcher,
         algorithms: Sequence[str],
         audiences: Sequence[str],
         *,
@@ -118,13 +118,13 @@ class Provider:
                 answer = await self._fetcher.get(self._discovery_url)
                 document = msgspec.json.decode(answer.body, type=dict)
                 if document.get("issuer") != self.issuer:
-                    raise fetch.FetchError(
+                    raise provider_requests.FetchError(
                         "oidc: issuer did not match the issuer returned by provider, expected "
                         f'"{self.issuer}" got "{document.get("issuer")}"'
                     )
                 if not isinstance(document.get("jwks_uri"), str):
-                    raise fetch.FetchError("oidc: the provider's configuration has no jwks_uri")
-            except (fetch.FetchError, msgspec.DecodeError) as error:
+                    raise provider_requests.FetchError("oidc: the provider's configuration has no jwks_uri")
+            except (provider_requests.FetchError, msgspec.DecodeError) as error:
                 log.error("oidc authenticator: initializing plugin: %s", error)
                 await asyncio.sleep(_RETRY_SECONDS)
                 continue
@@ -171,7 +171,7 @@ class Provider:
             return
         try:
             await self._refresh()
-        except fetch.FetchError as error:
+        except provider_requests.FetchError as error:
             raise InvalidToken(f"failed to verify signature: fetching keys {error}") from error
         if not self._matches(token, algorithm, key_id):
             raise InvalidToken("failed to verify signature: failed to verify id token signature")
@@ -209,7 +209,7 @@ class Provider:
             self._keys = [entry for entry in found if isinstance(entry, dict)]
             result = "success"
         except msgspec.DecodeError as error:
-            raise fetch.FetchError(f"oidc: failed to decode keys: {error}") from error
+            raise provider_requests.FetchError(f"oidc: failed to decode keys: {error}") from error
         finally:
             labels = (result, self._hash, config_reload_metrics.server_id())
             metrics().fetched.labels(*labels).set_to_current_time()

@@ -13,7 +13,7 @@ import msgspec
 
 from control_plane.api import errors
 from control_plane.apiserver import request
-from control_plane.apiserver.authentication import certificates, interface
+from control_plane.apiserver.authentication import chain_verification, interface
 
 
 class RequestHeaders(msgspec.Struct, frozen=True, kw_only=True):
@@ -29,7 +29,9 @@ class RequestHeaders(msgspec.Struct, frozen=True, kw_only=True):
 class RequestHeaderAuthenticator:
     """Trusts the headers if the client certificate is from the front-proxy CA and has an allowed name."""
 
-    def __init__(self, authorities: certificates.CertificateAuthorities, headers: RequestHeaders) -> None:
+    def __init__(
+        self, authorities: chain_verification.CertificateAuthorities, headers: RequestHeaders
+    ) -> None:
         self._authorities = authorities
         self._headers = headers
 

@@ -19,7 +19,7 @@ from jwt import PyJWTError
 
 from control_plane.api import errors, meta
 from control_plane.apiserver import request
-from control_plane.apiserver.authentication import interface, keys, legacy_token, token_cache
+from control_plane.apiserver.authentication import interface, legacy_token, service_account_keys, token_cache
 from control_plane.apiserver.storage.interface import Entry, Store
 
 LEGACY_ISSUER = "kubernetes/serviceaccount"
@@ -79,7 +79,7 @@ class ServiceAccountAuthenticator:
     def __init__(
         self,
         issuers: tuple[str, ...],
-        verification_keys: keys.VerificationKeys,
+        verification_keys: service_account_keys.VerificationKeys,
         store: Store,
         *,
         lookup: bool = True,

@@ -17,7 +17,7 @@ from jwt import PyJWTError
 
 from control_plane.api import errors, meta
 from control_plane.apiserver import request
-from control_plane.apiserver.authentication import interface, keys, service_account
+from control_plane.apiserver.authentication import interface, service_account, service_account_keys
 from control_plane.apiserver.storage.interface import Store
 
 ISSUER = "kubeforge/user"
@@ -40,7 +40,10 @@ class UserTokenAuthenticator:
     """Verifies a user token's signature, expiry and record."""
 
     def __init__(
-        self, verification_keys: keys.VerificationKeys, store: Store, now: Callable[[], float] = time.time
+        self,
+        verification_keys: service_account_keys.VerificationKeys,
+        store: Store,
+        now: Callable[[], float] = time.time,
     ) -> None:
         self._keys = verification_keys
         self._store = store

@@ -15,7 +15,7 @@ from prometheus_client.core import HistogramMetricFamily
 
 from control_plane.api import errors
 from control_plane.apiserver import request
-from control_plane.apiserver.authentication import certificates, interface
+from control_plane.apiserver.authentication import chain_verification, interface
 
 CREDENTIAL_ID = "authentication.kubernetes.io/credential-id"
 
@@ -59,7 +59,7 @@ class ClientCertificateAuthenticator:
     """Authenticates client certificates that chain to the client CA."""
 
     def __init__(
-        self, authorities: certificates.CertificateAuthorities, now: Callable[[], float] = time.time
+        self, authorities: chain_verification.CertificateAuthorities, now: Callable[[], float] = time.time
     ) -> None:
         self._authorities = authorities
         self._now = now
@@ -78,8 +78,8 @@ class ClientCertificateAuthenticator:
         return _user(certificate)
 
 
-@lru_cache(certificates.CACHE_SIZE)
-def _user(certificate: certificates.ClientCertificate) -> request.UserInfo:
+@lru_cache(chain_verification.CACHE_SIZE)
+def _user(certificate: chain_verification.ClientCertificate) -> request.UserInfo:
     return request.UserInfo(
         certificate.common_name,
         certificate.uid,

@@ -14,13 +14,7 @@ import msgspec
 from control_plane.api import projection, schema, scheme
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver import budget
-from control_plane.apiserver.endpoints import (
-    encoded_cache,
-    indented,
-    negotiation,
-    responses,
-    table,
-)
+from control_plane.apiserver.endpoints import encoded_cache, negotiation, pretty_output, responses, table
 from control_plane.apiserver.endpoints.negotiation import Form
 from control_plane.apiserver.registry.catalog import Columns
 from control_plane.apiserver.storage.interface import Entry, Event
@@ -67,16 +61,16 @@ class ListLayout(msgspec.Struct, frozen=True):
     def empty(self) -> bytes:
         data = b'%b,"%b":%b}' % (_encode(self.head)[:-1], self.field.encode(), self.none)
         if self.form.media == negotiation.YAML:
-            return indented.to_yaml(data)
-        return indented.to_pretty(data) if self.form.pretty else data + b"\n"
+            return pretty_output.to_yaml(data)
+        return pretty_output.to_pretty(data) if self.form.pretty else data + b"\n"
 
     def frame(self) -> tuple[bytes, bytes, bytes]:
         """What comes before, between and after the groups of items."""
         if self.form.media == negotiation.YAML:
-            opening, closing = indented.yaml_frame(self.head, self.field)
+            opening, closing = pretty_output.yaml_frame(self.head, self.field)
             return opening, b"", closing
         if self.form.pretty:
-            opening, closing = indented.pretty_frame(self.head, self.field)
+            opening, closing = pretty_output.pretty_frame(self.head, self.field)
             return opening, b",\n", closing
         return b'%b,"%b":[' % (_encode(self.head)[:-1], self.field.encode()), b",", b"]}\n"
 
@@ -87,7 +81,9 @@ class ListLayout(msgspec.Struct, frozen=True):
         if self.form.media != negotiation.YAML and not self.form.pretty:
             # A piece is large, so it is copied only once.
             return separator.join((b"".join((lead, self.opening, first)), *others))
-        convert = indented.yaml_items if self.form.media == negotiation.YAML else indented.pretty_items
+        convert = (
+            pretty_output.yaml_items if self.form.media == negotiation.YAML else pretty_output.pretty_items
+        )
         return lead + convert(separator.join((self.opening + first, *others)))
 
 

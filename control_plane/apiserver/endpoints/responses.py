@@ -13,7 +13,7 @@ import msgspec
 from control_plane.api import errors, limits, protobuf
 from control_plane.api.meta import Object
 from control_plane.apiserver import budget, compression, http
-from control_plane.apiserver.endpoints import indented, negotiation, yaml_writer
+from control_plane.apiserver.endpoints import negotiation, pretty_output, yaml_writer
 from control_plane.apiserver.request import RequestContext
 
 GZIP_FROM = 128 * 1024
@@ -101,7 +101,11 @@ def from_bytes(
         return compressed(request, http.Response(status, data, form.media))
     if form.media == negotiation.YAML or form.pretty:
         joined = data if isinstance(data, bytes) else b"".join(data)
-        joined = indented.to_yaml(joined) if form.media == negotiation.YAML else indented.to_pretty(joined)
+        joined = (
+            pretty_output.to_yaml(joined)
+            if form.media == negotiation.YAML
+            else pretty_output.to_pretty(joined)
+        )
         return compressed(request, http.Response(status, joined, form.media))
     parts = [data, b"\n"] if isinstance(data, bytes) else [*data, b"\n"]
     return compressed(request, http.Response(status, parts, form.media))

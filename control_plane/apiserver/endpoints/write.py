@@ -14,7 +14,7 @@ from control_plane.api import codec, errors, limits, meta
 from control_plane.api.meta import Object
 from control_plane.apiserver import budget, http
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
-from control_plane.apiserver.endpoints import bodies, negotiation, options, owners, read, responses
+from control_plane.apiserver.endpoints import bodies, duplicate_owners, negotiation, options, read, responses
 from control_plane.apiserver.endpoints.target import Target
 from control_plane.apiserver.registry import body_decoding, managed_entries, managed_fields
 from control_plane.apiserver.registry.interface import Reply, UpdateTransform, Validating
@@ -101,7 +101,7 @@ def _complete(context: RequestContext, target: Target, obj: Object) -> None:
     target.registry.default(obj)
     if context.on_request_object is not None:
         context.on_request_object(obj)
-    owners.dedup(obj, context.warnings)
+    duplicate_owners.dedup(obj, context.warnings)
 
 
 def ensure_namespace(obj: Object, target: Target, namespace: str) -> None:
@@ -320,7 +320,7 @@ async def mutate(target: Target, attributes: AdmissionAttributes) -> None:
 
 def _after_admission(obj: Object, before: list[Object] | None, warnings: list[str]) -> None:
     managed_entries.after_admission(obj, before, warnings)
-    owners.dedup(obj, warnings, after_admission=True)
+    duplicate_owners.dedup(obj, warnings, after_admission=True)
 
 
 async def admit(

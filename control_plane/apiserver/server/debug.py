@@ -8,7 +8,7 @@ from __future__ import annotations
 from control_plane.apiserver import http
 from control_plane.apiserver.endpoints import options
 from control_plane.apiserver.filters.flowcontrol import dump
-from control_plane.apiserver.server.overload_protection import ConfiguredFilters
+from control_plane.apiserver.server.configured_filters import ConfiguredFilters
 from control_plane.component_base import debug
 
 _NOT_FOUND = "404 page not found\n"

@@ -6,11 +6,7 @@ from datetime import timedelta
 
 from control_plane.apiserver.authentication import factory as authentication
 from control_plane.apiserver.authorization import factory as authorization
-from control_plane.apiserver.server import (
-    certificates,
-    options,
-    tls,
-)
+from control_plane.apiserver.server import options, sni_certificates, tls
 from control_plane.apiserver.storage import factory as storage
 from control_plane.apiserver.storage.interface import Backend
 from control_plane.component_base.flags import Values
@@ -96,11 +92,11 @@ def tls_settings(values: Values, advertise_address: str) -> tls.TLSSettings:
     authorities = (values.string("client-ca-file"), values.string("requestheader-client-ca-file"))
     certificate, key = values.string("tls-cert-file"), values.string("tls-private-key-file")
     if not certificate:
-        certificate, key = certificates.self_signed(values.string("cert-dir"), advertise_address)
+        certificate, key = sni_certificates.self_signed(values.string("cert-dir"), advertise_address)
     return tls.TLSSettings(
         certificate_file=certificate,
         key_file=key,
-        named=tuple(certificates.parse(text) for text in values.strings("tls-sni-cert-key")),
+        named=tuple(sni_certificates.parse(text) for text in values.strings("tls-sni-cert-key")),
         client_ca_files=tuple(path for path in dict.fromkeys(authorities) if path),
         min_version=values.string("tls-min-version"),
         cipher_suites=values.strings("tls-cipher-suites"),

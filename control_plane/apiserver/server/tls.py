@@ -17,7 +17,7 @@ import ssl
 import msgspec
 
 from control_plane.apiserver.authentication.interface import PeerCertificate
-from control_plane.apiserver.server import certificates, client_verification
+from control_plane.apiserver.server import client_verification, sni_certificates
 from control_plane.component_base.ciphers import openssl_ciphers
 from control_plane.component_base.flags import UsageError, read_file
 from control_plane.lib.tls import openssl as tls_openssl
@@ -43,7 +43,7 @@ class TLSSettings(msgspec.Struct, frozen=True, kw_only=True):
     min_version: str = "VersionTLS12"
     cipher_suites: tuple[str, ...] = ()
     http2: bool = True
-    named: tuple[certificates.NamedCertificate, ...] = ()
+    named: tuple[sni_certificates.NamedCertificate, ...] = ()
 
     @property
     def files(self) -> tuple[str, ...]:
@@ -62,10 +62,10 @@ def build_context(settings: TLSSettings) -> ssl.SSLContext:
     """A server context for ``settings``. Raises ``UsageError`` when a file cannot be used."""
     context = _one_context(settings, settings.certificate_file, settings.key_file)
     if settings.named:
-        by_name: certificates.ByName[ssl.SSLContext] = certificates.ByName()
+        by_name: sni_certificates.ByName[ssl.SSLContext] = sni_certificates.ByName()
         for pair in settings.named:
             other = _one_context(settings, pair.certificate_file, pair.key_file)
-            names = pair.names or certificates.certificate_names(pair.certificate_file)
+            names = pair.names or sni_certificates.certificate_names(pair.certificate_file)
             by_name.add(other, names, given=bool(pair.names))
 
         def choose(connection: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> None:

@@ -26,9 +26,9 @@ from control_plane.api.resources import ENDPOINT_SLICES, NODES
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import index_by_node, is_namespace_terminating
-from control_plane.controller_manager.service import pod_endpoints, slice_plan, topology
-from control_plane.controller_manager.service.members import ServiceController
-from control_plane.controller_manager.service.topology import Slot
+from control_plane.controller_manager.service import pod_endpoints, slice_plan, topology_hints
+from control_plane.controller_manager.service.pod_tracker import ServiceController
+from control_plane.controller_manager.service.topology_hints import Slot
 
 KIND = GroupVersionKind("", "v1", "Service")
 
@@ -95,9 +95,9 @@ class EndpointSliceController(ServiceController[_Member]):
         self._on_capacity()
 
     def _on_node_updated(self, old: v1.Node, new: v1.Node) -> None:
-        if labels_of(old).get(topology.ZONE) != labels_of(new).get(topology.ZONE):
+        if labels_of(old).get(topology_hints.ZONE) != labels_of(new).get(topology_hints.ZONE):
             self._on_node(new)
-        elif topology.capacity_of(old) != topology.capacity_of(new):
+        elif topology_hints.capacity_of(old) != topology_hints.capacity_of(new):
             self._on_capacity()
 
     def _on_capacity(self) -> None:
@@ -152,21 +152,21 @@ class EndpointSliceController(ServiceController[_Member]):
         key = key_of(service)
         where = key, family
         had = where in self._shared_out
-        if topology.is_auto(service):
+        if topology_hints.is_auto(service):
             self._auto.add(key)
             if self._shares is None:
-                self._shares = topology.cpu_shares(self._nodes.lister.list())
-            problem = topology.set_auto_hints(slots, self._shares)
+                self._shares = topology_hints.cpu_shares(self._nodes.lister.list())
+            problem = topology_hints.set_auto_hints(slots, self._shares)
         else:
             self._auto.discard(key)
-            topology.set_distribution_hints(slots, service["spec"].get("trafficDistribution"))
-            problem = topology.DISABLED if had else ""
+            topology_hints.set_distribution_hints(slots, service["spec"].get("trafficDistribution"))
+            problem = topology_hints.DISABLED if had else ""
         if problem:
             self._shared_out.discard(where)
             self._event(service, "Warning", "TopologyAwareHintsDisabled", f"{problem}, addressType: {family}")
-        elif topology.is_auto(service) and not had:
+        elif topology_hints.is_auto(service) and not had:
             self._shared_out.add(where)
-            message = f"{topology.ENABLED}, addressType: {family}"
+            message = f"{topology_hints.ENABLED}, addressType: {family}"
             self._event(service, "Normal", "TopologyAwareHintsEnabled", message)
 
     def _event(self, service: v1.Service, kind: str, reason: str, message: str) -> None:

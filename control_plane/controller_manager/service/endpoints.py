@@ -12,7 +12,7 @@ from control_plane.api.resources import ENDPOINTS
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import is_namespace_terminating
 from control_plane.controller_manager.service import pod_endpoints
-from control_plane.controller_manager.service.members import ServiceController
+from control_plane.controller_manager.service.pod_tracker import ServiceController
 
 
 class EndpointsController(ServiceController[pod_endpoints.Address]):

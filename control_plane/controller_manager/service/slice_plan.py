@@ -16,7 +16,7 @@ import msgspec
 from control_plane.api import v1
 from control_plane.api.meta import owner_references, uid_of
 from control_plane.controller_manager.service import pod_endpoints
-from control_plane.controller_manager.service.topology import Slot
+from control_plane.controller_manager.service.topology_hints import Slot
 
 MAX_ENDPOINTS: Final = 100
 

@@ -32,7 +32,7 @@ from control_plane.api.resources import (
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
-from control_plane.controller_manager.volume import binding
+from control_plane.controller_manager.volume import binder_updates
 from control_plane.controller_manager.volume.protection import CLAIM_INDEX, index_by_claim
 
 log = logging.getLogger(__name__)
@@ -114,8 +114,8 @@ class VolumeBinder:
                 return _RESYNC
             await self._bind(claim, volume)
             return None
-        default = binding.default_class(self._classes.lister.list())
-        if default and binding.wants_default_class(claim):
+        default = binder_updates.default_class(self._classes.lister.list())
+        if default and binder_updates.wants_default_class(claim):
             # The PVC was created before a default StorageClass existed.
             spec = {**claim["spec"], "storageClassName": default}
             claim = await self._client.update(PERSISTENT_VOLUME_CLAIMS, {**claim, "spec": spec})
@@ -133,7 +133,7 @@ class VolumeBinder:
         if first_consumer and not annotations_of(claim).get(pvc_matching.SELECTED_NODE):
             pods = self._pods.lister.by_index(CLAIM_INDEX, str(key_of(claim)))
             unscheduled = [name_of(pod) for pod in pods if not pod["spec"].get("nodeName")]
-            self._recorder.event(claim, "Normal", *binding.waiting_event(unscheduled))
+            self._recorder.event(claim, "Normal", *binder_updates.waiting_event(unscheduled))
         elif storage_class is not None and storage_class.get("provisioner") != pvc_matching.NO_PROVISIONER:
             claim = await self._ask_provisioner(claim, str(storage_class["provisioner"]))
         elif pvc_matching.class_of(claim) and storage_class is None:
@@ -147,7 +147,7 @@ class VolumeBinder:
 
     async def _ask_provisioner(self, claim: Object, provisioner: str) -> Object:
         """Annotates the PVC with the name of the external provisioner that should handle it."""
-        wanted = {binding.PROVISIONER: provisioner, binding.BETA_PROVISIONER: provisioner}
+        wanted = {binder_updates.PROVISIONER: provisioner, binder_updates.BETA_PROVISIONER: provisioner}
         annotations = {**annotations_of(claim), **wanted}
         if annotations != dict(annotations_of(claim)):
             meta = {**claim["metadata"], "annotations": annotations}
@@ -202,11 +202,11 @@ class VolumeBinder:
             volume = await self._client.update(PERSISTENT_VOLUMES, changed)
             self._volumes.learn(volume)
         volume = await self._set_volume_phase(volume, "Bound")
-        changed = binding.bound_claim(claim, volume)
+        changed = binder_updates.bound_claim(claim, volume)
         if changed is not claim:
             claim = await self._client.update(PERSISTENT_VOLUME_CLAIMS, changed)
             self._claims.learn(claim)
-        await self._write_claim_status(claim, binding.bound_claim_status(claim, volume))
+        await self._write_claim_status(claim, binder_updates.bound_claim_status(claim, volume))
 
     # --- volumes
 
@@ -227,11 +227,11 @@ class VolumeBinder:
             self._controller.enqueue(key)
         elif bound_to == name_of(volume):
             await self._set_volume_phase(volume, "Bound")
-        elif binding.is_deleted_with_claim(volume):
+        elif binder_updates.is_deleted_with_claim(volume):
             # The PVC was bound to another PV, and this one was provisioned only for it.
             await self._reclaim(volume)
         else:
-            changed = await self._client.update(PERSISTENT_VOLUMES, binding.released(volume))
+            changed = await self._client.update(PERSISTENT_VOLUMES, binder_updates.released(volume))
             self._volumes.learn(changed)
             await self._set_volume_phase(changed, "Available")
 
@@ -247,7 +247,7 @@ class VolumeBinder:
         if (volume.get("status") or {}).get("phase") not in ("Released", "Failed"):
             volume = await self._set_volume_phase(volume, "Released")
         policy = volume["spec"].get("persistentVolumeReclaimPolicy") or "Retain"
-        if policy == "Delete" and annotations_of(volume).get(binding.PROVISIONED_BY):
+        if policy == "Delete" and annotations_of(volume).get(binder_updates.PROVISIONED_BY):
             # Its provisioner watches for released volumes and deletes them.
             return
         if policy == "Retain":

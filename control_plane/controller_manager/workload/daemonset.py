@@ -36,7 +36,7 @@ from control_plane.controller_manager.pods import (
 )
 from control_plane.controller_manager.workload import daemonset_plan
 from control_plane.controller_manager.workload.backoff import Backoff
-from control_plane.controller_manager.workload.history import Collision, RevisionHistory, hash_of
+from control_plane.controller_manager.workload.controller_revisions import Collision, RevisionHistory, hash_of
 from control_plane.controller_manager.workload.pod_batches import PodBatches
 
 log = logging.getLogger(__name__)

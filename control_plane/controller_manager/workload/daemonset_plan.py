@@ -20,7 +20,7 @@ from control_plane.controller_manager.pods import (
     is_pod_terminated,
     phase_of,
 )
-from control_plane.controller_manager.workload.history import HASH_LABEL
+from control_plane.controller_manager.workload.controller_revisions import HASH_LABEL
 from control_plane.controller_manager.workload.rolling_update import scaled
 
 TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"

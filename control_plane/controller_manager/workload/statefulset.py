@@ -47,7 +47,7 @@ from control_plane.controller_manager.pods import (
     slow_start,
 )
 from control_plane.controller_manager.workload import statefulset_plan
-from control_plane.controller_manager.workload.history import Collision, RevisionHistory
+from control_plane.controller_manager.workload.controller_revisions import Collision, RevisionHistory
 
 log = logging.getLogger(__name__)
 

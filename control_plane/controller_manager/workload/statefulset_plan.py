@@ -24,7 +24,7 @@ from control_plane.api.meta import (
     uid_of,
 )
 from control_plane.controller_manager.pods import is_pod_available, is_pod_ready, phase_of
-from control_plane.controller_manager.workload.history import HASH_LABEL, with_revision
+from control_plane.controller_manager.workload.controller_revisions import HASH_LABEL, with_revision
 from control_plane.controller_manager.workload.rolling_update import scaled
 
 KIND = GroupVersionKind("apps", "v1", "StatefulSet")

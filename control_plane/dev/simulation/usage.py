@@ -7,7 +7,7 @@ from typing import Final
 from control_plane.api import meta, v1
 from control_plane.dev.simulation.fleet import Fleet
 from control_plane.lib.clock import Clock
-from control_plane.node.kubelet import pod_util, resources
+from control_plane.node.kubelet import pod_util, resource_conversion
 from control_plane.services.metrics_server.storage import Usage
 
 _WINDOW: Final = 15.0
@@ -43,7 +43,7 @@ class Measurements:
         for container in pod_util.long_running_containers(pod):
             if container["name"] not in running:
                 continue
-            asked = resources.container_requests(container)
+            asked = resource_conversion.container_requests(container)
             cpu, memory = does.cpu, does.memory
             if cpu is None:
                 cpu = float(asked.get("cpu", 0)) / 2 or _MIN_CPU

@@ -17,7 +17,7 @@ from control_plane.component_base import app, logs, subprocesses
 from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
 from control_plane.component_base.serving import HealthServer
 from control_plane.lib.clock import RealClock
-from control_plane.node.gateway import binding, haproxy_config, limits
+from control_plane.node.gateway import bind_lines, haproxy_config, limits
 from control_plane.node.gateway.agent import Agent
 from control_plane.node.gateway.haproxy_process import Process
 
@@ -83,7 +83,7 @@ def settings_of(values: Values) -> haproxy_config.Settings:
         max_connections=values.integer("max-connections"),
         timeout=int(values.seconds("timeout")),
         access_log=values.boolean("access-log"),
-        ipv6=binding.has_ipv6(),
+        ipv6=bind_lines.has_ipv6(),
         authorities=str(_SYSTEM_CA_BUNDLE) if _SYSTEM_CA_BUNDLE.exists() else "",
     )
 

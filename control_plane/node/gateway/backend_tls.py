@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, key_of, namespace_of
-from control_plane.node.gateway import keys
+from control_plane.node.gateway import certificate_validation
 from control_plane.node.gateway.model import CABundle, Tls, authorities
 from control_plane.node.gateway.route_conditions import State, States, sort_key
 
@@ -130,7 +130,7 @@ class Policies:
         for wanted in validation["caCertificateRefs"]:
             try:
                 pems.append(self._pem(policy, wanted))
-            except keys.InvalidCertificate as error:
+            except certificate_validation.InvalidCertificate as error:
                 reason = "InvalidCACertificateRef" if _is_config_map(wanted) else "InvalidKind"
                 faults.append(State(False, reason, str(error)))
         resolved = faults[0] if faults else State(True, "ResolvedRefs")
@@ -148,14 +148,16 @@ class Policies:
         Raises: keys.InvalidCertificate.
         """
         if not _is_config_map(wanted):
-            raise keys.InvalidCertificate(f"{wanted['kind']} {wanted['name']} is not a ConfigMap")
+            raise certificate_validation.InvalidCertificate(
+                f"{wanted['kind']} {wanted['name']} is not a ConfigMap"
+            )
         config_map = self._config_maps.get(ObjectKey(namespace_of(policy), wanted["name"]))
         if config_map is None:
-            raise keys.InvalidCertificate(f"ConfigMap {wanted['name']} does not exist")
+            raise certificate_validation.InvalidCertificate(f"ConfigMap {wanted['name']} does not exist")
         try:
-            return keys.authorities_of(config_map)
-        except keys.InvalidCertificate as error:
-            raise keys.InvalidCertificate(f"ConfigMap {wanted['name']}: {error}") from error
+            return certificate_validation.authorities_of(config_map)
+        except certificate_validation.InvalidCertificate as error:
+            raise certificate_validation.InvalidCertificate(f"ConfigMap {wanted['name']}: {error}") from error
 
 
 def _targets(policy: Object) -> list[tuple[ObjectKey, str]]:

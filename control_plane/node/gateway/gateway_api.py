@@ -20,7 +20,7 @@ from control_plane.node.gateway import (
     kinds,
     listener_sets,
     listeners,
-    rules,
+    route_rules,
 )
 from control_plane.node.gateway.listeners import Listener
 from control_plane.node.gateway.model import (
@@ -218,7 +218,7 @@ class _Planner:
         self._backends: dict[str, Backend] = {}
         self._splits: dict[str, Split] = {}
         self._attached: Counter[tuple[Owner, str]] = Counter()
-        self._matches: dict[tuple[int, str, str], list[rules.Match]] = {}
+        self._matches: dict[tuple[int, str, str], list[route_rules.Match]] = {}
         """Matches by port, listener hostname and route hostname."""
 
     def plan(self) -> Outcome:
@@ -311,16 +311,16 @@ class _Planner:
                 for host in names:
                     self._matches.setdefault((listener.port, listener.host, host), []).extend(here.matches)
 
-    def _build_rules(self, route: Object, *, by_policy: bool, certificate: str = "") -> rules.Rules:
+    def _build_rules(self, route: Object, *, by_policy: bool, certificate: str = "") -> route_rules.Rules:
         references = msgspec.structs.replace(self._references, certificate=certificate)
         try:
             if route["kind"] in ("HTTPRoute", "GRPCRoute"):
-                return rules.of_route(route, sort_key(route), references)
-            return rules.of_stream(route, sort_key(route), references, by_policy=by_policy)
+                return route_rules.of_route(route, sort_key(route), references)
+            return route_rules.of_stream(route, sort_key(route), references, by_policy=by_policy)
         except Exception as error:  # One route must not stop the routes of other namespaces.
             log.debug("%s %s cannot be compiled", route["kind"], key_of(route), exc_info=True)
             problem = Problem("UnsupportedValue", f"the route cannot be compiled: {error!r}")
-            return rules.Rules(count=1, refused=[problem])
+            return route_rules.Rules(count=1, refused=[problem])
 
     def _frontend(self, sharing: list[Listener]) -> Frontend:
         """Builds the frontend for all listeners that share a port."""
@@ -361,7 +361,7 @@ class _Planner:
         )
 
 
-def _place(host: str, matches: list[rules.Match], is_stream: bool) -> VirtualHost:
+def _place(host: str, matches: list[route_rules.Match], is_stream: bool) -> VirtualHost:
     """Builds a host's routing from ordered ``matches``. Each path lists all choices that can apply."""
     if is_stream:
         return VirtualHost(host, target=matches[0].choice.target if matches else "")
@@ -377,7 +377,7 @@ def _place(host: str, matches: list[rules.Match], is_stream: bool) -> VirtualHos
     return VirtualHost(host, tuple(paths))
 
 
-def _fits(match: rules.Match, path: str, is_prefix: bool) -> bool:
+def _fits(match: route_rules.Match, path: str, is_prefix: bool) -> bool:
     """Whether the match covers all requests that are routed to ``path``."""
     if match.is_prefix:
         return f"{path}/".startswith(match.path)

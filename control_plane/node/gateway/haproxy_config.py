@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from control_plane.node.gateway import binding, frontends, limits, mirrors
+from control_plane.node.gateway import bind_lines, frontends, limits, mirrors
 from control_plane.node.gateway.model import ANY, Backend, Endpoint, Frontend, Plan, Site
 from control_plane.node.gateway.nginx import paths, subrequests
 
@@ -191,8 +191,8 @@ def _config(plan: Plan, slots: Slots, settings: Settings, generation: str) -> It
         address, secure = settings.http, ""
         if scheme == "https":
             clients = gateways.clients if gateways else None
-            address, secure = settings.https, binding.tls("certificates.list", clients)
-        yield from ("", f"frontend {scheme}", f"    {binding.line(address, secure, ipv6=settings.ipv6)}")
+            address, secure = settings.https, bind_lines.tls("certificates.list", clients)
+        yield from ("", f"frontend {scheme}", f"    {bind_lines.line(address, secure, ipv6=settings.ipv6)}")
         yield from _requests(plan, gateways, settings, scheme, port=port, ingresses=True)
     for one in plan.frontends:
         if one.port not in shared:
@@ -215,9 +215,9 @@ def _frontend(plan: Plan, frontend: Frontend, settings: Settings) -> Iterator[st
     is_http = not frontends.is_stream(frontend)
     secure = ""
     if frontend.certificates:
-        secure = binding.tls(frontends.list_of(frontend), frontend.clients, is_http=is_http)
+        secure = bind_lines.tls(frontends.list_of(frontend), frontend.clients, is_http=is_http)
     yield from ("", f"frontend gateway-{frontend.port}")
-    yield f"    {binding.line(f'*:{frontend.port}', secure, ipv6=settings.ipv6)}"
+    yield f"    {bind_lines.line(f'*:{frontend.port}', secure, ipv6=settings.ipv6)}"
     if is_http:
         yield from _requests(
             plan, frontend, settings, frontend.protocol, port=frontend.public, ingresses=False

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from control_plane.api.meta import Object, ObjectKey, annotations_of, namespace_of
+from control_plane.node.gateway import certificate_validation
 from control_plane.node.gateway import hosts as host_names
-from control_plane.node.gateway import keys
 from control_plane.node.gateway.model import Certificate, Fault, certificate_name
 
 REDIRECT = "kubeforge.io/ssl-redirect"
@@ -68,7 +68,7 @@ class Certificates:
         if key not in self._secrets:
             return "SecretNotFound", f"Secret {key.name} does not exist"
         try:
-            self._pems[key] = keys.pem_of(self._secrets[key])
-        except keys.InvalidCertificate as error:
+            self._pems[key] = certificate_validation.pem_of(self._secrets[key])
+        except certificate_validation.InvalidCertificate as error:
             return "InvalidCertificate", f"Secret {key.name}: {error}"
         return None

@@ -95,7 +95,7 @@ class Site(msgspec.Struct, frozen=True):
 class Condition(msgspec.Struct, frozen=True):
     """A match on a request's method, path, path suffix, or the header or query parameter ``name``.
 
-    With ``is_pattern``, the value is a regular expression from ``patterns``.
+    With ``is_pattern``, the value is a regular expression from ``regex_validation``.
     """
 
     kind: Literal["method", "path", "end", "header", "query"]

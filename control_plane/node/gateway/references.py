@@ -11,7 +11,7 @@ from typing import NamedTuple
 import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, namespace_of
-from control_plane.node.gateway import keys
+from control_plane.node.gateway import certificate_validation
 from control_plane.node.gateway.backend_tls import Policies
 from control_plane.node.gateway.kinds import GROUP
 from control_plane.node.gateway.model import Backend, digest
@@ -112,8 +112,8 @@ class References(msgspec.Struct, frozen=True):
         if secret is None:
             raise Problem("InvalidCertificateRef", f"Secret {'/'.join(key)} does not exist")
         try:
-            return key, keys.pem_of(secret)
-        except keys.InvalidCertificate as error:
+            return key, certificate_validation.pem_of(secret)
+        except certificate_validation.InvalidCertificate as error:
             raise Problem("InvalidCertificateRef", f"Secret {'/'.join(key)}: {error}") from error
 
     def authorities(self, gateway: ObjectKey, wanted: Object) -> bytes:
@@ -131,8 +131,8 @@ class References(msgspec.Struct, frozen=True):
         if config_map is None:
             raise Problem("InvalidCACertificateRef", f"ConfigMap {'/'.join(key)} does not exist")
         try:
-            return keys.authorities_of(config_map)
-        except keys.InvalidCertificate as error:
+            return certificate_validation.authorities_of(config_map)
+        except certificate_validation.InvalidCertificate as error:
             raise Problem("InvalidCACertificateRef", f"ConfigMap {'/'.join(key)}: {error}") from error
 
 

@@ -18,7 +18,7 @@ from control_plane.component_base import app, logs, subprocesses
 from control_plane.component_base.flags import UsageError, Values
 from control_plane.component_base.serving import HealthServer
 from control_plane.lib.clock import RealClock
-from control_plane.node.kube_proxy import conntrack, service_routes
+from control_plane.node.kube_proxy import conntrack_settings, service_cidr_routes
 from control_plane.node.kube_proxy.config import FLAG_SET, IPTABLES, IPVS, render_config, settings_of
 from control_plane.node.kube_proxy.healthcheck import HealthServers
 from control_plane.node.kube_proxy.iptables import localhost
@@ -35,7 +35,7 @@ async def clean_up() -> None:
     """
     for ipv6 in (False, True):
         try:
-            await service_routes.sync((), "", ipv6=ipv6)
+            await service_cidr_routes.sync((), "", ipv6=ipv6)
         except subprocesses.CommandError as error:  # For example without IPv6. The rules still have to go.
             log.warning("cannot remove the routes for the Service CIDRs: %s", error)
     for name, mode in MODES.items():
@@ -55,7 +55,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
         return
     settings = settings_of(values)
     if values.boolean("init-only"):
-        conntrack.apply(settings.conntrack)
+        conntrack_settings.apply(settings.conntrack)
         if settings.mode == IPTABLES:
             localhost.enable_node_ports(settings)
         if settings.mode == IPVS:
@@ -73,7 +73,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
     for warning in settings.warnings:
         log.warning(warning)
     app.adjust_oom_score(settings.oom_score_adj)
-    conntrack.apply(settings.conntrack)
+    conntrack_settings.apply(settings.conntrack)
     if settings.mode == IPVS:
         await kernel.prepare(settings.virtual_servers)
     async with Client(config, f"kube-proxy/{GIT_VERSION}") as client:

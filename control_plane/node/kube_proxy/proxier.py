@@ -33,7 +33,7 @@ from control_plane.client.events import EventRecorder
 from control_plane.client.informer import Informer, SharedInformerFactory
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
-from control_plane.node.kube_proxy import interfaces, limits, metrics, service_routes, stale_udp_flows
+from control_plane.node.kube_proxy import interfaces, limits, metrics, service_cidr_routes, stale_udp_flows
 from control_plane.node.kube_proxy.address_conflicts import FrontendOwners
 from control_plane.node.kube_proxy.config import IPTABLES, IPVS, NFTABLES, Settings
 from control_plane.node.kube_proxy.endpoint_selection import choose
@@ -41,7 +41,6 @@ from control_plane.node.kube_proxy.iptables.rules import IptablesRules
 from control_plane.node.kube_proxy.ipvs.rules import IpvsRules
 from control_plane.node.kube_proxy.mode import Entry, Node, Rules
 from control_plane.node.kube_proxy.nftables.rules import NftablesRules
-from control_plane.node.kube_proxy.progress import Progress
 from control_plane.node.kube_proxy.services import (
     PROXY_NAME,
     SERVICE_NAME,
@@ -52,6 +51,7 @@ from control_plane.node.kube_proxy.services import (
     slices_by_port,
     without_local,
 )
+from control_plane.node.kube_proxy.sync_health import Progress
 
 log = logging.getLogger(__name__)
 
@@ -108,7 +108,7 @@ class Proxier:
         self._budget = limits.Budget()
         self._rejected: dict[ObjectKey, str] = {}
         self.progress = Progress()
-        self._routes = service_routes.ServiceRoutes(
+        self._routes = service_cidr_routes.ServiceRoutes(
             lambda: (self._service_cidrs(), self._own_ip()), clock, ipv6=self._is_ipv6
         )
         self._cidrs = informers.informer(SERVICE_CIDRS)
@@ -164,7 +164,7 @@ class Proxier:
         self._touch_all()
 
     def _service_cidrs(self) -> tuple[str, ...]:
-        return service_routes.cidrs_of(self._cidrs.lister.list(), ipv6=self._is_ipv6)
+        return service_cidr_routes.cidrs_of(self._cidrs.lister.list(), ipv6=self._is_ipv6)
 
     def _own_ip(self) -> str:
         return next(iter(self._own_addresses(("InternalIP",))), "")

@@ -5,5 +5,5 @@ Each layer imports only those below it:
 - ``kubelet``, ``assembly`` and ``startup``
 - ``pods``: pod sources and workers
 - ``runtime``, ``volumes``, ``probes``, ``status``, ``node``, ``eviction``, ``certificates`` and ``server``
-- ``cri`` and the modules without I/O: ``pod_actions``, ``environment``, ``resources`` and ``pod_util``
+- ``cri`` and the pure modules: ``pod_actions``, ``environment``, ``resource_conversion`` and ``pod_util``
 """

@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from control_plane.api import meta, quantity, v1, validation_names
-from control_plane.node.kubelet import limits, pod_util, resources
+from control_plane.node.kubelet import limits, pod_util, resource_conversion
 
 _SUBSCRIPT: Final = re.compile(r"^(metadata\.(?:labels|annotations))\['(.*)'\]$")
 
@@ -178,7 +178,9 @@ def _value_from(
         owner = container
         if reference.get("containerName"):
             owner = pod_util.find_container(pod, reference["containerName"]) or container
-        return resource_value(owner, reference, {**facts.allocatable, **resources.pod_level_limits(pod)})
+        return resource_value(
+            owner, reference, {**facts.allocatable, **resource_conversion.pod_level_limits(pod)}
+        )
     if "fileKeyRef" in source:
         return _from_file(source["fileKeyRef"], file_value)
     for selector, kind in (

@@ -26,7 +26,7 @@ from control_plane.node.kubelet import (
     machine,
     metrics,
     pod_util,
-    resources,
+    resource_conversion,
 )
 from control_plane.node.kubelet.cri import client as cri_client
 from control_plane.node.kubelet.cri import state
@@ -272,7 +272,10 @@ def _has_storage_limit(pod: v1.Pod) -> bool:
         for volume in pod_util.spec_of(pod).get("volumes") or ()
     ):
         return True
-    return any("ephemeral-storage" in resources.container_limits(one) for one in pod_util.all_containers(pod))
+    return any(
+        "ephemeral-storage" in resource_conversion.container_limits(one)
+        for one in pod_util.all_containers(pod)
+    )
 
 
 def storage_violation(pod: v1.Pod, usage: Mapping[str, local_storage.DiskUsage]) -> tuple[str, str] | None:
@@ -286,13 +289,13 @@ def storage_violation(pod: v1.Pod, usage: Mapping[str, local_storage.DiskUsage])
         name = volume["name"]
         if limit and 0 < quantity.value(limit) < used(f"volume/{name}"):
             return "emptydirfs.limit", f'Usage of EmptyDir volume "{name}" exceeds the limit "{limit}". '
-    limits = resources.pod_limits(pod).get("ephemeral-storage")
+    limits = resource_conversion.pod_limits(pod).get("ephemeral-storage")
     if limits is not None and sum(one.size for one in usage.values()) > limits:
         most = quantity.render(limits, quantity.Format.BINARY_SI)
         text = f"Pod ephemeral local storage usage exceeds the total limit of containers {most}. "
         return "ephemeralpodfs.limit", text
     for container in pod_util.containers(pod):
-        own = resources.container_limits(container).get("ephemeral-storage")
+        own = resource_conversion.container_limits(container).get("ephemeral-storage")
         if own is not None and used(f"container/{container['name']}") > own:
             most = container["resources"]["limits"]["ephemeral-storage"]
             text = f'Container {container["name"]} exceeded its local ephemeral storage limit "{most}". '

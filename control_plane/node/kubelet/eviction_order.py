@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from control_plane.api import meta, v1
-from control_plane.node.kubelet import pod_util, resources
+from control_plane.node.kubelet import pod_util, resource_conversion
 
 
 def rank(pods: Sequence[v1.Pod], usage: Mapping[str, int], resource: str) -> list[v1.Pod]:
@@ -27,5 +27,5 @@ def rank(pods: Sequence[v1.Pod], usage: Mapping[str, int], resource: str) -> lis
 
 
 def pod_request(pod: v1.Pod, name: str) -> int:
-    amount = resources.pod_requests(pod).get(name)
-    return resources.whole(amount) if amount is not None else 0
+    amount = resource_conversion.pod_requests(pod).get(name)
+    return resource_conversion.whole(amount) if amount is not None else 0

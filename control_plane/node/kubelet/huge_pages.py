@@ -11,7 +11,7 @@ from fractions import Fraction
 from typing import Final
 
 from control_plane.api import quantity, v1
-from control_plane.node.kubelet import pod_util, resources
+from control_plane.node.kubelet import pod_util, resource_conversion
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 
 _PREFIX: Final = "hugepages-"
@@ -20,9 +20,11 @@ _UNITS: Final = ("KB", "MB", "GB")
 
 def limits(container: v1.Container, machine: Mapping[str, int]) -> list[cri.HugepageLimit]:
     """Returns a limit for every page size. Sizes that the container does not request get 0."""
-    asked = resources.container_limits(container)
+    asked = resource_conversion.container_limits(container)
     return [
-        cri.HugepageLimit(page_size=_kernel_name(name), limit=resources.whole(asked.get(name, Fraction(0))))
+        cri.HugepageLimit(
+            page_size=_kernel_name(name), limit=resource_conversion.whole(asked.get(name, Fraction(0)))
+        )
         for name in machine
     ]
 
@@ -43,7 +45,7 @@ def page_size(pod: v1.Pod, medium: str) -> int:
     sizes = {
         quantity.value(name.removeprefix(_PREFIX))
         for container in (*pod_util.containers(pod), *pod_util.init_containers(pod))
-        for name in resources.container_requests(container)
+        for name in resource_conversion.container_requests(container)
         if name.startswith(_PREFIX)
     }
     _, dash, wanted = medium.partition("-")

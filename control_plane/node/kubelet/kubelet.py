@@ -21,7 +21,7 @@ from control_plane.node.kubelet import machine, metrics, startup, tracing
 from control_plane.node.kubelet.assembly import loops, parts
 from control_plane.node.kubelet.assembly.base import Host
 from control_plane.node.kubelet.cri.client import RuntimeClient
-from control_plane.node.kubelet.node import enforcement
+from control_plane.node.kubelet.node import allocatable_enforcement
 from control_plane.node.kubelet.node.status import VERSION
 from control_plane.node.kubelet.options import Options
 from control_plane.node.kubelet.volumes import mounts
@@ -90,7 +90,9 @@ async def _run(host: Host, client: rest.Client | None, stop: asyncio.Event) -> N
             await base.health.check()
             if base.cgroups is not None:
                 await base.cgroups.ensure_classes()
-                await enforcement.limit_services(host.options.config, base.cgroups, base.report.node)
+                await allocatable_enforcement.limit_services(
+                    host.options.config, base.cgroups, base.report.node
+                )
             for name, work in loops.of(made).items():
                 group.create_task(tasks.forever(name, work, host.clock), name=name)
             afterwards.push_async_callback(made.listener.stop)

@@ -19,7 +19,7 @@ from control_plane.lib.clock import Clock
 from control_plane.lib.files import safe_remove
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.cri import client, labels
-from control_plane.node.kubelet.runtime import translate
+from control_plane.node.kubelet.runtime import cri_translation
 
 log = logging.getLogger(__name__)
 
@@ -110,4 +110,4 @@ class LocalStorage:
             for volume in pod_util.spec_of(pod).get("volumes") or ()
             if "emptyDir" in volume and not (volume["emptyDir"] or {}).get("medium")
         }
-        return {**paths, "logs": translate.log_directory(pod, self._log_root)}
+        return {**paths, "logs": cri_translation.log_directory(pod, self._log_root)}

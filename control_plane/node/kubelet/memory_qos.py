@@ -11,7 +11,7 @@ from fractions import Fraction
 from typing import Final, NamedTuple
 
 from control_plane.api import v1
-from control_plane.node.kubelet import pod_util, resources
+from control_plane.node.kubelet import pod_util, resource_conversion
 
 _PAGE: Final = 4096
 
@@ -24,7 +24,9 @@ class Protection(NamedTuple):
 
 
 def _request(container: v1.Container) -> int:
-    return resources.whole(resources.container_requests(container).get("memory", Fraction(0)))
+    return resource_conversion.whole(
+        resource_conversion.container_requests(container).get("memory", Fraction(0))
+    )
 
 
 def of_container(
@@ -36,13 +38,15 @@ def of_container(
     ``allocatable`` memory replaces a missing limit.
     """
     request = _request(container)
-    limit = resources.whole(resources.container_limits(container).get("memory", Fraction(0)))
+    limit = resource_conversion.whole(
+        resource_conversion.container_limits(container).get("memory", Fraction(0))
+    )
     guaranteed = pod_util.qos_class(pod) == "Guaranteed"
     found = {
         "memory.min": str(request if tiered and guaranteed else 0),
         "memory.low": str(request if tiered and not guaranteed else 0),
     }
-    if not limit and "memory" in resources.pod_level_limits(pod):
+    if not limit and "memory" in resource_conversion.pod_level_limits(pod):
         # The pod's cgroup throttles the container.
         return found
     if factor is not None and (request != limit or not request):
@@ -53,7 +57,7 @@ def of_container(
 
 
 def of_pod(pod: v1.Pod) -> Protection:
-    request = resources.whole(resources.pod_requests(pod).get("memory", Fraction(0)))
+    request = resource_conversion.whole(resource_conversion.pod_requests(pod).get("memory", Fraction(0)))
     return Protection(request, 0) if pod_util.qos_class(pod) == "Guaranteed" else Protection(0, request)
 
 

@@ -11,7 +11,7 @@ from fractions import Fraction
 from typing import NamedTuple
 
 from control_plane.api import v1
-from control_plane.node.kubelet import machine, pod_util, resources
+from control_plane.node.kubelet import machine, pod_util, resource_conversion
 
 
 class Swap(NamedTuple):
@@ -29,8 +29,8 @@ def limit(pod: v1.Pod, container: v1.Container, memory: int, swap: int) -> int:
     if pod_util.qos_class(pod) != "Burstable" or pod_util.is_critical(pod):
         return 0
     zero = Fraction(0)
-    wanted = resources.container_requests(container).get("memory", zero)
-    most = resources.container_limits(container).get("memory", zero)
+    wanted = resource_conversion.container_requests(container).get("memory", zero)
+    most = resource_conversion.container_limits(container).get("memory", zero)
     return 0 if wanted in (zero, most) or wanted > memory else int(wanted * swap / memory)
 
 

@@ -23,7 +23,7 @@ from control_plane.component_base import subprocesses
 from control_plane.component_base.nft_watch import TableWatch
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
-from control_plane.node.network import ipsec, node_informer, plan, tunnel, wireguard
+from control_plane.node.network import ipsec, node_informer, plan, vxlan, wireguard
 from control_plane.node.network.policy import pods as policy_table
 
 log = logging.getLogger(__name__)
@@ -101,7 +101,7 @@ class NetworkAgent:
             log.info("%s: waiting", self.problem)
             return _RESYNC
         try:
-            links = await tunnel.ip_json("-d", "address", "show")
+            links = await vxlan.ip_json("-d", "address", "show")
             mtu = settings.mtu or _mtu_of(links, address)
             if self._encrypted is not None:
                 mtu -= 0 if settings.mtu else self._encrypted.overhead(address)
@@ -121,7 +121,7 @@ class NetworkAgent:
             # Last, since a peer that cannot be reached must not keep this node's own pods from starting.
             targets = plan.peers(self._nodes.lister.list(), settings.node_name, settings.mode)
             if settings.mode == "vxlan":
-                await tunnel.ensure(address, cidrs, mtu, targets)
+                await vxlan.ensure(address, cidrs, mtu, targets)
             for ipv6 in families:
                 reached = [peer for peer in targets if (":" in peer.pod_cidr) == ipv6]
                 through = {cidr: way for cidr, way in ways.items() if (":" in cidr) == ipv6}
@@ -155,7 +155,7 @@ async def clean_up(cni_conf_dir: str) -> None:
     (Path(cni_conf_dir) / CONFIG_NAME).unlink(missing_ok=True)
     for ipv6 in (False, True):
         await _sync_routes({}, ipv6=ipv6)
-    if any(link["ifname"] == plan.VXLAN_DEVICE for link in await tunnel.ip_json("link", "show")):
+    if any(link["ifname"] == plan.VXLAN_DEVICE for link in await vxlan.ip_json("link", "show")):
         await subprocesses.run("ip", "link", "del", plan.VXLAN_DEVICE)
     await wireguard.remove_device()
     await ipsec.remove()
@@ -194,7 +194,7 @@ async def _prepare_bridge(mtu: int) -> None:
 
 async def _keep_advertised_routes() -> None:
     """Sets ``accept_ra`` to 2, because IPv6 forwarding would otherwise drop router-advertised routes."""
-    for route in await tunnel.ip_json("-6", "route", "show", "proto", "ra"):
+    for route in await vxlan.ip_json("-6", "route", "show", "proto", "ra"):
         path = Path("/proc/sys/net/ipv6/conf", str(route["dev"]), "accept_ra")
         if path.exists() and path.read_text().strip() == "1":
             path.write_text("2")
@@ -207,7 +207,7 @@ async def _sync_routes(wanted: dict[str, tuple[str, str]], *, ipv6: bool = False
             str(route.get("gateway", "")),
             str(route["dev"]) if "onlink" in (route.get("flags") or ()) else "",
         )
-        for route in await tunnel.ip_json(family, "route", "show", "proto", str(plan.PROTOCOL))
+        for route in await vxlan.ip_json(family, "route", "show", "proto", str(plan.PROTOCOL))
     }
     commands = plan.route_commands(present, wanted)
     if commands:

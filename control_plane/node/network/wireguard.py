@@ -22,7 +22,7 @@ from control_plane.api.meta import Object, annotations_of, name_of
 from control_plane.api.resources import NODES
 from control_plane.client.rest import Client, Unavailable
 from control_plane.component_base import subprocesses
-from control_plane.node.network import plan, tunnel
+from control_plane.node.network import plan, vxlan
 
 log = logging.getLogger(__name__)
 
@@ -172,7 +172,7 @@ async def remove_device() -> None:
 
 
 async def _device_exists() -> bool:
-    return any(link["ifname"] == DEVICE for link in await tunnel.ip_json("link", "show"))
+    return any(link["ifname"] == DEVICE for link in await vxlan.ip_json("link", "show"))
 
 
 async def _device(cidrs: Sequence[str], mtu: int) -> str:
@@ -180,7 +180,7 @@ async def _device(cidrs: Sequence[str], mtu: int) -> str:
 
     An existing device and its key are kept, because a program such as wireguard-go may provide it.
     """
-    links = {link["ifname"]: link for link in await tunnel.ip_json("address", "show")}
+    links = {link["ifname"]: link for link in await vxlan.ip_json("address", "show")}
     present = links.get(DEVICE)
     if present is None:
         await subprocesses.run("ip", "link", "add", DEVICE, "type", "wireguard")

@@ -19,7 +19,8 @@ from control_plane.client import events, informer, rest
 from control_plane.client.controller import Controller
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
-from control_plane.node.storage import copies, directories, origins, volumes
+from control_plane.node.storage import copies, directories, volumes
+from control_plane.node.storage import data_sources as storage_data_sources
 
 log = logging.getLogger(__name__)
 
@@ -162,8 +163,8 @@ class Provisioner:
             self._recorder.event(claim, "Normal", "Provisioning", text)
             return None
         try:
-            origin = await origins.find(self._client, claim, source)
-        except origins.UnusableSource as error:
+            origin = await storage_data_sources.find(self._client, claim, source)
+        except storage_data_sources.UnusableSource as error:
             text = f'failed to provision volume with StorageClass "{pvc_matching.class_of(claim)}": {error}'
             self._recorder.event(claim, "Warning", "ProvisioningFailed", text)
             return _SOURCE_SECONDS

@@ -35,10 +35,10 @@ from control_plane.api.resources import (
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import STRATEGIC, Client, Unavailable
 from control_plane.lib.clock import Clock
-from control_plane.scheduler.arguments import DynamicResourcesArgs
 from control_plane.scheduler.devices.claims import PLUGIN, DevicePlan, Devices, readiness
 from control_plane.scheduler.devices.slices import Slices
 from control_plane.scheduler.node_table import NodeTable
+from control_plane.scheduler.plugin_arguments import DynamicResourcesArgs
 from control_plane.scheduler.pod_info import PodInfo
 
 log = logging.getLogger(__name__)

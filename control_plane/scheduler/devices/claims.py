@@ -25,7 +25,6 @@ from control_plane.api.meta import (
     uid_of,
 )
 from control_plane.scheduler import node_matching
-from control_plane.scheduler.arguments import DynamicResourcesArgs
 from control_plane.scheduler.devices import device_requests, extended
 from control_plane.scheduler.devices.allocated_devices import AllocatedDevices
 from control_plane.scheduler.devices.allocator import (
@@ -37,6 +36,7 @@ from control_plane.scheduler.devices.allocator import (
 )
 from control_plane.scheduler.devices.slices import Slices
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable
+from control_plane.scheduler.plugin_arguments import DynamicResourcesArgs
 from control_plane.scheduler.pod_info import PodInfo
 
 PLUGIN = "DynamicResources"

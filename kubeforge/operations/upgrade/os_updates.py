@@ -9,7 +9,7 @@ import paramiko
 
 from kubeforge import errors
 from kubeforge.inventory import model
-from kubeforge.operations.upgrade import nodes, rollout
+from kubeforge.operations.upgrade import draining, rollout
 from kubeforge.operations.upgrade.waves import Wave, order
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.converge import stage as converge
@@ -54,7 +54,7 @@ def run(inventory: model.Inventory, state: states.ClusterState, progress: rollou
                 play(rebooting, "reboot")
 
     def emptied(names: Sequence[str], wanted: bool) -> contextlib.AbstractContextManager[None]:
-        return nodes.drained(inventory, state, names, progress) if wanted else contextlib.nullcontext()
+        return draining.drained(inventory, state, names, progress) if wanted else contextlib.nullcontext()
 
     names = [machine.name for machine in inventory.machines]
     rollout.run(

@@ -8,7 +8,7 @@ import msgspec
 
 from kubeforge import errors
 from kubeforge.inventory import model
-from kubeforge.operations.upgrade import nodes, rollout, upgrade
+from kubeforge.operations.upgrade import draining, rollout, upgrade
 from kubeforge.operations.upgrade.waves import Wave, order
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.preflight import facts
@@ -70,4 +70,4 @@ def run(
     # Report blockers before anything is changed.
     play("check", "--check", "--limit", "control_plane")
     rollout.run(state, back.waves, change, progress, f"the rollback to {back.to}")
-    nodes.uncordon_drained(state)  # a failed upgrade may have left nodes drained
+    draining.uncordon_drained(state)  # a failed upgrade may have left nodes drained

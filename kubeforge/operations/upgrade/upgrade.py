@@ -12,7 +12,7 @@ import msgspec
 from kubeforge import errors, progress
 from kubeforge.inventory import model
 from kubeforge.operations.backup import stage as datastore
-from kubeforge.operations.upgrade import nodes, rollout
+from kubeforge.operations.upgrade import draining, rollout
 from kubeforge.operations.upgrade.waves import Wave, order
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.bundle import release
@@ -105,7 +105,7 @@ def run(
     def change(wave: Wave) -> None:
         drains = inventory.settings.upgrade.drain == "always"
         with (
-            nodes.drained(present, state, wave.machines, reporter.step)
+            draining.drained(present, state, wave.machines, reporter.step)
             if drains
             else contextlib.nullcontext()
         ):

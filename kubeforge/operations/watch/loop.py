@@ -22,7 +22,7 @@ from kubeforge.inventory import clouds, hybrid, members, model, pool_sizes
 from kubeforge.operations import replacement
 from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.membership import stage as membership
-from kubeforge.operations.watch import autoscaler, checkout, health, observations, pools
+from kubeforge.operations.watch import autoscaler, git_checkout, observations, pools, repair_policy
 from kubeforge.operations.watch.backoff import Backoff, MessageDeduplicator
 from kubeforge.stages import pipeline
 from kubeforge.stages.addons import sources
@@ -136,9 +136,9 @@ class Watch:
             if (
                 self._inventory
                 and self._is_time("pull", PULL_SECONDS)
-                and checkout.has_upstream(self._inventory.path)
+                and git_checkout.has_upstream(self._inventory.path)
             ):
-                checkout.pull(self._inventory.path)
+                git_checkout.pull(self._inventory.path)
             self._told.news("pull", "")
         except errors.KubeforgeError as error:
             self._tell("pull", _line(error))
@@ -165,10 +165,10 @@ class Watch:
             self._tell("api", f"{error.message}; waiting for it")
         seen = observations.machines_now(inventory, state, nodes)
         now = self._clock()
-        self._down = health.since(seen, self._down, now)
+        self._down = repair_policy.since(seen, self._down, now)
         self._repaired &= set(self._down)
         after = inventory.settings.watch.replace_after.total_seconds()
-        verdict = health.assess(seen, self._down, now, after)
+        verdict = repair_policy.assess(seen, self._down, now, after)
         self._tell("health", verdict.problem)
         if verdict.problem:
             return None
@@ -204,7 +204,7 @@ class Watch:
         self,
         inventory: model.Inventory,
         state: states.ClusterState,
-        seen: tuple[health.ObservedMachine, ...],
+        seen: tuple[repair_policy.ObservedMachine, ...],
         silent: tuple[str, ...],
     ) -> Action | None:
         """Choose how to repair machines that run but are unhealthy.
@@ -216,7 +216,7 @@ class Watch:
         for name in silent:
             if name not in self._repaired and observations.answers(inventory, state, name):
                 repaired.append(name)
-            elif why := health.replacement_blocker(seen, name) or _unreplaceable(inventory, name):
+            elif why := repair_policy.replacement_blocker(seen, name) or _unreplaceable(inventory, name):
                 self._tell(f"machine {name}", f"{name} is unhealthy and is not replaced: {why}")
             else:
                 replaced.append(name)

@@ -16,8 +16,8 @@ from kubeforge import errors
 from kubeforge.config import schema
 from kubeforge.inventory import clouds, hybrid, members, model
 from kubeforge.operations.membership import removal_plan
-from kubeforge.operations.upgrade import nodes as emptied
-from kubeforge.operations.watch import health
+from kubeforge.operations.upgrade import draining as emptied
+from kubeforge.operations.watch import repair_policy
 from kubeforge.progress import Silent
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.builtin_objects import stage as builtin_objects
@@ -79,7 +79,7 @@ def uncordon(state: states.ClusterState, names: tuple[str, ...]) -> bool:
 
 def machines_now(
     inventory: model.Inventory, state: states.ClusterState, nodes: dict[str, bool] | None
-) -> tuple[health.ObservedMachine, ...]:
+) -> tuple[repair_policy.ObservedMachine, ...]:
     """Return each machine's state from its provider and `nodes`, which is None if the API is down.
 
     Raises: errors.ProvisionFailed.
@@ -97,7 +97,7 @@ def machines_now(
     present = members.read(state)
     joined = [one for one in inventory.machines if one.name in present]
     return tuple(
-        health.ObservedMachine(
+        repair_policy.ObservedMachine(
             name=one.name,
             control_plane=one in inventory.control_plane,
             exists=known is None or one.name in known,

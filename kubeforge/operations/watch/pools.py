@@ -7,12 +7,12 @@ from collections.abc import Collection, Mapping, Sequence
 
 from control_plane.api import quantity
 from control_plane.services.cluster_autoscaler import messages
-from kubeforge.config import cloud, kubelets, layout, machines, providers, schema
+from kubeforge.config import cloud, cloud_layout, kubelets, local_machines, providers, schema
 from kubeforge.config.watch import WatchSettings
 from kubeforge.inventory import clouds, local_pools, members, model, pool_sizes
 from kubeforge.state import local as states
 
-Pool = cloud.NodePool | machines.LocalPool
+Pool = cloud.NodePool | local_machines.LocalPool
 EVICTION = 100 * 1024**2
 """Bytes that a kubelet keeps free."""
 _GUEST_MEMORY = 0.94
@@ -47,7 +47,7 @@ def described(
                 nodes=have,
                 coming=tuple(coming),
                 allocatable=_allocatable(inventory.settings, pool)
-                if isinstance(pool, machines.LocalPool)
+                if isinstance(pool, local_machines.LocalPool)
                 else {},
                 paused=pool.name in paused,
             )
@@ -70,7 +70,7 @@ def _largest(inventory: model.Inventory, state: states.ClusterState) -> list[mes
     present = outputs.machines if outputs else ()
     return [
         _machine(one.name, _cloud_labels(settings, one), one.taints)
-        for one in layout.machines(settings.provider, settings.cloud, present)
+        for one in cloud_layout.machines(settings.provider, settings.cloud, present)
         if one.pool
     ]
 
@@ -79,10 +79,10 @@ def _machine(name: str, labels: Mapping[str, str], taints: Sequence[Mapping[str,
     return messages.Machine(name=name, labels=dict(labels), taints=tuple(dict(taint) for taint in taints))
 
 
-def _cloud_labels(settings: schema.ClusterSettings, machine: layout.Planned) -> dict[str, str]:
+def _cloud_labels(settings: schema.ClusterSettings, machine: cloud_layout.Planned) -> dict[str, str]:
     """Return the labels that a new node will have, including those that the cloud adds."""
     region = settings.cloud.region
-    zone = layout.zones(settings.provider, settings.cloud)[machine.zone]
+    zone = cloud_layout.zones(settings.provider, settings.cloud)[machine.zone]
     return {
         "topology.kubernetes.io/region": region,
         "topology.kubernetes.io/zone": providers.CLOUDS[settings.provider].zone_label(region, zone),
@@ -92,14 +92,14 @@ def _cloud_labels(settings: schema.ClusterSettings, machine: layout.Planned) -> 
     }
 
 
-def _allocatable(settings: schema.ClusterSettings, pool: machines.LocalPool) -> dict[str, str]:
+def _allocatable(settings: schema.ClusterSettings, pool: local_machines.LocalPool) -> dict[str, str]:
     if settings.provider == "libvirt":
         size = settings.libvirt.size(("workers",), pool.size)
-        size = machines.Size(size.cpu, int((size.memory or 0) * _GUEST_MEMORY))
+        size = local_machines.Size(size.cpu, int((size.memory or 0) * _GUEST_MEMORY))
     else:
-        size = machines.parse_size(pool.size)
+        size = local_machines.parse_size(pool.size)
     kept = kubelets.total_reserved(pool.kubelet)
-    memory = (size.memory or machines.computer_memory()) - EVICTION
+    memory = (size.memory or local_machines.computer_memory()) - EVICTION
     return {
         "cpu": quantity.subtract(str(size.cpu or os.cpu_count() or 1), kept.get("cpu", "0")),
         "memory": quantity.subtract(str(memory), kept.get("memory", "0")),

@@ -13,7 +13,7 @@ from typing import Any
 import pulumi
 import pulumi_aws as aws
 
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 
 #: The tag that identifies a stack, because cluster names need not be unique.
 MARK = "kubeforge.io/stack"
@@ -23,13 +23,13 @@ _STANDARD = re.compile(r"[acdhimrtz]\d")
 _NOT_THERE = re.compile(r"no matching|couldn't find|NoSuchEntity|(?i:not ?found)|no results|returned 0")
 
 
-def zones(settings: cloud.CloudSettings, machines: Sequence[layout.Planned]) -> tuple[str, ...]:
+def zones(settings: cloud.CloudSettings, machines: Sequence[cloud_layout.Planned]) -> tuple[str, ...]:
     """Return the configured zones, or else up to three that offer every instance type in this account.
 
     Raises: ValueError if no zone offers them all.
     """
     if settings.zones or settings.control_plane.zones or any(pool.zones for pool in settings.pools):
-        return layout.zones("aws", settings)
+        return cloud_layout.zones("aws", settings)
     usual = aws.GetAvailabilityZonesFilterArgs(name="opt-in-status", values=["opt-in-not-required"])
     found = set(aws.get_availability_zones(state="available", filters=[usual]).names)
     sizes = sorted({one.size for one in machines})
@@ -44,7 +44,7 @@ def zones(settings: cloud.CloudSettings, machines: Sequence[layout.Planned]) -> 
     return tuple(fitting[:3])
 
 
-def check_quotas(region: str, machines: Sequence[layout.Planned]) -> None:
+def check_quotas(region: str, machines: Sequence[cloud_layout.Planned]) -> None:
     """Raise ValueError if these machines alone exceed the account's vCPU quota."""
     needed: Counter[bool] = Counter()
     cpus = {size: _cpus(size) for size in {one.size for one in machines if _STANDARD.match(one.size)}}

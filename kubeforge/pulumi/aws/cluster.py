@@ -18,7 +18,7 @@ from typing import Any
 import pulumi
 import pulumi_aws as aws
 
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 from kubeforge.pulumi import firewall
 from kubeforge.pulumi.aws import tables
 
@@ -53,7 +53,7 @@ class AwsCluster(pulumi.ComponentResource):
         settings: cloud.CloudSettings,
         ssh_public_key: str,
         opts: pulumi.ResourceOptions | None = None,
-        machines: Sequence[layout.Planned] = (),
+        machines: Sequence[cloud_layout.Planned] = (),
         backup_target: str = "",
     ) -> None:
         """Declare the resources.
@@ -67,8 +67,8 @@ class AwsCluster(pulumi.ComponentResource):
         self.name = name
         self._settings = settings
         self._tags = {**settings.tags, tables.cluster_tag(name): "owned"}
-        self._zones = layout.zones("aws", settings)
-        planned = tuple(machines) or layout.machines("aws", settings)
+        self._zones = cloud_layout.zones("aws", settings)
+        planned = tuple(machines) or cloud_layout.machines("aws", settings)
         self._nat_addresses: list[aws.ec2.Eip] = []
         self._internet: aws.ec2.InternetGateway | None = None
         existing = settings.existing
@@ -146,7 +146,7 @@ class AwsCluster(pulumi.ComponentResource):
         self._inner = [subnet.id for subnet in self.private_subnets]
 
     def _subnets(self, kind: str, tags: dict[str, str]) -> tuple[aws.ec2.Subnet, ...]:
-        blocks = layout.subnets(self._settings.network, len(self._zones), public=kind == "public")
+        blocks = cloud_layout.subnets(self._settings.network, len(self._zones), public=kind == "public")
         return tuple(
             aws.ec2.Subnet(
                 f"{self.name}-{kind}-{zone}",
@@ -289,7 +289,7 @@ class AwsCluster(pulumi.ComponentResource):
         )
         return found.id
 
-    def _machine(self, one: layout.Planned, image: Any, key: aws.ec2.KeyPair) -> aws.ec2.Instance:
+    def _machine(self, one: cloud_layout.Planned, image: Any, key: aws.ec2.KeyPair) -> aws.ec2.Instance:
         public = self._settings.access.is_public(node=one.node)
         profile = self._profile if one.group == "control_plane" else self._sessions
         user_data = BASTION_USER_DATA if one.group == "bastion" else None
@@ -340,7 +340,7 @@ class AwsCluster(pulumi.ComponentResource):
             )
         return made
 
-    def _balancer(self, planned: Iterable[layout.Planned]) -> aws.lb.LoadBalancer:
+    def _balancer(self, planned: Iterable[cloud_layout.Planned]) -> aws.lb.LoadBalancer:
         name, private = tables.balancer_name(self.name), self._settings.access.mode == "private"
         balancer = aws.lb.LoadBalancer(
             name,
@@ -396,7 +396,7 @@ class AwsCluster(pulumi.ComponentResource):
     # -- outputs
 
     def _outputs(
-        self, planned: tuple[layout.Planned, ...], balancer: aws.lb.LoadBalancer | None
+        self, planned: tuple[cloud_layout.Planned, ...], balancer: aws.lb.LoadBalancer | None
     ) -> pulumi.Output[Mapping[str, Any]]:
         rows = [self._row(one, self.machines[one.name]) for one in planned]
         machines = [self.machines[one.name] for one in planned if one.group == "load_balancer"]
@@ -429,7 +429,7 @@ class AwsCluster(pulumi.ComponentResource):
             }
         )
 
-    def _row(self, one: layout.Planned, machine: aws.ec2.Instance) -> dict[str, Any]:
+    def _row(self, one: cloud_layout.Planned, machine: aws.ec2.Instance) -> dict[str, Any]:
         zone = self._zones[one.zone]
         return {
             **one.row,

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 from kubeforge.pulumi import credentials
 
 INSTANCE = "aws:ec2/instance:Instance"
@@ -34,7 +34,7 @@ def build(
     cluster: str,
     settings: cloud.CloudSettings,
     ssh_public_key: str,
-    machines: Sequence[layout.Planned],
+    machines: Sequence[cloud_layout.Planned],
     backup_target: str = "",
 ) -> Any:
     """Create the component. This runs as the Pulumi program."""

@@ -24,7 +24,7 @@ from typing import Any
 import pulumi
 import pulumi_azure_native as azure
 
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 from kubeforge.config.providers import azure as known
 from kubeforge.pulumi.azure import access, balancer, tables, virtual_machines
 from kubeforge.pulumi.azure.network import Network
@@ -43,7 +43,7 @@ def check(settings: cloud.CloudSettings) -> None:
     if settings.existing.given:
         known.network(settings.existing.given)
     else:
-        layout.subnets(settings.network, len(layout.zones("azure", settings)), public=True)
+        cloud_layout.subnets(settings.network, len(cloud_layout.zones("azure", settings)), public=True)
     known.CLOUD.check_tags(settings)
     for image in (settings.image, *(pool.image for pool in settings.pools)):
         if image:
@@ -76,14 +76,14 @@ class AzureCluster(pulumi.ComponentResource):
         settings: cloud.CloudSettings,
         ssh_public_key: str,
         opts: pulumi.ResourceOptions | None = None,
-        machines: Sequence[layout.Planned] = (),
+        machines: Sequence[cloud_layout.Planned] = (),
     ) -> None:
         """Declare the resources. `machines` overrides those that the settings plan.
 
         Raises: ValueError for invalid settings, such as a network that is too small or an unknown zone.
         """
         check(settings)
-        planned = tuple(machines) or layout.machines("azure", settings)
+        planned = tuple(machines) or cloud_layout.machines("azure", settings)
         super().__init__("kubeforge:azure:Cluster", name, None, opts)
         self.name = name
         brings = opts is not None and (opts.provider is not None or opts.providers)
@@ -102,7 +102,7 @@ class AzureCluster(pulumi.ComponentResource):
         self._site = site = Site(
             name=name,
             settings=settings,
-            zones=layout.zones("azure", settings),
+            zones=cloud_layout.zones("azure", settings),
             tags=tags,
             group=self.group,
             below=self._below,
@@ -148,7 +148,7 @@ class AzureCluster(pulumi.ComponentResource):
         )
 
     def _outputs(
-        self, planned: tuple[layout.Planned, ...], api: pulumi.Input[Any]
+        self, planned: tuple[cloud_layout.Planned, ...], api: pulumi.Input[Any]
     ) -> pulumi.Output[Mapping[str, Any]]:
         site, network, name = self._site, self.network, self._site.settings.dns.name
         details = {
@@ -174,7 +174,7 @@ class AzureCluster(pulumi.ComponentResource):
             }
         )
 
-    def _balancers(self, planned: Sequence[layout.Planned]) -> list[pulumi.Output[Any]]:
+    def _balancers(self, planned: Sequence[cloud_layout.Planned]) -> list[pulumi.Output[Any]]:
         """Addresses of the machines that balance the API."""
         names = [one.name for one in planned if one.group == "load_balancer"]
         return [
@@ -188,7 +188,7 @@ class AzureCluster(pulumi.ComponentResource):
         )
         return address
 
-    def _row(self, one: layout.Planned) -> dict[str, Any]:
+    def _row(self, one: cloud_layout.Planned) -> dict[str, Any]:
         machine, address = self.machines[one.name], self.addresses.get(one.name)
         return {
             **one.row,

@@ -8,7 +8,7 @@ from __future__ import annotations
 import pulumi
 import pulumi_azure_native as azure
 
-from kubeforge.config import layout
+from kubeforge.config import cloud_layout
 from kubeforge.config.providers import azure as known
 from kubeforge.pulumi.azure.site import Site
 
@@ -67,7 +67,7 @@ class Network:
         self, kind: str, number: int, nat_gateway: azure.network.NatGateway | None
     ) -> azure.network.SubnetArgs:
         settings, zones = self._site.settings, self._site.zones
-        blocks = layout.subnets(settings.network, len(zones), public=kind == "public")
+        blocks = cloud_layout.subnets(settings.network, len(zones), public=kind == "public")
         return azure.network.SubnetArgs(
             name=f"{kind}-{self._site.zones[number]}",
             address_prefix=blocks[number],

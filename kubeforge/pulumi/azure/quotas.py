@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import pulumi
 import pulumi_azure_native as azure
 
-from kubeforge.config import layout
+from kubeforge.config import cloud_layout
 from kubeforge.pulumi.azure import power
 
 #: The quota of all regular machines in a region, and that of spot machines, which count against no other.
@@ -28,7 +28,7 @@ class Size(NamedTuple):
     cpus: int
 
 
-def check(subscription: str, region: str, machines: Sequence[layout.Planned]) -> None:
+def check(subscription: str, region: str, machines: Sequence[cloud_layout.Planned]) -> None:
     """Raise ValueError if these machines alone exceed a quota in the region."""
     token = azure.authorization.get_client_token().token
     compute = f"{power.MANAGER}/subscriptions/{subscription}/providers/Microsoft.Compute"
@@ -53,7 +53,7 @@ def check(subscription: str, region: str, machines: Sequence[layout.Planned]) ->
 
 
 def exceeded(
-    machines: Sequence[layout.Planned], sizes: Mapping[str, Size], limits: Mapping[str, int]
+    machines: Sequence[cloud_layout.Planned], sizes: Mapping[str, Size], limits: Mapping[str, int]
 ) -> list[str]:
     """Describe each quota that the machines exceed. Keys are in lower case; unknown ones are not checked."""
     needed: Counter[str] = Counter()

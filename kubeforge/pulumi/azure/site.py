@@ -9,7 +9,7 @@ import msgspec
 import pulumi
 import pulumi_azure_native as azure
 
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 
 
 class Site(msgspec.Struct, frozen=True, kw_only=True):
@@ -31,7 +31,7 @@ class Site(msgspec.Struct, frozen=True, kw_only=True):
         """Whether nodes have no public addresses."""
         return self.settings.access.mode != "public"
 
-    def is_public(self, one: layout.Planned) -> bool:
+    def is_public(self, one: cloud_layout.Planned) -> bool:
         """Return whether a machine gets a public address."""
         return self.settings.access.is_public(node=one.node)
 

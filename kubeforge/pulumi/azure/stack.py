@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 from kubeforge.pulumi import credentials
 
 INSTANCE = "azure-native:compute:VirtualMachine"
@@ -46,7 +46,7 @@ def configuration(settings: cloud.CloudSettings) -> dict[str, str]:
 
 
 def build(
-    cluster: str, settings: cloud.CloudSettings, ssh_public_key: str, machines: Sequence[layout.Planned]
+    cluster: str, settings: cloud.CloudSettings, ssh_public_key: str, machines: Sequence[cloud_layout.Planned]
 ) -> Any:
     """Create the component. This runs as the Pulumi program."""
     import pulumi

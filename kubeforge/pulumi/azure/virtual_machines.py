@@ -10,7 +10,7 @@ from typing import Any
 import pulumi
 import pulumi_azure_native as azure
 
-from kubeforge.config import layout
+from kubeforge.config import cloud_layout
 from kubeforge.config.providers import azure as known
 from kubeforge.pulumi import bastion
 from kubeforge.pulumi.azure.site import Site
@@ -50,7 +50,7 @@ def image_reference(image: str, architecture: str, release: int = 12) -> azure.c
 
 def interface(
     site: Site,
-    one: layout.Planned,
+    one: cloud_layout.Planned,
     subnet: pulumi.Output[str],
     *,
     roles: Sequence[azure.network.ApplicationSecurityGroupArgs],
@@ -96,7 +96,7 @@ def interface(
 
 def machine(
     site: Site,
-    one: layout.Planned,
+    one: cloud_layout.Planned,
     card: azure.network.NetworkInterface,
     identity: azure.managedidentity.UserAssignedIdentity,
     ssh_key: str,
@@ -160,7 +160,7 @@ def machine(
     )
 
 
-def _security(one: layout.Planned) -> azure.compute.SecurityProfileArgs | None:
+def _security(one: cloud_layout.Planned) -> azure.compute.SecurityProfileArgs | None:
     """Return the Trusted Launch profile if it is supported. Custom images may be unsigned."""
     if one.image or _WITHOUT_TRUSTED_LAUNCH.fullmatch(one.size):
         return None

@@ -21,7 +21,7 @@ from typing import Any
 import pulumi
 import pulumi_gcp as gcp
 
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 from kubeforge.config.providers import gcp as known
 from kubeforge.pulumi import bastion, firewall
 from kubeforge.pulumi.gcp import network, tables
@@ -58,15 +58,15 @@ class GcpCluster(pulumi.ComponentResource):
         settings: cloud.CloudSettings,
         ssh_public_key: str,
         opts: pulumi.ResourceOptions | None = None,
-        machines: Sequence[layout.Planned] = (),
+        machines: Sequence[cloud_layout.Planned] = (),
     ) -> None:
         """Declare the resources. `machines` overrides those that the settings plan.
 
         Raises: ValueError for invalid settings, such as a network that is too small or an unknown zone.
         """
         tables.check(name, settings)
-        self._zones = layout.zones("gcp", settings)
-        planned = tuple(machines) or layout.machines("gcp", settings)
+        self._zones = cloud_layout.zones("gcp", settings)
+        planned = tuple(machines) or cloud_layout.machines("gcp", settings)
         super().__init__("kubeforge:gcp:Cluster", name, None, opts)
         self.name = name
         self._settings = settings
@@ -225,7 +225,7 @@ class GcpCluster(pulumi.ComponentResource):
         )
         return found.self_link
 
-    def _machine(self, one: layout.Planned, image: Any) -> gcp.compute.Instance:
+    def _machine(self, one: cloud_layout.Planned, image: Any) -> gcp.compute.Instance:
         public = self._settings.access.is_public(node=one.node)
         tags = [tables.network_tag(self.name, one.group), *self._settings.existing.security_groups]
         return gcp.compute.Instance(
@@ -288,7 +288,7 @@ class GcpCluster(pulumi.ComponentResource):
         own = self.addresses.get(name)
         return gcp.compute.InstanceNetworkInterfaceAccessConfigArgs(nat_ip=own.address if own else None)
 
-    def _balancer(self, planned: Iterable[layout.Planned]) -> gcp.compute.Address:
+    def _balancer(self, planned: Iterable[cloud_layout.Planned]) -> gcp.compute.Address:
         name, region = f"{self.name}-api", self._settings.region
         scheme, inside = "EXTERNAL", {}
         if self._private:
@@ -365,7 +365,7 @@ class GcpCluster(pulumi.ComponentResource):
 
     # -- outputs
 
-    def _outputs(self, planned: tuple[layout.Planned, ...]) -> pulumi.Output[Mapping[str, Any]]:
+    def _outputs(self, planned: tuple[cloud_layout.Planned, ...]) -> pulumi.Output[Mapping[str, Any]]:
         rows = [self._row(one, self.machines[one.name]) for one in planned]
         api = [self._api.address] if self._api else self._balancers(planned)
         name = self._settings.dns.name
@@ -404,13 +404,13 @@ class GcpCluster(pulumi.ComponentResource):
             }
         )
 
-    def _balancers(self, planned: Iterable[layout.Planned]) -> list[pulumi.Output[str]]:
+    def _balancers(self, planned: Iterable[cloud_layout.Planned]) -> list[pulumi.Output[str]]:
         names = [one.name for one in planned if one.group == "load_balancer"]
         if self._private:
             return [_private_address(self.machines[name]) for name in names]
         return [self.addresses[name].address for name in names]
 
-    def _row(self, one: layout.Planned, machine: gcp.compute.Instance) -> dict[str, Any]:
+    def _row(self, one: cloud_layout.Planned, machine: gcp.compute.Instance) -> dict[str, Any]:
         zone = self._zones[one.zone]
         return {
             **one.row,

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pulumi
 import pulumi_gcp as gcp
 
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 from kubeforge.config.providers import gcp as known
 
 #: Machines per NAT address. Each gets at least 64 of its 64512 ports.
@@ -65,7 +65,7 @@ class Network:
         self.id, self.name = network.id, network.name
         public, private = self._settings.network.subnets(prefixlen_diff=1)
         # Reject a network that is too small, with the same message as in other clouds.
-        layout.subnets(self._settings.network, 1, public=True)
+        cloud_layout.subnets(self._settings.network, 1, public=True)
         found = self._subnet("public", str(public))
         self.outer = self.inner = found.id
         if self._settings.access.mode != "public":

@@ -23,7 +23,7 @@ from kubeforge.config import (
     schema,
     volume_tools,
 )
-from kubeforge.config import machines as sizes
+from kubeforge.config import local_machines as sizes
 from kubeforge.config import node_storage as disks
 from kubeforge.inventory import clouds as inventory_clouds
 from kubeforge.inventory import connection, hybrid, members, model, upstream

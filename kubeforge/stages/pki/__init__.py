@@ -1,1 +1,1 @@
-"""A cluster's keys and certificates. `desired` lists them, and `stage` issues and renews them."""
+"""A cluster's keys and certificates. `desired_certificates` lists them, and `stage` issues them."""

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import serialization
 
 from control_plane.lib.tls import certificates
 from kubeforge import errors
-from kubeforge.stages.pki import desired, encryption
+from kubeforge.stages.pki import desired_certificates, encryption
 from kubeforge.state import local as states
 
 SERVICE_ACCOUNTS = "sa.key"
@@ -136,7 +136,10 @@ class CaRotation:
     """
 
     def __init__(
-        self, state: states.ClusterState, path: desired.Ca, make: Callable[[], certificates.Authority]
+        self,
+        state: states.ClusterState,
+        path: desired_certificates.Ca,
+        make: Callable[[], certificates.Authority],
     ) -> None:
         self.path = path
         self._certificates, self._key = state.pki / f"{path}.crt", state.pki / f"{path}.key"

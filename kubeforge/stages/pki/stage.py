@@ -16,7 +16,7 @@ from control_plane.lib.tls import certificate_files, certificates
 from kubeforge import errors
 from kubeforge.config import hardening
 from kubeforge.inventory import model
-from kubeforge.stages.pki import desired, encryption, kubeconfig, rotation
+from kubeforge.stages.pki import desired_certificates, encryption, kubeconfig, rotation
 from kubeforge.state import local as states
 
 _TOKEN = re.compile(r"^[a-z0-9]{6}\.[a-z0-9]{16}$")
@@ -69,7 +69,7 @@ def issue_admin_kubeconfigs(
     """
     work = _Run(inventory, state, now, dry_run=False, joining=frozenset())
     authority = work.authority("ca")
-    for config in (desired.ADMIN, desired.SUPER_ADMIN):
+    for config in (desired_certificates.ADMIN, desired_certificates.SUPER_ADMIN):
         work.kubeconfig(state.root, OPERATOR, config, authority)
 
 
@@ -101,15 +101,15 @@ class _Run:
 
     def run(self) -> Result:
         fresh = self.state.is_new
-        cas: dict[desired.Ca, certificates.Authority] = {}
-        for path in desired.AUTHORITIES:
+        cas: dict[desired_certificates.Ca, certificates.Authority] = {}
+        for path in desired_certificates.AUTHORITIES:
             cas[path] = self.authority(path)
         self._service_account_key()
         self._encryption(fresh=fresh)
         token = self._bootstrap_token() if self.joining else ""
         for machine in self.inventory.machines:
             self._machine(machine, cas, token)
-        for config in (desired.ADMIN, desired.SUPER_ADMIN):
+        for config in (desired_certificates.ADMIN, desired_certificates.SUPER_ADMIN):
             self.kubeconfig(self.state.root, OPERATOR, config, cas["ca"])
         self._remove_departed_machines()
         return Result(
@@ -123,8 +123,8 @@ class _Run:
         if not self.dry_run:
             states.write_atomic(path, data)
 
-    def authority(self, path: desired.Ca) -> certificates.Authority:
-        name = desired.AUTHORITIES[path]
+    def authority(self, path: desired_certificates.Ca) -> certificates.Authority:
+        name = desired_certificates.AUTHORITIES[path]
         certificate, key = self.state.pki / f"{path}.crt", self.state.pki / f"{path}.key"
         pair = _read_pair(certificate, key)
         if pair is None:
@@ -228,10 +228,10 @@ class _Run:
         return token
 
     def _machine(
-        self, machine: model.Machine, cas: dict[desired.Ca, certificates.Authority], token: str
+        self, machine: model.Machine, cas: dict[desired_certificates.Ca, certificates.Authority], token: str
     ) -> None:
         tree = self.state.machines / machine.name
-        want = desired.machine_files(self.inventory, machine)
+        want = desired_certificates.machine_files(self.inventory, machine)
         keep: set[Path] = set()
         # etcd-only machines run no renewal service, so their certificates last as long as the CA.
         renews = machine in self.inventory.cluster
@@ -264,9 +264,9 @@ class _Run:
             keep.add(tree / config.path)
             self.kubeconfig(tree, machine.name, config, cas["ca"])
         if machine in self.inventory.cluster:
-            path = tree / desired.KUBELET_KUBECONFIG
+            path = tree / desired_certificates.KUBELET_KUBECONFIG
             keep.add(path)
-            store = desired.kubelet_certificate(self.inventory)
+            store = desired_certificates.kubelet_certificate(self.inventory)
             text = self._render("default-auth", None, cas["ca"], file=store)
             self._file(path, machine.name, path.name, text.encode())
         if machine.name in self.joining:
@@ -315,7 +315,11 @@ class _Run:
         self._write(path, data)
 
     def kubeconfig(
-        self, folder: Path, machine: str, config: desired.Kubeconfig, authority: certificates.Authority
+        self,
+        folder: Path,
+        machine: str,
+        config: desired_certificates.Kubeconfig,
+        authority: certificates.Authority,
     ) -> None:
         path = folder / config.path
         old = path.read_text() if path.exists() else ""

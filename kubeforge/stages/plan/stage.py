@@ -29,7 +29,7 @@ from kubeforge.stages.converge import ansible, events
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.plan import model
-from kubeforge.stages.preflight import checks, immutable_settings, kubelets
+from kubeforge.stages.preflight import checks, immutable_settings, kubelet_certificates
 from kubeforge.stages.preflight import stage as preflight
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
@@ -207,7 +207,7 @@ def _check(
     own = identity.own(state)
     facts = preflight.run(inventory, copy.known_hosts, progress, own)
     inventory = checks.with_second_addresses(inventory, facts)
-    kubelets.enable_verification(inventory, facts, copy, now)
+    kubelet_certificates.enable_verification(inventory, facts, copy, now)
     for name, fact in facts.items():
         if immutable_settings.migrates_to_etcd(inventory, fact):
             text = "move the data from SQLite into etcd; the API is unavailable for a few seconds"

@@ -11,7 +11,7 @@ from html import escape
 
 import msgspec
 
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 from kubeforge.inventory import clouds, hybrid, model
 
 _BOX, _GAP, _HEAD = (168, 46), 12, 30
@@ -54,12 +54,12 @@ def _cloud(
     inventory: model.Inventory, present: Sequence[cloud.CloudMachine]
 ) -> tuple[tuple[str, ...], list[Node]]:
     settings = inventory.settings
-    zones = layout.zones(settings.provider, settings.cloud)
+    zones = cloud_layout.zones(settings.provider, settings.cloud)
     nodes = []
     if settings.cloud.api_load_balancer == "cloud":
         api = f"{inventory.settings.api.host or 'load balancer'}:{settings.api.port}"
         nodes.append(Node(title="load balancer", text=api, role="balancer", row="balancer", column=None))
-    for one in layout.machines(settings.provider, settings.cloud, present):
+    for one in cloud_layout.machines(settings.provider, settings.cloud, present):
         known = inventory.machine(one.name)
         words = [one.size, "spot" if one.spot else "", known.address if known else ""]
         row = f"pool {one.pool}" if one.pool else one.group

@@ -8,7 +8,7 @@ import msgspec
 
 from kubeforge.config import kubelets, network_plugins
 from kubeforge.inventory import model
-from kubeforge.stages.preflight import facts, immutable_settings, listeners, ownership
+from kubeforge.stages.preflight import facts, immutable_settings, ownership, port_conflicts
 from kubeforge.stages.software import installed
 from kubeforge.state import identity
 
@@ -109,7 +109,9 @@ def _machine(inventory: model.Inventory, machine: model.Machine, fact: facts.Fac
         if is_used and name in fact.programs:
             yield from installed.downgrade(inventory.settings.software, name, fact.programs[name])
     yield from _dual_stack_problems(inventory, machine, fact)
-    yield from dict.fromkeys(listeners.conflicts(listeners.bindings(inventory, machine), fact.listeners))
+    yield from dict.fromkeys(
+        port_conflicts.conflicts(port_conflicts.bindings(inventory, machine), fact.listeners)
+    )
 
 
 def _needs_nftables(inventory: model.Inventory) -> bool:
@@ -217,4 +219,4 @@ def roles_of(inventory: model.Inventory, machine: model.Machine) -> tuple[str, .
 
 def ports(inventory: model.Inventory, machine: model.Machine) -> dict[int, str]:
     """Return the TCP ports that a machine's services will listen on, with their units."""
-    return {binding.port: binding.unit for binding in listeners.bindings(inventory, machine)}
+    return {binding.port: binding.unit for binding in port_conflicts.bindings(inventory, machine)}

@@ -9,7 +9,7 @@ import msgspec
 
 from kubeforge import errors
 from kubeforge.config import families, libvirt
-from kubeforge.config import machines as sizes
+from kubeforge.config import local_machines as sizes
 from kubeforge.inventory import clouds, example_addresses, hybrid, model
 from kubeforge.inventory import yaml_reader as source
 from kubeforge.stages import provision

@@ -13,7 +13,7 @@ from control_plane.api.resources import NODES
 from control_plane.client.rest import Client
 from kubeforge import errors
 from kubeforge.inventory import load
-from kubeforge.operations.upgrade import nodes, rollout
+from kubeforge.operations.upgrade import draining, rollout
 from kubeforge.operations.upgrade.waves import Wave
 from kubeforge.stages.builtin_objects import stage
 from kubeforge.state import local as states
@@ -93,14 +93,14 @@ def test_nodes_that_a_failed_run_left_empty_take_pods_again_with_the_next(
     operator.ask(lambda api: api.patch(NODES, "w2", by_hand))
     with (
         pytest.raises(errors.ConvergeError),
-        nodes.drained(inventory, operator.state, ("w1", "w2"), silent),
+        draining.drained(inventory, operator.state, ("w1", "w2"), silent),
     ):
         assert operator.closed() == {"w1", "w2"}
         raise errors.ConvergeError("w1 does not come back")
     assert operator.closed() == {"w1", "w2"}
-    assert nodes.uncordon_drained(operator.state) == ("w1",)
+    assert draining.uncordon_drained(operator.state) == ("w1",)
     assert operator.closed() == {"w2"}
-    assert nodes.uncordon_drained(operator.state) == ()
+    assert draining.uncordon_drained(operator.state) == ()
 
 
 def test_a_wave_whose_kubelet_stays_silent_is_reverted_and_the_rest_is_untouched(

@@ -12,7 +12,7 @@ import pytest
 
 from control_plane.lib.clock import RealClock
 from control_plane.lib.http import server as http
-from control_plane.node.kubelet.runtime.handlers import ActionFailed, ActionRunner, ActionWarned
+from control_plane.node.kubelet.runtime.probe_and_hook_actions import ActionFailed, ActionRunner, ActionWarned
 
 CONTAINER: dict[str, Any] = {"name": "c", "ports": [{"name": "web", "containerPort": 1}]}
 

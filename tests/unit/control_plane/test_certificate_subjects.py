@@ -19,7 +19,7 @@ from control_plane.api import certificate_names, certificate_subjects
 from control_plane.api.errors import StatusError
 from control_plane.api.resources import CERTIFICATE_SIGNING_REQUESTS
 from control_plane.apiserver.aggregator import transport
-from control_plane.apiserver.authentication.certificates import CertificateAuthorities
+from control_plane.apiserver.authentication.chain_verification import CertificateAuthorities
 from control_plane.apiserver.authentication.interface import PeerCertificate
 from control_plane.apiserver.request import UserInfo
 from control_plane.component_base import delegated_auth

@@ -15,7 +15,7 @@ from control_plane.lib.tls import certificates
 from kubeforge.config import schema
 from kubeforge.inventory import load, model
 from kubeforge.stages.pki import stage
-from kubeforge.stages.preflight import facts, kubelets
+from kubeforge.stages.preflight import facts, kubelet_certificates
 from kubeforge.state import local as states
 
 NOW = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
@@ -49,7 +49,7 @@ def begins(
     inventory: model.Inventory, state: states.ClusterState, certificate: str, now: datetime.datetime = NOW
 ) -> bool:
     found = facts.Facts(listeners=RUNNING, kubelet_server=certificate)
-    waiting = kubelets.enable_verification(inventory, {"node1": found}, state, now)
+    waiting = kubelet_certificates.enable_verification(inventory, {"node1": found}, state, now)
     assert waiting == (() if state.verify_kubelets.exists() else ("node1",))
     return state.verify_kubelets.exists()
 
@@ -59,15 +59,15 @@ def test_a_node_joins_while_it_has_no_certificate_that_counts(
 ) -> None:
     stage.run(inventory, state, NOW)
     known = facts.Facts(kubelet_client=serving(state, "10.79.0.11"))
-    assert kubelets.joining(inventory, {"node1": facts.Facts()}, state, NOW) == {"node1"}
-    assert kubelets.joining(inventory, {"node1": known}, state, NOW) == set()
-    assert kubelets.joining(inventory, {"node1": known}, state, NOW + YEAR) == {"node1"}
+    assert kubelet_certificates.joining(inventory, {"node1": facts.Facts()}, state, NOW) == {"node1"}
+    assert kubelet_certificates.joining(inventory, {"node1": known}, state, NOW) == set()
+    assert kubelet_certificates.joining(inventory, {"node1": known}, state, NOW + YEAR) == {"node1"}
 
 
 def test_a_new_cluster_verifies_from_the_start(
     inventory: model.Inventory, state: states.ClusterState
 ) -> None:
-    assert kubelets.enable_verification(inventory, {"node1": facts.Facts()}, state, NOW) == ()
+    assert kubelet_certificates.enable_verification(inventory, {"node1": facts.Facts()}, state, NOW) == ()
     assert state.verify_kubelets.exists()
 
 
@@ -90,7 +90,10 @@ def test_kubelets_with_certificates_of_somebodys_own_are_not_verified(
 ) -> None:
     flags = {"kubelet": {"tls-cert-file": "/etc/own.crt", "tls-private-key-file": "/etc/own.key"}}
     settings: schema.ClusterSettings = msgspec.structs.replace(inventory.settings, component_flags=flags)
-    kubelets.enable_verification(inventory, {"node1": facts.Facts()}, state, NOW)
+    kubelet_certificates.enable_verification(inventory, {"node1": facts.Facts()}, state, NOW)
     asked = msgspec.structs.replace(inventory, settings=settings)
-    assert kubelets.enable_verification(asked, {"node1": facts.Facts(listeners=RUNNING)}, state, NOW) == ()
+    assert (
+        kubelet_certificates.enable_verification(asked, {"node1": facts.Facts(listeners=RUNNING)}, state, NOW)
+        == ()
+    )
     assert not state.verify_kubelets.exists()

@@ -19,7 +19,7 @@ from kubeforge.stages.builtin_objects import manifests
 from kubeforge.stages.bundle import wheel
 from kubeforge.stages.converge import clouds, variables
 from kubeforge.stages.converge import stage as converge
-from kubeforge.stages.pki import desired
+from kubeforge.stages.pki import desired_certificates
 from kubeforge.stages.preflight import checks
 from kubeforge.state import local as states
 
@@ -109,7 +109,7 @@ def test_without_addresses_there_is_nothing_of_it(tmp_path: Path) -> None:
         found.cloud_provider == "" and variables.cloud_variables(found, states.ClusterState(tmp_path)) == {}
     )
     machine = found.control_plane[0]
-    paths = {one.path for one in desired.machine_files(found, machine).kubeconfigs}
+    paths = {one.path for one in desired_certificates.machine_files(found, machine).kubeconfigs}
     assert "cloud-controller-manager.conf" not in paths
     assert 10258 not in checks.ports(found, machine)
     names = {item["metadata"]["name"] for item in rendered(found)}
@@ -129,10 +129,10 @@ def test_a_cluster_that_had_it_is_told_to_be_without(tmp_path: Path) -> None:
 def test_with_addresses_control_plane_machines_have_the_manager(tmp_path: Path) -> None:
     found = inventory(tmp_path, "{addresses: [192.0.2.64/30], router_ids: 60-99}")
     machine, worker = found.control_plane[0], found.workers[0]
-    paths = {one.path for one in desired.machine_files(found, machine).kubeconfigs}
+    paths = {one.path for one in desired_certificates.machine_files(found, machine).kubeconfigs}
     assert "cloud-controller-manager.conf" in paths
     assert "cloud-controller-manager.conf" not in {
-        one.path for one in desired.machine_files(found, worker).kubeconfigs
+        one.path for one in desired_certificates.machine_files(found, worker).kubeconfigs
     }
     assert checks.ports(found, machine)[10258] == "cloud-controller-manager.service"
     roles = {item["metadata"]["name"] for item in rendered(found) if item["kind"] == "ClusterRole"}

@@ -22,7 +22,7 @@ from kubeforge.cli import main, outcome
 from kubeforge.config import schema
 from kubeforge.inventory import load
 from kubeforge.stages import pipeline
-from kubeforge.stages.pki import desired
+from kubeforge.stages.pki import desired_certificates
 from scripts import cli_page, settings_page
 from tests.e2e import cis
 
@@ -215,7 +215,7 @@ def test_it_says_who_can_do_what_with_each_key_that_machines_get(tmp_path: Path)
     logs = "logs: {store: loki, url: 'http://192.0.2.1', pod_labels: [app]}"
     (tmp_path / "i.yml").write_text(text.replace("provider: local", f"provider: local\n      {logs}"))
     inventory = load.load(tmp_path / "i.yml")
-    found = [desired.machine_files(inventory, machine) for machine in inventory.machines]
+    found = [desired_certificates.machine_files(inventory, machine) for machine in inventory.machines]
     keys = {f"pki/{name}" for one in found for name in one.shared if name.endswith(".key")}
     keys |= {f"pki/{leaf.path}.key" for one in found for leaf in one.leaves}
     keys |= {kubeconfig.path for one in found for kubeconfig in one.kubeconfigs}

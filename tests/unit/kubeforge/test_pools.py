@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kubeforge.config import cloud, layout, machines, schema
+from kubeforge.config import cloud, cloud_layout, local_machines, schema
 from kubeforge.inventory import load, members, model, pool_sizes
 from kubeforge.operations.membership import removal_plan
 from kubeforge.stages.converge import variables
@@ -114,10 +114,10 @@ def test_a_noted_size_holds_until_the_inventory_has_another_count(tmp_path: Path
 
 
 def test_a_clouds_pool_replaces_a_machine_that_it_shall_be_without() -> None:
-    def planned(*without: str, present: tuple[cloud.CloudMachine, ...] = ()) -> list[layout.Planned]:
+    def planned(*without: str, present: tuple[cloud.CloudMachine, ...] = ()) -> list[cloud_layout.Planned]:
         pool = cloud.NodePool(name="default", count=2, without=without)
         settings = cloud.CloudSettings(region="eu-west-1", pools=(pool,))
-        return [one for one in layout.machines("aws", settings, present) if one.pool]
+        return [one for one in cloud_layout.machines("aws", settings, present) if one.pool]
 
     present = tuple(
         msgspec.convert(one.row | {"address": "10.0.0.1", "zone": "eu-west-1a"}, cloud.CloudMachine)
@@ -128,6 +128,6 @@ def test_a_clouds_pool_replaces_a_machine_that_it_shall_be_without() -> None:
 
 
 def test_the_size_of_a_machine_is_read_as_quantities() -> None:
-    assert machines.parse_size("cpu=2") == machines.Size(2.0, None)
-    assert machines.parse_size("") == machines.Size()
-    assert schema.ClusterSettings().local == machines.LocalSettings()
+    assert local_machines.parse_size("cpu=2") == local_machines.Size(2.0, None)
+    assert local_machines.parse_size("") == local_machines.Size()
+    assert schema.ClusterSettings().local == local_machines.LocalSettings()

@@ -15,8 +15,8 @@ from control_plane.lib.tls import certificates
 from kubeforge import errors
 from kubeforge.cli import main
 from kubeforge.inventory import load, model
-from kubeforge.stages.pki import custom_ca, desired, rotation, stage
-from kubeforge.stages.preflight import facts, kubelets
+from kubeforge.stages.pki import custom_ca, desired_certificates, rotation, stage
+from kubeforge.stages.preflight import facts, kubelet_certificates
 from kubeforge.state import local as states
 
 NOW = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
@@ -151,7 +151,7 @@ def signer(state: states.ClusterState, path: str) -> certificates.Authority:
     [("ca", "apiserver"), ("etcd/ca", "etcd/peer"), ("front-proxy-ca", "front-proxy-client")],
 )
 def test_both_authorities_are_trusted_while_everything_is_issued_anew(
-    path: desired.Ca, leaf: str, inventory: model.Inventory, state: states.ClusterState
+    path: desired_certificates.Ca, leaf: str, inventory: model.Inventory, state: states.ClusterState
 ) -> None:
     old = signer(state, path).certificate
     made = certificates.make_authority("new", "ecdsa-p256", 3650 * DAY, NOW)
@@ -206,10 +206,10 @@ def test_kubelets_keep_counting_until_they_have_new_certificates(state: states.C
     ring = rotation.CaRotation(state, "ca", lambda: made)
     for step in (ring.begin, ring.use):
         step()
-        assert kubelets.joining(one, {"node1": has}, state, NOW) == set()
-        assert not kubelets.are_signed_by(has, made.certificate, NOW)
+        assert kubelet_certificates.joining(one, {"node1": has}, state, NOW) == set()
+        assert not kubelet_certificates.are_signed_by(has, made.certificate, NOW)
     ring.forget()
-    assert kubelets.joining(one, {"node1": has}, state, NOW) == {"node1"}
+    assert kubelet_certificates.joining(one, {"node1": has}, state, NOW) == {"node1"}
 
 
 @pytest.mark.parametrize(

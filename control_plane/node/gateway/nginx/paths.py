@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from urllib.parse import unquote
 
 from control_plane.api import memo
-from control_plane.node.gateway import limits, patterns
+from control_plane.node.gateway import limits, regex_validation
 from control_plane.node.gateway.model import Route, Site
 from control_plane.node.gateway.references import Problem
 
@@ -26,7 +26,7 @@ _SUBJECT = "var(txn.site),concat(,txn.plain)"
 def checked(pattern: str) -> str:
     """Return a supported pattern as one word for a map. Raises: ValueError."""
     try:
-        patterns.line(pattern.replace("(?!", "(?:").replace("(?=", "(?:"))
+        regex_validation.line(pattern.replace("(?!", "(?:").replace("(?=", "(?:"))
     except Problem as problem:
         raise ValueError(problem.message[:300]) from None
     if re.search(r"\[([:.=])[^\[\]]*\1\]", pattern):

@@ -10,7 +10,7 @@ import msgspec
 from control_plane.api import v1
 from control_plane.client import events, rest
 from control_plane.lib.clock import Clock
-from control_plane.node.kubelet import informers, machine, reporter, startup, tokens
+from control_plane.node.kubelet import event_reporter, informers, machine, startup, tokens
 from control_plane.node.kubelet.cri.client import RuntimeClient
 from control_plane.node.kubelet.options import Options
 from control_plane.node.kubelet.pods import static
@@ -57,7 +57,7 @@ class Base(msgspec.Struct, frozen=True, kw_only=True):
     static: tuple[static.Source, ...]
     mirrors: MirrorClient
     workers: PodWorkers
-    report: reporter.Reporter
+    report: event_reporter.Reporter
     node_changed: asyncio.Event
     health: RuntimeHealth
     cache: RuntimeCache
@@ -125,7 +125,7 @@ def build(host: Host, client: rest.Client | None, group: asyncio.TaskGroup) -> B
         static=sources,
         mirrors=mirrors,
         workers=workers,
-        report=reporter.Reporter(api.recorder if api else None, options.node_name, mirrors.target),
+        report=event_reporter.Reporter(api.recorder if api else None, options.node_name, mirrors.target),
         node_changed=node_changed,
         health=RuntimeHealth(runtime, host.identity.version, clock, health_changed, own_node),
         cache=RuntimeCache(

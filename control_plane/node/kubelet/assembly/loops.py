@@ -17,8 +17,8 @@ from control_plane.node.kubelet.assembly.parts import Parts
 from control_plane.node.kubelet.assembly.plugins import Plugins
 from control_plane.node.kubelet.assembly.pods import Pods
 from control_plane.node.kubelet.devices.pod_resources import PodResources
-from control_plane.node.kubelet.node import enforcement
-from control_plane.node.kubelet.node.oom import OomWatcher
+from control_plane.node.kubelet.node import allocatable_enforcement
+from control_plane.node.kubelet.node.oom_events import OomWatcher
 from control_plane.node.kubelet.pods import static
 from control_plane.node.kubelet.runtime.cgroups import CgroupManager
 from control_plane.node.kubelet.server.pods_api import PodsApi
@@ -94,13 +94,13 @@ def _cluster_loops(plugins: Plugins, member: Membership) -> Loops:
 
 async def _enforce_allocatable(base: Base, cgroups: CgroupManager) -> None:
     config, machine = base.host.options.config, base.host.machine
-    wanted = enforcement.limits(
+    wanted = allocatable_enforcement.limits(
         machine.cpus,
         machine.memory,
-        enforcement.reserved(config.system_reserved, config.kube_reserved),
+        allocatable_enforcement.reserved(config.system_reserved, config.kube_reserved),
         enforced="pods" in config.enforce_node_allocatable,
     )
-    await enforcement.enforce(cgroups, wanted, base.host.clock, base.report.node)
+    await allocatable_enforcement.enforce(cgroups, wanted, base.host.clock, base.report.node)
 
 
 async def _follow_static_pods(base: Base, pods: Pods, source: static.Source, found: StaticPods) -> None:

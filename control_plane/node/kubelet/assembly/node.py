@@ -9,11 +9,12 @@ import msgspec
 
 from control_plane.api import errors, meta, resources, v1
 from control_plane.client import rest
-from control_plane.node.kubelet import metrics, placement, pod_util, shutdown
+from control_plane.node.kubelet import metrics, pod_util, shutdown
+from control_plane.node.kubelet import resource_manager_setup as placement
 from control_plane.node.kubelet.assembly.base import Base
 from control_plane.node.kubelet.assembly.plugins import Plugins
 from control_plane.node.kubelet.assembly.storage import Storage
-from control_plane.node.kubelet.devices.placement import Placement
+from control_plane.node.kubelet.devices.default_placement import Placement
 from control_plane.node.kubelet.node import admission, preemption
 from control_plane.node.kubelet.node.facts import NodeFacts
 

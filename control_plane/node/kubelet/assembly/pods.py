@@ -13,10 +13,10 @@ from control_plane.node.kubelet.assembly.storage import Storage
 from control_plane.node.kubelet.pods.manager import PodManager
 from control_plane.node.kubelet.pods.worker_dependencies import PodServices
 from control_plane.node.kubelet.probes.manager import ProbeManager
-from control_plane.node.kubelet.runtime import cgroups, translate
+from control_plane.node.kubelet.runtime import cgroups, cri_translation
 from control_plane.node.kubelet.runtime.containers import ContainerRunner
-from control_plane.node.kubelet.runtime.handlers import ActionRunner
 from control_plane.node.kubelet.runtime.manager import RuntimeManager
+from control_plane.node.kubelet.runtime.probe_and_hook_actions import ActionRunner
 from control_plane.node.kubelet.status.manager import StatusManager
 
 
@@ -27,10 +27,10 @@ class Pods(msgspec.Struct, frozen=True, kw_only=True):
     status: StatusManager
 
 
-def _runtime_node(base: Base, node: Node) -> translate.Node:
+def _runtime_node(base: Base, node: Node) -> cri_translation.Node:
     """Collects the node settings that affect container configuration."""
     config, machine, v2 = base.host.options.config, base.host.machine, cgroups.is_v2()
-    return translate.Node(
+    return cri_translation.Node(
         name=base.host.options.node_name,
         memory_capacity=machine.memory,
         root_dir=base.host.options.root_dir,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from control_plane.node.kubelet import eviction, image_pull_setup, local_storage, object_cache, projections
-from control_plane.node.kubelet import garbage_collection as gc
+from control_plane.node.kubelet import image_gc as gc
 from control_plane.node.kubelet.assembly.base import ApiServer, Base
 from control_plane.node.kubelet.assembly.plugins import Plugins
 from control_plane.node.kubelet.pods.references import References

@@ -18,7 +18,7 @@ import msgspec
 from control_plane.api import meta, v1
 from control_plane.component_base import tasks
 from control_plane.lib.clock import Clock
-from control_plane.node.kubelet import metrics, pod_util, resources
+from control_plane.node.kubelet import metrics, pod_util, resource_conversion
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.devices import registration
 from control_plane.node.kubelet.devices.allocations import AllocationCheckpoint, DeviceAllocation
@@ -204,7 +204,7 @@ class DeviceManager:
                 raise
 
     def wanted(self, container: v1.Container) -> dict[str, int]:
-        limits = resources.container_requests(container)
+        limits = resource_conversion.container_requests(container)
         return {name: int(limits[name]) for name in limits if name in self._resources and limits[name]}
 
     async def give(
@@ -236,7 +236,7 @@ class DeviceManager:
         Raises: PluginFailed.
         """
         for pod in self._active() if self._book.unknown else ():
-            if meta.uid_of(pod) in self._book.unknown and resources.pod_requests(pod).get(name):
+            if meta.uid_of(pod) in self._book.unknown and resource_conversion.pod_requests(pod).get(name):
                 raise PluginFailed(_LOST.format(name, meta.namespace_of(pod), meta.name_of(pod)))
 
     def free(self, name: str) -> set[str]:
@@ -285,7 +285,7 @@ class DeviceManager:
         """
         if meta.uid_of(pod) in self._book.unknown:
             # The list of resources was lost too, so any extended resource may be a device.
-            for name in resources.container_requests(pod_util.find_container(pod, container) or {}):
+            for name in resource_conversion.container_requests(pod_util.find_container(pod, container) or {}):
                 if "/" in name:
                     raise PluginFailed(_LOST.format(name, meta.namespace_of(pod), meta.name_of(pod)))
         environment: dict[str, str] = {}

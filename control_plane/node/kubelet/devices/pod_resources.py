@@ -16,8 +16,8 @@ from control_plane.api import meta, v1
 from control_plane.lib.grpc.server import Method, Server
 from control_plane.lib.grpc.status import Code, RpcError
 from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.devices.default_placement import Block, Placement
 from control_plane.node.kubelet.devices.manager import DeviceManager
-from control_plane.node.kubelet.devices.placement import Block, Placement
 from control_plane.node.kubelet.devices.proto import device_plugin_pb2 as plugins
 from control_plane.node.kubelet.devices.proto import pod_resources_pb2 as api
 from control_plane.node.kubelet.resource_claims.manager import Claim, ClaimManager, Device

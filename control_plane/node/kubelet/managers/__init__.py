@@ -1,4 +1,5 @@
 """The CPU Manager, Memory Manager and Topology Manager.
 
-``control_plane.node.kubelet.placement`` imports them only if a policy is set or a checkpoint exists.
+``control_plane.node.kubelet.resource_manager_setup`` imports them only if a policy is set or a checkpoint
+exists.
 """

@@ -16,7 +16,7 @@ import msgspec
 
 from control_plane.lib.files import atomic_write
 from control_plane.node.kubelet import cpuset
-from control_plane.node.kubelet.devices.placement import Block
+from control_plane.node.kubelet.devices.default_placement import Block
 from control_plane.node.kubelet.managers import cpu_manager, memory_manager
 from control_plane.node.kubelet.managers.errors import StateMismatch
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Mapping
 from fractions import Fraction
 
 from control_plane.api import v1
-from control_plane.node.kubelet import cpuset, pod_util, resources
+from control_plane.node.kubelet import cpuset, pod_util, resource_conversion
 from control_plane.node.kubelet.cpuset import CpuSet
 from control_plane.node.kubelet.managers import cpu_selection
 from control_plane.node.kubelet.managers.errors import AllocationError, StateMismatch
@@ -27,7 +27,7 @@ def exclusive_cpus(pod: v1.Pod, container: v1.Container) -> int:
     """Returns the number of exclusive CPUs that a container is entitled to."""
     if pod_util.qos_class(pod) != "Guaranteed" or pod_util.spec_of(pod).get("resources"):
         return 0
-    amount = resources.container_requests(container).get("cpu", Fraction(0))
+    amount = resource_conversion.container_requests(container).get("cpu", Fraction(0))
     return int(amount) if amount.denominator == 1 else 0
 
 

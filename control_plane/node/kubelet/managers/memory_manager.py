@@ -13,8 +13,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 import msgspec
 
 from control_plane.api import v1
-from control_plane.node.kubelet import pod_util, resources
-from control_plane.node.kubelet.devices.placement import Block
+from control_plane.node.kubelet import pod_util, resource_conversion
+from control_plane.node.kubelet.devices.default_placement import Block
 from control_plane.node.kubelet.managers import cpu_manager
 from control_plane.node.kubelet.managers.errors import AllocationError, StateMismatch
 from control_plane.node.kubelet.managers.topology import Topology, mask_of, masks, nodes_of
@@ -49,9 +49,9 @@ Given = dict[str, dict[str, list[Block]]]
 def requested_memory(pod: v1.Pod, container: v1.Container) -> dict[str, int]:
     if pod_util.qos_class(pod) != "Guaranteed" or pod_util.spec_of(pod).get("resources"):
         return {}
-    requests = resources.container_requests(container)
+    requests = resource_conversion.container_requests(container)
     return {
-        name: resources.whole(amount)
+        name: resource_conversion.whole(amount)
         for name, amount in sorted(requests.items())
         if name == "memory" or name.startswith("hugepages-")
     }

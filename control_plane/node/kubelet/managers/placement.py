@@ -20,8 +20,8 @@ from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import cpuset, machine, pod_util
 from control_plane.node.kubelet.cri import client
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.devices import default_placement as plain
 from control_plane.node.kubelet.devices import manager as devices
-from control_plane.node.kubelet.devices import placement as plain
 from control_plane.node.kubelet.devices.plugin import PluginFailed
 from control_plane.node.kubelet.managers import (
     checkpoint,

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from fractions import Fraction
 
 from control_plane.api import meta, node_affinity, quantity, tolerations, v1
-from control_plane.node.kubelet import pod_util, resources
+from control_plane.node.kubelet import pod_util, resource_conversion
 
 Rejection = tuple[str, str]
 """The reason and message of a rejection."""
@@ -84,7 +84,7 @@ def resize(
     if problem:
         return "Infeasible", problem
     room = {name: quantity.parse(text) for name, text in allocatable.items()}
-    wanted = resources.pod_requests(pod)
+    wanted = resource_conversion.pod_requests(pod)
     for name in ("memory", "cpu"):
         scale = 1000 if name == "cpu" else 1
         if wanted.get(name, Fraction(0)) > room.get(name, Fraction(0)):
@@ -158,9 +158,9 @@ def _fits(pod: v1.Pod, others: Sequence[v1.Pod], allocatable: Mapping[str, str])
         return _out_of("pods", Fraction(1), Fraction(len(others)), room.get("pods", Fraction(110)))
     used: dict[str, Fraction] = {}
     for other in others:
-        for name, amount in resources.pod_requests(pod_util.without_claimed(other)).items():
+        for name, amount in resource_conversion.pod_requests(pod_util.without_claimed(other)).items():
             used[name] = used.get(name, Fraction(0)) + amount
-    for name, amount in resources.pod_requests(pod_util.without_claimed(pod)).items():
+    for name, amount in resource_conversion.pod_requests(pod_util.without_claimed(pod)).items():
         # Ignore resources that the node does not advertise, such as cluster-level extended resources.
         if name in room and amount > 0 and amount + used.get(name, Fraction(0)) > room[name]:
             return _out_of(name, amount, used.get(name, Fraction(0)), room[name])

@@ -12,7 +12,7 @@ from fractions import Fraction
 from typing import Final
 
 from control_plane.api import quantity, v1
-from control_plane.node.kubelet import pod_util, resources
+from control_plane.node.kubelet import pod_util, resource_conversion
 
 MESSAGE: Final = "Preempted in order to admit critical pod"
 _CLASSES: Final = ("Guaranteed", "Burstable", "BestEffort")
@@ -25,7 +25,7 @@ class NoVictims(Exception):
 
 
 def _requests(pod: v1.Pod) -> Amounts:
-    return {**resources.pod_requests(pod_util.without_claimed(pod)), "pods": Fraction(1)}
+    return {**resource_conversion.pod_requests(pod_util.without_claimed(pod)), "pods": Fraction(1)}
 
 
 def missing(pod: v1.Pod, others: Sequence[v1.Pod], allocatable: Mapping[str, str]) -> Amounts:

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from control_plane.lib.clock import Clock
-from control_plane.node.kubelet import resources
+from control_plane.node.kubelet import resource_conversion
 from control_plane.node.kubelet.runtime import cgroups
 
 log = logging.getLogger(__name__)
@@ -87,7 +87,7 @@ class SystemCgroups:
         return False
 
     async def _join(self, name: cgroups.Name, pids: Iterable[int]) -> None:
-        await self._manager.ensure(name, resources.CgroupLimits())
+        await self._manager.ensure(name, resource_conversion.CgroupLimits())
         places = self._manager.paths(name)
         if not self._manager.v2:
             mounted = [os.path.join(self._root, controller) for controller in _V1_CONTROLLERS]

@@ -19,7 +19,7 @@ from control_plane.api import errors, meta, v1
 from control_plane.client import rest
 from control_plane.node.kubelet import metrics, object_cache, pod_actions, pod_util
 from control_plane.node.kubelet.cri import client, state
-from control_plane.node.kubelet.pods import allocation
+from control_plane.node.kubelet.pods import resize
 from control_plane.node.kubelet.pods.worker_dependencies import PodServices, SyncFailed
 from control_plane.node.kubelet.resource_claims.driver import ClaimError
 from control_plane.node.kubelet.runtime import cgroups, containers, manager
@@ -59,7 +59,7 @@ class PodWorker:
         self._waiting: dict[str, tuple[str, str]] = {}
         self._failures = 0
         self._network_told = False
-        self._given = allocation.Allocation(pod, services.volumes.pod_dir(self.uid))
+        self._given = resize.Allocation(pod, services.volumes.pod_dir(self.uid))
         self._seen = self._given.view(pod)
         self._resizing = False
         self._operation = "create"

@@ -17,16 +17,16 @@ from control_plane.client import informer
 from control_plane.component_base.kubelet_configuration import KubeletConfiguration
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import environment, pod_util
-from control_plane.node.kubelet import resources as node_resources
+from control_plane.node.kubelet import resource_conversion as node_resources
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.devices.default_placement import Placement
 from control_plane.node.kubelet.devices.manager import DeviceManager
-from control_plane.node.kubelet.devices.placement import Placement
 from control_plane.node.kubelet.node import admission
 from control_plane.node.kubelet.pods.references import References
 from control_plane.node.kubelet.probes.manager import ProbeManager
 from control_plane.node.kubelet.resource_claims.driver import ClaimError
 from control_plane.node.kubelet.resource_claims.manager import ClaimManager
-from control_plane.node.kubelet.runtime import cgroups, containers, dns, log_files, manager, translate
+from control_plane.node.kubelet.runtime import cgroups, containers, cri_translation, dns, log_files, manager
 from control_plane.node.kubelet.runtime import pleg as cache
 from control_plane.node.kubelet.status.manager import StatusManager
 from control_plane.node.kubelet.tracing import Spans
@@ -55,7 +55,7 @@ class PodServices:
         self,
         *,
         clock: Clock,
-        node: translate.Node,
+        node: cri_translation.Node,
         runtime: manager.RuntimeManager,
         cache: cache.RuntimeCache,
         status: StatusManager,
@@ -109,7 +109,7 @@ class PodServices:
         await self._mirrors.ensure(pod)
 
     def remove_logs(self, pod: v1.Pod) -> None:
-        folder = translate.log_directory(pod, self._node.log_root)
+        folder = cri_translation.log_directory(pod, self._node.log_root)
         log_files.remove_pod(folder, meta.name_of(pod), meta.namespace_of(pod))
 
     def device_health(self, pod: v1.Pod) -> dict[str, list[v1.ResourceStatus]]:

@@ -22,7 +22,7 @@ from control_plane.api import meta, v1
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.cri import state
-from control_plane.node.kubelet.runtime import containers, handlers
+from control_plane.node.kubelet.runtime import containers, probe_and_hook_actions
 
 log = logging.getLogger(__name__)
 
@@ -66,7 +66,7 @@ class ProbeManager:
 
     def __init__(
         self,
-        actions: handlers.ActionRunner,
+        actions: probe_and_hook_actions.ActionRunner,
         clock: Clock,
         group: asyncio.TaskGroup,
         record: containers.Record,
@@ -199,13 +199,13 @@ class ProbeManager:
                 await self._actions.tcp_connect(probe["tcpSocket"], container, host, timeout)
             elif probe.get("grpc"):
                 await self._actions.grpc_check(probe["grpc"], host, timeout)
-        except handlers.ActionErrored as error:
+        except probe_and_hook_actions.ActionErrored as error:
             result = "unknown"
             event = "Unhealthy", f"probe errored and resulted in unknown state: {error}"
-        except handlers.ActionFailed as error:
+        except probe_and_hook_actions.ActionFailed as error:
             result = "failed"
             event = "Unhealthy", f"probe failed: {error}"
-        except handlers.ActionWarned as warning:
+        except probe_and_hook_actions.ActionWarned as warning:
             event = "ProbeWarning", f"probe warning: {warning}"
         if event is not None:
             reason, text = event
@@ -231,4 +231,4 @@ def _command(action: v1.ExecAction, container: v1.Container) -> list[str]:
     try:
         return pod_util.expand_all(action.get("command") or (), values)
     except pod_util.TooLarge as error:
-        raise handlers.ActionFailed(str(error)) from error
+        raise probe_and_hook_actions.ActionFailed(str(error)) from error

@@ -1,5 +1,5 @@
 """Runs pods on the container runtime.
 
-Specs become CRI messages (``translate``, pure), actions become calls (``manager`` for pods,
+Specs become CRI messages (``cri_translation``, pure), actions become calls (``manager`` for pods,
 ``containers`` for single containers).
 """

@@ -19,7 +19,7 @@ from typing import Final, Protocol
 import msgspec
 
 from control_plane.api import v1
-from control_plane.node.kubelet import metrics, resources
+from control_plane.node.kubelet import metrics, resource_conversion
 
 _ROOT: Final = "/sys/fs/cgroup"
 _V1_CONTROLLERS: Final = ("cpu", "memory", "pids")
@@ -54,7 +54,7 @@ def is_v2(root: str = _ROOT) -> bool:
     return os.path.exists(os.path.join(root, "cgroup.controllers"))
 
 
-def _v1_values(limits: resources.CgroupLimits) -> list[tuple[str, str, int]]:
+def _v1_values(limits: resource_conversion.CgroupLimits) -> list[tuple[str, str, int]]:
     values = []
     if limits.cpu_shares is not None:
         values.append(("cpu", "cpu.shares", limits.cpu_shares))
@@ -68,10 +68,10 @@ def _v1_values(limits: resources.CgroupLimits) -> list[tuple[str, str, int]]:
     return values
 
 
-def _v2_values(limits: resources.CgroupLimits) -> list[tuple[str, str]]:
+def _v2_values(limits: resource_conversion.CgroupLimits) -> list[tuple[str, str]]:
     values = []
     if limits.cpu_shares is not None:
-        values.append(("cpu.weight", str(resources.weight_of_shares(limits.cpu_shares))))
+        values.append(("cpu.weight", str(resource_conversion.weight_of_shares(limits.cpu_shares))))
     if limits.cpu_quota:
         values.append(("cpu.max", f"{limits.cpu_quota} {limits.cpu_period}"))
     if limits.memory:
@@ -121,7 +121,7 @@ class CgroupManager:
         self._v2 = is_v2(root)
         self._systemd = driver == "systemd"
         self._slices = slices
-        self._classes: dict[Name, resources.CgroupLimits] = {}
+        self._classes: dict[Name, resource_conversion.CgroupLimits] = {}
 
     @property
     def v2(self) -> bool:
@@ -130,7 +130,11 @@ class CgroupManager:
     def parent_of(self, name: Name) -> str:
         """Returns the ``cgroup_parent`` value for the runtime."""
         full = (*self._parent, *name)
-        return resources.systemd_path(full) if self._systemd else resources.cgroupfs_path(full)
+        return (
+            resource_conversion.systemd_path(full)
+            if self._systemd
+            else resource_conversion.cgroupfs_path(full)
+        )
 
     def absolute(self, path: str) -> Name:
         """Converts an absolute cgroup path to a name for ``on_top``. A slice's name encodes its parents."""
@@ -150,7 +154,7 @@ class CgroupManager:
         return all(os.path.isdir(os.path.join(place, relative)) for place in places)
 
     def _slice(self, name: Name) -> str:
-        return resources.systemd_slice((*self._parent, *name))
+        return resource_conversion.systemd_slice((*self._parent, *name))
 
     def paths(self, name: Name) -> list[str]:
         """Returns the cgroup's directories: one per controller in v1, and one in v2."""
@@ -163,7 +167,7 @@ class CgroupManager:
             if os.path.isdir(os.path.join(self._root, controller))
         ]
 
-    async def ensure(self, name: Name, limits: resources.CgroupLimits) -> None:
+    async def ensure(self, name: Name, limits: resource_conversion.CgroupLimits) -> None:
         """Creates the cgroup if needed and sets its limits.
 
         Raises: CgroupError.
@@ -179,16 +183,16 @@ class CgroupManager:
         except OSError as error:
             raise CgroupError(f"failed to create container for {list(name)} : {error}") from error
 
-    async def _ensure_slice(self, name: Name, limits: resources.CgroupLimits) -> None:
+    async def _ensure_slice(self, name: Name, limits: resource_conversion.CgroupLimits) -> None:
         properties: dict[str, int] = {}
         if limits.cpu_shares is not None:
             key, value = "CPUShares", limits.cpu_shares
             if self._v2:
-                key, value = "CPUWeight", resources.weight_of_shares(limits.cpu_shares)
+                key, value = "CPUWeight", resource_conversion.weight_of_shares(limits.cpu_shares)
             properties[key] = value
         if limits.cpu_quota:
             properties["CPUQuotaPerSecUSec"] = limits.cpu_quota * 1_000_000 // limits.cpu_period
-            if limits.cpu_period != resources.QUOTA_PERIOD:
+            if limits.cpu_period != resource_conversion.QUOTA_PERIOD:
                 properties["CPUQuotaPeriodUSec"] = limits.cpu_period
         if limits.memory:
             properties["MemoryMax" if self._v2 else "MemoryLimit"] = limits.memory
@@ -202,7 +206,7 @@ class CgroupManager:
             raise CgroupError("the systemd cgroup driver needs a running systemd")
         await self._slices.start_slice(self._slice(name), properties)
 
-    def _ensure_v1(self, name: Name, limits: resources.CgroupLimits) -> None:
+    def _ensure_v1(self, name: Name, limits: resource_conversion.CgroupLimits) -> None:
         relative = self.parent_of(name).lstrip("/")
         for controller in _V1_CONTROLLERS:
             if os.path.isdir(os.path.join(self._root, controller)):
@@ -210,7 +214,7 @@ class CgroupManager:
         for controller, file, value in _v1_values(limits):
             _write(os.path.join(self._root, controller, relative, file), str(value))
 
-    def _ensure_v2(self, name: Name, limits: resources.CgroupLimits) -> None:
+    def _ensure_v2(self, name: Name, limits: resource_conversion.CgroupLimits) -> None:
         path = self._root
         for part in (*self._parent, *name):
             available = _read_words(os.path.join(path, "cgroup.controllers"))
@@ -226,10 +230,10 @@ class CgroupManager:
     async def ensure_classes(self) -> None:
         """Creates kubepods and its burstable and besteffort children."""
         for name in (("kubepods",), ("kubepods", "burstable"), ("kubepods", "besteffort")):
-            shares = resources.MIN_SHARES if name[-1] == "besteffort" else None
-            await self.ensure(name, resources.CgroupLimits(cpu_shares=shares))
+            shares = resource_conversion.MIN_SHARES if name[-1] == "besteffort" else None
+            await self.ensure(name, resource_conversion.CgroupLimits(cpu_shares=shares))
 
-    async def set_class(self, name: Name, limits: resources.CgroupLimits) -> None:
+    async def set_class(self, name: Name, limits: resource_conversion.CgroupLimits) -> None:
         """Updates a QoS cgroup if its limits have changed."""
         if self._classes.get(name) != limits:
             await self.ensure(name, limits)
@@ -325,7 +329,7 @@ def _text(path: str) -> str:
 
 
 def pod_name(pod: v1.Pod) -> Name:
-    return resources.pod_cgroup(pod)
+    return resource_conversion.pod_cgroup(pod)
 
 
 def _write(path: str, value: str) -> None:

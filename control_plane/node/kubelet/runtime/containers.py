@@ -22,17 +22,17 @@ from control_plane.node.kubelet import environment, pod_actions, pod_util
 from control_plane.node.kubelet.crash_loop_backoff import CrashLoopBackOff
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.devices import default_placement, plugin
 from control_plane.node.kubelet.devices import manager as devices
-from control_plane.node.kubelet.devices import placement, plugin
 from control_plane.node.kubelet.resource_claims import manager as claims
 from control_plane.node.kubelet.runtime import (
+    cri_translation,
     dns,
-    handlers,
     image_volumes,
     images,
     log_files,
     pleg,
-    translate,
+    probe_and_hook_actions,
 )
 from control_plane.node.kubelet.volumes import env_file, payload, sub_path
 from control_plane.node.kubelet.volumes import manager as volume_manager
@@ -83,13 +83,13 @@ class ContainerRunner:
         runtime: client.RuntimeClient,
         status: pleg.RuntimeCache,
         image_manager: images.ImageManager,
-        actions: handlers.ActionRunner,
-        node: translate.Node,
+        actions: probe_and_hook_actions.ActionRunner,
+        node: cri_translation.Node,
         clock: Clock,
         record: Record,
         device_manager: devices.DeviceManager,
         claim_manager: claims.ClaimManager,
-        places: placement.Placement,
+        places: default_placement.Placement,
         *,
         crash_loop_maximum: float = 300.0,
     ) -> None:
@@ -141,7 +141,7 @@ class ContainerRunner:
             else:
                 record("Warning", "Failed", "Error: ImagePullBackOff")
             raise ContainerStartError(error.reason, str(error), error.retry_after or 10.0) from error
-        logs = os.path.join(translate.log_directory(pod, self._node.log_root), name)
+        logs = os.path.join(cri_translation.log_directory(pod, self._node.log_root), name)
         attempt = log_files.next_attempt(logs) if before is None else before.restart_count + 1
         try:
             os.makedirs(logs, mode=0o755, exist_ok=True)  # containerd would, CRI-O does not
@@ -150,7 +150,7 @@ class ContainerRunner:
         except (
             environment.ContainerEnvError,
             pod_util.TooLarge,
-            translate.ContainerConfigError,
+            cri_translation.ContainerConfigError,
             payload.VolumeError,
             plugin.PluginFailed,
             OSError,
@@ -237,7 +237,7 @@ class ContainerRunner:
             )
         target = cast("v1.EphemeralContainer", spec).get("targetContainerName")
         target_status = self._cache.get(meta.uid_of(pod)).find(target) if target else None
-        given = translate.Inputs(
+        given = cri_translation.Inputs(
             image=image,
             environment={**access.environment, **made.values},
             mounts=(*await self._mounts(spec, made.values, mounted, context), *access.mounts),
@@ -248,7 +248,7 @@ class ContainerRunner:
             target_id=target_status.id if target_status is not None else "",
             users=context.users,
         )
-        config = translate.container(pod, spec, given, self._node)
+        config = cri_translation.container(pod, spec, given, self._node)
         self._places.place(pod, spec["name"], config.linux.resources)
         return config
 
@@ -281,7 +281,7 @@ class ContainerRunner:
                 is_remote = volume.plugin in remote.PLUGINS
                 host = await remote_host.QUESTIONS.ask(target, bind) if is_remote else bind()
             made.append(
-                translate.volume_mount(
+                cri_translation.volume_mount(
                     mount,
                     host,
                     recursive=context.recursive_read_only,
@@ -304,7 +304,7 @@ class ContainerRunner:
         return made
 
     def _link_log(self, pod: v1.Pod, name: str, container_id: str, attempt: int) -> None:
-        path = os.path.join(translate.log_directory(pod, self._node.log_root), name, f"{attempt}.log")
+        path = os.path.join(cri_translation.log_directory(pod, self._node.log_root), name, f"{attempt}.log")
         log_files.link(path, meta.name_of(pod), meta.namespace_of(pod), name, container_id)
 
     async def _post_start(
@@ -322,9 +322,9 @@ class ContainerRunner:
         host = context.facts.pod_ips[0] if context.facts.pod_ips else ""
         try:
             await self._actions.hook(hook, spec, container_id, host)
-        except handlers.ActionWarned as warning:
+        except probe_and_hook_actions.ActionWarned as warning:
             record("Warning", "LifecycleHTTPFallback", str(warning))
-        except handlers.ActionFailed as error:
+        except probe_and_hook_actions.ActionFailed as error:
             # Omit the hook's output: users who can read events may not be allowed to see it.
             record("Warning", "FailedPostStartHook", "PostStartHook failed")
             status = self._cache.get(meta.uid_of(pod)).find(spec["name"])
@@ -412,9 +412,9 @@ class ContainerRunner:
         try:
             async with asyncio.timeout(grace):
                 await self._actions.hook(hook, spec, status.id, ips[0] if ips else "")
-        except handlers.ActionWarned as warning:
+        except probe_and_hook_actions.ActionWarned as warning:
             self._record(pod, "Warning", "LifecycleHTTPFallback", str(warning), path)
-        except handlers.ActionFailed as error:
+        except probe_and_hook_actions.ActionFailed as error:
             log.warning("preStop hook of %s in %s failed: %s", status.name, pod_util.display(pod), error)
             self._record(pod, "Warning", "FailedPreStopHook", "PreStopHook failed", path)
         except TimeoutError:

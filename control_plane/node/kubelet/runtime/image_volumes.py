@@ -10,7 +10,7 @@ from typing import Final
 
 from control_plane.api import meta, v1
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.runtime import images, translate
+from control_plane.node.kubelet.runtime import cri_translation, images
 from control_plane.node.kubelet.volumes.manager import Mounted
 
 _SINCE: Final = ({"containerd": (2, 1), "cri-o": (1, 31)}, {"containerd": (2, 2), "cri-o": (1, 33)})
@@ -54,7 +54,7 @@ def mount(volume_mount: v1.VolumeMount, image: cri.ImageSpec, sub_path: str, run
     Raises: ContainerConfigError if the runtime is too old.
     """
     what = "subPath of image volumes is" if sub_path else "image volumes are"
-    translate.check_runtime(runtime, _SINCE[1 if sub_path else 0], what)
+    cri_translation.check_runtime(runtime, _SINCE[1 if sub_path else 0], what)
     return cri.Mount(
         container_path=volume_mount["mountPath"], image=image, image_sub_path=sub_path, readonly=True
     )

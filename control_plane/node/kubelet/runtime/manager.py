@@ -21,7 +21,7 @@ from control_plane.component_base import tasks
 from control_plane.node.kubelet import pod_actions, pod_util
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.runtime import cgroups, cni_cache, containers, dns, pleg, translate
+from control_plane.node.kubelet.runtime import cgroups, cni_cache, containers, cri_translation, dns, pleg
 from control_plane.node.kubelet.volumes import untrusted
 
 log = logging.getLogger(__name__)
@@ -60,7 +60,7 @@ class RuntimeManager:
         runtime: client.RuntimeClient,
         status: pleg.RuntimeCache,
         container_runner: containers.ContainerRunner,
-        node: translate.Node,
+        node: cri_translation.Node,
         record: containers.Record,
         cgroup_manager: cgroups.CgroupManager | None = None,
     ) -> None:
@@ -134,10 +134,10 @@ class RuntimeManager:
         self, pod: v1.Pod, attempt: int, context: containers.PodContext
     ) -> cri.PodSandboxConfig:
         try:
-            return translate.sandbox(
+            return cri_translation.sandbox(
                 pod, attempt, context.resolver, context.cgroup_parent, self._node, context.users
             )
-        except translate.ContainerConfigError as error:
+        except cri_translation.ContainerConfigError as error:
             self._record_sandbox_failure(pod, error)
             raise SandboxError(str(error)) from error
 
@@ -179,7 +179,7 @@ class RuntimeManager:
 
         Raises: ResizeRejected, RuntimeCallError.
         """
-        wanted = translate.linux_resources(pod, container, self._node)
+        wanted = cri_translation.linux_resources(pod, container, self._node)
         if wanted.memory_limit_in_bytes:
             # The kernel would kill the container, or refuse (cgroup v1).
             for stats in await self._runtime.list_container_stats():

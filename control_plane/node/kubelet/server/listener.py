@@ -25,8 +25,8 @@ from control_plane.node.kubelet import machine, pod_util
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.options import Options
+from control_plane.node.kubelet.runtime import cri_translation
 from control_plane.node.kubelet.runtime import pleg as cache
-from control_plane.node.kubelet.runtime import translate
 from control_plane.node.kubelet.server import access, cadvisor, logs, stats, system_logs, tls, tunnel
 
 log = logging.getLogger(__name__)
@@ -358,7 +358,7 @@ class Listener:
         uid = meta.uid_of(pod)
         status = self._log_source(pod, name, options.previous)
         path = status.log_path or os.path.join(
-            translate.log_directory(pod, self._deps.log_root), name, f"{status.restart_count}.log"
+            cri_translation.log_directory(pod, self._deps.log_root), name, f"{status.restart_count}.log"
         )
 
         def running() -> bool:

@@ -8,17 +8,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from control_plane.api import quantity, v1
-from control_plane.node.kubelet import pod_util, resources
+from control_plane.node.kubelet import pod_util, resource_conversion
 
 
 def of(pod: v1.Pod, before: v1.Pod | None, *, running: bool) -> v1.PodStatus:
     """Returns both fields. ``pod`` has the allocated resources, and ``before`` the actuated ones in
     a resize.
     """
-    allocated = _rendered(pod, resources.pod_requests(pod))
+    allocated = _rendered(pod, resource_conversion.pod_requests(pod))
     present = before if running and before is not None else pod
-    requests = allocated if present is pod else _rendered(present, resources.pod_requests(present))
-    limits = _rendered(present, resources.pod_limits(present))
+    requests = allocated if present is pod else _rendered(present, resource_conversion.pod_requests(present))
+    limits = _rendered(present, resource_conversion.pod_limits(present))
     if running:
         # What the pod's cgroup enforces.
         own = (pod_util.spec_of(present).get("resources") or {}).get("requests") or {}
@@ -33,13 +33,15 @@ def of(pod: v1.Pod, before: v1.Pod | None, *, running: bool) -> v1.PodStatus:
 
 
 def _is_enforced(pod: v1.Pod, name: str) -> bool:
-    if name in resources.pod_level_limits(pod):
+    if name in resource_conversion.pod_level_limits(pod):
         return True
     everyone = (*pod_util.containers(pod), *pod_util.init_containers(pod))
-    return name in ("cpu", "memory") and all(name in resources.container_limits(one) for one in everyone)
+    return name in ("cpu", "memory") and all(
+        name in resource_conversion.container_limits(one) for one in everyone
+    )
 
 
-def _rendered(pod: v1.Pod, amounts: resources.Amounts) -> dict[str, str]:
+def _rendered(pod: v1.Pod, amounts: resource_conversion.Amounts) -> dict[str, str]:
     """Each sum is written in the format of the first quantity that the pod gives for that resource."""
     if not amounts:
         return {}

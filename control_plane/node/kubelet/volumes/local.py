@@ -22,7 +22,7 @@ from typing import Final
 from control_plane.api import meta, v1
 from control_plane.component_base import subprocesses
 from control_plane.node.kubelet import pod_util
-from control_plane.node.kubelet.volumes import file_systems, host_path, mounts, ownership
+from control_plane.node.kubelet.volumes import file_systems, fs_group, host_path, mounts
 from control_plane.node.kubelet.volumes.csi import expansion
 from control_plane.node.kubelet.volumes.csi.proto.csi_pb2 import VolumeUsage
 from control_plane.node.kubelet.volumes.payload import VolumeError
@@ -101,7 +101,7 @@ class LocalVolumes:
                 self._record(pod, "Warning", "AlreadyMountedVolume", text, "")
             return
         careful = context.get("fsGroupChangePolicy") == "OnRootMismatch"
-        await asyncio.to_thread(ownership.apply_fs_group, source, int(group), on_root_mismatch=careful)
+        await asyncio.to_thread(fs_group.apply_fs_group, source, int(group), on_root_mismatch=careful)
 
     def _pods_with(self, name: str) -> set[str]:
         with contextlib.suppress(FileNotFoundError):

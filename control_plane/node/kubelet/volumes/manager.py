@@ -19,7 +19,7 @@ import msgspec
 
 from control_plane.api import meta, quantity, v1
 from control_plane.lib.files import safe_remove
-from control_plane.node.kubelet import environment, metrics, pod_util, resources
+from control_plane.node.kubelet import environment, metrics, pod_util, resource_conversion
 from control_plane.node.kubelet.volumes import atomic_writer, host_path, local, mounts, payload
 from control_plane.node.kubelet.volumes.csi import expansion
 from control_plane.node.kubelet.volumes.csi import plugin as csi_plugin
@@ -354,7 +354,7 @@ class VolumeManager:
         atomic_writer.write(folder, files, None if group is None else int(group))
 
     def _tmpfs_size(self, pod: v1.Pod) -> int:
-        if shared := resources.pod_level_limits(pod).get("memory"):
+        if shared := resource_conversion.pod_level_limits(pod).get("memory"):
             return min(quantity.value(shared), self._memory)
         limits = []
         for container in pod_util.containers(pod):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Iterator
 
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 
 _BACK = "revert the setting, or create another cluster"
 
@@ -52,7 +52,7 @@ def refusals(
         )
     if settings.existing.given != before.details.get("existing_vpc", ""):
         yield "cloud.existing: the network of a running cluster cannot be replaced", _BACK
-    zones = layout.zones(provider, settings)
+    zones = cloud_layout.zones(provider, settings)
     if zones[: len(before.zones)] != before.zones:
         yield (
             (

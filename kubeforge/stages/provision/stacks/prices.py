@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from kubeforge.config import cloud, layout, providers
+from kubeforge.config import cloud, cloud_layout, providers
 
 HOURS_PER_MONTH = 730
 _NODES = ("control_plane", "workers")
@@ -31,7 +31,7 @@ def estimate(provider: str, settings: cloud.CloudSettings, present: Sequence[clo
 
     Raises: ValueError, as `layout.machines` does.
     """
-    total, unknown = _sum(provider, settings, layout.machines(provider, settings))
+    total, unknown = _sum(provider, settings, cloud_layout.machines(provider, settings))
     before = now = ""
     if present:
         cost, others = _sum(provider, settings, present)
@@ -49,7 +49,9 @@ def _sizes(unknown: Counter[str]) -> str:
 
 
 def _sum(
-    provider: str, settings: cloud.CloudSettings, machines: Sequence[cloud.CloudMachine | layout.Planned]
+    provider: str,
+    settings: cloud.CloudSettings,
+    machines: Sequence[cloud.CloudMachine | cloud_layout.Planned],
 ) -> tuple[float, Counter[str]]:
     """Return the hourly US dollars for these machines and their network, and the sizes without a price."""
     prices = providers.CLOUDS[provider].prices
@@ -64,7 +66,7 @@ def _sum(
         total += one.disk * prices.disk / HOURS_PER_MONTH
         total += prices.address if settings.access.is_public(node=one.group in _NODES) else 0
     if settings.access.mode not in ("public", "private") and not settings.existing.given:
-        total += len(layout.zones(provider, settings)) * prices.nat_gateway
+        total += len(cloud_layout.zones(provider, settings)) * prices.nat_gateway
     if settings.api_load_balancer == "cloud":
         total += prices.balancer
     return total, unknown

@@ -13,7 +13,7 @@ from concurrent import futures
 import msgspec
 
 import kubeforge.pulumi
-from kubeforge.config import cloud, layout, providers
+from kubeforge.config import cloud, cloud_layout, providers
 from kubeforge.inventory import bastion as inventory_bastion
 from kubeforge.inventory import clouds
 from kubeforge.pulumi import credentials
@@ -48,7 +48,7 @@ class StackProvider:
         self._machines = (self._recipe.INSTANCE, getattr(self._recipe, "POWER", self._recipe.INSTANCE))
         self._wait = wait or wait_for_login
 
-    def _stack(self, machines: Sequence[layout.Planned]) -> automation.Stack:
+    def _stack(self, machines: Sequence[cloud_layout.Planned]) -> automation.Stack:
         """Return the stack for these machines.
 
         Raises: interface.ProvisionError if a prerequisite, such as the cloud's package, is missing.
@@ -89,9 +89,9 @@ class StackProvider:
         settings = msgspec.structs.replace(
             self.settings, debian_release=self.settings.debian_release or release
         )
-        return layout.with_zones(settings, outputs.zones) if outputs else settings
+        return cloud_layout.with_zones(settings, outputs.zones) if outputs else settings
 
-    def _planned(self) -> tuple[tuple[layout.Planned, ...], tuple[layout.Planned, ...]]:
+    def _planned(self) -> tuple[tuple[cloud_layout.Planned, ...], tuple[cloud_layout.Planned, ...]]:
         """Return the wanted machines, and those to remove.
 
         Raises: interface.ProvisionError: settings that a running cluster cannot change.
@@ -103,7 +103,7 @@ class StackProvider:
             for line, hint in immutable_settings.refusals(self._provider, settings, outputs):
                 raise interface.ProvisionError(line, hint=hint)
         asked = (self._provider, settings, present)
-        return layout.machines(*asked), layout.leaving(*asked)
+        return cloud_layout.machines(*asked), cloud_layout.leaving(*asked)
 
     def _step(self, progress: interface.Progress) -> automation.OnResource:
         prefix = f"{self.cluster}-"
@@ -151,7 +151,11 @@ class StackProvider:
             self._update((*wanted, *staying), progress, release=[one.name for one in gone])
 
     def _update(
-        self, machines: Sequence[layout.Planned], progress: interface.Progress, *, release: Sequence[str] = ()
+        self,
+        machines: Sequence[cloud_layout.Planned],
+        progress: interface.Progress,
+        *,
+        release: Sequence[str] = (),
     ) -> cloud.CloudOutputs:
         before = clouds.read_outputs(self.state)
         stack = self._stack(machines)
@@ -208,12 +212,12 @@ class StackProvider:
     def _replaced(self) -> dict[str, str]:
         outputs = clouds.read_outputs(self.state)
         machines = outputs.machines if outputs else ()
-        return layout.replaced(self._provider, self._settled(outputs), machines)
+        return cloud_layout.replaced(self._provider, self._settled(outputs), machines)
 
-    def _why(self, machine: layout.Planned) -> str:
+    def _why(self, machine: cloud_layout.Planned) -> str:
         """Describe what happens to a machine that is being removed."""
         settings = self._settled(clouds.read_outputs(self.state))
-        reason = layout.reason(self._provider, settings, machine)
+        reason = cloud_layout.reason(self._provider, settings, machine)
         return f"replaced by a new one: {reason}; drained first" if reason else "drained first"
 
     def exists(self) -> bool:
@@ -226,7 +230,7 @@ class StackProvider:
         if outputs is None:
             return ()
         settings = self._settled(outputs)
-        leaving = {one.name for one in layout.leaving(self._provider, settings, outputs.machines)}
+        leaving = {one.name for one in cloud_layout.leaving(self._provider, settings, outputs.machines)}
         return tuple(
             interface.MachineState(
                 name=machine.name,

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import kubeforge.pulumi
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 from kubeforge.pulumi.azure import power, stack
 from tests.component.kubeforge.cloud import azure_account, gcp_account, plugin
 from tests.unit.kubeforge.pulumi import graph
@@ -112,7 +112,7 @@ def test_azure_checks_vcpu_quotas_first(tmp_path: Path, monkeypatch: pytest.Monk
         found.world.unknown_rights = int(quota == "unreadable")
 
         def program() -> Any:
-            return stack.build("prod", chosen, "ssh-ed25519 AAAA", layout.machines("azure", chosen))
+            return stack.build("prod", chosen, "ssh-ed25519 AAAA", cloud_layout.machines("azure", chosen))
 
         if quota == "too-low":
             with pytest.raises(ValueError, match=r"need 8 vCPUs, .* allows 7 \(quota cores\)"):

@@ -20,7 +20,7 @@ from control_plane.apiserver import budget
 from control_plane.apiserver.admission import expressions
 from control_plane.apiserver.apiextensions import formats
 from control_plane.apiserver.authorization import rules
-from control_plane.apiserver.endpoints import indented
+from control_plane.apiserver.endpoints import pretty_output
 from control_plane.apiserver.endpoints.connect import links, upstream
 from control_plane.apiserver.filters.audit import auditor
 from control_plane.lib.cel import environment
@@ -187,19 +187,24 @@ def test_lists_in_pieces_equal_the_conversion_of_the_whole_list() -> None:
         {**head, "items": items},
         [msgspec.json.encode(part)[1:-1] for part in (items[:2], items[2:])],
     )
-    opening, closing = indented.yaml_frame(head, "items")
+    opening, closing = pretty_output.yaml_frame(head, "items")
     expected = yaml.dump(json.loads(json.dumps(whole)), Dumper=yaml.CSafeDumper).encode()
-    assert opening + b"".join(map(indented.yaml_items, groups)) + closing == expected
-    opening, closing = indented.pretty_frame(head, "items")
-    pretty = opening + b",\n".join(map(indented.pretty_items, groups)) + closing
+    assert opening + b"".join(map(pretty_output.yaml_items, groups)) + closing == expected
+    opening, closing = pretty_output.pretty_frame(head, "items")
+    pretty = opening + b",\n".join(map(pretty_output.pretty_items, groups)) + closing
     assert pretty == msgspec.json.format(msgspec.json.encode(whole), indent=2) + b"\n"
 
 
 def test_indentation_cannot_multiply_the_size_of_an_object() -> None:
     data = b'{"a":' * 200 + b"[" + b"1," * 50_000 + '"\x85"]'.encode() + b"}" * 200
-    for convert in (indented.to_yaml, indented.to_pretty, indented.yaml_items, indented.pretty_items):
+    for convert in (
+        pretty_output.to_yaml,
+        pretty_output.to_pretty,
+        pretty_output.yaml_items,
+        pretty_output.pretty_items,
+    ):
         assert len(convert(data)) < 2 * len(data)
-    assert yaml.load(indented.to_yaml(data), Loader=yaml.CSafeLoader) == json.loads(data)
+    assert yaml.load(pretty_output.to_yaml(data), Loader=yaml.CSafeLoader) == json.loads(data)
 
 
 def test_a_proxied_gzip_page_is_expanded_in_small_pieces() -> None:

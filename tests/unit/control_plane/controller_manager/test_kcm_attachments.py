@@ -14,7 +14,7 @@ from control_plane.api.resources import (
     PODS,
     VOLUME_ATTACHMENTS,
 )
-from control_plane.controller_manager.volume import attachments, binding
+from control_plane.controller_manager.volume import attachments, binder_updates
 from control_plane.controller_manager.volume.attach_detach import AttachDetachController
 from tests.unit.control_plane.controller_manager.world import World
 
@@ -78,16 +78,16 @@ def test_a_waiting_pod_hears_who_has_its_volume() -> None:
 
 def test_a_bound_claim_keeps_its_size_until_the_file_system_has_grown() -> None:
     volume: Object = {"spec": {"capacity": {"storage": "2Gi"}, "accessModes": ["ReadWriteOnce"]}}
-    fresh = binding.bound_claim_status({"status": {"phase": "Pending"}}, volume)
+    fresh = binder_updates.bound_claim_status({"status": {"phase": "Pending"}}, volume)
     assert fresh["capacity"] == {"storage": "2Gi"}
     for text, size in (("1Gi", "1Gi"), ("much", "2Gi")):
         kept = {
             **volume,
             "metadata": {"annotations": {"volume.alpha.kubernetes.io/pre-resize-capacity": text}},
         }
-        assert binding.bound_claim_status({}, kept)["capacity"] == {"storage": size}
+        assert binder_updates.bound_claim_status({}, kept)["capacity"] == {"storage": size}
     growing = {"phase": "Bound", "capacity": {"storage": "1Gi"}}
-    assert binding.bound_claim_status({"status": growing}, volume)["capacity"] == {"storage": "1Gi"}
+    assert binder_updates.bound_claim_status({"status": growing}, volume)["capacity"] == {"storage": "1Gi"}
 
 
 def test_the_newest_default_class_is_taken() -> None:
@@ -100,8 +100,8 @@ def test_the_newest_default_class_is_taken() -> None:
         storage_class("new", "2026-02-01T00:00:00Z", "true"),
         storage_class("other", "2026-03-01T00:00:00Z", "false"),
     ]
-    assert binding.default_class(classes) == "new"
-    assert binding.default_class(classes[2:]) == ""
+    assert binder_updates.default_class(classes) == "new"
+    assert binder_updates.default_class(classes[2:]) == ""
 
 
 async def test_two_nodes_do_not_get_a_volume_that_is_for_one() -> None:

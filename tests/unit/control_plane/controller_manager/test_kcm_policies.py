@@ -25,7 +25,7 @@ from control_plane.api.resources import (
 )
 from control_plane.controller_manager.access import bootstrap_tokens, tokens
 from control_plane.controller_manager.policy import disruption
-from control_plane.controller_manager.volume import binding, ephemeral, protection
+from control_plane.controller_manager.volume import binder_updates, ephemeral, protection
 from control_plane.controller_manager.volume.binder import VolumeBinder
 from tests.unit.control_plane.controller_manager.world import World
 
@@ -212,13 +212,13 @@ def test_binding_completes_both_sides_and_is_idempotent() -> None:
     assert bound["spec"]["claimRef"]["uid"] == "c1"
     assert bound["metadata"]["annotations"] == {claims.BOUND_BY_CONTROLLER: "yes"}
     assert claims.bound_volume(bound, claim()) is bound
-    owner = binding.bound_claim(claim(), bound)
+    owner = binder_updates.bound_claim(claim(), bound)
     assert owner["spec"]["volumeName"] == "v"
-    assert binding.bound_claim(owner, bound) is owner
-    assert "claimRef" not in binding.released(bound)["spec"]
+    assert binder_updates.bound_claim(owner, bound) is owner
+    assert "claimRef" not in binder_updates.released(bound)["spec"]
 
 
-MADE = {binding.PROVISIONED_BY: "disks.example", claims.BOUND_BY_CONTROLLER: "yes"}
+MADE = {binder_updates.PROVISIONED_BY: "disks.example", claims.BOUND_BY_CONTROLLER: "yes"}
 
 
 @pytest.mark.parametrize(

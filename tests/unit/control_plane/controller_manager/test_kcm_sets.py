@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from control_plane.api.meta import Object
-from control_plane.controller_manager.workload import daemonset_plan, history, statefulset_plan
+from control_plane.controller_manager.workload import controller_revisions, daemonset_plan, statefulset_plan
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
@@ -21,7 +21,7 @@ def pod(
         "name": name,
         "uid": name,
         "namespace": "ns",
-        "labels": {history.HASH_LABEL: revision},
+        "labels": {controller_revisions.HASH_LABEL: revision},
         "creationTimestamp": "2026-01-01T00:00:00Z",
     }
     if deleting:
@@ -97,7 +97,7 @@ def test_a_daemon_pod_is_pinned_to_its_node_by_name() -> None:
     template = daemonset_plan.pod_template(daemon_set(), "hash", "n7")
     made = {"metadata": template["metadata"], "spec": template["spec"]}
     assert daemonset_plan.node_of(made) == "n7"
-    assert template["metadata"]["labels"] == {"a": "b", history.HASH_LABEL: "hash"}
+    assert template["metadata"]["labels"] == {"a": "b", controller_revisions.HASH_LABEL: "hash"}
     assert len(template["spec"]["tolerations"]) == 6
 
 
@@ -243,7 +243,7 @@ def test_a_member_has_name_labels_host_name_and_claims_of_its_own() -> None:
     made = statefulset_plan.new_pod(stateful_set(), revision("r1", "old"), 2)
     assert made["metadata"]["name"] == made["spec"]["hostname"] == "db-2"
     assert made["metadata"]["labels"][statefulset_plan.POD_INDEX_LABEL] == "2"
-    assert made["metadata"]["labels"][history.HASH_LABEL] == "r1"
+    assert made["metadata"]["labels"][controller_revisions.HASH_LABEL] == "r1"
     assert made["spec"]["containers"] == [{"image": "old"}]
     assert made["spec"]["volumes"][0]["persistentVolumeClaim"] == {"claimName": "data-db-2"}
     assert statefulset_plan.identity_matches(stateful_set(), made)
@@ -428,11 +428,11 @@ def test_only_old_revisions_nobody_uses_are_surplus() -> None:
     revisions: list[Object] = [
         {"metadata": {"name": f"r{number}"}, "revision": number} for number in (3, 1, 2, 4)
     ]
-    assert names(history.surplus(revisions, ["r4", "r1"], 1)) == ["r2"]
+    assert names(controller_revisions.surplus(revisions, ["r4", "r1"], 1)) == ["r2"]
 
 
 def test_a_revision_puts_the_template_back_without_the_patch_directive() -> None:
-    owner = history.with_revision(stateful_set(), revision("r", "old"))
+    owner = controller_revisions.with_revision(stateful_set(), revision("r", "old"))
     assert owner["spec"]["template"]["spec"] == {"containers": [{"image": "old"}]}
     assert "$patch" not in owner["spec"]["template"]
 
@@ -440,19 +440,19 @@ def test_a_revision_puts_the_template_back_without_the_patch_directive() -> None
 def test_a_revision_of_an_older_controller_is_the_same_template() -> None:
     """Otherwise a control plane that takes over a cluster would replace all pods."""
     owner = stateful_set()
-    patch = history.patch_of(owner)
+    patch = controller_revisions.patch_of(owner)
     template = patch["spec"]["template"]
     theirs = {**template, "metadata": {"creationTimestamp": None, **template.get("metadata", {})}}
-    today = history.stored_patch({"data": patch})
-    assert history.stored_patch({"data": {"spec": {"template": theirs}}}) == today
+    today = controller_revisions.stored_patch({"data": patch})
+    assert controller_revisions.stored_patch({"data": {"spec": {"template": theirs}}}) == today
     theirs["spec"] = {**template["spec"], "hostNetwork": False, "volumes": []}
-    assert history.stored_patch({"data": {"spec": {"template": theirs}}}) == today
+    assert controller_revisions.stored_patch({"data": {"spec": {"template": theirs}}}) == today
 
 
 def test_a_revision_is_written_in_the_order_of_its_keys() -> None:
     """Upstream's controllers compare the text, which Go writes so."""
     owner = {"spec": {"template": {"spec": {"b": 1, "a": [{"d": 1, "c": 2}]}, "metadata": {}}}}
-    assert json.dumps(history.patch_of(owner)) == (
+    assert json.dumps(controller_revisions.patch_of(owner)) == (
         '{"spec": {"template": {"$patch": "replace", "metadata": {}, '
         '"spec": {"a": [{"c": 2, "d": 1}], "b": 1}}}}'
     )

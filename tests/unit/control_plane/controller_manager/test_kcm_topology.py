@@ -7,8 +7,8 @@ from collections import Counter
 import pytest
 
 from control_plane.api.meta import Object
-from control_plane.controller_manager.service import topology
-from control_plane.controller_manager.service.topology import Slot
+from control_plane.controller_manager.service import topology_hints
+from control_plane.controller_manager.service.topology_hints import Slot
 
 
 def endpoint(zone: str, number: int = 0, *, ready: bool = True) -> Object:
@@ -33,7 +33,7 @@ def hinted(*slots: Slot) -> Counter[str]:
 
 def node(zone: str, cpu: str = "2", *, ready: bool = True, **labels: str) -> Object:
     return {
-        "metadata": {"name": zone, "labels": {topology.ZONE: zone, **labels} if zone else labels},
+        "metadata": {"name": zone, "labels": {topology_hints.ZONE: zone, **labels} if zone else labels},
         "status": {
             "allocatable": {"cpu": cpu},
             "conditions": [{"type": "Ready", "status": str(ready)}],
@@ -53,7 +53,7 @@ def node(zone: str, cpu: str = "2", *, ready: bool = True, **labels: str) -> Obj
 )
 def test_traffic_is_kept_near(distribution: str | None, expected: Object | None) -> None:
     made = Slot(None, (), [endpoint("a"), endpoint("a", ready=False)])
-    topology.set_distribution_hints([made], distribution)
+    topology_hints.set_distribution_hints([made], distribution)
     assert [item.get("hints") for item in made.endpoints] == [expected, None]
 
 
@@ -76,7 +76,7 @@ def test_traffic_is_kept_near(distribution: str | None, expected: Object | None)
     ],
 )
 def test_zones_count_by_their_ready_workers(nodes: list[Object], expected: dict[str, float]) -> None:
-    assert topology.cpu_shares(nodes) == expected
+    assert topology_hints.cpu_shares(nodes) == expected
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_endpoints_are_shared_out_by_processors(
     zones: dict[str, int], shares: dict[str, float], expected: dict[str, int]
 ) -> None:
     made = slot(**zones)
-    assert topology.set_auto_hints([made], shares) == ""
+    assert topology_hints.set_auto_hints([made], shares) == ""
     assert hinted(made) == expected
 
 
@@ -105,20 +105,20 @@ def test_endpoints_are_shared_out_by_processors(
     ],
 )
 def test_there_are_no_hints_where_they_would_harm(made: Slot, shares: dict[str, float], problem: str) -> None:
-    assert topology.set_auto_hints([made], shares).startswith(problem)
+    assert topology_hints.set_auto_hints([made], shares).startswith(problem)
     assert not hinted(made)
 
 
 def test_slices_without_another_change_keep_good_hints() -> None:
     shares = {"a": 0.5, "b": 0.5}
     first = slot(a=3, b=1)
-    assert topology.set_auto_hints([first], shares) == ""
+    assert topology_hints.set_auto_hints([first], shares) == ""
     before = {"endpoints": first.endpoints}
     same, more = Slot(before, (), slot(a=3, b=1).endpoints), slot(b=2)
-    assert topology.set_auto_hints([same, more], shares) == ""
+    assert topology_hints.set_auto_hints([same, more], shares) == ""
     assert same.endpoints == first.endpoints
     moved = Slot(before, (), slot(a=3, b=1).endpoints)
-    assert topology.set_auto_hints([moved], {"a": 0.5, "c": 0.5}) == ""
+    assert topology_hints.set_auto_hints([moved], {"a": 0.5, "c": 0.5}) == ""
     assert hinted(moved).keys() >= {"a", "c"}
 
 
@@ -138,4 +138,4 @@ def test_slices_without_another_change_keep_good_hints() -> None:
     ],
 )
 def test_the_older_annotation_comes_first(annotations: dict[str, str], auto: bool) -> None:
-    assert topology.is_auto({"metadata": {"annotations": annotations}}) is auto
+    assert topology_hints.is_auto({"metadata": {"annotations": annotations}}) is auto

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from control_plane.component_base import metrics
-from control_plane.scheduler.pod_resources import figures
+from control_plane.scheduler.resource_metrics import figures
 
 
 def lines(**spec: Any) -> list[str]:

@@ -10,9 +10,9 @@ import msgspec
 import pytest
 
 from control_plane.scheduler import preemption
-from control_plane.scheduler.arguments import KINDS, Arguments, ScoringStrategy, Shape, ShapePoint
 from control_plane.scheduler.filters import View, run_filters
 from control_plane.scheduler.node_table import NodeTable
+from control_plane.scheduler.plugin_arguments import KINDS, Arguments, ScoringStrategy, Shape, ShapePoint
 from control_plane.scheduler.plugins import FILTERS, SCORES
 from control_plane.scheduler.pod_info import PodInfo, parse
 from control_plane.scheduler.resource_scores import balanced_allocation, curve, fit

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from control_plane.component_base.flags import UsageError
-from control_plane.scheduler.arguments import Arguments
 from control_plane.scheduler.config import FLAG_SET, Settings, render_config, settings_of
+from control_plane.scheduler.plugin_arguments import Arguments
 from control_plane.scheduler.plugins import SCORES
 
 HEAD = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n"

@@ -10,12 +10,12 @@ import numpy as np
 import pytest
 
 from control_plane.api import resource_claims
-from control_plane.scheduler.arguments import DynamicResourcesArgs
 from control_plane.scheduler.custom_plugins import PluginError
 from control_plane.scheduler.devices.claims import NOT_HERE, PLUGIN, Devices, readiness
 from control_plane.scheduler.devices.slices import Slices
 from control_plane.scheduler.filters import View, run_filters
 from control_plane.scheduler.node_table import NodeTable
+from control_plane.scheduler.plugin_arguments import DynamicResourcesArgs
 from control_plane.scheduler.plugins import FILTERS
 from control_plane.scheduler.pod_info import PodInfo, parse, slim_pod
 from control_plane.scheduler.scores import dynamic_resources

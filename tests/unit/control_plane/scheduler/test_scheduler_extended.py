@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 
 from control_plane.api.resource_claims import EXTENDED_ANNOTATION
-from control_plane.scheduler.arguments import DynamicResourcesArgs
 from control_plane.scheduler.devices import extended
 from control_plane.scheduler.devices.claims import LEFT_OVER, Devices
 from control_plane.scheduler.devices.slices import Slices
 from control_plane.scheduler.filters import View, run_filters, too_small
 from control_plane.scheduler.node_table import NodeTable
+from control_plane.scheduler.plugin_arguments import DynamicResourcesArgs
 from control_plane.scheduler.plugins import FILTERS
 from control_plane.scheduler.pod_info import PodInfo, parse, slim_pod
 from control_plane.scheduler.preemption_dry_run import DryRun, NodeDryRun

@@ -8,24 +8,24 @@ from typing import Any
 import msgspec
 import pytest
 
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 from kubeforge.stages.provision.stacks import immutable_settings
 
 REGION = "eu-central-1"
-AWS = layout.zones("aws", cloud.CloudSettings(region=REGION))
+AWS = cloud_layout.zones("aws", cloud.CloudSettings(region=REGION))
 
 
 def settings(*pools: cloud.NodePool, **more: Any) -> cloud.CloudSettings:
     return cloud.CloudSettings(region=REGION, pools=pools, **more)
 
 
-def machine(one: layout.Planned) -> cloud.CloudMachine:
+def machine(one: cloud_layout.Planned) -> cloud.CloudMachine:
     return msgspec.convert({**one.row, "address": "10.80.128.4", "zone": AWS[one.zone]}, cloud.CloudMachine)
 
 
 def made(before: cloud.CloudSettings) -> cloud.CloudOutputs:
     """What a stack has made of settings."""
-    machines = tuple(map(machine, layout.machines("aws", before)))
+    machines = tuple(map(machine, cloud_layout.machines("aws", before)))
     return cloud.CloudOutputs(machines=machines, api_host="api", ssh_user="admin", zones=AWS)
 
 
@@ -33,9 +33,13 @@ def change(before: cloud.CloudSettings, now: cloud.CloudSettings) -> tuple[dict[
     """Zones of the workers that are asked for, and why others leave."""
     present = made(before).machines
     asked = {
-        one.name: AWS[one.zone][-1] for one in layout.machines("aws", now, present) if one.group == "workers"
+        one.name: AWS[one.zone][-1]
+        for one in cloud_layout.machines("aws", now, present)
+        if one.group == "workers"
     }
-    leaving = {one.name: layout.reason("aws", now, one) for one in layout.leaving("aws", now, present)}
+    leaving = {
+        one.name: cloud_layout.reason("aws", now, one) for one in cloud_layout.leaving("aws", now, present)
+    }
     return asked, leaving
 
 
@@ -110,27 +114,27 @@ def test_control_plane_machines_are_replaced_one_at_a_time_by_new_ones_that_work
     ]
     wanted = settings(control_plane=cloud.ControlPlaneMachines(**now))
     found = []
-    while not found or layout.replaced("aws", wanted, present):
-        asked = layout.machines("aws", wanted, present)
+    while not found or cloud_layout.replaced("aws", wanted, present):
+        asked = cloud_layout.machines("aws", wanted, present)
         known = {one.name: one for one in present}
-        gone = {one.name for one in layout.leaving("aws", wanted, present)}
+        gone = {one.name for one in cloud_layout.leaving("aws", wanted, present)}
         present = [known.get(one.name) or machine(one) for one in asked]
         assert not gone & {one.name for one in present}
-        assert layout.machines("aws", wanted, present) == asked, "a run that was cut off goes on"
+        assert cloud_layout.machines("aws", wanted, present) == asked, "a run that was cut off goes on"
         controllers = [one for one in present if one.group == "control_plane"]
         found.append(" ".join(f"{one.name.removeprefix('cp')}{one.zone[-1]}" for one in controllers))
         present = [msgspec.structs.replace(one, joined=True) for one in present]
     assert " | ".join(found) == rounds
-    assert layout.leaving("aws", wanted, present) == ()
+    assert cloud_layout.leaving("aws", wanted, present) == ()
 
 
 def test_a_halfway_replacement_goes_on_with_the_same_machines() -> None:
     spot = settings(msgspec.structs.replace(POOL, spot=True))
     before = made(settings(POOL)).machines
-    asked = layout.machines("aws", spot, before)
+    asked = cloud_layout.machines("aws", spot, before)
     both = (*before, *(machine(one) for one in asked if one.pool))
-    assert layout.machines("aws", spot, both) == asked
-    assert [one.name for one in layout.leaving("aws", spot, both)] == ["work-1", "work-2"]
+    assert cloud_layout.machines("aws", spot, both) == asked
+    assert [one.name for one in cloud_layout.leaving("aws", spot, both)] == ["work-1", "work-2"]
 
 
 def test_labels_and_taints_need_no_new_machine() -> None:

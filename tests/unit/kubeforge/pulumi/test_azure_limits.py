@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 from kubeforge.config.providers import azure
 from kubeforge.pulumi.azure import quotas
 from kubeforge.stages.provision.stacks import error_hints
@@ -50,7 +50,7 @@ def test_init_writes_a_region_that_accepts_new_subscriptions() -> None:
 def test_every_exceeded_quota_is_reported(
     settings: dict[str, Any], limits: dict[str, int], expected: list[str]
 ) -> None:
-    machines = layout.machines("azure", cloud.CloudSettings(**settings))
+    machines = cloud_layout.machines("azure", cloud.CloudSettings(**settings))
     found = quotas.exceeded(machines, SIZES, limits)
     assert len(found) == len(expected)
     assert all(part in line for part, line in zip(expected, found, strict=True))

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 from kubeforge.pulumi import firewall
 from kubeforge.pulumi.aws import tables
 
@@ -93,7 +93,7 @@ def test_subnets_are_apart_and_inside_the_network() -> None:
     parts = [
         ipaddress.IPv4Network(part)
         for public in (True, False)
-        for part in layout.subnets(network, 3, public=public)
+        for part in cloud_layout.subnets(network, 3, public=public)
     ]
     assert len(parts) == 6
     assert all(part.subnet_of(network) for part in parts)
@@ -106,7 +106,7 @@ def test_subnets_are_apart_and_inside_the_network() -> None:
 )
 def test_a_network_that_cannot_be_cut_is_refused(network: str, zones: int) -> None:
     with pytest.raises(ValueError, match="is too small for subnets"):
-        layout.subnets(ipaddress.IPv4Network(network), zones, public=True)
+        cloud_layout.subnets(ipaddress.IPv4Network(network), zones, public=True)
 
 
 def test_machines_are_spread_over_zones_and_a_pool_over_its_own() -> None:
@@ -118,7 +118,7 @@ def test_machines_are_spread_over_zones_and_a_pool_over_its_own() -> None:
             cloud.NodePool(name="far", count=2, zones=("b", "c"), spot=True, labels={"a": "b"}),
         ),
     )
-    planned = layout.machines("aws", settings)
+    planned = cloud_layout.machines("aws", settings)
     assert [(one.name, ZONES[one.zone]) for one in planned] == [
         ("cp1", "a"),
         ("cp2", "b"),
@@ -135,9 +135,9 @@ def test_machines_are_spread_over_zones_and_a_pool_over_its_own() -> None:
 
 
 def test_a_larger_pool_keeps_the_names_and_places_that_were() -> None:
-    def of(count: int) -> dict[str, layout.Planned]:
+    def of(count: int) -> dict[str, cloud_layout.Planned]:
         pools = (cloud.NodePool(name="default", count=count),)
-        found = layout.machines("aws", cloud.CloudSettings(region=REGION, zones=ZONES, pools=pools))
+        found = cloud_layout.machines("aws", cloud.CloudSettings(region=REGION, zones=ZONES, pools=pools))
         return {one.name: one for one in found}
 
     small, large = of(2), of(5)
@@ -150,4 +150,4 @@ def test_a_pool_in_a_zone_that_is_not_there_is_refused() -> None:
         region=REGION, zones=ZONES, pools=(cloud.NodePool(name="far", zones=("z",)),)
     )
     with pytest.raises(ValueError, match=r"^pool far: zone z is not one of a, b, c$"):
-        layout.machines("aws", settings)
+        cloud_layout.machines("aws", settings)

@@ -21,7 +21,7 @@ import msgspec
 from control_plane.api import meta, quantity, v1
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import pod_util
-from control_plane.node.kubelet.volumes import ownership
+from control_plane.node.kubelet.volumes import fs_group
 from control_plane.node.kubelet.volumes.csi import client, layout
 from control_plane.node.kubelet.volumes.csi import source as sources
 from control_plane.node.kubelet.volumes.csi.cluster import Cluster
@@ -291,7 +291,7 @@ class CsiVolumes:
     async def _give_to_group(self, pod: v1.Pod, path: str, group: int) -> None:
         context = pod_util.spec_of(pod).get("securityContext") or {}
         careful = context.get("fsGroupChangePolicy") == "OnRootMismatch"
-        await asyncio.to_thread(ownership.apply_fs_group, path, group, on_root_mismatch=careful)
+        await asyncio.to_thread(fs_group.apply_fs_group, path, group, on_root_mismatch=careful)
 
     async def grow(self, mount: Mount, size: str) -> bool:
         """Calls NodeExpandVolume if the driver supports it. The caller holds the volume's lock.

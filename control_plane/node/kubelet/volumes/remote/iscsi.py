@@ -28,7 +28,7 @@ import msgspec
 
 from control_plane.component_base import subprocesses
 from control_plane.lib.files import atomic_write, safe_remove
-from control_plane.node.kubelet.volumes import file_systems, mounts, ownership
+from control_plane.node.kubelet.volumes import file_systems, fs_group, mounts
 from control_plane.node.kubelet.volumes.payload import VolumeError
 from control_plane.node.kubelet.volumes.remote import host, initiator
 
@@ -131,7 +131,7 @@ class IscsiVolumes:
             await file_systems.bind(staged, target, (), self._run, read_only=wanted.read_only)
         if wanted.group is not None and not wanted.read_only:
             careful = wanted.group_on_root_mismatch
-            await asyncio.to_thread(ownership.apply_fs_group, target, wanted.group, on_root_mismatch=careful)
+            await asyncio.to_thread(fs_group.apply_fs_group, target, wanted.group, on_root_mismatch=careful)
         return target
 
     def _agree(self, folder: str, user: str, name: str, wanted: MountSettings) -> str:

@@ -8,7 +8,7 @@ from control_plane.api.meta import GroupVersionKind
 from control_plane.apiserver.admission import factory, manifests
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
 from control_plane.apiserver.authorization import factory as authorization
-from control_plane.apiserver.endpoints.versions import Versions
+from control_plane.apiserver.endpoints.admission_conversion import Versions
 from control_plane.apiserver.registry import manifests as registry_manifests
 from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.request import RequestContext, RequestInfo, UserInfo

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from prometheus_client import REGISTRY
 
-from control_plane.apiserver.authentication import certificates
+from control_plane.apiserver.authentication import chain_verification
 from control_plane.apiserver.authentication import x509 as client
 from control_plane.apiserver.authentication.interface import Credentials, PeerCertificate
 
@@ -88,10 +88,12 @@ class Clock:
         return self.now.timestamp()
 
 
-def bundle(path: Path, *roots: Signer, clock: Clock | None = None) -> certificates.CertificateAuthorities:
+def bundle(
+    path: Path, *roots: Signer, clock: Clock | None = None
+) -> chain_verification.CertificateAuthorities:
     file = path / "ca.crt"
     file.write_bytes(b"".join(root.certificate.public_bytes(serialization.Encoding.PEM) for root in roots))
-    return certificates.CertificateAuthorities(str(file), clock or Clock())
+    return chain_verification.CertificateAuthorities(str(file), clock or Clock())
 
 
 def shown(leaf: x509.Certificate, *chain: Signer) -> PeerCertificate:
@@ -224,7 +226,7 @@ def test_a_replaced_ca_is_forgotten_with_all_it_vouched_for(tmp_path: Path) -> N
     authorities.verify(presented)
     successor = Signer(_name("kubernetes"))
     bundle(tmp_path, successor)
-    clock.now += timedelta(seconds=certificates.RELOAD_INTERVAL)
+    clock.now += timedelta(seconds=chain_verification.RELOAD_INTERVAL)
     assert authorities.verify(shown(successor.sign())).common_name == "kubernetes-admin"
     with pytest.raises(ValueError, match="unknown authority"):
         authorities.verify(presented)

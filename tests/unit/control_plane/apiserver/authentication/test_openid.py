@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from jwt.algorithms import ECAlgorithm, RSAAlgorithm
 
 from control_plane.api.errors import StatusError
-from control_plane.apiserver.authentication import configuration, fetch, oidc, openid_provider
+from control_plane.apiserver.authentication import configuration, oidc, openid_provider, provider_requests
 from control_plane.apiserver.webhook import connection
 
 ISSUER = "https://issuer.example.com"
@@ -58,7 +58,7 @@ class Fetcher:
     async def get(self, url: str, *, token: str = "") -> connection.Response:
         self.asked.append(url)
         if url not in self.documents:
-            raise fetch.FetchError(f"nothing at {url}")
+            raise provider_requests.FetchError(f"nothing at {url}")
         return connection.Response(200, {}, json.dumps(self.documents[url]).encode())
 
 

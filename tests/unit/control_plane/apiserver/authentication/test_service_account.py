@@ -12,7 +12,14 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from control_plane.api.errors import StatusError
-from control_plane.apiserver.authentication import factory, issuer, keys, legacy_token, service_account, union
+from control_plane.apiserver.authentication import (
+    factory,
+    legacy_token,
+    service_account,
+    service_account_issuer,
+    service_account_keys,
+    union,
+)
 from tests.unit.control_plane.apiserver.fake_store import FakeStore
 
 ISSUER = "https://kubernetes.default.svc"
@@ -49,7 +56,7 @@ class Cluster:
         self.authenticator: union.UnionAuthenticator = authenticator
         built = factory.build_token_issuer(self.options, self.store, now=self.clock)
         assert built is not None
-        self.issuer: issuer.TokenIssuer = built
+        self.issuer: service_account_issuer.TokenIssuer = built
         self.store.put("serviceaccounts", _object("web", "account-uid"))
 
     async def token(self, **spec: Any) -> str:
@@ -201,7 +208,7 @@ def _legacy_token(cluster: Cluster, **claims: str) -> str:
         "sub": "system:serviceaccount:shop:web",
     }
     path = cluster.options.service_account_signing_key_file
-    return keys.load_signing_key(path).sign({**usual, **claims})
+    return service_account_keys.load_signing_key(path).sign({**usual, **claims})
 
 
 def _legacy_secret(token: str, **labels: str) -> dict[str, Any]:

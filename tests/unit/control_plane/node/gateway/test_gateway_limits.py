@@ -9,7 +9,7 @@ import pytest
 
 from control_plane.api.meta import ObjectKey
 from control_plane.lib.tls import certificates
-from control_plane.node.gateway import gateway_api, haproxy_config, ingress, keys, limits
+from control_plane.node.gateway import certificate_validation, gateway_api, haproxy_config, ingress, limits
 from control_plane.node.gateway.model import Plan, Route, Site
 from tests import gateways
 from tests.unit.control_plane.node.gateway.test_ingress_plan import made, planned, routes, rule, to
@@ -54,8 +54,8 @@ def test_a_key_on_an_unsupported_curve_is_unusable() -> None:
     label = b"EC PRIVATE KEY-----\n"
     key = b"-----BEGIN " + label + base64.encodebytes(der) + b"-----END " + label
     pair = certificates.Pair(certificate=gateways.authority().pair.certificate, key=key)
-    with pytest.raises(keys.InvalidCertificate, match="unsupported"):
-        keys.pem_of(gateways.secret(pair))
+    with pytest.raises(certificate_validation.InvalidCertificate, match="unsupported"):
+        certificate_validation.pem_of(gateways.secret(pair))
 
 
 @pytest.mark.parametrize(

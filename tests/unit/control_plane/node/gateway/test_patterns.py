@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from control_plane.node.gateway import patterns
+from control_plane.node.gateway import regex_validation
 from control_plane.node.gateway.references import Problem
 
 BAD = {
@@ -30,4 +30,4 @@ BAD = {
 @pytest.mark.parametrize(("pattern", "why"), BAD.items())
 def test_what_libraries_read_differently_or_not_at_all_is_refused(pattern: str, why: str) -> None:
     with pytest.raises(Problem, match=why):
-        patterns.line(pattern)
+        regex_validation.line(pattern)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from control_plane.component_base.flags import UsageError
-from control_plane.node.kube_proxy import conntrack
+from control_plane.node.kube_proxy import conntrack_settings
 from control_plane.node.kube_proxy.config import (
     FLAG_SET,
     ConntrackConfiguration,
@@ -188,25 +188,25 @@ def test_conntrack_settings_are_kernel_settings_by_name(tmp_path: Path) -> None:
     config = ConntrackConfiguration(
         max_per_core=1000, min=5000, tcp_established_timeout="24h", udp_timeout="0s", tcp_be_liberal=True
     )
-    assert conntrack.desired_sysctls(config, cores=2) == {
+    assert conntrack_settings.desired_sysctls(config, cores=2) == {
         "nf_conntrack_max": 5000,
         "nf_conntrack_tcp_timeout_established": 86400,
         "nf_conntrack_tcp_timeout_close_wait": 3600,
         "nf_conntrack_tcp_be_liberal": 1,
     }
     unset = {"nf_conntrack_max": 131072, "nf_conntrack_tcp_timeout_close_wait": 3600}
-    assert conntrack.desired_sysctls(ConntrackConfiguration(), cores=2) == unset
-    assert conntrack.desired_sysctls(ConntrackConfiguration(), cores=8)["nf_conntrack_max"] == 262144
+    assert conntrack_settings.desired_sysctls(ConntrackConfiguration(), cores=2) == unset
+    assert conntrack_settings.desired_sysctls(ConntrackConfiguration(), cores=8)["nf_conntrack_max"] == 262144
     nothing = ConntrackConfiguration(max_per_core=0, tcp_close_wait_timeout="0s")
-    assert conntrack.desired_sysctls(nothing, cores=2) == {}
-    conntrack.apply(ConntrackConfiguration(max_per_core=10), folder=tmp_path)
+    assert conntrack_settings.desired_sysctls(nothing, cores=2) == {}
+    conntrack_settings.apply(ConntrackConfiguration(max_per_core=10), folder=tmp_path)
     (tmp_path / "nf_conntrack_max").write_text("5")
-    conntrack.apply(ConntrackConfiguration(max_per_core=1000), folder=tmp_path)
+    conntrack_settings.apply(ConntrackConfiguration(max_per_core=1000), folder=tmp_path)
     assert int((tmp_path / "nf_conntrack_max").read_text()) >= 1000
     close_wait = tmp_path / "nf_conntrack_tcp_timeout_close_wait"
     for timeout, expected in ((None, "7200"), ("10m", "600")):
         close_wait.write_text("7200")
-        conntrack.apply(ConntrackConfiguration(tcp_close_wait_timeout=timeout), folder=tmp_path)
+        conntrack_settings.apply(ConntrackConfiguration(tcp_close_wait_timeout=timeout), folder=tmp_path)
         assert close_wait.read_text() == expected
 
 

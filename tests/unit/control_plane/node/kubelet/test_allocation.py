@@ -10,7 +10,7 @@ import pytest
 from control_plane.api.meta import Object
 from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, State
 from control_plane.node.kubelet.node import admission
-from control_plane.node.kubelet.pods.allocation import Allocation
+from control_plane.node.kubelet.pods.resize import Allocation
 from control_plane.scheduler.pod_info import parse, slim_pod
 
 RUNNING = PodRuntimeStatus(

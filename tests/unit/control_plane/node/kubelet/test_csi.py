@@ -11,7 +11,7 @@ import pytest
 
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.server import volume_stats
-from control_plane.node.kubelet.volumes import ownership
+from control_plane.node.kubelet.volumes import fs_group
 from control_plane.node.kubelet.volumes.csi import expansion, layout, node_info, source
 from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
 from control_plane.node.kubelet.volumes.csi.registration import RegistrationFailed
@@ -164,11 +164,11 @@ def test_files_are_given_to_the_group_once(tmp_path: Path) -> None:
     (tmp_path / "below").mkdir(mode=0o700)
     (tmp_path / "below" / "file").touch(mode=0o600)
     (tmp_path / "link").symlink_to("/nowhere")
-    ownership.apply_fs_group(str(tmp_path), os.getgid())
+    fs_group.apply_fs_group(str(tmp_path), os.getgid())
     assert stat.S_IMODE((tmp_path / "below").stat().st_mode) == 0o2770
     assert stat.S_IMODE((tmp_path / "below" / "file").stat().st_mode) == 0o660
     (tmp_path / "below" / "file").chmod(0o600)
-    ownership.apply_fs_group(str(tmp_path), os.getgid(), on_root_mismatch=True)
+    fs_group.apply_fs_group(str(tmp_path), os.getgid(), on_root_mismatch=True)
     assert stat.S_IMODE((tmp_path / "below" / "file").stat().st_mode) == 0o600
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from control_plane.component_base.flags import UsageError
 from control_plane.node.kubelet import config
-from control_plane.node.kubelet.node import enforcement
+from control_plane.node.kubelet.node import allocatable_enforcement
 from control_plane.node.kubelet.runtime import cgroups
 
 RESERVED = {
@@ -56,7 +56,7 @@ def limits(folder: Path) -> dict[str, str]:
 async def test_services_get_what_is_reserved_for_them(tmp_path: Path) -> None:
     manager, told = kernel(tmp_path, "system", "kube"), list[tuple[str, str, str]]()
     asked = configuration("pods", "system-reserved", "kube-reserved-compressible")
-    await enforcement.limit_services(asked, manager, lambda *event: told.append(event))
+    await allocatable_enforcement.limit_services(asked, manager, lambda *event: told.append(event))
     assert limits(tmp_path / "system") == {"cpu.weight": "20", "memory.max": str(1 << 30), "pids.max": "1000"}
     assert limits(tmp_path / "kube") == {"cpu.weight": "39"}
     assert told == [
@@ -68,7 +68,7 @@ async def test_services_get_what_is_reserved_for_them(tmp_path: Path) -> None:
 async def test_a_cgroup_that_nobody_has_made_is_named(tmp_path: Path) -> None:
     manager, told = kernel(tmp_path, "system"), list[str]()
     with pytest.raises(UsageError, match='Kube Reserved Cgroup Limits on "/kube": the cgroup does not exist'):
-        await enforcement.limit_services(
+        await allocatable_enforcement.limit_services(
             configuration("kube-reserved"), manager, lambda _, reason, __: told.append(reason)
         )
     assert told == ["FailedNodeAllocatableEnforcement"]

@@ -9,7 +9,7 @@ import pytest
 
 from control_plane.node.kubelet import environment, pod_util
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.runtime import translate
+from control_plane.node.kubelet.runtime import cri_translation
 
 FACTS = environment.Facts(
     node_name="node-1",
@@ -69,10 +69,10 @@ def test_bytes_of_a_secret_reach_the_container_as_they_are() -> None:
     reference = {"secretKeyRef": {"name": "raw", "key": "key"}}
     entries = [{"name": "RAW", "valueFrom": reference}, {"name": "TWICE", "value": "$(RAW)$(RAW)"}]
     values = made({"env": entries}).values
-    given = translate.Inputs(image=cri.Image(id="i"), environment=values, mounts=())
-    node = translate.Node(name="n", memory_capacity=1, root_dir="/r")
+    given = cri_translation.Inputs(image=cri.Image(id="i"), environment=values, mounts=())
+    node = cri_translation.Node(name="n", memory_capacity=1, root_dir="/r")
     spec = {"name": "c", "command": ["show", "$(RAW)"]}
-    config = translate.container({"metadata": {}, "spec": {"containers": [spec]}}, spec, given, node)
+    config = cri_translation.container({"metadata": {}, "spec": {"containers": [spec]}}, spec, given, node)
     assert {one.key: one.value for one in config.envs} == {"RAW": b"\xff\x00", "TWICE": b"\xff\x00" * 2}
     assert list(config.command) == ["show", "\ufffd\x00"]
 

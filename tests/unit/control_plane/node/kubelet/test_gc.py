@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 from control_plane.component_base import kubelet_configuration as config_form
 from control_plane.lib.clock import FakeClock
-from control_plane.node.kubelet import config, garbage_collection
+from control_plane.node.kubelet import config, image_gc
 from control_plane.node.kubelet.cri.client import RuntimeCallError
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 
@@ -35,7 +35,7 @@ class Runtime:
 async def test_the_sandbox_image_stays_and_one_that_cannot_go_holds_up_no_other() -> None:
     runtime, clock = Runtime(), FakeClock()
     told: list[set[str]] = []
-    collector = garbage_collection.GarbageCollector(
+    collector = image_gc.GarbageCollector(
         runtime,  # type: ignore[arg-type]
         SimpleNamespace(all=list),  # type: ignore[arg-type]
         clock,
@@ -53,7 +53,7 @@ async def test_the_sandbox_image_stays_and_one_that_cannot_go_holds_up_no_other(
 
 async def test_images_that_nobody_used_for_long_go_though_there_is_room() -> None:
     runtime, clock = Runtime(), FakeClock()
-    collector = garbage_collection.GarbageCollector(
+    collector = image_gc.GarbageCollector(
         runtime,  # type: ignore[arg-type]
         SimpleNamespace(all=list),  # type: ignore[arg-type]
         clock,

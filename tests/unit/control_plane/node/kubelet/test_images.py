@@ -17,11 +17,11 @@ from control_plane.node.kubelet.cri.client import RuntimeCallError
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import (
     credential_verification,
+    cri_translation,
     image_volumes,
     images,
     keyring,
     pull_records,
-    translate,
 )
 from control_plane.node.kubelet.volumes.manager import Mounted
 
@@ -225,6 +225,6 @@ def test_a_runtime_that_would_mount_nothing_is_not_asked(
     runtime: str, sub_path: str, problem: str | None
 ) -> None:
     image = cri.ImageSpec(image="sha256:1")
-    with pytest.raises(translate.ContainerConfigError, match=problem) if problem else nullcontext():
+    with pytest.raises(cri_translation.ContainerConfigError, match=problem) if problem else nullcontext():
         made = image_volumes.mount({"mountPath": "/data"}, image, sub_path, runtime)
         assert made == cri.Mount(container_path="/data", image=image, image_sub_path=sub_path, readonly=True)

@@ -18,7 +18,7 @@ from control_plane.lib.clock import FakeClock
 from control_plane.lib.grpc import frames
 from control_plane.node.kubelet import environment, pod_util
 from control_plane.node.kubelet.certificates import pem
-from control_plane.node.kubelet.runtime import handlers, images, keyring
+from control_plane.node.kubelet.runtime import images, keyring, probe_and_hook_actions
 
 FACTS = environment.Facts(node_name="n", host_ips=(), pod_ips=(), allocatable={})
 
@@ -85,6 +85,6 @@ async def test_grpc_probe_gives_up_on_an_endless_reply(piece: bytes) -> None:
     unused: Any = None
     async with await asyncio.start_server(endless, "127.0.0.1", 0) as server:
         action = {"port": server.sockets[0].getsockname()[1]}
-        with pytest.raises(handlers.ActionFailed, match="larger than 65536 bytes"):
-            await handlers.ActionRunner(unused, FakeClock()).grpc_check(action, "127.0.0.1", 20)
+        with pytest.raises(probe_and_hook_actions.ActionFailed, match="larger than 65536 bytes"):
+            await probe_and_hook_actions.ActionRunner(unused, FakeClock()).grpc_check(action, "127.0.0.1", 20)
         await done.wait()

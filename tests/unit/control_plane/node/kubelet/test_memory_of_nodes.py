@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from control_plane.node.kubelet import huge_pages, machine, memory_qos, resources, swap
-from control_plane.node.kubelet.runtime import cgroups, translate
+from control_plane.node.kubelet import huge_pages, machine, memory_qos, resource_conversion, swap
+from control_plane.node.kubelet.runtime import cgroups, cri_translation
 from control_plane.node.kubelet.server import stats
 
 GI = 1 << 30
@@ -33,7 +33,7 @@ def pod(requests: str, limits: str = "", **spec: Any) -> dict[str, Any]:
     ],
 )
 def test_a_containers_swap(given: dict[str, Any], expected: int) -> None:
-    node = translate.Node(
+    node = cri_translation.Node(
         name="n",
         memory_capacity=8 * GI,
         root_dir="/",
@@ -42,14 +42,14 @@ def test_a_containers_swap(given: dict[str, Any], expected: int) -> None:
         swap_for_pods=2 * GI,
     )
     [container] = given["spec"]["containers"]
-    made = translate.linux_resources(given, container, node)
+    made = cri_translation.linux_resources(given, container, node)
     assert made.unified["memory.swap.max"] == str(expected)
 
 
 def test_no_swap_for_containers_on_cgroup_v1() -> None:
-    node = translate.Node(name="n", memory_capacity=GI, root_dir="/", swap_counted=True)
+    node = cri_translation.Node(name="n", memory_capacity=GI, root_dir="/", swap_counted=True)
     given = pod("1Mi", "2Mi")
-    made = translate.linux_resources(given, given["spec"]["containers"][0], node)
+    made = cri_translation.linux_resources(given, given["spec"]["containers"][0], node)
     assert made.memory_swap_limit_in_bytes == made.memory_limit_in_bytes == 2 << 20
 
 
@@ -117,13 +117,13 @@ def test_a_volume_is_made_of_the_pages_that_its_pod_asks_for() -> None:
 
 
 def test_memory_that_the_kernel_leaves_to_containers() -> None:
-    node = translate.Node(
+    node = cri_translation.Node(
         name="n", memory_capacity=GI, root_dir="/", cgroup_v2=True, tiered_memory=True, throttling=0.5,
         allocatable_memory=lambda: GI,
     )  # fmt: skip
 
     def files(given: dict[str, Any]) -> dict[str, str]:
-        made = translate.linux_resources(given, given["spec"]["containers"][0], node)
+        made = cri_translation.linux_resources(given, given["spec"]["containers"][0], node)
         return {name: value for name, value in made.unified.items() if name != "memory.oom.group"}
 
     assert files(pod("256Mi", "512Mi")) == {
@@ -144,7 +144,7 @@ async def test_what_lies_above_a_pod_protects_as_much(tmp_path: Path) -> None:
     guaranteed = {"spec": {"containers": [{"name": "c", "resources": {"requests": same, "limits": same}}]}}
     least, low = memory_qos.of_all([guaranteed, pod("2Mi"), pod("3Mi")])
     manager = cgroups.CgroupManager("cgroupfs", root=str(tmp_path))
-    limits = resources.CgroupLimits(memory_min=least, memory_low=low)
+    limits = resource_conversion.CgroupLimits(memory_min=least, memory_low=low)
     await manager.set_class(("kubepods",), limits)
     assert (tmp_path / "kubepods/memory.min").read_text() == str(1 << 20)
     assert (tmp_path / "kubepods/memory.low").read_text() == str(5 << 20)

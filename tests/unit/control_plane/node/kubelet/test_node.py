@@ -22,7 +22,14 @@ from control_plane.node.kubelet import machine, pod_util, startup, watchdog
 from control_plane.node.kubelet.backoff import Backoff
 from control_plane.node.kubelet.certificates import keys, manager, requests, store, validity
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.node import admission, enforcement, oom, status, status_updater, systemd
+from control_plane.node.kubelet.node import (
+    admission,
+    allocatable_enforcement,
+    oom_events,
+    status,
+    status_updater,
+    systemd,
+)
 from control_plane.node.kubelet.pods import static
 from control_plane.node.kubelet.runtime import cgroups, dns
 
@@ -126,7 +133,7 @@ def test_a_reboot_and_a_conditions_change_are_told_once() -> None:
 def test_only_the_whole_machines_want_of_memory_is_the_nodes(
     message: str, victim: tuple[str, int] | None
 ) -> None:
-    assert oom.victim(f"3,13796,359453210036,-;{message}\n") == victim
+    assert oom_events.victim(f"3,13796,359453210036,-;{message}\n") == victim
 
 
 def test_a_heartbeat_alone_is_no_change() -> None:
@@ -378,10 +385,10 @@ def test_a_machines_identifier_in_its_cloud_is_registered() -> None:
 
 
 def test_pods_together_get_what_the_node_has_for_them() -> None:
-    kept = enforcement.reserved({"cpu": "500m", "memory": "1Gi"}, {"cpu": "500m"})
-    found = enforcement.limits(4, 8 << 30, kept, enforced=True)
+    kept = allocatable_enforcement.reserved({"cpu": "500m", "memory": "1Gi"}, {"cpu": "500m"})
+    found = allocatable_enforcement.limits(4, 8 << 30, kept, enforced=True)
     assert (found.cpu_shares, found.memory) == (3 * 1024, 7 << 30)
-    found = enforcement.limits(4, 8 << 30, kept, enforced=False)
+    found = allocatable_enforcement.limits(4, 8 << 30, kept, enforced=False)
     assert (found.cpu_shares, found.memory) == (4 * 1024, 8 << 30)
 
 
@@ -393,9 +400,9 @@ async def test_limits_that_pods_are_above_are_tried_again_and_told_once() -> Non
         if faults:
             raise faults.pop()
 
-    work = enforcement.enforce(
+    work = allocatable_enforcement.enforce(
         SimpleNamespace(ensure=ensure),  # type: ignore[arg-type]
-        enforcement.limits(1, 1, {}, enforced=True),
+        allocatable_enforcement.limits(1, 1, {}, enforced=True),
         clock,
         lambda _, reason, __: told.append(reason),
     )

@@ -15,7 +15,7 @@ from control_plane.node.kubelet.certificates import store
 from control_plane.node.kubelet.devices.allocations import AllocationCheckpoint
 from control_plane.node.kubelet.devices.manager import DeviceManager
 from control_plane.node.kubelet.devices.plugin import PluginFailed
-from control_plane.node.kubelet.pods.allocation import Allocation
+from control_plane.node.kubelet.pods.resize import Allocation
 from control_plane.node.kubelet.volumes import mounts
 from control_plane.node.kubelet.volumes.csi import layout, source
 from control_plane.node.kubelet.volumes.payload import VolumeError

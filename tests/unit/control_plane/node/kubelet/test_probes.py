@@ -10,7 +10,7 @@ import pytest
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, State
 from control_plane.node.kubelet.probes import manager
-from control_plane.node.kubelet.runtime import handlers
+from control_plane.node.kubelet.runtime import probe_and_hook_actions
 
 
 class Actions:
@@ -23,7 +23,7 @@ class Actions:
     async def execute(self, container_id: str, command: list[str], timeout: float) -> str:
         self.asked.append(command[0])
         if not self.answers[command[0]]:
-            raise handlers.ActionFailed("no")
+            raise probe_and_hook_actions.ActionFailed("no")
         return ""
 
 
@@ -105,7 +105,9 @@ async def test_a_failing_liveness_probe_gives_its_verdict_after_three_failures()
 async def test_commands_know_the_containers_own_variables_and_warnings_and_faults_are_told() -> None:
     """A warning is a success, a fault of the runtime is no result at all."""
     clock, events, commands = FakeClock(), [], []
-    outcomes = iter([handlers.ActionWarned("odd"), handlers.ActionErrored("gone")])
+    outcomes = iter(
+        [probe_and_hook_actions.ActionWarned("odd"), probe_and_hook_actions.ActionErrored("gone")]
+    )
 
     class Runner:
         async def execute(self, container_id: str, command: list[str], timeout: float) -> str:

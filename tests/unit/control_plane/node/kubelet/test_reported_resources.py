@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.node.kubelet import machine, resources
+from control_plane.node.kubelet import machine, resource_conversion
 from control_plane.node.kubelet.cri import state
 from control_plane.node.kubelet.status import facts, generate, manager, pod_resources
 
@@ -98,5 +98,5 @@ def test_recursive_read_only_if_possible_is_resolved(supported: bool, shown: str
 
 def test_pods_cgroup_has_the_configured_cfs_period() -> None:
     given = pod(resources={"limits": {"cpu": "2"}})
-    found = resources.pod_cgroup_limits(given, enforce_cpu=True, period=10_000)
-    assert (found.cpu_quota, resources.max_limits(found, found).cpu_period) == (20_000, 10_000)
+    found = resource_conversion.pod_cgroup_limits(given, enforce_cpu=True, period=10_000)
+    assert (found.cpu_quota, resource_conversion.max_limits(found, found).cpu_period) == (20_000, 10_000)

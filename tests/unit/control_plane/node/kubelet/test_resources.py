@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.node.kubelet import pod_util, resources
+from control_plane.node.kubelet import pod_util, resource_conversion
 
 
 def pod(*containers: dict[str, Any], **spec: Any) -> dict[str, Any]:
@@ -34,22 +34,22 @@ def test_the_qos_class_follows_requests_and_limits(
 
 
 def test_cgroup_names_fit_both_drivers() -> None:
-    name = resources.pod_cgroup(pod({"requests": {"cpu": "1"}}))
-    assert resources.cgroupfs_path(name) == "/kubepods/burstable/pod12-34"
-    assert resources.systemd_path(name) == (
+    name = resource_conversion.pod_cgroup(pod({"requests": {"cpu": "1"}}))
+    assert resource_conversion.cgroupfs_path(name) == "/kubepods/burstable/pod12-34"
+    assert resource_conversion.systemd_path(name) == (
         "/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-pod12_34.slice"
     )
 
 
 @pytest.mark.parametrize(("milli", "shares"), [(0, 2), (1, 2), (100, 102), (1000, 1024), (10**9, 262144)])
 def test_cpu_shares_stay_within_the_kernels_bounds(milli: int, shares: int) -> None:
-    assert resources.cpu_shares(milli) == shares
+    assert resource_conversion.cpu_shares(milli) == shares
 
 
 def test_a_pods_limit_holds_only_where_every_container_has_one() -> None:
-    all_limited = resources.pod_cgroup_limits(pod(BOTH, BOTH), enforce_cpu=True)
+    all_limited = resource_conversion.pod_cgroup_limits(pod(BOTH, BOTH), enforce_cpu=True)
     assert (all_limited.cpu_quota, all_limited.memory) == (200_000, 2 * 2**30)
-    one_free = resources.pod_cgroup_limits(pod(BOTH, {}), enforce_cpu=True)
+    one_free = resource_conversion.pod_cgroup_limits(pod(BOTH, {}), enforce_cpu=True)
     assert (one_free.cpu_quota, one_free.memory) == (None, None)
 
 
@@ -62,7 +62,7 @@ def test_the_init_phase_counts_where_it_is_larger() -> None:
         ],
         overhead={"cpu": "100m"},
     )
-    assert resources.milli(resources.pod_requests(wanted)["cpu"]) == 2600
+    assert resource_conversion.milli(resource_conversion.pod_requests(wanted)["cpu"]) == 2600
 
 
 @pytest.mark.parametrize(
@@ -78,7 +78,7 @@ def test_the_oom_score_spares_those_who_asked_for_memory(
     containers: tuple[dict[str, Any], ...], score: int
 ) -> None:
     wanted = pod(*containers)
-    assert resources.oom_score_adj(wanted, wanted["spec"]["containers"][0], 4 * 2**30) == score
+    assert resource_conversion.oom_score_adj(wanted, wanted["spec"]["containers"][0], 4 * 2**30) == score
 
 
 @pytest.mark.parametrize(
@@ -96,4 +96,4 @@ def test_sidecars_outlive_main_containers_and_only_the_nodes_critical_pods_are_s
     inits = [{"name": "init", "resources": {}}, {"name": "side", "restartPolicy": "Always"}]
     wanted = pod({"requests": {"memory": "1Gi"}}, initContainers=inits, priority=2_000_000_000, **spec)
     order = [*wanted["spec"]["containers"], inits[1], inits[0]]
-    assert [resources.oom_score_adj(wanted, one, 4 * 2**30) for one in order] == scores
+    assert [resource_conversion.oom_score_adj(wanted, one, 4 * 2**30) for one in order] == scores

@@ -12,9 +12,9 @@ import pytest
 from control_plane.component_base import tasks
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, State
-from control_plane.node.kubelet.runtime import containers, handlers, manager, translate
+from control_plane.node.kubelet.runtime import containers, cri_translation, manager, probe_and_hook_actions
 
-NODE = translate.Node(name="n", memory_capacity=1, root_dir="/r")
+NODE = cri_translation.Node(name="n", memory_capacity=1, root_dir="/r")
 
 
 class Runtime:
@@ -81,7 +81,7 @@ async def test_all_hooks_begin_together_and_sidecars_stop_one_after_the_other(
 async def test_an_event_does_not_tell_what_a_hook_has_heard() -> None:
     class Refusing(Runtime):
         async def hook(self, *_: object) -> None:
-            raise handlers.ActionFailed("the password is 12345")
+            raise probe_and_hook_actions.ActionFailed("the password is 12345")
 
     fake, events = Refusing(), []
     fake.may_stop.set()

@@ -14,7 +14,7 @@ from control_plane.node.kubelet import local_storage
 from control_plane.node.kubelet.cri import labels
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import pleg
-from control_plane.node.kubelet.volumes import atomic_writer, mounts, ownership, payload, sub_path
+from control_plane.node.kubelet.volumes import atomic_writer, fs_group, mounts, payload, sub_path
 from control_plane.node.kubelet.volumes.atomic_writer import File
 
 
@@ -54,7 +54,7 @@ def test_file_swapped_for_a_symlink_while_fs_group_is_applied_changes_no_host_fi
         chmod(*arguments)
 
     monkeypatch.setattr(os, "chmod", swap_then_chmod)
-    ownership.apply_fs_group(str(volume), os.getgid())
+    fs_group.apply_fs_group(str(volume), os.getgid())
     assert [stat.S_IMODE(one.stat().st_mode) for one in (host_file, volume / "moved")] == [0o600, 0o660]
 
 
@@ -65,7 +65,7 @@ def test_very_deep_tree_is_measured_and_gets_its_fs_group(volume: Path) -> None:
         os.mkdir(path, 0o700)
     try:
         assert local_storage.tree(str(volume)).inodes == 1200
-        ownership.apply_fs_group(str(volume), os.getgid())
+        fs_group.apply_fs_group(str(volume), os.getgid())
         assert stat.S_IMODE(os.stat(path).st_mode) == 0o2770
     finally:
         safe_remove.remove_tree(volume)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.runtime import dns, translate
+from control_plane.node.kubelet.runtime import cri_translation, dns
 from control_plane.node.kubelet.user_namespaces import UNIT, UserNamespaceError, UserNamespaces, ranges
 
 
@@ -64,18 +64,18 @@ def test_subordinate_ids_that_do_not_fit_are_named(text: str, problem: str) -> N
 
 
 def test_the_runtime_is_told_of_the_range_for_namespaces_and_files() -> None:
-    node = translate.Node(name="n", memory_capacity=1 << 30, root_dir="/")
+    node = cri_translation.Node(name="n", memory_capacity=1 << 30, root_dir="/")
     pod = {"metadata": {"name": "p", "namespace": "ns"}, "spec": {"containers": [{"name": "c"}]}}
     mapping = cri.IDMapping(host_id=UNIT, container_id=0, length=UNIT)
     users = cri.UserNamespace(mode=cri.POD, uids=[mapping], gids=[mapping])
     resolver = dns.Resolver()
-    sandbox = translate.sandbox(pod, 0, resolver, "/", node, users)
+    sandbox = cri_translation.sandbox(pod, 0, resolver, "/", node, users)
     assert sandbox.linux.security_context.namespace_options.userns_options == users
-    plain = translate.sandbox(pod, 0, resolver, "/", node)
+    plain = cri_translation.sandbox(pod, 0, resolver, "/", node)
     assert not plain.linux.security_context.namespace_options.HasField("userns_options")
-    given = translate.Inputs(
+    given = cri_translation.Inputs(
         image=cri.Image(), environment={}, mounts=(cri.Mount(container_path="/a"),), users=users
     )
-    container = translate.container(pod, pod["spec"]["containers"][0], given, node)
+    container = cri_translation.container(pod, pod["spec"]["containers"][0], given, node)
     assert container.linux.security_context.namespace_options.userns_options == users
     assert list(container.mounts[0].uidMappings) == list(container.mounts[0].gidMappings) == [mapping]

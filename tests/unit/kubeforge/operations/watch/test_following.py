@@ -12,7 +12,7 @@ import pytest
 
 from kubeforge import errors
 from kubeforge.inventory import load, members, pool_sizes
-from kubeforge.operations.watch import checkout, observations, pools, unit
+from kubeforge.operations.watch import git_checkout, observations, pools, unit
 from kubeforge.operations.watch.backoff import LONGEST, Backoff, MessageDeduplicator
 from kubeforge.stages.pki import expiry
 from kubeforge.state import local as states
@@ -49,23 +49,23 @@ def test_a_checkout_that_follows_a_branch_is_pulled(tmp_path: Path) -> None:
     git(origin, "add", ".")
     git(origin, "commit", "-m", "one")
     git(tmp_path, "clone", str(origin), str(here))
-    assert checkout.has_upstream(here / "inventory.yml")
-    assert not checkout.has_upstream(origin / "inventory.yml")
+    assert git_checkout.has_upstream(here / "inventory.yml")
+    assert not git_checkout.has_upstream(origin / "inventory.yml")
     (origin / "inventory.yml").write_text("two")
     git(origin, "commit", "-am", "two")
-    checkout.pull(here / "inventory.yml")
+    git_checkout.pull(here / "inventory.yml")
     assert (here / "inventory.yml").read_text() == "two"
     (origin / "inventory.yml").write_text("three")
     git(origin, "commit", "-am", "three")
     (here / "inventory.yml").write_text("mine")
     with pytest.raises(errors.ConfigError, match="git pull"):
-        checkout.pull(here / "inventory.yml")
+        git_checkout.pull(here / "inventory.yml")
     assert (here / "inventory.yml").read_text() == "mine"
 
 
 def test_a_file_outside_a_checkout_is_only_read(tmp_path: Path) -> None:
     (tmp_path / "inventory.yml").touch()
-    assert not checkout.has_upstream(tmp_path / "inventory.yml")
+    assert not git_checkout.has_upstream(tmp_path / "inventory.yml")
 
 
 def test_what_people_write_stays_text_in_the_unit(tmp_path: Path) -> None:

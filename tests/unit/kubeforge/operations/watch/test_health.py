@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kubeforge.operations.watch import health
-from kubeforge.operations.watch.health import ObservedMachine, Verdict
+from kubeforge.operations.watch import repair_policy
+from kubeforge.operations.watch.repair_policy import ObservedMachine, Verdict
 
 
 def fleet(*broken: ObservedMachine, workers: int = 4, control_plane: int = 3) -> tuple[ObservedMachine, ...]:
@@ -18,7 +18,7 @@ def fleet(*broken: ObservedMachine, workers: int = 4, control_plane: int = 3) ->
 
 
 def judge(seen: tuple[ObservedMachine, ...], seconds: float = 300) -> Verdict:
-    return health.assess(seen, health.since(seen, {}, 0), seconds, 300)
+    return repair_policy.assess(seen, repair_policy.since(seen, {}, 0), seconds, 300)
 
 
 def silent(name: str) -> ObservedMachine:
@@ -32,9 +32,9 @@ def test_a_machine_is_given_time_to_come_back() -> None:
 
 
 def test_one_that_came_back_begins_anew() -> None:
-    before = health.since(fleet(silent("w1")), {}, 0)
-    assert health.since(fleet(), before, 100) == {}
-    assert health.since(fleet(silent("w1")), before, 100) == {"w1": 0}
+    before = repair_policy.since(fleet(silent("w1")), {}, 0)
+    assert repair_policy.since(fleet(), before, 100) == {}
+    assert repair_policy.since(fleet(silent("w1")), before, 100) == {"w1": 0}
 
 
 def test_most_machines_silent_at_once_are_the_network() -> None:
@@ -68,10 +68,10 @@ def test_nothing_is_made_anew_that_had_the_clusters_data(lost: int, size: int, a
 
 
 def test_the_control_plane_is_replaced_one_machine_at_a_time() -> None:
-    assert health.replacement_blocker(fleet(silent("cp1")), "cp1") == ""
-    assert "cp2" in health.replacement_blocker(fleet(silent("cp1"), silent("cp2")), "cp1")
+    assert repair_policy.replacement_blocker(fleet(silent("cp1")), "cp1") == ""
+    assert "cp2" in repair_policy.replacement_blocker(fleet(silent("cp1"), silent("cp2")), "cp1")
     assert (
-        health.replacement_blocker(fleet(silent("cp1"), control_plane=1), "cp1")
+        repair_policy.replacement_blocker(fleet(silent("cp1"), control_plane=1), "cp1")
         == "it has the cluster's data"
     )
-    assert health.replacement_blocker(fleet(silent("cp1"), silent("w1")), "w1") == ""
+    assert repair_policy.replacement_blocker(fleet(silent("cp1"), silent("w1")), "w1") == ""

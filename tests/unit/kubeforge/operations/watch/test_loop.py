@@ -15,7 +15,7 @@ from kubeforge import errors, progress
 from kubeforge.config import schema
 from kubeforge.config.pod_network import NetworkSettings
 from kubeforge.inventory import load, members, model
-from kubeforge.operations.watch import health, loop, observations
+from kubeforge.operations.watch import loop, observations, repair_policy
 from kubeforge.stages import pipeline
 from kubeforge.state import local as states
 from tests.unit.kubeforge.test_inventory import hosts, write
@@ -33,7 +33,7 @@ class World:
         self.failure: errors.KubeforgeError | None = None
         self.away = self.away_after = False
         """Whether the API is away, now and once an `up` has failed."""
-        self.broken: tuple[health.ObservedMachine, ...] = ()
+        self.broken: tuple[repair_policy.ObservedMachine, ...] = ()
         self.said: list[str] = []
         self.ups = 0
         monkeypatch.setattr(observations, "ready", self._ready)
@@ -169,8 +169,8 @@ def test_a_node_that_stays_after_all_takes_pods_once_the_api_answers(
 def test_a_silent_machine_of_ones_own_is_named_once(world: World) -> None:
     watch = world.watch()
     watch.turn()
-    fine = health.ObservedMachine(name="cp1", control_plane=True, ready=True)
-    world.broken = (fine, health.ObservedMachine(name="w1", ready=False))
+    fine = repair_policy.ObservedMachine(name="cp1", control_plane=True, ready=True)
+    world.broken = (fine, repair_policy.ObservedMachine(name="w1", ready=False))
     for _ in range(3):
         watch.turn()
         world.now += 300
@@ -200,8 +200,8 @@ def test_a_machine_that_answers_is_set_up_again_and_then_not_once_more(
     monkeypatch.setattr(observations, "answers", lambda *_: True)
     watch = world.watch()
     watch.turn()
-    fine = health.ObservedMachine(name="cp1", control_plane=True, ready=True)
-    world.broken = (fine, health.ObservedMachine(name="w1", ready=False))
+    fine = repair_policy.ObservedMachine(name="cp1", control_plane=True, ready=True)
+    world.broken = (fine, repair_policy.ObservedMachine(name="w1", ready=False))
     for _ in range(4):
         watch.turn()
         world.now += 300

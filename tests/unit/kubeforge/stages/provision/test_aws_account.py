@@ -9,7 +9,7 @@ from typing import Any
 import grpc
 import pytest
 
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 from kubeforge.pulumi.aws import account as aws_account
 from kubeforge.stages.provision.stacks import error_hints
 from tests.unit.kubeforge.pulumi import graph
@@ -55,7 +55,7 @@ def offers(*pairs: tuple[str, str]) -> dict[str, Any]:
 
 
 def test_zones_are_those_that_the_account_has_and_that_offer_every_size() -> None:
-    machines = layout.machines("aws", SETTINGS)
+    machines = cloud_layout.machines("aws", SETTINGS)
     sizes = {one.size for one in machines}
     everywhere = [(size, f"{REGION}{letter}") for size in sizes for letter in "bcdef"]
     account = Account(
@@ -72,7 +72,7 @@ def test_zones_that_somebody_named_are_not_asked_for() -> None:
 
 
 def test_more_machines_than_a_new_account_may_run_are_refused_before_anything_is_made() -> None:
-    machines = layout.machines("aws", SETTINGS)
+    machines = cloud_layout.machines("aws", SETTINGS)
     account = Account(getInstanceType={"defaultVcpus": 2}, getServiceQuota={"value": 5})
     with pytest.raises(ValueError, match="12 vCPUs") as raised:
         asked(account, lambda: aws_account.check_quotas(REGION, machines))
@@ -86,7 +86,7 @@ def test_more_machines_than_a_new_account_may_run_are_refused_before_anything_is
 
 def test_who_may_not_read_quotas_goes_on() -> None:
     account = Account(getInstanceType={"defaultVcpus": 2}, getServiceQuota=Refusal("AccessDenied"))
-    machines = layout.machines("aws", SETTINGS)
+    machines = cloud_layout.machines("aws", SETTINGS)
     assert asked(account, lambda: aws_account.check_quotas(REGION, machines)) is None
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kubeforge.config import machines
+from kubeforge.config import local_machines
 from kubeforge.stages.preflight import facts
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.local import apt_sources, image
@@ -54,7 +54,7 @@ def test_ubuntu_is_made_of_its_own_archive_and_checked_by_its_own_keys(tmp_path:
 
 
 def test_every_release_that_may_be_named_is_known_and_supported() -> None:
-    named = typing.get_args(typing.get_type_hints(machines.LocalSettings)["release"])
+    named = typing.get_args(typing.get_type_hints(local_machines.LocalSettings)["release"])
     assert set(named) == set(apt_sources.RELEASES)
     for release in apt_sources.RELEASES.values():
         assert (release.distribution.id, release.version) in facts.PYTHONS

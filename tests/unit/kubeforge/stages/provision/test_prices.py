@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from kubeforge.config import cloud, layout, providers
+from kubeforge.config import cloud, cloud_layout, providers
 from kubeforge.config.providers import interface
 from kubeforge.stages.provision.stacks import prices
 
@@ -38,7 +38,7 @@ def test_a_change_is_told_with_what_it_costs_now() -> None:
     )
     present = [
         msgspec.convert({**one.row, "address": "10.80.0.4"}, cloud.CloudMachine)
-        for one in layout.machines("aws", before)
+        for one in cloud_layout.machines("aws", before)
     ]
     now, later = (float(prices.estimate("aws", one).split()[2]) for one in (before, after))
     assert now < later

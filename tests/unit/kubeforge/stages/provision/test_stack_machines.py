@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from kubeforge.config import cloud, layout
+from kubeforge.config import cloud, cloud_layout
 from kubeforge.pulumi.gcp import stack as gcp
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.stacks import automation, interrupted_runs, provider
@@ -22,7 +22,7 @@ class Stack:
 
     def __init__(self) -> None:
         self.runs: list[tuple[Any, ...]] = []
-        self.machines: Sequence[layout.Planned] = ()
+        self.machines: Sequence[cloud_layout.Planned] = ()
         self.numbers: dict[str, int] = {}
 
     def up(self, on_resource: Any, *, release: Any = ()) -> automation.Result:
@@ -57,7 +57,7 @@ def nothing(machine: str, words: str) -> None:
 def stack(monkeypatch: pytest.MonkeyPatch) -> Stack:
     made = Stack()
 
-    def opened(self: provider.StackProvider, machines: Sequence[layout.Planned]) -> Stack:
+    def opened(self: provider.StackProvider, machines: Sequence[cloud_layout.Planned]) -> Stack:
         made.machines = machines
         return made
 

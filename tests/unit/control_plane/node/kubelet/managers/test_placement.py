@@ -14,7 +14,7 @@ import pytest
 
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import FakeClock
-from control_plane.node.kubelet import config, options, placement
+from control_plane.node.kubelet import config, options, resource_manager_setup
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, State
 from control_plane.node.kubelet.devices.manager import DeviceManager
@@ -178,7 +178,7 @@ def test_another_policy_than_before_needs_a_drained_node(tmp_path: Path) -> None
     fake: Any = None
 
     def start() -> None:
-        placement.of(plain, fake, fake, fake, FakeClock(), set, RESERVED)
+        resource_manager_setup.of(plain, fake, fake, fake, FakeClock(), set, RESERVED)
 
     with pytest.raises(
         UsageError, match='"none" differs from state checkpoint policy "static", please drain'

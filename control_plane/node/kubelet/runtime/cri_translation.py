@@ -16,7 +16,7 @@ from typing import Final, cast
 import msgspec
 
 from control_plane.api import meta, v1
-from control_plane.node.kubelet import pod_util, resources, swap
+from control_plane.node.kubelet import pod_util, resource_conversion, swap
 from control_plane.node.kubelet.cri import labels
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import dns
@@ -68,7 +68,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     seccomp_default: bool = False
     legacy_container_hash: bool = False
     enforce_cpu_limits: bool = True
-    cpu_period: int = resources.QUOTA_PERIOD
+    cpu_period: int = resource_conversion.QUOTA_PERIOD
     cgroup_v2: bool = False
     swap_counted: bool = False
     swap_for_pods: int = 0
@@ -159,14 +159,20 @@ def sandbox(
 
 def _shares(pod: v1.Pod, node: Node) -> cri.LinuxContainerResources:
     """Returns the pod's total resources, which VM-based runtimes use to size the VM."""
-    requests, limits, zero = resources.pod_requests(pod), resources.pod_limits(pod), Fraction(0)
+    requests, limits, zero = (
+        resource_conversion.pod_requests(pod),
+        resource_conversion.pod_limits(pod),
+        Fraction(0),
+    )
     made = cri.LinuxContainerResources(
-        cpu_shares=resources.cpu_shares(resources.milli(requests.get("cpu", zero))),
-        memory_limit_in_bytes=resources.whole(limits.get("memory", zero)),
+        cpu_shares=resource_conversion.cpu_shares(resource_conversion.milli(requests.get("cpu", zero))),
+        memory_limit_in_bytes=resource_conversion.whole(limits.get("memory", zero)),
     )
     if node.enforce_cpu_limits:
         made.cpu_period = node.cpu_period
-        made.cpu_quota = resources.cpu_quota(resources.milli(limits.get("cpu", zero)), node.cpu_period)
+        made.cpu_quota = resource_conversion.cpu_quota(
+            resource_conversion.milli(limits.get("cpu", zero)), node.cpu_period
+        )
     return made
 
 
@@ -328,13 +334,19 @@ def _expand(texts: Sequence[str], values: dict[str, str]) -> list[str]:
 
 
 def linux_resources(pod: v1.Pod, spec: v1.Container, node: Node) -> cri.LinuxContainerResources:
-    limited: v1.Container = {**spec, "resources": resources.effective(pod, spec.get("resources") or {})}
+    limited: v1.Container = {
+        **spec,
+        "resources": resource_conversion.effective(pod, spec.get("resources") or {}),
+    }
     zero = Fraction(0)
-    requests, limits = resources.container_requests(limited), resources.container_limits(limited)
+    requests, limits = (
+        resource_conversion.container_requests(limited),
+        resource_conversion.container_limits(limited),
+    )
     made = cri.LinuxContainerResources(
-        cpu_shares=resources.cpu_shares(resources.milli(requests.get("cpu", zero))),
-        memory_limit_in_bytes=resources.whole(limits.get("memory", zero)),
-        oom_score_adj=resources.oom_score_adj(pod, spec, node.memory_capacity),
+        cpu_shares=resource_conversion.cpu_shares(resource_conversion.milli(requests.get("cpu", zero))),
+        memory_limit_in_bytes=resource_conversion.whole(limits.get("memory", zero)),
+        oom_score_adj=resource_conversion.oom_score_adj(pod, spec, node.memory_capacity),
     )
     if any(node.huge_pages.values()):
         # This and the next import are lazy because few machines use these features.
@@ -342,7 +354,9 @@ def linux_resources(pod: v1.Pod, spec: v1.Container, node: Node) -> cri.LinuxCon
 
         made.hugepage_limits.extend(huge_pages.limits(limited, node.huge_pages))
     if node.enforce_cpu_limits:
-        quota = resources.cpu_quota(resources.milli(limits.get("cpu", zero)), node.cpu_period)
+        quota = resource_conversion.cpu_quota(
+            resource_conversion.milli(limits.get("cpu", zero)), node.cpu_period
+        )
         made.cpu_quota = quota
         made.cpu_period = node.cpu_period
     if node.cgroup_v2:

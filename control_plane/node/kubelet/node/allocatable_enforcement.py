@@ -16,7 +16,7 @@ from control_plane.api import quantity
 from control_plane.component_base.flags import UsageError
 from control_plane.component_base.kubelet_configuration import KubeletConfiguration
 from control_plane.lib.clock import Clock
-from control_plane.node.kubelet import resources
+from control_plane.node.kubelet import resource_conversion
 from control_plane.node.kubelet.runtime import cgroups
 
 _RETRY_SECONDS: Final = 60.0
@@ -25,14 +25,16 @@ _PODS: Final = ("kubepods",)
 
 def limits(
     cpus: int, memory: int, reserved: Mapping[str, Fraction], *, enforced: bool
-) -> resources.CgroupLimits:
+) -> resource_conversion.CgroupLimits:
     """Returns the kubepods limits. ``reserved`` covers system and kube reservations, not eviction
     thresholds.
     """
     kept = reserved if enforced else {}
-    milli = resources.milli(cpus - kept.get("cpu", Fraction(0)))
-    left = resources.whole(memory - kept.get("memory", Fraction(0)))
-    return resources.CgroupLimits(cpu_shares=resources.cpu_shares(milli), memory=max(left, 1))
+    milli = resource_conversion.milli(cpus - kept.get("cpu", Fraction(0)))
+    left = resource_conversion.whole(memory - kept.get("memory", Fraction(0)))
+    return resource_conversion.CgroupLimits(
+        cpu_shares=resource_conversion.cpu_shares(milli), memory=max(left, 1)
+    )
 
 
 def reserved(*parts: Mapping[str, str]) -> dict[str, Fraction]:
@@ -43,15 +45,19 @@ def reserved(*parts: Mapping[str, str]) -> dict[str, Fraction]:
     }
 
 
-def of_services(kept: Mapping[str, str], *, compressible: bool) -> resources.CgroupLimits:
+def of_services(kept: Mapping[str, str], *, compressible: bool) -> resource_conversion.CgroupLimits:
     """Converts a reservation to cgroup limits. ``compressible`` limits only CPU, which kills no process."""
     amounts = {name: quantity.parse(text) for name, text in kept.items()}
-    shares = resources.cpu_shares(resources.milli(amounts["cpu"])) if "cpu" in amounts else None
+    shares = (
+        resource_conversion.cpu_shares(resource_conversion.milli(amounts["cpu"]))
+        if "cpu" in amounts
+        else None
+    )
     memory, pids = (
-        resources.whole(amounts[name]) if name in amounts and not compressible else None
+        resource_conversion.whole(amounts[name]) if name in amounts and not compressible else None
         for name in ("memory", "pid")
     )
-    return resources.CgroupLimits(cpu_shares=shares, memory=memory, pids=pids)
+    return resource_conversion.CgroupLimits(cpu_shares=shares, memory=memory, pids=pids)
 
 
 async def limit_services(
@@ -83,7 +89,7 @@ async def limit_services(
 
 async def enforce(
     manager: cgroups.CgroupManager,
-    wanted: resources.CgroupLimits,
+    wanted: resource_conversion.CgroupLimits,
     clock: Clock,
     record: Callable[[str, str, str], None],
 ) -> None:

@@ -25,9 +25,9 @@ from control_plane.scheduler.devices.allocator import TIMED_OUT, AllocationFaile
 from control_plane.scheduler.devices.claims import PLUGIN, DevicePlan, Devices
 from control_plane.scheduler.extenders import ExtenderError, ExtenderResult, Extenders, Victims
 from control_plane.scheduler.filters import FilterResult, View
+from control_plane.scheduler.node_selection import Placer
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable
 from control_plane.scheduler.nominations import Nominations, filter_nodes
-from control_plane.scheduler.placer import Placer
 from control_plane.scheduler.plugin_view import PluginRunner
 from control_plane.scheduler.plugins import ProfileSettings
 from control_plane.scheduler.pod_info import PodInfo

@@ -16,7 +16,7 @@ import msgspec
 
 from control_plane.api import errors, meta
 from control_plane.api.meta import Object
-from control_plane.apiserver.authentication import keys, service_account
+from control_plane.apiserver.authentication import service_account, service_account_keys
 from control_plane.apiserver.storage.interface import Store
 
 DEFAULT_EXPIRATION = 3600
@@ -34,7 +34,7 @@ class TokenIssuer:
     def __init__(
         self,
         issuer: str,
-        signing_key: keys.SigningKey,
+        signing_key: service_account_keys.SigningKey,
         store: Store,
         *,
         api_audiences: tuple[str, ...],
@@ -203,7 +203,9 @@ class IssuerDiscovery(msgspec.Struct, frozen=True):
     jwks: bytes
 
     @classmethod
-    def build(cls, issuer: str, jwks_uri: str, verification_keys: keys.VerificationKeys) -> IssuerDiscovery:
+    def build(
+        cls, issuer: str, jwks_uri: str, verification_keys: service_account_keys.VerificationKeys
+    ) -> IssuerDiscovery:
         every = sorted(verification_keys.all, key=lambda key: key.key_id)
         configuration = {
             "issuer": issuer,

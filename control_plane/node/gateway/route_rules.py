@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, namespace_of
-from control_plane.node.gateway import backend_options, filters, limits, mirrors, patterns
+from control_plane.node.gateway import backend_options, filters, limits, mirrors, regex_validation
 from control_plane.node.gateway.model import Backend, Choice, Condition, Split, digest
 from control_plane.node.gateway.references import Problem, References, service_key
 
@@ -99,7 +99,7 @@ def _by_pattern(
     pattern: str, conditions: tuple[Condition, ...], weight: tuple[int, ...]
 ) -> tuple[str, bool, tuple[Condition, ...], tuple[int, ...]]:
     """Expresses a regular expression path as the prefix ``/`` with a condition."""
-    path = Condition("path", patterns.line(pattern), is_pattern=True)
+    path = Condition("path", regex_validation.line(pattern), is_pattern=True)
     return "/", True, (path, *conditions), (_PATTERN, -len(pattern), *weight)
 
 
@@ -109,7 +109,7 @@ def _named(kind: Any, wanted: Sequence[Object] | None) -> tuple[Condition, ...]:
     for one in wanted or ():
         name = filters.name_of(one["name"])
         is_pattern = one.get("type", "Exact") != "Exact"
-        value = patterns.line(one["value"]) if is_pattern else one["value"]
+        value = regex_validation.line(one["value"]) if is_pattern else one["value"]
         condition = Condition(kind, value, name, is_pattern)
         found.setdefault(name.lower() if kind == "header" else name, condition)
     return tuple(found.values())

@@ -19,7 +19,7 @@ import msgspec
 
 from control_plane.api import quantity, v1
 from control_plane.lib.files import atomic_write
-from control_plane.node.kubelet import pod_util, resources
+from control_plane.node.kubelet import pod_util, resource_conversion
 from control_plane.node.kubelet.cri import state
 from control_plane.node.kubelet.node import admission
 
@@ -110,7 +110,7 @@ def needs_restart(
 
 
 def _effective(of_pod: v1.ResourceRequirements, own: v1.ResourceRequirements) -> v1.ResourceRequirements:
-    return resources.effective({"spec": {"resources": of_pod}}, own)
+    return resource_conversion.effective({"spec": {"resources": of_pod}}, own)
 
 
 class Allocation:

@@ -9,8 +9,8 @@ from typing import Final
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet.cri import client
+from control_plane.node.kubelet.devices.default_placement import Placement
 from control_plane.node.kubelet.devices.manager import DeviceManager
-from control_plane.node.kubelet.devices.placement import Placement
 from control_plane.node.kubelet.options import Options
 from control_plane.node.kubelet.runtime import pleg
 

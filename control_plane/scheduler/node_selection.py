@@ -16,10 +16,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from control_plane.scheduler import filters, resource_scores, scores
-from control_plane.scheduler.arguments import Arguments
 from control_plane.scheduler.devices.claims import Devices
 from control_plane.scheduler.filters import View
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable
+from control_plane.scheduler.plugin_arguments import Arguments
 from control_plane.scheduler.plugins import ProfileSettings
 from control_plane.scheduler.pod_info import PodInfo
 from control_plane.scheduler.scores import SCORES, best_row
