@@ -19,7 +19,7 @@ from prometheus_client import REGISTRY
 from control_plane.api import gated_fields
 from control_plane.apiserver import version
 from control_plane.apiserver.admission import factory as admission
-from control_plane.apiserver.admission import manifests
+from control_plane.apiserver.admission import manifests, plugin_order
 from control_plane.apiserver.aggregator import handler as aggregator
 from control_plane.apiserver.apiextensions import extensions, serving
 from control_plane.apiserver.authentication import factory as authentication
@@ -141,7 +141,7 @@ class ApiServer:
         )
         self.admission_folders = manifests.ManifestDirectories(registry_manifests.check)
         self.admission = admission.build_admission(
-            admission.AdmissionOptions(
+            plugin_order.AdmissionOptions(
                 enable_admission_plugins=values.strings("enable-admission-plugins"),
                 disable_admission_plugins=values.strings("disable-admission-plugins"),
                 admission_control_config_file=values.string("admission-control-config-file"),

@@ -14,8 +14,10 @@ import msgspec
 
 from control_plane.api.resources import REPLICA_SETS, REPLICATION_CONTROLLERS
 from control_plane.controller_manager.access.bootstrap_tokens import BootstrapSigner, TokenCleaner
-from control_plane.controller_manager.access.certificates import CsrApprover, CsrCleaner, CsrSigner
 from control_plane.controller_manager.access.cluster_roles import ClusterRoleAggregationController
+from control_plane.controller_manager.access.csr_approver import CsrApprover
+from control_plane.controller_manager.access.csr_cleaner import CsrCleaner
+from control_plane.controller_manager.access.csr_signer import CsrSigner
 from control_plane.controller_manager.access.pod_certificates import (
     PodCertificateRequestCleaner,
     ServingBundlePublisher,
@@ -35,7 +37,8 @@ from control_plane.controller_manager.lifecycle.pod_groups import PodGroupProtec
 from control_plane.controller_manager.lifecycle.ttl_after_finished import TtlAfterFinishedController
 from control_plane.controller_manager.node.device_taints import DeviceTaintEvictionController
 from control_plane.controller_manager.node.ipam import NodeIpamController
-from control_plane.controller_manager.node.lifecycle import NodeLifecycleController, TaintEvictionController
+from control_plane.controller_manager.node.lifecycle import NodeLifecycleController
+from control_plane.controller_manager.node.taint_eviction import TaintEvictionController
 from control_plane.controller_manager.node.ttl import TtlController
 from control_plane.controller_manager.policy.admission_policies import AdmissionPolicyStatusController
 from control_plane.controller_manager.policy.disruption import DisruptionController

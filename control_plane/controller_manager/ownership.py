@@ -26,7 +26,8 @@ from control_plane.api.meta import (
 )
 from control_plane.client.informer import Informer
 from control_plane.client.rest import Client
-from control_plane.controller_manager.pods import OWNER_INDEX, RefManager, index_by_controller
+from control_plane.controller_manager.pod_adoption import RefManager
+from control_plane.controller_manager.pods import OWNER_INDEX, index_by_controller
 
 
 def selector_of(owner: Object) -> selectors.LabelSelector:

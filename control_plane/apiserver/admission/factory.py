@@ -1,198 +1,27 @@
-"""Builds the admission chain from the API server's flags.
-
-Source: kubernetes/pkg/kubeapiserver/options/plugins.go (order and defaults).
-"""
+"""Builds the admission chain from the API server's flags."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-
-import msgspec
-
-from control_plane.api import scheme, suggestions
-from control_plane.api.meta import Object
+from control_plane.api import scheme
 from control_plane.apiserver.admission import chain, configuration, manifests, matching, objects, plugin
+from control_plane.apiserver.admission.plugin_order import (
+    PLUGINS,
+    UNSUPPORTED,
+    AdmissionOptions,
+    PluginDependencies,
+    chosen_plugins,
+)
 from control_plane.apiserver.admission.plugins import (
-    always,
-    certificates,
-    event_rate_limit,
-    image_policy,
-    limit_ranger,
-    namespace_lifecycle,
-    networking,
-    node_restriction,
-    nodes,
     owner_references,
-    pod_groups,
-    pod_node_selector,
-    pod_resize,
-    pod_security,
-    pod_toleration_restriction,
-    pods,
-    priority,
     rbac_escalation,
-    resource_quota,
-    runtime_class,
-    service_account,
-    storage,
-    tolerations,
 )
 from control_plane.apiserver.admission.policy import build as policies
-from control_plane.apiserver.admission.webhook import build as webhooks
 from control_plane.apiserver.authorization import escalation
 from control_plane.apiserver.authorization.factory import Authorization
 from control_plane.apiserver.storage.interface import Store
 from control_plane.apiserver.webhook.resolver import ServiceResolver
 from control_plane.lib.clock import Clock, RealClock
 
-
-class AdmissionOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The admission flags. Each field is named after its flag."""
-
-    enable_admission_plugins: tuple[str, ...] = ()
-    disable_admission_plugins: tuple[str, ...] = ()
-    admission_control_config_file: str = ""
-    default_not_ready_toleration_seconds: int = 300
-    default_unreachable_toleration_seconds: int = 300
-
-
-class PluginDependencies(msgspec.Struct, frozen=True):
-    """The dependencies that admission plugins are built from."""
-
-    objects: objects.Objects
-    authorizer: Authorization
-    clock: Clock
-    options: AdmissionOptions
-    versions: matching.Versions
-    services: ServiceResolver
-    folders: manifests.ManifestDirectories
-    configurations: Mapping[str, Object] = {}
-    find_kind: owner_references.FindKind = scheme.for_kind
-
-    def configuration(self, name: str) -> Object | None:
-        """Returns the plugin's document from ``--admission-control-config-file``."""
-        return self.configurations.get(name)
-
-
-Builder = Callable[[PluginDependencies], plugin.Plugin]
-
-#: All plugins in the order in which they run.
-PLUGINS: Mapping[str, Builder] = {
-    "AlwaysAdmit": lambda parts: always.AlwaysAdmit(),
-    "NamespaceAutoProvision": lambda parts: namespace_lifecycle.NamespaceAutoProvision(
-        parts.objects, parts.clock
-    ),
-    "NamespaceLifecycle": lambda parts: namespace_lifecycle.NamespaceLifecycle(parts.objects),
-    "NamespaceExists": lambda parts: namespace_lifecycle.NamespaceExists(parts.objects),
-    "LimitPodHardAntiAffinityTopology": lambda parts: pods.LimitPodHardAntiAffinityTopology(),
-    "LimitRanger": lambda parts: limit_ranger.LimitRanger(parts.objects),
-    "ServiceAccount": lambda parts: service_account.ServiceAccount(parts.objects, parts.clock),
-    "NodeRestriction": lambda parts: node_restriction.NodeRestriction(parts.objects, parts.authorizer),
-    "TaintNodesByCondition": lambda parts: nodes.TaintNodesByCondition(),
-    "AlwaysPullImages": lambda parts: pods.AlwaysPullImages(),
-    "ImagePolicyWebhook": lambda parts: image_policy.build(
-        parts.configuration("ImagePolicyWebhook"), parts.clock
-    ),
-    "PodSecurity": lambda parts: pod_security.PodSecurity(parts.objects, parts.configuration("PodSecurity")),
-    "PodNodeSelector": lambda parts: pod_node_selector.PodNodeSelector(
-        parts.objects, parts.configuration("PodNodeSelector")
-    ),
-    "Priority": lambda parts: priority.Priority(parts.objects),
-    "DefaultTolerationSeconds": lambda parts: tolerations.DefaultTolerationSeconds(
-        parts.options.default_not_ready_toleration_seconds,
-        parts.options.default_unreachable_toleration_seconds,
-    ),
-    "PodTolerationRestriction": lambda parts: pod_toleration_restriction.PodTolerationRestriction(
-        parts.objects, parts.configuration("PodTolerationRestriction")
-    ),
-    "EventRateLimit": lambda parts: event_rate_limit.EventRateLimit(
-        parts.configuration("EventRateLimit"), parts.clock
-    ),
-    "ExtendedResourceToleration": lambda parts: tolerations.ExtendedResourceToleration(),
-    "DefaultStorageClass": lambda parts: storage.DefaultStorageClass(parts.objects),
-    "StorageObjectInUseProtection": lambda parts: storage.StorageObjectInUseProtection(),
-    "PodGroupProtection": lambda parts: pod_groups.PodGroupProtection(),
-    "PodGroupWorkloadExists": lambda parts: pod_groups.PodGroupWorkloadExists(parts.objects),
-    "OwnerReferencesPermissionEnforcement": lambda parts: (
-        owner_references.OwnerReferencesPermissionEnforcement(parts.authorizer, parts.find_kind)
-    ),
-    "PersistentVolumeClaimResize": lambda parts: storage.PersistentVolumeClaimResize(parts.objects),
-    "RuntimeClass": lambda parts: runtime_class.RuntimeClass(parts.objects),
-    "CertificateApproval": lambda parts: certificates.CertificateApproval(parts.authorizer),
-    "CertificateSigning": lambda parts: certificates.CertificateSigning(parts.authorizer),
-    "ClusterTrustBundleAttest": lambda parts: certificates.ClusterTrustBundleAttest(parts.authorizer),
-    "CertificateSubjectRestriction": lambda parts: certificates.CertificateSubjectRestriction(),
-    "DefaultIngressClass": lambda parts: networking.DefaultIngressClass(parts.objects),
-    "DenyServiceExternalIPs": lambda parts: networking.DenyServiceExternalIPs(),
-    "PodTopologyLabels": lambda parts: nodes.PodTopologyLabels(parts.objects),
-    "NodeDeclaredFeatureValidator": lambda parts: pod_resize.NodeDeclaredFeatureValidator(parts.objects),
-    "PodResizeValidator": lambda parts: pod_resize.PodResizeValidator(parts.objects),
-    "MutatingAdmissionPolicy": lambda parts: policies.mutating_plugin(
-        parts.objects,
-        parts.versions,
-        parts.authorizer,
-        parts.configuration("MutatingAdmissionPolicy"),
-        parts.folders,
-    ),
-    "MutatingAdmissionWebhook": lambda parts: webhooks.mutating_plugin(
-        parts.objects,
-        parts.versions,
-        parts.authorizer,
-        parts.services,
-        parts.configuration("MutatingAdmissionWebhook"),
-        parts.folders,
-    ),
-    "ValidatingAdmissionPolicy": lambda parts: policies.validating_plugin(
-        parts.objects,
-        parts.versions,
-        parts.authorizer,
-        parts.configuration("ValidatingAdmissionPolicy"),
-        parts.folders,
-    ),
-    "ValidatingAdmissionWebhook": lambda parts: webhooks.validating_plugin(
-        parts.objects,
-        parts.versions,
-        parts.authorizer,
-        parts.services,
-        parts.configuration("ValidatingAdmissionWebhook"),
-        parts.folders,
-    ),
-    "ResourceQuota": lambda parts: resource_quota.ResourceQuota(
-        parts.objects, parts.configuration("ResourceQuota")
-    ),
-    "AlwaysDeny": lambda parts: always.AlwaysDeny(),
-}
-
-ON_BY_DEFAULT = frozenset(
-    (
-        "CertificateApproval",
-        "CertificateSigning",
-        "CertificateSubjectRestriction",
-        "ClusterTrustBundleAttest",
-        "DefaultIngressClass",
-        "DefaultStorageClass",
-        "DefaultTolerationSeconds",
-        "LimitRanger",
-        "MutatingAdmissionPolicy",
-        "MutatingAdmissionWebhook",
-        "NamespaceLifecycle",
-        "NodeDeclaredFeatureValidator",
-        "PersistentVolumeClaimResize",
-        "PodGroupProtection",
-        "PodGroupWorkloadExists",
-        "PodResizeValidator",
-        "PodSecurity",
-        "PodTopologyLabels",
-        "Priority",
-        "ResourceQuota",
-        "RuntimeClass",
-        "ServiceAccount",
-        "StorageObjectInUseProtection",
-        "TaintNodesByCondition",
-        "ValidatingAdmissionPolicy",
-        "ValidatingAdmissionWebhook",
-    )
-)
 #: Webhooks, policies and the plugins that must follow them. They run last, after the internal steps.
 _LAST = frozenset(
     (
@@ -204,32 +33,6 @@ _LAST = frozenset(
         "AlwaysDeny",
     )
 )
-#: Upstream has this plugin for a feature that no release enables yet.
-UNSUPPORTED = frozenset(("JobValidation",))
-
-
-def chosen_plugins(options: AdmissionOptions) -> list[str]:
-    """Returns the names of the enabled plugins, in order.
-
-    Raises: ValueError for an unknown or unsupported name.
-    """
-    known = {*PLUGINS, *UNSUPPORTED}
-    for flag, names in (
-        ("enable-admission-plugins", options.enable_admission_plugins),
-        ("disable-admission-plugins", options.disable_admission_plugins),
-    ):
-        for name in names:
-            if name not in known:
-                close = suggestions.nearest(name, known)
-                hint = f"; did you mean {close}?" if close else ""
-                raise ValueError(f'{flag} plugin "{name}" is unknown{hint}')
-            if flag.startswith("enable") and name in UNSUPPORTED:
-                raise ValueError(f'{flag} plugin "{name}" is not supported by this release')
-    both = sorted({*options.enable_admission_plugins} & {*options.disable_admission_plugins})
-    if both:
-        raise ValueError(f"{both} in enable-admission-plugins and disable-admission-plugins overlapped")
-    wanted = (ON_BY_DEFAULT | {*options.enable_admission_plugins}) - {*options.disable_admission_plugins}
-    return [name for name in PLUGINS if name in wanted]
 
 
 def build_admission(

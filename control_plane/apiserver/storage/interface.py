@@ -1,7 +1,7 @@
 """The storage interfaces: ``Backend`` stores bytes, and ``Store`` serves objects from a cache.
 
 The store caches everything under ``/registry/`` from one backend watch. A consistent read first gets the
-backend's revision and waits for the cache to reach it (see ``freshness``).
+backend's revision and waits for the cache to reach it (see ``consistent_reads``).
 
 Stored values have no ``metadata.resourceVersion``. ``Entry.data`` has one, equal to the key's mod revision.
 Events are delivered exactly once, in revision order.

@@ -31,7 +31,7 @@ from control_plane.controller_manager.lifecycle.garbage_graph import (
     metadata_only,
 )
 from control_plane.controller_manager.node.lifecycle import LEASE_NAMESPACE
-from control_plane.controller_manager.pods import without_owner
+from control_plane.controller_manager.pod_adoption import without_owner
 
 log = logging.getLogger(__name__)
 

@@ -36,14 +36,10 @@ from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.expectations import Expectations
 from control_plane.controller_manager.ownership import Ownership
 from control_plane.controller_manager.pod_events import PodEvents
-from control_plane.controller_manager.pods import (
-    OWNER_INDEX,
-    PodControl,
-    deletion_rank,
-    pod_from_template,
-)
-from control_plane.controller_manager.workload import job_pods, job_progress
+from control_plane.controller_manager.pods import OWNER_INDEX, PodControl, pod_from_template
+from control_plane.controller_manager.workload import job_backoff, job_pods, job_progress
 from control_plane.controller_manager.workload.pod_batches import PodBatches
+from control_plane.controller_manager.workload.scale_down_order import deletion_rank
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +55,7 @@ class JobController:
         self._clock = context.clock
         self._recorder = context.recorder("job-controller")
         self._expectations: Expectations[ObjectKey] = Expectations(context.clock)
-        self._failures: dict[ObjectKey, job_pods.Failures] = {}
+        self._failures: dict[ObjectKey, job_backoff.Failures] = {}
         self._controller: Controller[ObjectKey] = Controller(
             "job-controller",
             self.reconcile,
@@ -124,7 +120,7 @@ class JobController:
 
     async def _sync(self, key: ObjectKey, job: Object, pods: list[v1.Pod]) -> float | None:
         now = self._clock.now()
-        self._failures.setdefault(key, job_pods.Failures()).note(job, pods)
+        self._failures.setdefault(key, job_backoff.Failures()).note(job, pods)
         suspended = bool(job["spec"].get("suspend"))
         status = job_progress.settle(job, pods)
         if not status.get("startTime") and not suspended:
@@ -206,7 +202,7 @@ class JobController:
         chosen: list[int] = []
         for index in job_progress.free_indexes(job, counted, pods, missing, terminating=only_failed):
             last = counted.waiting.get(index)
-            left = job_pods.index_backoff_left(last, now) if last is not None else 0.0
+            left = job_backoff.index_backoff_left(last, now) if last is not None else 0.0
             if left > 0:
                 wait = left if wait is None else min(wait, left)
                 continue

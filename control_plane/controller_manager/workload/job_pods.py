@@ -1,4 +1,4 @@
-"""Helpers for Jobs and their pods: indexes, backoff, pod templates and conditions.
+"""Helpers for Jobs and their pods: indexes, pod templates and conditions.
 
 ``job_progress`` decides how far a Job has progressed and when it has finished.
 
@@ -10,8 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 
-import msgspec
-
 from control_plane.api import v1
 from control_plane.api.meta import (
     Object,
@@ -21,7 +19,6 @@ from control_plane.api.meta import (
     is_deleting,
     metadata,
     parse_time,
-    uid_of,
 )
 from control_plane.controller_manager.pods import is_pod_ready, is_pod_terminated, phase_of
 
@@ -30,9 +27,6 @@ INDEX_ANNOTATION = "batch.kubernetes.io/job-completion-index"
 FAILURE_COUNT_ANNOTATION = "batch.kubernetes.io/job-index-failure-count"
 IGNORED_ANNOTATION = "batch.kubernetes.io/job-index-ignored-failure-count"
 CONTROLLER = "kubernetes.io/job-controller"
-
-FIRST_BACKOFF = 10.0
-LONGEST_BACKOFF = 600.0
 
 Indexes = frozenset[int]
 
@@ -142,50 +136,11 @@ def finish_time(pod: v1.Pod) -> datetime | None:
     return parse_time(text) if text else None
 
 
-def _delay(failures: int) -> float:
-    return 0.0 if failures == 0 else min(FIRST_BACKOFF * 2.0 ** min(failures - 1, 20), LONGEST_BACKOFF)
-
-
-class Failures(msgspec.Struct):
-    """A Job's failures since its last success, kept because pods can be deleted during the backoff.
-
-    Source: backoffStore.
-    """
-
-    ended: dict[str, datetime] = {}
-    success: datetime | None = None
-
-    def note(self, job: Object, pods: Iterable[v1.Pod]) -> None:
-        for pod in pods:
-            moment = finish_time(pod)
-            if moment is None or (is_deleting(pod) and not has_finalizer(pod)):
-                # The pod has no finish time, or is being deleted and is no longer tracked.
-                continue
-            if phase_of(pod) == "Succeeded":
-                self.success = max(moment, self.success or moment)
-            elif counts_as_failed(job, pod):
-                self.ended[uid_of(pod)] = moment
-        if self.success is not None:
-            self.ended = {uid: moment for uid, moment in self.ended.items() if moment > self.success}
-
-    def seconds_left(self, now: datetime) -> float:
-        """Returns the remaining backoff in seconds. The delay doubles with each failure."""
-        if not self.ended:
-            return 0.0
-        return _delay(len(self.ended)) - (now - max(self.ended.values())).total_seconds()
-
-
 def index_failures(pod: v1.Pod) -> tuple[int, int]:
     """Returns the counted and ignored failures of the earlier pods with this index."""
     found = (annotations_of(pod).get(name, "") for name in (FAILURE_COUNT_ANNOTATION, IGNORED_ANNOTATION))
     counted, ignored = (int(text) if text.isdigit() else 0 for text in found)
     return counted, ignored
-
-
-def index_backoff_left(last: v1.Pod, now: datetime) -> float:
-    """Returns the seconds until a failed pod's index may be retried."""
-    moment = finish_time(last)
-    return 0.0 if moment is None else _delay(sum(index_failures(last)) + 1) - (now - moment).total_seconds()
 
 
 # --- pods and status

@@ -37,7 +37,6 @@ from control_plane.controller_manager.pod_events import PodEvents
 from control_plane.controller_manager.pods import (
     OWNER_INDEX,
     PodControl,
-    deletion_rank,
     index_by_controller,
     is_pod_active,
     is_pod_available,
@@ -47,6 +46,7 @@ from control_plane.controller_manager.pods import (
     pod_from_template,
 )
 from control_plane.controller_manager.workload.pod_batches import PodBatches
+from control_plane.controller_manager.workload.scale_down_order import deletion_rank
 
 log = logging.getLogger(__name__)
 

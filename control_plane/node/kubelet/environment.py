@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from control_plane.api import meta, quantity, v1, validation_names
-from control_plane.node.kubelet import limits, pod_util, resource_conversion
+from control_plane.node.kubelet import limits, pod_util, resource_conversion, variable_expansion
 
 _SUBSCRIPT: Final = re.compile(r"^(metadata\.(?:labels|annotations))\['(.*)'\]$")
 
@@ -70,7 +70,7 @@ def make(
         nonlocal length
         length += len(name) + len(value)
         if length > limits.EXPANDED_LENGTH:
-            raise pod_util.TooLarge
+            raise variable_expansion.TooLarge
         values[name] = value
 
     for source in container.get("envFrom") or ():
@@ -81,7 +81,7 @@ def make(
     known = ChainMap(values, service_values)
     for entry in container.get("env") or ():
         if not entry.get("valueFrom"):
-            assign(entry["name"], pod_util.expand(str(entry.get("value") or ""), known))
+            assign(entry["name"], variable_expansion.expand(str(entry.get("value") or ""), known))
         elif (
             value := _value_from(pod, container, entry["valueFrom"], facts, lookup, file_value)
         ) is not None:

@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping
 import msgspec
 
 from control_plane.api import meta, v1
-from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet import pod_util, restart_rules
 from control_plane.node.kubelet.cri import labels
 from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, SandboxStatus, State
 
@@ -103,7 +103,7 @@ def should_restart(pod: v1.Pod, container: v1.Container, status: ContainerStatus
         return True
     if status.state is State.RUNNING:
         return False
-    return pod_util.restarts_after(pod, container, status.exit_code)
+    return restart_rules.restarts_after(pod, container, status.exit_code)
 
 
 def restart_all_triggers(pod: v1.Pod, status: PodRuntimeStatus) -> set[str]:
@@ -113,7 +113,7 @@ def restart_all_triggers(pod: v1.Pod, status: PodRuntimeStatus) -> set[str]:
         current = status.find(container["name"])
         if current is None or current.state is not State.EXITED:
             continue
-        if pod_util.restart_action(container, current.exit_code) == "RestartAllContainers":
+        if restart_rules.restart_action(container, current.exit_code) == "RestartAllContainers":
             found.add(container["name"])
     return found
 
@@ -155,7 +155,7 @@ def compute(pod: v1.Pod, status: PodRuntimeStatus, health: Health) -> PodActions
 
 def _with_new_sandbox(pod: v1.Pod, status: PodRuntimeStatus, attempt: int, sandbox_id: str) -> PodActions:
     nothing = PodActions(kill_pod=True, sandbox_id=sandbox_id, attempt=attempt)
-    if pod_util.restart_policy(pod) == "Never" and attempt != 0 and status.containers:
+    if restart_rules.restart_policy(pod) == "Never" and attempt != 0 and status.containers:
         return nothing
     starts = tuple(
         container["name"]
@@ -179,7 +179,7 @@ def _stays_exited(pod: v1.Pod, container: v1.Container, status: ContainerStatus 
     """Whether the restart policy keeps an exited container from running in a new sandbox."""
     if status is None or status.state is not State.EXITED:
         return False
-    return not pod_util.restarts_after(pod, container, status.exit_code)
+    return not restart_rules.restarts_after(pod, container, status.exit_code)
 
 
 def _plan_main(
@@ -216,7 +216,7 @@ def _kill_reason(
 ) -> tuple[Kill | None, bool]:
     """Why a running main container must be killed, and whether it then starts again."""
     name = container["name"]
-    policy = container.get("restartPolicy") or pod_util.restart_policy(pod)
+    policy = container.get("restartPolicy") or restart_rules.restart_policy(pod)
     restart = policy != "Never"
     if labels.has_changed(container, current.hash):
         return Kill(current.id, name, f"Container {name} definition changed"), True
@@ -302,7 +302,7 @@ def _init_container(pod: v1.Pod, container: v1.Container, current: ContainerStat
         return "done"
     if current.state is State.CREATED:
         return "again"
-    return "again" if pod_util.restarts_after(pod, container, current.exit_code) else "failed"
+    return "again" if restart_rules.restarts_after(pod, container, current.exit_code) else "failed"
 
 
 def _sidecar(

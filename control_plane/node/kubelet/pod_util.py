@@ -6,12 +6,10 @@ pkg/apis/core/v1/helper/qos/qos.go.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterator
 from typing import Final, cast
 
 from control_plane.api import meta, qos, resource_claims, v1
-from control_plane.node.kubelet import limits
 
 CONFIG_SOURCE: Final = "kubernetes.io/config.source"
 CONFIG_HASH: Final = "kubernetes.io/config.hash"
@@ -113,38 +111,6 @@ def is_host_network(pod: v1.Pod) -> bool:
     return bool(spec_of(pod).get("hostNetwork"))
 
 
-def restart_policy(pod: v1.Pod) -> str:
-    return spec_of(pod).get("restartPolicy") or "Always"
-
-
-def restart_action(container: v1.Container, exit_code: int) -> str | None:
-    """Returns the action of the first restart rule that matches the exit code, or None."""
-    for rule in container.get("restartPolicyRules") or ():
-        codes = rule.get("exitCodes") or {}
-        inside = exit_code in (codes.get("values") or ())
-        if inside == (codes.get("operator") == "In"):
-            return str(rule.get("action"))
-    return None
-
-
-def may_restart_all(pod: v1.Pod) -> bool:
-    return any(
-        rule.get("action") == "RestartAllContainers"
-        for container in (*init_containers(pod), *containers(pod))
-        for rule in container.get("restartPolicyRules") or ()
-    )
-
-
-def restarts_after(pod: v1.Pod, container: v1.Container, exit_code: int) -> bool:
-    """Whether a container restarts after ``exit_code``, by its rules, its policy, then the pod's policy."""
-    if restart_action(container, exit_code) is not None:
-        return True
-    policy = container.get("restartPolicy") or restart_policy(pod)
-    if policy == "Never":
-        return False
-    return policy != "OnFailure" or exit_code != 0
-
-
 def is_static(pod: v1.Pod) -> bool:
     source = meta.annotations_of(pod).get(CONFIG_SOURCE)
     return source is not None and source != "api"
@@ -195,55 +161,3 @@ def qos_class(pod: v1.Pod) -> str:
             for one in qos.counted(spec_of(pod))
         ]
     )
-
-
-class TooLarge(ValueError):
-    """The environment or command line is too large to start a process with."""
-
-    def __init__(self) -> None:
-        size = limits.EXPANDED_LENGTH >> 20
-        super().__init__(f"the environment or command line is larger than {size} MiB once it is expanded")
-
-
-#: An unclosed reference matches to the end of the text, so that no part of it is searched twice.
-_REFERENCE = re.compile(r"\$(?:\$|\(([^)]*)(\)?))")
-
-
-def expand(text: str, values: Mapping[str, str]) -> str:
-    """Replaces ``$(NAME)`` where NAME has a value, and ``$$`` with ``$``. Raises TooLarge."""
-    return substitute(text, lambda name: values.get(name, f"$({name})"))
-
-
-def expand_all(texts: Iterable[str], values: Mapping[str, str]) -> list[str]:
-    """Expands each word of a command line.
-
-    Raises: TooLarge.
-    """
-    expanded, length = [], 0
-    for text in texts:
-        expanded.append(expand(text, values))
-        length += len(expanded[-1])
-        if length > limits.EXPANDED_LENGTH:
-            raise TooLarge
-    return expanded
-
-
-def substitute(text: str, value_of: Callable[[str], str]) -> str:
-    """Like ``expand``, but gets every value from ``value_of``.
-
-    Raises: TooLarge.
-    Source: kubernetes third_party/forked/golang/expansion/expand.go.
-    """
-    if "$" not in text:
-        return text
-    length = 0
-
-    def replace(found: re.Match[str]) -> str:
-        nonlocal length
-        value = value_of(found[1]) if found[2] else found[0].replace("$$", "$")
-        length += len(value)
-        if length > limits.EXPANDED_LENGTH:
-            raise TooLarge
-        return value
-
-    return _REFERENCE.sub(replace, text)

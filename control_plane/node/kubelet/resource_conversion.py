@@ -1,6 +1,6 @@
-"""Converts requests and limits to CPU shares, quotas, bytes, OOM scores and cgroup names.
+"""Converts requests and limits to CPU shares, quotas and bytes.
 
-Source: kubernetes pkg/kubelet/cm/helpers_linux.go, pkg/kubelet/qos/policy.go,
+Source: kubernetes pkg/kubelet/cm/helpers_linux.go,
 pkg/kubelet/cm/cgroup_manager_linux.go, pkg/api/v1/resource/helpers.go,
 pkg/kubelet/kuberuntime/kuberuntime_container_linux.go.
 """
@@ -13,15 +13,13 @@ from typing import Final, Literal
 
 import msgspec
 
-from control_plane.api import meta, quantity, v1
+from control_plane.api import quantity, v1
 from control_plane.node.kubelet import pod_util
 
 MIN_SHARES: Final = 2
 MAX_SHARES: Final = 262_144
 QUOTA_PERIOD: Final = 100_000
 MIN_QUOTA: Final = 1_000
-GUARANTEED_OOM: Final = -997
-BEST_EFFORT_OOM: Final = 1000
 
 Amounts = Mapping[str, Fraction]
 
@@ -54,18 +52,18 @@ def weight_of_shares(shares: int) -> int:
     return 1 + ((shares - 2) * 9999) // 262142
 
 
-def _parsed(amounts: Mapping[str, str] | None) -> dict[str, Fraction]:
+def parse_quantities(amounts: Mapping[str, str] | None) -> dict[str, Fraction]:
     return {name: quantity.parse(text) for name, text in (amounts or {}).items()}
 
 
 def container_requests(container: v1.Container) -> dict[str, Fraction]:
     """Returns a container's requests, which default to its limits."""
     resources = container.get("resources") or {}
-    return _parsed({**(resources.get("limits") or {}), **(resources.get("requests") or {})})
+    return parse_quantities({**(resources.get("limits") or {}), **(resources.get("requests") or {})})
 
 
 def container_limits(container: v1.Container) -> dict[str, Fraction]:
-    return _parsed((container.get("resources") or {}).get("limits"))
+    return parse_quantities((container.get("resources") or {}).get("limits"))
 
 
 def pod_level_limits(pod: v1.Pod) -> dict[str, str]:
@@ -113,8 +111,8 @@ def _aggregate(pod: v1.Pod, of: Literal["requests", "limits"]) -> dict[str, Frac
             _maximum(peak, together)
     _maximum(total, peak)
     pod_level = (pod_util.spec_of(pod).get("resources") or {}).get(of)
-    total.update(_parsed(pod_level))
-    _add(total, _parsed(pod_util.spec_of(pod).get("overhead")) if of == "requests" or total else {})
+    total.update(parse_quantities(pod_level))
+    _add(total, parse_quantities(pod_util.spec_of(pod).get("overhead")) if of == "requests" or total else {})
     return total
 
 
@@ -178,64 +176,3 @@ def burstable_shares(pods: Iterable[v1.Pod]) -> int:
         if pod_util.qos_class(pod) == "Burstable":
             total += pod_requests(pod).get("cpu", Fraction(0))
     return cpu_shares(milli(total))
-
-
-def oom_score_adj(pod: v1.Pod, container: v1.Container, memory_capacity: int) -> int:
-    """Returns a container's OOM score adjustment.
-
-    BestEffort pods are killed first, and Guaranteed and node-critical pods last. A sidecar is never killed
-    before all main containers.
-
-    Source: kubernetes pkg/kubelet/qos/{policy,helpers}.go.
-    """
-    qos, priority_class = pod_util.qos_class(pod), pod_util.spec_of(pod).get("priorityClassName")
-    if qos == "Guaranteed" or (pod_util.is_critical(pod) and priority_class == "system-node-critical"):
-        return GUARANTEED_OOM
-    if qos == "BestEffort":
-        return BEST_EFFORT_OOM
-    request = _memory_request(container)
-    if pod_util.is_sidecar(container) and container in pod_util.init_containers(pod):
-        request = max(request, min(map(_memory_request, pod_util.containers(pod))))
-    score = 1000 - 1000 * (request + _unclaimed_memory(pod, container)) // max(memory_capacity, 1)
-    return max(1000 + GUARANTEED_OOM, min(score, BEST_EFFORT_OOM - 1))
-
-
-def _memory_request(container: v1.Container) -> int:
-    return whole(container_requests(container).get("memory", Fraction(0)))
-
-
-def _unclaimed_memory(pod: v1.Pod, container: v1.Container) -> int:
-    """Returns the container's share of the pod-level memory request that no container requests."""
-    spec, inits = pod_util.spec_of(pod), pod_util.init_containers(pod)
-    wanted = _parsed((spec.get("resources") or {}).get("requests")).get("memory")
-    if not wanted:
-        return 0
-    bare: v1.PodSpec = {**spec, "resources": {}, "overhead": {}}
-    left = wanted - pod_requests({"spec": bare}).get("memory", Fraction(0))
-    beside = len(pod_util.long_running_containers(pod))
-    if container in inits and not pod_util.is_sidecar(container):
-        beside = 1 + sum(map(pod_util.is_sidecar, inits[: inits.index(container)]))
-    return max(0, whole(left) // beside)
-
-
-def qos_cgroup(qos: str) -> tuple[str, ...]:
-    """Path of the QoS class below the kubelet's cgroup root; guaranteed pods sit at the top."""
-    return ("kubepods",) if qos == "Guaranteed" else ("kubepods", qos.lower())
-
-
-def pod_cgroup(pod: v1.Pod) -> tuple[str, ...]:
-    return (*qos_cgroup(pod_util.qos_class(pod)), f"pod{meta.uid_of(pod)}")
-
-
-def cgroupfs_path(name: tuple[str, ...]) -> str:
-    return "/" + "/".join(name)
-
-
-def systemd_slice(name: tuple[str, ...]) -> str:
-    """Returns a slice name such as ``kubepods-burstable-pod<uid>.slice``, escaping dashes as underscores."""
-    return "-".join(part.replace("-", "_") for part in name) + ".slice"
-
-
-def systemd_path(name: tuple[str, ...]) -> str:
-    """Returns a slice's path in the cgroup filesystem."""
-    return "/" + "/".join(systemd_slice(name[: depth + 1]) for depth in range(len(name)))

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Iterable
 from pathlib import Path
 
 import msgspec
@@ -24,6 +23,7 @@ from control_plane.component_base.nft_watch import TableWatch
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
 from control_plane.node.network import ipsec, node_informer, plan, vxlan, wireguard
+from control_plane.node.network.mtu import pod_mtu
 from control_plane.node.network.policy import pods as policy_table
 
 log = logging.getLogger(__name__)
@@ -102,11 +102,7 @@ class NetworkAgent:
             return _RESYNC
         try:
             links = await vxlan.ip_json("-d", "address", "show")
-            mtu = settings.mtu or _mtu_of(links, address)
-            if self._encrypted is not None:
-                mtu -= 0 if settings.mtu else self._encrypted.overhead(address)
-            elif settings.mode == "vxlan":
-                mtu -= 0 if settings.mtu else plan.vxlan_overhead(address)
+            mtu = settings.mtu or pod_mtu(links, address, settings.mode, self._encrypted)
             families = sorted({":" in cidr for cidr in cidrs})
             for ipv6 in families:
                 await _enable_forwarding(ipv6=ipv6)
@@ -161,14 +157,6 @@ async def clean_up(cni_conf_dir: str) -> None:
     await ipsec.remove()
     script = f"add table inet {plan.TABLE}\ndelete table inet {plan.TABLE}\n{policy_table.REMOVAL}"
     await subprocesses.run("nft", "-f", "-", stdin=script.encode())
-
-
-def _mtu_of(links: Iterable[Object], address: str) -> int:
-    """MTU of the interface that carries an address."""
-    for link in links:
-        if any(item.get("local") == address for item in link.get("addr_info") or ()):
-            return int(link.get("mtu") or 1500)
-    return 1500
 
 
 async def _enable_forwarding(*, ipv6: bool) -> None:

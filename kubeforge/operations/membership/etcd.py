@@ -11,7 +11,7 @@ import paramiko
 
 from kubeforge import errors
 from kubeforge.inventory import model
-from kubeforge.operations.membership import removal_plan
+from kubeforge.operations.membership import quorum_check
 from kubeforge.ssh import client as ssh
 from kubeforge.state.remote import machines
 
@@ -26,7 +26,7 @@ _CTL = (
 _LOOK = f"{_CTL} member list -w json || exit; {_CTL} endpoint health --cluster -w json 2>/dev/null || true"
 
 
-def members(client: paramiko.SSHClient, machine: model.Machine) -> list[removal_plan.EtcdMember]:
+def members(client: paramiko.SSHClient, machine: model.Machine) -> list[quorum_check.EtcdMember]:
     """List the etcd members and their health.
 
     Raises: errors.VerifyError if the machine or its etcd is unavailable.
@@ -42,7 +42,7 @@ def members(client: paramiko.SSHClient, machine: model.Machine) -> list[removal_
         ) from error
     healthy = {one["endpoint"] for one in json.loads(health) if one["health"]}
     return [
-        removal_plan.EtcdMember(
+        quorum_check.EtcdMember(
             id=f"{one['ID']:x}",
             name=one.get("name", ""),
             healthy=bool(healthy & set(one.get("clientURLs", ()))),
@@ -60,7 +60,7 @@ def check(client: paramiko.SSHClient, machine: model.Machine, name: str) -> str:
     leaving = next((member for member in found if member.name == name), None)
     if leaving is None:
         return ""
-    if problem := removal_plan.quorum_problem(found, name):
+    if problem := quorum_check.quorum_problem(found, name):
         raise errors.VerifyError(
             f"{name} cannot be removed: {problem}",
             hint="bring the other members back first; see: kubeforge status",

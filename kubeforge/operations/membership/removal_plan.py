@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
@@ -128,35 +128,6 @@ def data_holders(present: Members) -> tuple[members.Member, ...]:
     """Return the etcd members, or the machine with the embedded datastore if there are none."""
     etcd = tuple(member for member in present.values() if "etcd" in member.roles)
     return etcd or tuple(member for member in present.values() if "control_plane" in member.roles)
-
-
-class EtcdMember(msgspec.Struct, frozen=True, kw_only=True):
-    """A member as etcd reports it. `id` is hexadecimal, as etcdctl expects."""
-
-    id: str
-    name: str
-    healthy: bool
-
-
-def quorum_problem(found: Sequence[EtcdMember], name: str) -> str:
-    """Return why the member cannot be removed now, or an empty string if it can."""
-    staying = [member for member in found if member.name != name]
-    healthy = sum(member.healthy for member in found)
-    if not staying:
-        return f"{name} is the only etcd member, and has all of the cluster's data"
-    if healthy < len(found) // 2 + 1:
-        return f"etcd has no quorum: {healthy} of {len(found)} members are healthy"
-    left = sum(member.healthy for member in staying)
-    if left < len(staying) // 2 + 1:
-        sick = ", ".join(member.name for member in staying if not member.healthy)
-        return f"without {name} etcd would have no quorum, because {sick} is unavailable"
-    return ""
-
-
-def dead_first(leaving: Iterable[members.Member], found: Iterable[EtcdMember]) -> list[members.Member]:
-    """Order unhealthy etcd members first, because they raise the quorum that later removals need."""
-    dead = {member.name for member in found if not member.healthy}
-    return sorted(leaving, key=lambda one: one.name not in dead)
 
 
 def differences(inventory: model.Inventory, present: Members, nodes: Iterable[str]) -> Iterator[str]:

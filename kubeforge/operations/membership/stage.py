@@ -13,7 +13,7 @@ import paramiko
 
 from kubeforge import errors
 from kubeforge.inventory import members, model
-from kubeforge.operations.membership import etcd, removal_plan
+from kubeforge.operations.membership import etcd, quorum_check, removal_plan
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.builtin_objects import drain, local_volume_cleanup
 from kubeforge.stages.converge import stage as converge
@@ -76,7 +76,7 @@ def remove_machines(
     others = [member for member in leaving if member not in controllers]
     if sum("etcd" in member.roles for member in controllers) > 1:
         with _connect_to_remaining_member(inventory, state, leaving) as (client, asked):
-            controllers = removal_plan.dead_first(controllers, etcd.members(client, asked))
+            controllers = quorum_check.dead_first(controllers, etcd.members(client, asked))
     provider = provisioning.provider(inventory, state)
     notes: list[str] = []
     for group in ([others] if others else []) + [[member] for member in controllers]:

@@ -30,7 +30,7 @@ DYNAMIC = {
     "node/gateway/regex_validation.py": "compiled to check the syntax, and never matched",
     "api/typecheck.py": "the fixed pieces of a time stamp, each with at most one repetition",
     "api/validation_names.py": "a table of patterns, which is found among the module's values",
-    "lib/datastore_files/record.py": "an escaped name followed by a fixed number of digits",
+    "lib/datastore_files/retention.py": "an escaped name followed by a fixed number of digits",
 }
 #: Patterns that the analysis reports, by file and start, and why they are linear where they are used.
 REVIEWED = {

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from kubeforge.inventory import load, members, model
-from kubeforge.operations.membership import removal_plan
+from kubeforge.operations.membership import quorum_check, removal_plan
 from kubeforge.stages.plan import stage as plan
 from kubeforge.state import local as states
 
@@ -121,8 +121,8 @@ def test_a_renamed_machine_is_told_apart_from_a_new_one(tmp_path: Path) -> None:
 def test_a_member_leaves_only_with_a_quorum_before_and_after(
     healthy: dict[str, int], name: str, problem: str
 ) -> None:
-    found = [removal_plan.EtcdMember(id=one, name=one, healthy=bool(well)) for one, well in healthy.items()]
-    said = removal_plan.quorum_problem(found, name)
+    found = [quorum_check.EtcdMember(id=one, name=one, healthy=bool(well)) for one, well in healthy.items()]
+    said = quorum_check.quorum_problem(found, name)
     assert problem in said and bool(problem) == bool(said)
 
 
@@ -130,9 +130,9 @@ def test_dead_members_leave_before_those_whose_votes_they_need(tmp_path: Path) -
     """With c3 dead, c2 could not leave first: c1 would have no quorum."""
     leaving = present(inventory(tmp_path, "c1", "c2", "c3"))
     del leaving["c1"]
-    found = [removal_plan.EtcdMember(id=one, name=one, healthy=one != "c3") for one in ("c1", "c2", "c3")]
-    for member in removal_plan.dead_first(leaving.values(), found):
-        assert not removal_plan.quorum_problem(found, member.name)
+    found = [quorum_check.EtcdMember(id=one, name=one, healthy=one != "c3") for one in ("c1", "c2", "c3")]
+    for member in quorum_check.dead_first(leaving.values(), found):
+        assert not quorum_check.quorum_problem(found, member.name)
         found = [one for one in found if one.name != member.name]
     assert [one.name for one in found] == ["c1"]
 

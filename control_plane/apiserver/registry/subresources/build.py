@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from control_plane.api import scheme
 from control_plane.apiserver.registry.generic import GenericRegistry
 from control_plane.apiserver.registry.interface import Registry
-from control_plane.apiserver.registry.subresources import cluster, pods, scale
+from control_plane.apiserver.registry.subresources import cluster, eviction, pods, scale
 from control_plane.apiserver.registry.subresources.token import TokenIssuer, TokenRegistry
 
 _CLASSES: dict[tuple[str, str], type[GenericRegistry]] = {
@@ -28,7 +28,9 @@ def build(
     table: dict[tuple[str, str, str, str], Registry] = {
         ("", "v1", "bindings", ""): pods.BindingRegistry(pod, "bindings"),
         ("", "v1", "pods", "binding"): pods.BindingRegistry(pod, "pods/binding"),
-        ("", "v1", "pods", "eviction"): pods.EvictionRegistry(pod, main["policy", "poddisruptionbudgets"]),
+        ("", "v1", "pods", "eviction"): eviction.EvictionRegistry(
+            pod, main["policy", "poddisruptionbudgets"]
+        ),
         ("", "v1", "pods", "ephemeralcontainers"): pods.EphemeralContainersRegistry(pod),
         ("", "v1", "pods", "resize"): pods.ResizeRegistry(pod),
         ("", "v1", "namespaces", "finalize"): cluster.FinalizeRegistry(namespace),

@@ -1,34 +1,20 @@
-"""Actions on pods: binding to a node, eviction, ephemeral containers, resize.
+"""The binding, ephemeralcontainers and resize subresources of pods.
 
-Source: kubernetes/kubernetes pkg/registry/core/pod/storage/{storage,eviction}.go,
-pkg/registry/core/pod/strategy.go.
+Source: kubernetes pkg/registry/core/pod/storage/storage.go, pkg/registry/core/pod/strategy.go.
 """
 
 from __future__ import annotations
 
-import msgspec
-
-from control_plane.api import errors, meta, qos, selectors, validation_names
+from control_plane.api import errors, meta, qos, validation_names
 from control_plane.api.errors import FieldError, StatusError
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.registry.generic import GenericRegistry
-from control_plane.apiserver.registry.interface import DeleteOptions, Reply, Validating
-from control_plane.apiserver.registry.subresources.base import SUCCESS, BaseRegistry, no_validation
+from control_plane.apiserver.registry.interface import Reply, Validating
+from control_plane.apiserver.registry.subresources.base import SUCCESS, BaseRegistry
 from control_plane.apiserver.registry.validation import common, pod_resize, pod_updates
 from control_plane.apiserver.request import RequestContext
-from control_plane.apiserver.storage.interface import Entry
 
 BINDING = GroupVersionKind("", "v1", "Binding")
-EVICTION = GroupVersionKind("policy", "v1", "Eviction")
-_EVICTED = {
-    "type": "DisruptionTarget",
-    "status": "True",
-    "lastProbeTime": None,
-    "reason": "EvictionByEvictionAPI",
-    "message": "Eviction API: evicting",
-}
-_MAX_DISRUPTED = 2000
-_RETRIES = 20
 
 
 # ---- binding
@@ -141,209 +127,6 @@ class BindingRegistry(BaseRegistry):
             except KeyError as error:
                 raise self._main.not_found(name) from error
         return {**SUCCESS, "code": 201}
-
-
-# ---- eviction
-
-
-def _too_many(budget: str, message: str, retry_after: int) -> StatusError:
-    error = errors.too_many_requests("Cannot evict pod as it would violate the pod's disruption budget.")
-    details: Object = {"causes": [{"reason": "DisruptionBudget", "message": message}]}
-    if retry_after:
-        details["retryAfterSeconds"] = retry_after
-    headers = {"Retry-After": str(retry_after)} if retry_after else {}
-    return StatusError(429, "TooManyRequests", error.message, details, headers)
-
-
-def _processing(budget: str) -> StatusError:
-    return _too_many(budget, f"The disruption budget {budget} is still being processed by the server.", 10)
-
-
-def take_disruption(budget: Object, pod_name: str, now: str) -> Object:
-    """Returns the PDB with one fewer allowed disruption.
-
-    Raises: StatusError when it has none left.
-    """
-    name, status = meta.name_of(budget), budget.get("status") or {}
-    generation = (budget.get("metadata") or {}).get("generation") or 0
-    if (status.get("observedGeneration") or 0) < generation:
-        raise _processing(name)
-    allowed = status.get("disruptionsAllowed") or 0
-    disrupted = status.get("disruptedPods") or {}
-    if allowed < 0:
-        raise errors.forbidden("poddisruptionbudget", name, "pdb disruptions allowed is negative", "policy")
-    if len(disrupted) > _MAX_DISRUPTED:
-        text = "DisruptedPods map too big - too many evictions not confirmed by PDB controller"
-        raise errors.forbidden("poddisruptionbudget", name, text, "policy")
-    if allowed == 0:
-        text = (
-            f"The disruption budget {name} needs {status.get('desiredHealthy') or 0} healthy pods and has "
-            f"{status.get('currentHealthy') or 0} currently"
-        )
-        raise _too_many(name, text, 0)
-    changed = {
-        **status,
-        "disruptionsAllowed": allowed - 1,
-        "disruptedPods": {**disrupted, pod_name: now},
-    }
-    if allowed == 1:
-        condition = {
-            "type": "DisruptionAllowed",
-            "status": "False",
-            "reason": "InsufficientPods",
-            "message": "",
-            "observedGeneration": generation,
-        }
-        moment = meta.parse_time(now)
-        changed["conditions"] = meta.set_condition(status.get("conditions") or (), condition, moment)
-    return {**budget, "status": changed}
-
-
-def _deletion(options: Object | None) -> tuple[DeleteOptions, bool]:
-    """Delete options inside an eviction, and whether they ask for a dry run."""
-    options = options or {}
-    preconditions = options.get("preconditions") or {}
-    found = DeleteOptions(
-        grace_period_seconds=options.get("gracePeriodSeconds"),
-        propagation_policy=options.get("propagationPolicy") or "",
-        orphan_dependents=options.get("orphanDependents"),
-        precondition_uid=preconditions.get("uid") or "",
-        precondition_resource_version=preconditions.get("resourceVersion") or "",
-    )
-    return found, "All" in (options.get("dryRun") or ())
-
-
-class EvictionRegistry(BaseRegistry):
-    """Deletes a pod if its PodDisruptionBudget allows it."""
-
-    verbs = frozenset(("create",))
-
-    def __init__(self, main: GenericRegistry, budgets: GenericRegistry) -> None:
-        super().__init__(EVICTION, "pods/eviction")
-        self._pods = main
-        self._budgets = budgets
-
-    async def create(
-        self, context: RequestContext, namespace: str, name: str, obj: Object, validating: Validating
-    ) -> Reply:
-        if meta.name_of(obj) not in ("", name):
-            raise errors.bad_request("name in URL does not match name in Eviction object")
-        await validating(obj, None)
-        options, dry_run = _deletion(obj.get("deleteOptions"))
-        context.dry_run = context.dry_run or dry_run
-        pinned = bool(options.precondition_resource_version)
-        for attempt in range(_RETRIES):
-            entry = await self._pods.store.get(self._pods.prefix, namespace, name)
-            if entry is None:
-                raise self._pods.not_found(name)
-            try:
-                await self._evict(context, entry, options)
-                return {**SUCCESS, "code": 201}
-            except StatusError as error:
-                if not errors.is_conflict(error) or pinned or attempt == _RETRIES - 1:
-                    raise
-        raise AssertionError("unreachable")
-
-    async def _evict(self, context: RequestContext, entry: Entry, options: DeleteOptions) -> None:
-        pod = entry.decode()
-        phase = (pod.get("status") or {}).get("phase")
-        deleting = meta.is_deleting(pod)
-        revision = str(entry.revision)
-        if phase in ("Succeeded", "Failed", "Pending") or deleting:
-            # A pending pod could become ready meanwhile. Finished and terminating pods cannot.
-            strict = phase == "Pending" and not deleting
-            await self._delete(context, entry, options, revision if strict else "")
-            return
-        budget = self._budget_of(pod)
-        if budget is None:
-            await self._delete(context, entry, options, "")
-            return
-        status = budget.get("status") or {}
-        enough = (status.get("currentHealthy") or 0) >= (status.get("desiredHealthy") or 0) > 0
-        always = (budget.get("spec") or {}).get("unhealthyPodEvictionPolicy") == "AlwaysAllow"
-        if not meta.is_condition_true(pod, "Ready") and (enough or always):
-            await self._delete_unready(context, entry, options, meta.name_of(budget))
-            return
-        await self._consume_disruption(context, budget, meta.name_of(pod))
-        await self._delete(context, entry, options, "")
-
-    async def _delete_unready(
-        self, context: RequestContext, entry: Entry, options: DeleteOptions, budget: str
-    ) -> None:
-        try:
-            await self._delete(context, entry, options, str(entry.revision))
-        except StatusError as error:
-            if errors.is_conflict(error) and not options.precondition_resource_version:
-                raise _processing(budget) from error
-            raise
-
-    async def _delete(
-        self, context: RequestContext, entry: Entry, options: DeleteOptions, revision: str
-    ) -> None:
-        revision = options.precondition_resource_version or revision
-        if not context.dry_run:
-            revision = await self._mark(entry, options.precondition_uid, revision)
-        given = msgspec.structs.replace(options, precondition_resource_version=revision)
-        await self._pods.delete(context, entry.namespace, entry.name, given, no_validation)
-
-    async def _mark(self, entry: Entry, uid: str, revision: str) -> str:
-        """Adds the DisruptionTarget condition, which a Job's failure policy can match.
-
-        Returns the revision to delete, if one was required. A pod that fails the preconditions is left
-        unchanged, and its deletion fails next.
-        """
-        meant = False
-
-        async def add(pod: Object | None, current: int) -> Object:
-            nonlocal meant
-            assert pod is not None
-            meant = revision in ("", str(current)) and uid in ("", meta.uid_of(pod))
-            if not meant:
-                return pod
-            status = pod.get("status") or {}
-            conditions = meta.set_condition(status.get("conditions") or (), _EVICTED, self._pods.clock.now())
-            return {**pod, "status": {**status, "conditions": conditions}}
-
-        try:
-            stored = await self._pods.store.update(self._pods.prefix, entry.namespace, entry.name, add)
-        except KeyError:
-            return revision  # The deletion will report that it is gone.
-        return str(stored.revision) if revision and meant else revision
-
-    def _budget_of(self, pod: Object) -> Object | None:
-        found = []
-        for entry in self._budgets.store.scan(self._budgets.prefix, meta.namespace_of(pod)):
-            budget = entry.decode()
-            try:
-                selector = selectors.from_object((budget.get("spec") or {}).get("selector"))
-            except selectors.SelectorError:
-                continue  # An invalid selector matches no pod.
-            if selector.matches(meta.labels_of(pod)):
-                found.append(budget)
-        if len(found) > 1:
-            raise StatusError(
-                500,
-                "",
-                "This pod has more than one PodDisruptionBudget, which the eviction subresource does not "
-                "support.",
-            )
-        return found[0] if found else None
-
-    async def _consume_disruption(self, context: RequestContext, budget: Object, pod_name: str) -> None:
-        now = meta.format_time(self._pods.clock.now())
-        if context.dry_run:
-            take_disruption(budget, pod_name, now)
-            return
-
-        async def decrement(current: Object | None, revision: int) -> Object:
-            assert current is not None
-            return take_disruption(current, pod_name, now)
-
-        try:
-            namespace, name = meta.key_of(budget)
-            await self._budgets.store.update(self._budgets.prefix, namespace, name, decrement)
-        except KeyError:
-            pass  # The PDB was deleted concurrently.
 
 
 # ---- ephemeral containers and resize

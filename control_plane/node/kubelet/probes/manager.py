@@ -20,7 +20,7 @@ from prometheus_client import Counter
 
 from control_plane.api import meta, v1
 from control_plane.lib.clock import Clock
-from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet import pod_util, variable_expansion
 from control_plane.node.kubelet.cri import state
 from control_plane.node.kubelet.runtime import containers, probe_and_hook_actions
 
@@ -229,6 +229,6 @@ def _command(action: v1.ExecAction, container: v1.Container) -> list[str]:
     """Expands ``$(NAME)`` in a probe command, using only literal values from the container's spec."""
     values = {entry["name"]: str(entry.get("value") or "") for entry in container.get("env") or ()}
     try:
-        return pod_util.expand_all(action.get("command") or (), values)
-    except pod_util.TooLarge as error:
+        return variable_expansion.expand_all(action.get("command") or (), values)
+    except variable_expansion.TooLarge as error:
         raise probe_and_hook_actions.ActionFailed(str(error)) from error

@@ -19,7 +19,7 @@ from typing import Final, Protocol
 import msgspec
 
 from control_plane.api import v1
-from control_plane.node.kubelet import metrics, resource_conversion
+from control_plane.node.kubelet import cgroup_names, metrics, resource_conversion
 
 _ROOT: Final = "/sys/fs/cgroup"
 _V1_CONTROLLERS: Final = ("cpu", "memory", "pids")
@@ -130,11 +130,7 @@ class CgroupManager:
     def parent_of(self, name: Name) -> str:
         """Returns the ``cgroup_parent`` value for the runtime."""
         full = (*self._parent, *name)
-        return (
-            resource_conversion.systemd_path(full)
-            if self._systemd
-            else resource_conversion.cgroupfs_path(full)
-        )
+        return cgroup_names.systemd_path(full) if self._systemd else cgroup_names.cgroupfs_path(full)
 
     def absolute(self, path: str) -> Name:
         """Converts an absolute cgroup path to a name for ``on_top``. A slice's name encodes its parents."""
@@ -154,7 +150,7 @@ class CgroupManager:
         return all(os.path.isdir(os.path.join(place, relative)) for place in places)
 
     def _slice(self, name: Name) -> str:
-        return resource_conversion.systemd_slice((*self._parent, *name))
+        return cgroup_names.systemd_slice((*self._parent, *name))
 
     def paths(self, name: Name) -> list[str]:
         """Returns the cgroup's directories: one per controller in v1, and one in v2."""
@@ -329,7 +325,7 @@ def _text(path: str) -> str:
 
 
 def pod_name(pod: v1.Pod) -> Name:
-    return resource_conversion.pod_cgroup(pod)
+    return cgroup_names.pod_cgroup(pod)
 
 
 def _write(path: str, value: str) -> None:

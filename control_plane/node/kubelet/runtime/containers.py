@@ -18,7 +18,7 @@ import msgspec
 from control_plane.api import meta, v1
 from control_plane.component_base import tasks
 from control_plane.lib.clock import Clock
-from control_plane.node.kubelet import environment, pod_actions, pod_util
+from control_plane.node.kubelet import environment, pod_actions, pod_util, variable_expansion
 from control_plane.node.kubelet.crash_loop_backoff import CrashLoopBackOff
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
@@ -149,7 +149,7 @@ class ContainerRunner:
             config = await self._container_config(pod, spec, image, mounted, attempt, context, access)
         except (
             environment.ContainerEnvError,
-            pod_util.TooLarge,
+            variable_expansion.TooLarge,
             cri_translation.ContainerConfigError,
             payload.VolumeError,
             plugin.PluginFailed,

@@ -16,7 +16,7 @@ from typing import Final, cast
 import msgspec
 
 from control_plane.api import meta, v1
-from control_plane.node.kubelet import pod_util, resource_conversion, swap
+from control_plane.node.kubelet import oom_score, pod_util, resource_conversion, swap, variable_expansion
 from control_plane.node.kubelet.cri import labels
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import dns
@@ -330,7 +330,9 @@ def container(pod: v1.Pod, spec: v1.Container, given: Inputs, node: Node) -> cri
 
 def _expand(texts: Sequence[str], values: dict[str, str]) -> list[str]:
     """Expands variables and replaces invalid UTF-8, which a protobuf string cannot hold."""
-    return [os.fsencode(text).decode("utf-8", "replace") for text in pod_util.expand_all(texts, values)]
+    return [
+        os.fsencode(text).decode("utf-8", "replace") for text in variable_expansion.expand_all(texts, values)
+    ]
 
 
 def linux_resources(pod: v1.Pod, spec: v1.Container, node: Node) -> cri.LinuxContainerResources:
@@ -346,7 +348,7 @@ def linux_resources(pod: v1.Pod, spec: v1.Container, node: Node) -> cri.LinuxCon
     made = cri.LinuxContainerResources(
         cpu_shares=resource_conversion.cpu_shares(resource_conversion.milli(requests.get("cpu", zero))),
         memory_limit_in_bytes=resource_conversion.whole(limits.get("memory", zero)),
-        oom_score_adj=resource_conversion.oom_score_adj(pod, spec, node.memory_capacity),
+        oom_score_adj=oom_score.oom_score_adj(pod, spec, node.memory_capacity),
     )
     if any(node.huge_pages.values()):
         # This and the next import are lazy because few machines use these features.

@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import cast
 
 from control_plane.api import meta, v1
-from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet import pod_util, restart_rules
 from control_plane.node.kubelet.status.facts import Input, restarting
 
 OWNED = (
@@ -61,7 +61,7 @@ def make(
         {"type": "ContainersReady", **containers_ready},
         {"type": "PodScheduled", "status": "True"},
     ]
-    if pod_util.may_restart_all(pod):
+    if restart_rules.may_restart_all(pod):
         wanted.append({"type": "AllContainersRestarting", **_all_restarting(given, phase)})
     wanted += given.resize
     if given.disruption:

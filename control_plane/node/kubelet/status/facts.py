@@ -8,7 +8,7 @@ from datetime import datetime
 import msgspec
 
 from control_plane.api import v1
-from control_plane.node.kubelet import pod_actions, pod_util
+from control_plane.node.kubelet import pod_actions, restart_rules
 from control_plane.node.kubelet.cri.state import PodRuntimeStatus
 
 
@@ -51,7 +51,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
 
 def restarting(given: Input) -> bool:
     """Whether a RestartAllContainers is in progress. It lasts until all containers are removed."""
-    if given.terminal or not pod_util.may_restart_all(given.pod):
+    if given.terminal or not restart_rules.may_restart_all(given.pod):
         return False
     told = any(
         item["type"] == "AllContainersRestarting" and item["status"] == "True"

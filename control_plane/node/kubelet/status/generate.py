@@ -1,6 +1,6 @@
 """Computes a pod's status from its spec and runtime state, without I/O.
 
-Source: kubernetes pkg/kubelet/kubelet_pods.go (generateAPIPodStatus, getPhase,
+Source: kubernetes pkg/kubelet/kubelet_pods.go (generateAPIPodStatus,
 convertToAPIContainerStatuses), pkg/kubelet/status/status_manager.go.
 """
 
@@ -15,6 +15,7 @@ from control_plane.node.kubelet import pod_util
 from control_plane.node.kubelet.cri.state import ContainerStatus, State
 from control_plane.node.kubelet.status import conditions, pod_resources
 from control_plane.node.kubelet.status.facts import Input, restarting
+from control_plane.node.kubelet.status.phase import pod_phase
 
 RESTARTING = "RestartingAllContainers"
 _REMOVED = "The container is removed because RestartAllContainers in place"
@@ -51,7 +52,7 @@ def pod_status(given: Input) -> v1.PodStatus:
     ephemeral = [_container_status(given, one, main=False) for one in pod_util.ephemeral_containers(pod)]
     if given.terminal:
         _settle(given, containers, inits)
-    phase = _phase(given, containers, inits)
+    phase = pod_phase(given, containers, inits)
     status: v1.PodStatus = {"phase": phase}
     if given.failure is not None:
         status["phase"], (status["reason"], status["message"]) = "Failed", given.failure
@@ -282,54 +283,3 @@ def _mount_status(given: Input, mount: v1.VolumeMount) -> v1.VolumeMountStatus:
         wanted = mount.get("recursiveReadOnly") in ("Enabled", "IfPossible")
         status["recursiveReadOnly"] = "Enabled" if wanted and given.recursive_read_only else "Disabled"
     return status
-
-
-def _phase(given: Input, containers: list[v1.ContainerStatus], inits: list[v1.ContainerStatus]) -> str:
-    pod, old_phase = given.pod, given.old.get("phase")
-    if old_phase in ("Succeeded", "Failed"):
-        return str(old_phase)
-    if given.failure is not None:
-        return "Failed"
-    policies = {container["name"]: container for container in pod_util.all_containers(pod)}
-    for status in inits:
-        container = policies[status["name"]]
-        if pod_util.is_sidecar(container):
-            if not _any_started(containers) and not status["started"] and not given.terminal:
-                return "Pending"
-            continue
-        ended = status["state"].get("terminated")
-        if ended is None:
-            return "Pending" if not given.terminal else "Failed"
-        if ended["exitCode"] != 0:
-            again = pod_util.restarts_after(pod, container, ended["exitCode"])
-            return "Pending" if again and not given.terminal else "Failed"
-    return _main_phase(given, containers, policies)
-
-
-def _any_started(containers: list[v1.ContainerStatus]) -> bool:
-    return any(status.get("containerID") for status in containers)
-
-
-def _main_phase(given: Input, containers: list[v1.ContainerStatus], specs: Mapping[str, v1.Container]) -> str:
-    running = waiting = failed = succeeded = again = 0
-    for status in containers:
-        state, last = status["state"], status["lastState"]
-        if "running" in state:
-            running += 1
-        elif "terminated" in state:
-            code = state["terminated"]["exitCode"]
-            failed, succeeded = (failed + 1, succeeded) if code else (failed, succeeded + 1)
-            again += pod_util.restarts_after(given.pod, specs[status["name"]], code)
-        elif "terminated" in last:
-            code = last["terminated"]["exitCode"]
-            failed, succeeded = (failed + 1, succeeded) if code else (failed, succeeded + 1)
-            again += 1
-        else:
-            waiting += 1
-    if given.terminal:
-        return "Failed" if failed or waiting or running else "Succeeded"
-    if waiting:
-        return "Pending"
-    if running or again:
-        return "Running"
-    return "Failed" if failed else "Succeeded"

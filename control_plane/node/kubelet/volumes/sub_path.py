@@ -14,7 +14,7 @@ import stat
 
 from control_plane.api import v1
 from control_plane.lib.files import safe_remove
-from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet import variable_expansion
 from control_plane.node.kubelet.volumes import host_path, mounts, untrusted
 from control_plane.node.kubelet.volumes.payload import VolumeError
 
@@ -34,7 +34,7 @@ def requested(mount: v1.VolumeMount, values: dict[str, str]) -> str:
             asked.add(name)
             return values.get(name, "")
 
-        path = pod_util.substitute(mount["subPathExpr"], value_of)
+        path = variable_expansion.substitute(mount["subPathExpr"], value_of)
         missing = sorted(name for name in asked if not values.get(name))
         if missing:
             raise VolumeError(f"missing value for {', '.join(missing)}")

@@ -12,7 +12,7 @@ from control_plane.api.resources import CONFIG_MAPS, LEASES, PODS, REPLICA_SETS,
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.controller_manager.context import ControllerContext, Options
 from control_plane.controller_manager.lifecycle import garbage_collector, garbage_graph
-from control_plane.controller_manager.pods import without_owner
+from control_plane.controller_manager.pod_adoption import without_owner
 from control_plane.lib.clock import FakeClock
 
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from control_plane.api.meta import Object, format_time
 from control_plane.controller_manager.lifecycle import ttl_after_finished
-from control_plane.controller_manager.workload import job_pods, job_progress
+from control_plane.controller_manager.workload import job_backoff, job_pods, job_progress
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
@@ -230,7 +230,7 @@ def test_how_many_pods_run(owner: Object, active: int, expected: int) -> None:
 
 def test_failures_since_the_last_success_double_the_wait() -> None:
     def left(*pods: Object) -> float:
-        failures = job_pods.Failures()
+        failures = job_backoff.Failures()
         failures.note(job(), pods)
         return failures.seconds_left(NOW + timedelta(seconds=1))
 
@@ -241,7 +241,7 @@ def test_failures_since_the_last_success_double_the_wait() -> None:
 
 
 def test_failures_are_remembered_when_their_pods_are_gone() -> None:
-    failures = job_pods.Failures()
+    failures = job_backoff.Failures()
     failures.note(job(), [pod("a", deleting=True), pod("b", deleting=True, held=False)])
     failures.note(job(), [])
     assert failures.seconds_left(NOW) == 10.0

@@ -14,7 +14,7 @@ from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client, Unavailable
 from control_plane.component_base.flags import UsageError
 from control_plane.controller_manager.context import ControllerContext, Options
-from control_plane.controller_manager.node import lifecycle, ttl
+from control_plane.controller_manager.node import lifecycle, taint_eviction, ttl
 from control_plane.controller_manager.node.ipam import CidrSet, NodeIpamController, ranges_of
 from control_plane.lib.clock import FakeClock
 
@@ -188,7 +188,7 @@ _UNREACHABLE: Object = {"key": lifecycle.UNREACHABLE, "effect": "NoExecute"}
 def test_pods_leave_a_tainted_node_after_their_toleration(
     tolerations: list[Object], expected: float | None
 ) -> None:
-    assert lifecycle.evict_after({"spec": {"tolerations": tolerations}}, [_UNREACHABLE]) == expected
+    assert taint_eviction.evict_after({"spec": {"tolerations": tolerations}}, [_UNREACHABLE]) == expected
 
 
 @pytest.mark.parametrize(
@@ -217,6 +217,6 @@ def test_a_replacement_on_a_node_long_away_has_its_own_time() -> None:
     scheduled = {"type": "PodScheduled", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"}
     late: Object = {"metadata": {"name": "p"}, "status": {"conditions": [scheduled]}}
     early: Object = {"metadata": {"name": "p", "creationTimestamp": "2025-12-30T00:00:00Z"}}
-    assert lifecycle.toleration_start(late, taints) == NOW
-    assert lifecycle.toleration_start(early, taints) == datetime(2025, 12, 31, 23, tzinfo=UTC)
-    assert lifecycle.toleration_start(late, [_UNREACHABLE]) is None
+    assert taint_eviction.toleration_start(late, taints) == NOW
+    assert taint_eviction.toleration_start(early, taints) == datetime(2025, 12, 31, 23, tzinfo=UTC)
+    assert taint_eviction.toleration_start(late, [_UNREACHABLE]) is None

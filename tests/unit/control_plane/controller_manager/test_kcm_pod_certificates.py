@@ -16,7 +16,7 @@ from control_plane.api.resources import (
     POD_CERTIFICATE_REQUESTS,
 )
 from control_plane.client.informer import SharedInformerFactory
-from control_plane.controller_manager.access import certificates, pod_certificates
+from control_plane.controller_manager.access import csr_cleaner, pod_certificates
 from control_plane.controller_manager.context import ControllerContext, Options
 from control_plane.lib.clock import FakeClock
 from tests.unit.control_plane.client.fake_server import FakeServer, unreachable
@@ -73,7 +73,7 @@ async def test_the_serving_authority_has_one_bundle_named_by_its_content(tmp_pat
 @pytest.mark.parametrize(
     ("cleaner", "resource"),
     [
-        (certificates.CsrCleaner, CERTIFICATE_SIGNING_REQUESTS),
+        (csr_cleaner.CsrCleaner, CERTIFICATE_SIGNING_REQUESTS),
         (pod_certificates.PodCertificateRequestCleaner, POD_CERTIFICATE_REQUESTS),
     ],
 )

@@ -10,6 +10,7 @@ from control_plane.api.errors import StatusError, not_found
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.controller_manager import pods
 from control_plane.controller_manager.expectations import Expectations
+from control_plane.controller_manager.workload import scale_down_order
 from control_plane.controller_manager.workload.backoff import Backoff
 from control_plane.lib.clock import FakeClock
 
@@ -27,7 +28,7 @@ def pod(
     cost: str = "",
 ) -> Object:
     conditions = [{"type": "Ready", "status": "True" if ready else "False", "lastTransitionTime": ready}]
-    annotations = {pods.DELETION_COST: cost} if cost else {}
+    annotations = {scale_down_order.DELETION_COST: cost} if cost else {}
     return {
         "metadata": {"name": name, "creationTimestamp": created, "annotations": annotations},
         "spec": {"nodeName": node},
@@ -54,7 +55,9 @@ def pod(
 )
 def test_pods_are_deleted_in_upstreams_order(first: Object, second: Object) -> None:
     related = {"crowded": 3, "n1": 1}
-    assert pods.deletion_rank(first, NOW, related) < pods.deletion_rank(second, NOW, related)
+    assert scale_down_order.deletion_rank(first, NOW, related) < scale_down_order.deletion_rank(
+        second, NOW, related
+    )
 
 
 def test_availability_waits_for_min_ready_seconds() -> None:

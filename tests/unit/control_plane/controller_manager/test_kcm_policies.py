@@ -347,14 +347,14 @@ async def test_a_pod_does_not_take_somebody_elses_claim_for_its_own() -> None:
 
 
 def test_stale_requests_are_found_by_their_state() -> None:
-    from control_plane.controller_manager.access import certificates
+    from control_plane.controller_manager.access import csr_cleaner
 
     def request(age: timedelta, *kinds: str) -> Object:
         stamp = (NOW - age).strftime("%Y-%m-%dT%H:%M:%SZ")
         conditions = [{"type": kind, "status": "True", "lastUpdateTime": stamp} for kind in kinds]
         return {"metadata": {"creationTimestamp": stamp}, "status": {"conditions": conditions}}
 
-    assert not certificates.is_stale(request(timedelta(hours=23)), NOW)
-    assert certificates.is_stale(request(timedelta(hours=25)), NOW)
-    assert certificates.is_stale(request(timedelta(hours=2), "Denied"), NOW)
-    assert not certificates.is_stale(request(timedelta(hours=2), "Approved"), NOW)
+    assert not csr_cleaner.is_stale(request(timedelta(hours=23)), NOW)
+    assert csr_cleaner.is_stale(request(timedelta(hours=25)), NOW)
+    assert csr_cleaner.is_stale(request(timedelta(hours=2), "Denied"), NOW)
+    assert not csr_cleaner.is_stale(request(timedelta(hours=2), "Approved"), NOW)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, cast
 
 from control_plane.api.meta import GroupVersionKind
-from control_plane.apiserver.admission import factory, manifests
+from control_plane.apiserver.admission import factory, manifests, plugin_order
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
 from control_plane.apiserver.authorization import factory as authorization
 from control_plane.apiserver.endpoints.admission_conversion import Versions
@@ -28,7 +28,7 @@ class Server:
         store = cast(Store, self.store)
         self.clock = FakeClock()
         self.chain = factory.build_admission(
-            factory.AdmissionOptions(enable_admission_plugins=enable),
+            plugin_order.AdmissionOptions(enable_admission_plugins=enable),
             store,
             authorization.build_authorizer(["Node", "RBAC"], store),
             Versions(Catalog()),

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from control_plane.api.errors import StatusError
-from control_plane.apiserver.admission import factory
+from control_plane.apiserver.admission import plugin_order
 from control_plane.apiserver.authorization.bootstrap_policy.tables import (
     cluster_binding,
     cluster_role,
@@ -268,9 +268,11 @@ async def test_escalation_is_checked_in_the_chain(server: Server) -> None:
     ],
 )
 def test_bad_plugin_names_are_refused(enable: Any, disable: Any, text: str) -> None:
-    options = factory.AdmissionOptions(enable_admission_plugins=enable, disable_admission_plugins=disable)
+    options = plugin_order.AdmissionOptions(
+        enable_admission_plugins=enable, disable_admission_plugins=disable
+    )
     with pytest.raises(ValueError, match=text):
-        factory.chosen_plugins(options)
+        plugin_order.chosen_plugins(options)
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from control_plane.api.meta import Object
-from control_plane.apiserver.registry.subresources.pods import EvictionRegistry
+from control_plane.apiserver.registry.subresources.eviction import EvictionRegistry
 from tests.unit.control_plane.apiserver.fake_store import FakeStore
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.node.kubelet import environment, pod_util
+from control_plane.node.kubelet import environment, variable_expansion
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import cri_translation
 
@@ -162,4 +162,4 @@ def test_without_service_links_only_the_api_server_is_announced() -> None:
     ],
 )
 def test_expansion_follows_its_grammar(text: str, expanded: str) -> None:
-    assert pod_util.expand(text, {"A": "1"}) == expanded
+    assert variable_expansion.expand(text, {"A": "1"}) == expanded

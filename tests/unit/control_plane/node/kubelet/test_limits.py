@@ -16,7 +16,7 @@ import pytest
 from control_plane.apiserver.registry.validation import volume_sources
 from control_plane.lib.clock import FakeClock
 from control_plane.lib.grpc import frames
-from control_plane.node.kubelet import environment, pod_util
+from control_plane.node.kubelet import environment, variable_expansion
 from control_plane.node.kubelet.certificates import pem
 from control_plane.node.kubelet.runtime import images, keyring, probe_and_hook_actions
 
@@ -45,7 +45,7 @@ def test_iscsi_name_is_checked_in_linear_time_with_upstreams_result() -> None:
 
 def test_unclosed_pem_blocks_and_references_are_read_once() -> None:
     assert pem.contents("-----BEGIN A-----\n" * 100_000 + "QQ==\n-----END A-----") == [b"A"]
-    assert pod_util.expand("$(" * 3_000_000, {}) == "$(" * 3_000_000
+    assert variable_expansion.expand("$(" * 3_000_000, {}) == "$(" * 3_000_000
 
 
 def test_overlong_image_reference_is_invalid() -> None:
@@ -56,11 +56,11 @@ def test_overlong_image_reference_is_invalid() -> None:
 def test_variables_cannot_multiply_without_bound() -> None:
     doubling = [{"name": "A", "value": "x"}, *[{"name": "A", "value": "$(A)$(A)"}] * 25]
     unused: Any = None
-    with pytest.raises(pod_util.TooLarge):
+    with pytest.raises(variable_expansion.TooLarge):
         environment.make({"metadata": {}, "spec": {}}, {"env": doubling}, FACTS, (), unused, unused)
     for words in (["$(A)"] * 100, ["$(A)" * 100]):
-        with pytest.raises(pod_util.TooLarge):
-            pod_util.expand_all(words, {"A": "x" * 100_000})
+        with pytest.raises(variable_expansion.TooLarge):
+            variable_expansion.expand_all(words, {"A": "x" * 100_000})
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.node.kubelet import pod_util, resource_conversion
+from control_plane.node.kubelet import cgroup_names, oom_score, pod_util, resource_conversion
 
 
 def pod(*containers: dict[str, Any], **spec: Any) -> dict[str, Any]:
@@ -34,9 +34,9 @@ def test_the_qos_class_follows_requests_and_limits(
 
 
 def test_cgroup_names_fit_both_drivers() -> None:
-    name = resource_conversion.pod_cgroup(pod({"requests": {"cpu": "1"}}))
-    assert resource_conversion.cgroupfs_path(name) == "/kubepods/burstable/pod12-34"
-    assert resource_conversion.systemd_path(name) == (
+    name = cgroup_names.pod_cgroup(pod({"requests": {"cpu": "1"}}))
+    assert cgroup_names.cgroupfs_path(name) == "/kubepods/burstable/pod12-34"
+    assert cgroup_names.systemd_path(name) == (
         "/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-pod12_34.slice"
     )
 
@@ -78,7 +78,7 @@ def test_the_oom_score_spares_those_who_asked_for_memory(
     containers: tuple[dict[str, Any], ...], score: int
 ) -> None:
     wanted = pod(*containers)
-    assert resource_conversion.oom_score_adj(wanted, wanted["spec"]["containers"][0], 4 * 2**30) == score
+    assert oom_score.oom_score_adj(wanted, wanted["spec"]["containers"][0], 4 * 2**30) == score
 
 
 @pytest.mark.parametrize(
@@ -96,4 +96,4 @@ def test_sidecars_outlive_main_containers_and_only_the_nodes_critical_pods_are_s
     inits = [{"name": "init", "resources": {}}, {"name": "side", "restartPolicy": "Always"}]
     wanted = pod({"requests": {"memory": "1Gi"}}, initContainers=inits, priority=2_000_000_000, **spec)
     order = [*wanted["spec"]["containers"], inits[1], inits[0]]
-    assert [resource_conversion.oom_score_adj(wanted, one, 4 * 2**30) for one in order] == scores
+    assert [oom_score.oom_score_adj(wanted, one, 4 * 2**30) for one in order] == scores

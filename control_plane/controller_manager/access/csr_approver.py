@@ -1,0 +1,165 @@
+"""Decides which CertificateSigningRequests are approved automatically.
+
+Two kinds of requests are approved in addition to upstream's:
+
+- ``kubernetes.io/kubelet-serving`` certificates, if the node itself requests them and lists only its own
+  names (see ``serving_certificate_sans``). Upstream leaves this to installers.
+- Client certificates that a node renews for its services, such as kube-proxy, kube-network, node-storage and
+  the gateway (see ``control_plane.node.certificate_renewal``).
+
+Source: kubernetes pkg/controller/certificates/approver.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from cryptography import x509
+
+from control_plane.api import v1
+from control_plane.api.errors import StatusError
+from control_plane.api.meta import Object, format_time, name_of
+from control_plane.api.resources import (
+    CERTIFICATE_SIGNING_REQUESTS,
+    CONFIG_MAPS,
+    NODES,
+    SUBJECT_ACCESS_REVIEWS,
+)
+from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
+from control_plane.controller_manager.access import serving_certificate_sans
+from control_plane.controller_manager.access.certificates import (
+    CLIENT,
+    KUBELET_CLIENT,
+    KUBELET_SERVING,
+    conditions_of,
+    is_node_service_request,
+    parse_request,
+    requested_sans,
+    requested_subject,
+    why_not_kubelet_client,
+    why_not_kubelet_serving,
+)
+from control_plane.controller_manager.context import ControllerContext
+
+log = logging.getLogger(__name__)
+
+
+def _node_of(request: x509.CertificateSigningRequest) -> str:
+    return requested_subject(request)[0].removeprefix("system:node:")
+
+
+class CsrApprover:
+    """Approves nodes' CSRs. Kubelet client certificates require a SubjectAccessReview."""
+
+    def __init__(self, context: ControllerContext) -> None:
+        self._client = context.client
+        self._clock = context.clock
+        self._controller: Controller[str] = Controller(
+            "csrapproving", self.reconcile, workers=3, clock=context.clock
+        )
+        self._requests = context.informers.informer(CERTIFICATE_SIGNING_REQUESTS)
+        self._requests.on_change(lambda obj: self._controller.enqueue(name_of(obj)))
+        self._nodes: Informer[v1.Node] = context.informers.informer(NODES)
+
+    async def run(self) -> None:
+        await self._requests.wait_for_sync()
+        await self._nodes.wait_for_sync()
+        await self._controller.run()
+
+    async def reconcile(self, name: str) -> float | None:
+        csr = self._requests.lister.get(name)
+        if csr is None or (csr.get("status") or {}).get("certificate") or conditions_of(csr):
+            return None
+        try:
+            request = parse_request(csr)
+        except ValueError as error:
+            log.warning("CSR %s cannot be parsed: %s", name, error)
+            return None
+        spec = csr["spec"]
+        usages = set(spec.get("usages") or ())
+        if spec["signerName"] == KUBELET_CLIENT and not why_not_kubelet_client(request, usages):
+            own = requested_subject(request)[0] == spec.get("username")
+            if own and await self._may(spec, "selfnodeclient"):
+                await self._approve(
+                    csr, "Auto approving self kubelet client certificate after SubjectAccessReview."
+                )
+            elif not serving_certificate_sans.may_join(
+                spec.get("username") or "", _node_of(request), await self._record()
+            ):
+                log.warning("CSR %s: the token of %s is not for this node", name, spec.get("username"))
+            elif await self._may(spec, "nodeclient"):
+                await self._approve(
+                    csr, "Auto approving kubelet client certificate after SubjectAccessReview."
+                )
+        elif spec["signerName"] == CLIENT and is_node_service_request(request, spec):
+            await self._approve(csr, "Auto approving client certificate of a service of the node.")
+        elif spec["signerName"] == KUBELET_SERVING and not why_not_kubelet_serving(request, usages):
+            if await self._names_only_its_node(spec, request):
+                await self._approve(
+                    csr, "Auto approving kubelet serving certificate of the node's own addresses."
+                )
+            else:
+                return 5.0 if spec.get("username") == requested_subject(request)[0] else None
+        return None
+
+    async def _may(self, spec: Object, subresource: str) -> bool:
+        review = {
+            "apiVersion": "authorization.k8s.io/v1",
+            "kind": "SubjectAccessReview",
+            "spec": {
+                "user": spec.get("username"),
+                "uid": spec.get("uid"),
+                "groups": spec.get("groups"),
+                "extra": spec.get("extra"),
+                "resourceAttributes": {
+                    "group": "certificates.k8s.io",
+                    "resource": "certificatesigningrequests",
+                    "verb": "create",
+                    "subresource": subresource,
+                    "version": "*",
+                },
+            },
+        }
+        answer = await self._client.create(SUBJECT_ACCESS_REVIEWS, review)
+        return bool((answer.get("status") or {}).get("allowed"))
+
+    async def _names_only_its_node(self, spec: Object, request: x509.CertificateSigningRequest) -> bool:
+        """Returns whether the requester is the node and all requested SANs belong to that node."""
+        common, _ = requested_subject(request)
+        if spec.get("username") != common:
+            return False
+        node = self._nodes.lister.get(_node_of(request))
+        if node is None:
+            return False
+        known = serving_certificate_sans.permitted(node, self._nodes.lister.list(), await self._record())
+        names = requested_sans(request)
+        assert names is not None
+        asked = {str(item) for item in names.get_values_for_type(x509.DNSName)}
+        asked.update(str(item) for item in names.get_values_for_type(x509.IPAddress))
+        return {serving_certificate_sans.canonical(item) for item in asked} <= known
+
+    async def _record(self) -> serving_certificate_sans.Record:
+        try:
+            found = await self._client.get(CONFIG_MAPS, serving_certificate_sans.RECORD, "kube-system")
+        except StatusError as error:
+            # If the ConfigMap was never created, the permission to read it may be missing too.
+            if error.code not in (403, 404):
+                raise
+            return serving_certificate_sans.Record()
+        return serving_certificate_sans.read(found)
+
+    async def _approve(self, csr: Object, message: str) -> None:
+        now = format_time(self._clock.now())
+        condition = {
+            "type": "Approved",
+            "status": "True",
+            "reason": "AutoApproved",
+            "message": message,
+            "lastUpdateTime": now,
+            "lastTransitionTime": now,
+        }
+        status = {**(csr.get("status") or {}), "conditions": [condition]}
+        await self._client.update(
+            CERTIFICATE_SIGNING_REQUESTS, {**csr, "status": status}, subresource="approval"
+        )

@@ -1,0 +1,148 @@
+"""Evicts pods from nodes with a ``NoExecute`` taint, once their tolerations expire.
+
+Source: kubernetes pkg/controller/tainteviction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime
+
+from control_plane.api import v1
+from control_plane.api.errors import StatusError, is_not_found
+from control_plane.api.meta import (
+    ObjectKey,
+    format_time,
+    get_condition,
+    is_deleting,
+    key_of,
+    metadata,
+    name_of,
+    parse_time,
+)
+from control_plane.api.resources import NODES, PODS
+from control_plane.api.tolerations import tolerates
+from control_plane.client.controller import Controller
+from control_plane.client.informer import Informer
+from control_plane.client.rest import STRATEGIC
+from control_plane.controller_manager.context import ControllerContext
+from control_plane.controller_manager.node.lifecycle import taints_of
+from control_plane.controller_manager.pods import index_by_node
+
+
+def evict_after(pod: v1.Pod, taints: Iterable[v1.Taint]) -> float | None:
+    """Returns how many seconds the pod tolerates the NoExecute taints, or None for forever."""
+    tolerations = (pod.get("spec") or {}).get("tolerations") or ()
+    shortest: float | None = None
+    for taint in taints:
+        if taint["effect"] != "NoExecute":
+            continue
+        matching = [item for item in tolerations if tolerates(item, taint)]
+        if not matching:
+            return 0.0
+        for item in matching:
+            limit = item.get("tolerationSeconds")
+            if limit is not None:
+                shortest = min(float(max(limit, 0)), float("inf") if shortest is None else shortest)
+    return shortest
+
+
+def toleration_start(pod: v1.Pod, taints: Iterable[v1.Taint]) -> datetime | None:
+    """Returns when the pod's toleration period started.
+
+    A pod that is bound to an already tainted node gets the full period. The result is None if no taint has
+    ``timeAdded``, as with taints that users set.
+    """
+    added = [parse_time(taint["timeAdded"]) for taint in taints if taint.get("timeAdded")]
+    if not added:
+        return None
+    scheduled = get_condition(pod, "PodScheduled") or {}
+    bound = scheduled.get("lastTransitionTime") or metadata(pod).get("creationTimestamp")
+    return max(min(added), parse_time(bound)) if bound else min(added)
+
+
+class TaintEvictionController:
+    """Deletes pods when their toleration of a node's NoExecute taints is missing or expires."""
+
+    def __init__(self, context: ControllerContext) -> None:
+        self._client = context.client
+        self._clock = context.clock
+        self._recorder = context.recorder("taint-eviction-controller")
+        self._controller: Controller[ObjectKey] = Controller(
+            "taint-eviction-controller", self.reconcile, workers=8, clock=context.clock
+        )
+        # Taints that users set have no timeAdded, so the period starts when they are first observed.
+        self._noticed: dict[ObjectKey, datetime] = {}
+        self._nodes: Informer[v1.Node] = context.informers.informer(NODES)
+        self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
+        self._pods.add_index("nodeName", index_by_node)
+        self._nodes.add_handler(on_add=self._on_node, on_update=self._on_node_updated)
+        self._pods.add_handler(
+            on_add=lambda pod: self._controller.enqueue(key_of(pod)),
+            on_update=self._on_pod_updated,
+        )
+
+    async def run(self) -> None:
+        await self._nodes.wait_for_sync()
+        await self._pods.wait_for_sync()
+        await self._controller.run()
+
+    def _on_node(self, node: v1.Node) -> None:
+        for pod in self._pods.lister.by_index("nodeName", name_of(node)):
+            self._controller.enqueue(key_of(pod))
+
+    def _on_node_updated(self, old: v1.Node, new: v1.Node) -> None:
+        if taints_of(old) != taints_of(new):
+            self._on_node(new)
+
+    def _on_pod_updated(self, old: v1.Pod, new: v1.Pod) -> None:
+        if old["spec"].get("nodeName") != new["spec"].get("nodeName") or old["spec"].get(
+            "tolerations"
+        ) != new["spec"].get("tolerations"):
+            self._controller.enqueue(key_of(new))
+
+    async def reconcile(self, key: ObjectKey) -> float | None:
+        pod = self._pods.lister.by_key(key)
+        if pod is None or is_deleting(pod):
+            self._noticed.pop(key, None)
+            return None
+        node = self._nodes.lister.get(str((pod.get("spec") or {}).get("nodeName") or ""))
+        taints = [taint for taint in taints_of(node or {}) if taint["effect"] == "NoExecute"]
+        seconds = evict_after(pod, taints)
+        if seconds is None:
+            if self._noticed.pop(key, None) is not None:
+                self._recorder.event(
+                    pod, "Normal", "TaintManagerEviction", f"Cancelling deletion of Pod {key}"
+                )
+            return None
+        noticed = self._noticed.setdefault(key, self._clock.now())
+        since = toleration_start(pod, taints) or noticed
+        left = seconds - (self._clock.now() - since).total_seconds()
+        if left > 0:
+            return left
+        self._recorder.event(pod, "Normal", "TaintManagerEviction", f"Marking for deletion Pod {key}")
+        await self._evict(pod, key)
+        self._noticed.pop(key, None)
+        return None
+
+    async def _evict(self, pod: v1.Pod, key: ObjectKey) -> None:
+        condition: v1.PodCondition = {
+            "type": "DisruptionTarget",
+            "status": "True",
+            "reason": "DeletionByTaintManager",
+            "message": "Taint manager: deleting due to NoExecute taint",
+            "lastTransitionTime": format_time(self._clock.now()),
+        }
+        try:
+            await self._client.patch(
+                PODS,
+                key.name,
+                {"metadata": {"uid": metadata(pod)["uid"]}, "status": {"conditions": [condition]}},
+                key.namespace,
+                patch_type=STRATEGIC,
+                subresource="status",
+            )
+            await self._client.delete(PODS, key.name, key.namespace, uid=str(metadata(pod)["uid"]))
+        except StatusError as error:
+            if not is_not_found(error) and error.code != 409:
+                raise

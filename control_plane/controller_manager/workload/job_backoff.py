@@ -1,0 +1,67 @@
+"""Decides how long a Job waits before it replaces a failed pod.
+
+Source: kubernetes pkg/controller/job/backoff_utils.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime
+
+import msgspec
+
+from control_plane.api import v1
+from control_plane.api.meta import (
+    Object,
+    is_deleting,
+    uid_of,
+)
+from control_plane.controller_manager.pods import phase_of
+from control_plane.controller_manager.workload.job_pods import (
+    counts_as_failed,
+    finish_time,
+    has_finalizer,
+    index_failures,
+)
+
+FIRST_BACKOFF = 10.0
+LONGEST_BACKOFF = 600.0
+
+
+def _delay(failures: int) -> float:
+    return 0.0 if failures == 0 else min(FIRST_BACKOFF * 2.0 ** min(failures - 1, 20), LONGEST_BACKOFF)
+
+
+class Failures(msgspec.Struct):
+    """A Job's failures since its last success, kept because pods can be deleted during the backoff.
+
+    Source: backoffStore.
+    """
+
+    ended: dict[str, datetime] = {}
+    success: datetime | None = None
+
+    def note(self, job: Object, pods: Iterable[v1.Pod]) -> None:
+        for pod in pods:
+            moment = finish_time(pod)
+            if moment is None or (is_deleting(pod) and not has_finalizer(pod)):
+                # The pod has no finish time, or is being deleted and is no longer tracked.
+                continue
+            if phase_of(pod) == "Succeeded":
+                self.success = max(moment, self.success or moment)
+            elif counts_as_failed(job, pod):
+                self.ended[uid_of(pod)] = moment
+        if self.success is not None:
+            self.ended = {uid: moment for uid, moment in self.ended.items() if moment > self.success}
+
+    def seconds_left(self, now: datetime) -> float:
+        """Returns the remaining backoff in seconds. The delay doubles with each failure."""
+        if not self.ended:
+            return 0.0
+        return _delay(len(self.ended)) - (now - max(self.ended.values())).total_seconds()
+
+
+def index_backoff_left(last: v1.Pod, now: datetime) -> float:
+    """Returns the seconds until a failed pod's index may be retried."""
+    moment = finish_time(last)
+    return 0.0 if moment is None else _delay(sum(index_failures(last)) + 1) - (now - moment).total_seconds()

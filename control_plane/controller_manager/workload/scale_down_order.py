@@ -1,0 +1,64 @@
+"""Decides which pods a workload deletes first when it scales down.
+
+Source: kubernetes pkg/controller/controller_utils.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+
+from control_plane.api import go_numbers, v1
+from control_plane.api.meta import (
+    annotations_of,
+    get_condition,
+    metadata,
+    parse_time,
+)
+from control_plane.controller_manager.pods import phase_of
+
+DELETION_COST = "controller.kubernetes.io/pod-deletion-cost"
+
+
+def restart_count(pod: v1.Pod) -> int:
+    statuses = (pod.get("status") or {}).get("containerStatuses") or ()
+    return max((int(status.get("restartCount") or 0) for status in statuses), default=0)
+
+
+def deletion_rank(pod: v1.Pod, now: datetime, related: Mapping[str, int]) -> tuple[object, ...]:
+    """Returns the sort key for scaling down. The lowest key is deleted first.
+
+    In order, it prefers pods that are unscheduled, pending, not ready, low in deletion cost, on a crowded
+    node, recently ready, often restarted and new. ``related`` counts the active pods of the owner and its
+    sibling ReplicaSets by node name.
+
+    Source: ActivePodsWithRanks.
+    """
+    node = str((pod.get("spec") or {}).get("nodeName") or "")
+    phase = {"Pending": 0, "Unknown": 1, "Running": 2}.get(phase_of(pod), 0)
+    ready = get_condition(pod, "Ready")
+    is_ready = ready is not None and ready.get("status") == "True"
+    try:
+        cost = go_numbers.parse(annotations_of(pod).get(DELETION_COST) or "0", 32)
+    except ValueError:
+        cost = 0
+    ready_since = str(ready.get("lastTransitionTime") or "") if is_ready and ready else ""
+    created = str(metadata(pod).get("creationTimestamp") or "")
+    return (
+        bool(node),
+        phase,
+        is_ready,
+        cost,
+        -related.get(node, 0),
+        _newest_first(ready_since, now),
+        -restart_count(pod),
+        _newest_first(created, now),
+    )
+
+
+def _newest_first(text: str, now: datetime) -> float:
+    """Ranks newer timestamps lower, on a logarithmic scale so that similar ages tie as in upstream."""
+    if not text:
+        return -1.0
+    age = max(0.0, (now - parse_time(text)).total_seconds())
+    return float(int(age).bit_length())

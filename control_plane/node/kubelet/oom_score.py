@@ -1,0 +1,59 @@
+"""Computes a container's ``oom_score_adj`` from its QoS class and memory request.
+
+Source: kubernetes pkg/kubelet/qos/policy.go.
+"""
+
+from __future__ import annotations
+
+from fractions import Fraction
+from typing import Final
+
+from control_plane.api import v1
+from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet.resource_conversion import (
+    container_requests,
+    parse_quantities,
+    pod_requests,
+    whole,
+)
+
+GUARANTEED_OOM: Final = -997
+BEST_EFFORT_OOM: Final = 1000
+
+
+def oom_score_adj(pod: v1.Pod, container: v1.Container, memory_capacity: int) -> int:
+    """Returns a container's OOM score adjustment.
+
+    BestEffort pods are killed first, and Guaranteed and node-critical pods last. A sidecar is never killed
+    before all main containers.
+
+    Source: kubernetes pkg/kubelet/qos/{policy,helpers}.go.
+    """
+    qos, priority_class = pod_util.qos_class(pod), pod_util.spec_of(pod).get("priorityClassName")
+    if qos == "Guaranteed" or (pod_util.is_critical(pod) and priority_class == "system-node-critical"):
+        return GUARANTEED_OOM
+    if qos == "BestEffort":
+        return BEST_EFFORT_OOM
+    request = _memory_request(container)
+    if pod_util.is_sidecar(container) and container in pod_util.init_containers(pod):
+        request = max(request, min(map(_memory_request, pod_util.containers(pod))))
+    score = 1000 - 1000 * (request + _unclaimed_memory(pod, container)) // max(memory_capacity, 1)
+    return max(1000 + GUARANTEED_OOM, min(score, BEST_EFFORT_OOM - 1))
+
+
+def _memory_request(container: v1.Container) -> int:
+    return whole(container_requests(container).get("memory", Fraction(0)))
+
+
+def _unclaimed_memory(pod: v1.Pod, container: v1.Container) -> int:
+    """Returns the container's share of the pod-level memory request that no container requests."""
+    spec, inits = pod_util.spec_of(pod), pod_util.init_containers(pod)
+    wanted = parse_quantities((spec.get("resources") or {}).get("requests")).get("memory")
+    if not wanted:
+        return 0
+    bare: v1.PodSpec = {**spec, "resources": {}, "overhead": {}}
+    left = wanted - pod_requests({"spec": bare}).get("memory", Fraction(0))
+    beside = len(pod_util.long_running_containers(pod))
+    if container in inits and not pod_util.is_sidecar(container):
+        beside = 1 + sum(map(pod_util.is_sidecar, inits[: inits.index(container)]))
+    return max(0, whole(left) // beside)

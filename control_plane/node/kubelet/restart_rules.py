@@ -1,0 +1,41 @@
+"""Decides whether an exited container is restarted, from restart policies and restart rules.
+
+Source: kubernetes pkg/api/v1/pod/util.go.
+"""
+
+from __future__ import annotations
+
+from control_plane.api import v1
+from control_plane.node.kubelet.pod_util import containers, init_containers, spec_of
+
+
+def restart_policy(pod: v1.Pod) -> str:
+    return spec_of(pod).get("restartPolicy") or "Always"
+
+
+def restart_action(container: v1.Container, exit_code: int) -> str | None:
+    """Returns the action of the first restart rule that matches the exit code, or None."""
+    for rule in container.get("restartPolicyRules") or ():
+        codes = rule.get("exitCodes") or {}
+        inside = exit_code in (codes.get("values") or ())
+        if inside == (codes.get("operator") == "In"):
+            return str(rule.get("action"))
+    return None
+
+
+def may_restart_all(pod: v1.Pod) -> bool:
+    return any(
+        rule.get("action") == "RestartAllContainers"
+        for container in (*init_containers(pod), *containers(pod))
+        for rule in container.get("restartPolicyRules") or ()
+    )
+
+
+def restarts_after(pod: v1.Pod, container: v1.Container, exit_code: int) -> bool:
+    """Whether a container restarts after ``exit_code``, by its rules, its policy, then the pod's policy."""
+    if restart_action(container, exit_code) is not None:
+        return True
+    policy = container.get("restartPolicy") or restart_policy(pod)
+    if policy == "Never":
+        return False
+    return policy != "OnFailure" or exit_code != 0

@@ -1,0 +1,24 @@
+"""Detects the MTU of the pod network."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from control_plane.api.meta import Object
+from control_plane.node.network import plan, wireguard
+
+
+def pod_mtu(links: Iterable[Object], address: str, mode: str, encrypted: wireguard.Encryption | None) -> int:
+    """Returns the MTU of the node's interface, minus the headers that a tunnel adds."""
+    mtu = _interface_mtu(links, address)
+    if encrypted is not None:
+        return mtu - encrypted.overhead(address)
+    return mtu - plan.vxlan_overhead(address) if mode == "vxlan" else mtu
+
+
+def _interface_mtu(links: Iterable[Object], address: str) -> int:
+    """MTU of the interface that carries an address."""
+    for link in links:
+        if any(item.get("local") == address for item in link.get("addr_info") or ()):
+            return int(link.get("mtu") or 1500)
+    return 1500
