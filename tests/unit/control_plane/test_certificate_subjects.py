@@ -25,11 +25,11 @@ from control_plane.apiserver.request import UserInfo
 from control_plane.component_base import delegated_auth
 from control_plane.component_base.front_proxy import FrontProxy
 from control_plane.controller_manager.access import (
-    certificates,
     csr_approver,
     csr_signer,
     serving_certificate_sans,
 )
+from control_plane.controller_manager.access.certificates import CLIENT, KUBELET_CLIENT, KUBELET_SERVING
 from control_plane.lib.tls import certificates
 from tests.unit.control_plane.apiserver.admission.chain_server import Server
 from tests.unit.control_plane.controller_manager.world import World
@@ -71,7 +71,7 @@ def pem(name: x509.Name, *sans: x509.GeneralName) -> bytes:
     return builder.sign(CA.key, hashes.SHA256()).public_bytes(Encoding.PEM)
 
 
-def csr(request: bytes, signer: str = certificates.KUBELET_CLIENT, *usages: str) -> dict[str, Any]:
+def csr(request: bytes, signer: str = KUBELET_CLIENT, *usages: str) -> dict[str, Any]:
     spec = {
         "request": base64.b64encode(request).decode(),
         "signerName": signer,
@@ -109,9 +109,7 @@ async def signed(directory: Path, request: dict[str, Any]) -> dict[str, Any]:
 
 
 @ambiguous
-@pytest.mark.parametrize(
-    "signer", [certificates.KUBELET_CLIENT, certificates.KUBELET_SERVING, certificates.CLIENT]
-)
+@pytest.mark.parametrize("signer", [KUBELET_CLIENT, KUBELET_SERVING, CLIENT])
 async def test_admission_rejects_an_ambiguous_request(name: x509.Name, signer: str) -> None:
     server, node = Server("NodeRestriction"), UserInfo(NODE, groups=("system:nodes",))
     where: dict[str, Any] = {"group": "certificates.k8s.io", "user": node, "namespace": ""}
@@ -131,9 +129,7 @@ async def test_an_ambiguous_request_is_not_approved(name: x509.Name) -> None:
 
 
 @ambiguous
-@pytest.mark.parametrize(
-    "signer", [certificates.KUBELET_CLIENT, certificates.CLIENT, csr_signer.LEGACY_UNKNOWN]
-)
+@pytest.mark.parametrize("signer", [KUBELET_CLIENT, CLIENT, csr_signer.LEGACY_UNKNOWN])
 async def test_an_ambiguous_request_is_not_signed_even_if_approved(
     tmp_path: Path, name: x509.Name, signer: str
 ) -> None:
@@ -180,13 +176,13 @@ def test_two_requests_in_one_pem_file_are_ambiguous() -> None:
 
 
 async def test_the_client_signer_grants_client_usages_only(tmp_path: Path) -> None:
-    status = await signed(tmp_path, csr(pem(PLAIN), certificates.CLIENT, "server auth"))
+    status = await signed(tmp_path, csr(pem(PLAIN), CLIENT, "server auth"))
     assert status["conditions"][-1]["message"] == "invalid usage for client certificate: server auth"
 
 
 async def test_alternative_names_that_no_approver_reads_are_not_signed(tmp_path: Path) -> None:
     request = pem(PLAIN, x509.DNSName("n1"), x509.DirectoryName(subject([(CN, MANAGER)])))
-    status = await signed(tmp_path, csr(request, certificates.CLIENT))
+    status = await signed(tmp_path, csr(request, CLIENT))
     certificate = x509.load_pem_x509_certificate(base64.b64decode(status["certificate"]))
     assert certificates.subject_of(certificate).sans == ("n1",)
 
