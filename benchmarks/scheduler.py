@@ -26,8 +26,8 @@ from control_plane.client.rest import Client
 from control_plane.scheduler import default_spread
 from control_plane.scheduler.config import profile_settings
 from control_plane.scheduler.config_schema import Profile
+from control_plane.scheduler.equivalence_cache import Placer
 from control_plane.scheduler.filters import View
-from control_plane.scheduler.node_selection import Placer
 from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.pod_info import PodInfo, Spread, parse, slim_pod, spread_of
 

@@ -178,7 +178,7 @@ MODULES = {
     "control_plane.scheduler.devices.order": ".device_requests",
     "control_plane.scheduler.gang_placing": ".gang_placement",
     "control_plane.scheduler.own_plugins": ".custom_plugins",
-    "control_plane.scheduler.placer": ".node_selection",
+    "control_plane.scheduler.placer": ".equivalence_cache",
     "control_plane.scheduler.pod_resources": ".resource_metrics",
     "control_plane.scheduler.trials": ".preemption_dry_run",
     "control_plane.simulation": "control_plane.dev.simulation",
@@ -274,7 +274,7 @@ MODULES = {
     "kubeforge.rollout.nodes": ".draining",
     "kubeforge.rollout.updates": ".os_updates",
     "kubeforge.rollout.verdict": ".health_gate",
-    "kubeforge.rotation": "kubeforge.operations.rotation",
+    "kubeforge.rotation": "kubeforge.operations.credential_renewal",
     "kubeforge.run_logs": "kubeforge.state.run_logs",
     "kubeforge.sealing": "kubeforge.state.encryption",
     "kubeforge.services": "kubeforge.operations.machine_status",
@@ -435,9 +435,7 @@ NAMES = {
     "control_plane.controller_manager.controllers": {"is_possible": "why_not_startable"},
     "control_plane.controller_manager.node.lifecycle": {
         "endures_since": "control_plane.controller_manager.node.taint_eviction.toleration_start",
-        "TaintEvictionController": (
-            "control_plane.controller_manager.node.taint_eviction.TaintEvictionController"
-        ),
+        "TaintEvictionController": "control_plane.controller_manager.node.taint_eviction.TaintEvictionController",
         "evict_after": "control_plane.controller_manager.node.taint_eviction.evict_after",
         "toleration_start": "control_plane.controller_manager.node.taint_eviction.toleration_start",
     },
@@ -767,6 +765,7 @@ NAMES = {
     },
     "kubeforge.operations.backup.locations": {"found": "local_copy"},
     "kubeforge.operations.backup.stage": {"holders": "datastore_machines"},
+    "kubeforge.operations.credential_renewal": {"forget_authority": "distrust_ca"},
     "kubeforge.operations.dashboard.cluster": {"kept": "updating"},
     "kubeforge.operations.images.nodes": {"Held": "NodeImage", "look": "read_contents"},
     "kubeforge.operations.images.push": {
@@ -784,7 +783,6 @@ NAMES = {
         "quorum_problem": "kubeforge.operations.membership.quorum_check.quorum_problem",
     },
     "kubeforge.operations.membership.stage": {"leave": "remove_machines"},
-    "kubeforge.operations.rotation": {"forget_authority": "distrust_ca"},
     "kubeforge.operations.upgrade.draining": {"reopen": "uncordon_drained"},
     "kubeforge.operations.users": {"make": "issue"},
     "kubeforge.operations.watch.backoff": {"Patience": "Backoff", "Told": "MessageDeduplicator"},

@@ -23,9 +23,9 @@ from control_plane.scheduler.custom_plugins import PluginError
 from control_plane.scheduler.default_spread import DefaultSpread
 from control_plane.scheduler.devices.allocator import TIMED_OUT, AllocationFailed
 from control_plane.scheduler.devices.claims import PLUGIN, DevicePlan, Devices
+from control_plane.scheduler.equivalence_cache import Placer
 from control_plane.scheduler.extenders import ExtenderError, ExtenderResult, Extenders, Victims
 from control_plane.scheduler.filters import FilterResult, View
-from control_plane.scheduler.node_selection import Placer
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable
 from control_plane.scheduler.nominations import Nominations, filter_nodes
 from control_plane.scheduler.plugin_view import PluginRunner

@@ -17,7 +17,7 @@ from control_plane.lib.tls import certificates
 from kubeforge import errors, progress
 from kubeforge.cli import common
 from kubeforge.inventory import members, model
-from kubeforge.operations import rotation, users
+from kubeforge.operations import credential_renewal, users
 from kubeforge.operations.backup import keyless_backups
 from kubeforge.operations.membership import removal_plan
 from kubeforge.stages import pipeline
@@ -199,21 +199,21 @@ def _renew_one(
     if isinstance(ring, rings.CaRotation):
         if ring.path == "ca":
             reached = provisioning.with_connections(inventory, state)
-            rotation.renew_kubelets(reached, state, ring.new(), common.now(), view.step)
-        forget = functools.partial(rotation.distrust_ca, path=ring.path, old=ring.old())
+            credential_renewal.renew_kubelets(reached, state, ring.new(), common.now(), view.step)
+        forget = functools.partial(credential_renewal.distrust_ca, path=ring.path, old=ring.old())
         asyncio.run(_with_api(inventory, state, forget))
         told = f"The CA {desired_certificates.AUTHORITIES[ring.path]} was rotated."
         return f"{told} Copies of the old admin.conf no longer work." if ring.path == "ca" else told
     if isinstance(ring, rings.ServiceAccountKeyRotation):
-        asyncio.run(_with_api(inventory, state, rotation.renew_token_secrets))
+        asyncio.run(_with_api(inventory, state, credential_renewal.renew_token_secrets))
         reached = provisioning.with_connections(inventory, state)
-        rotation.renew_pods_tokens(reached, state, ring.old(), view.step)
+        credential_renewal.renew_pods_tokens(reached, state, ring.old(), view.step)
         people = asyncio.run(_with_api(inventory, state, _revoke_credentials))
         told = "Tokens are signed with a new key."
         if people:
             told += f" These users' kubeconfigs were revoked and must be reissued: {', '.join(people)}."
         return told
-    count = asyncio.run(_with_api(inventory, state, rotation.rewrite_secrets))
+    count = asyncio.run(_with_api(inventory, state, credential_renewal.rewrite_secrets))
     return (
         f"{count} Secrets were re-encrypted with a new key. Make a new backup, because older ones "
         "that were made without a passphrase lack their key."

@@ -23,7 +23,7 @@ from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.bundle import wheels
 from kubeforge.stages.converge import variables
 from kubeforge.stages.pki import stage as pki
-from kubeforge.stages.preflight import facts
+from kubeforge.stages.preflight import supported_systems
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.provision.local import apt_sources
@@ -54,7 +54,7 @@ def create(inventory: model.Inventory, folder: state.ClusterState, target: Path)
     state.write_atomic(target.parent.parent / "admin.pem", admin.certificate + admin.key)
     release = apt_sources.RELEASES[inventory.settings.local.release]
     python = wheels.Target(
-        python=facts.PYTHONS[release.distribution.id, release.version], arch=wheels.own_arch()
+        python=supported_systems.PYTHONS[release.distribution.id, release.version], arch=wheels.own_arch()
     )
     bundles = bundle.run([python], inventory.settings.images, folder, lambda step: say("", step))
     data = variables.build(inventory, folder, {m.name: bundles[python] for m in inventory.cluster})

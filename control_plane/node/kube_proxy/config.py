@@ -337,7 +337,7 @@ def _given(values: Values, flag: str) -> Any:
 
 
 def _conntrack(values: Values) -> ConntrackConfiguration:
-    """Reads the conntrack flags. ``conntrack.wanted`` supplies the defaults."""
+    """Reads the conntrack flags. ``conntrack_settings.desired_sysctls`` supplies the defaults."""
     return ConntrackConfiguration(
         max_per_core=_given(values, "conntrack-max-per-core"),
         min=_given(values, "conntrack-min"),

@@ -8,7 +8,7 @@ import msgspec
 
 from kubeforge.config import kubelets, network_plugins
 from kubeforge.inventory import model
-from kubeforge.stages.preflight import facts, immutable_settings, ownership, port_conflicts
+from kubeforge.stages.preflight import facts, immutable_settings, ownership, port_conflicts, supported_systems
 from kubeforge.stages.software import installed
 from kubeforge.state import identity
 
@@ -69,7 +69,7 @@ def _machine(inventory: model.Inventory, machine: model.Machine, fact: facts.Fac
     if not fact.python:
         yield (
             f"{fact.os or 'an unknown system'} {fact.os_version} is not supported; "
-            f"use {', '.join(f'{name} {version}' for name, version in facts.PYTHONS)}"
+            f"use {', '.join(f'{name} {version}' for name, version in supported_systems.PYTHONS)}"
         )
     if fact.arch not in ARCHITECTURES:
         yield f"CPU {fact.arch} is not supported; use {' or '.join(ARCHITECTURES)}"

@@ -4,17 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
+from kubeforge.stages.preflight.supported_systems import PYTHONS
 from kubeforge.stages.software import end_of_life, installed
 from kubeforge.state import identity
-
-PYTHONS = {
-    ("debian", "12"): "3.11",
-    ("debian", "13"): "3.13",
-    ("ubuntu", "22.04"): "3.11",
-    ("ubuntu", "24.04"): "3.12",
-}
-"""Supported systems and the Python each runs the services with (installed by the role where it is not the
-default)."""
 
 SCRIPT = r"""
 export LC_ALL=C PATH="$PATH:/usr/sbin:/sbin"

@@ -9,14 +9,14 @@ import pytest
 
 from kubeforge import errors, resources
 from kubeforge.stages.bundle import wheel, wheels
-from kubeforge.stages.preflight import checks, facts
+from kubeforge.stages.preflight import checks, supported_systems
 
 LOCK = resources.path("requirements/node.txt")
 EXTRAS = ("tracing", "node-aws", "node-azure", "node-gcp")
 
 
 @pytest.mark.parametrize("arch", checks.ARCHITECTURES)
-@pytest.mark.parametrize("python", sorted(set(facts.PYTHONS.values())))
+@pytest.mark.parametrize("python", sorted(set(supported_systems.PYTHONS.values())))
 def test_every_requirement_has_a_wheel(python: str, arch: str) -> None:
     wanted = wheel.inspect(EXTRAS).requirements
     locked = wheels.resolve(wanted, wheels.Target(python, arch), LOCK)

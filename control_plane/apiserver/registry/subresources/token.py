@@ -20,7 +20,7 @@ TOKEN_REQUEST = GroupVersionKind("authentication.k8s.io", "v1", "TokenRequest")
 
 
 class TokenIssuer(Protocol):
-    """Implemented by ``authentication.issuer.TokenIssuer``."""
+    """Implemented by ``service_account_issuer.TokenIssuer``."""
 
     async def request(self, namespace: str, name: str, token_request: Object) -> tuple[Object, list[str]]:
         """The request with its status filled in, and warnings for the client."""

@@ -20,7 +20,7 @@ from control_plane.client.rest import Client
 from control_plane.lib.datastore_files import archive, entries
 from control_plane.lib.datastore_files.keys import Keys
 from control_plane.services.backup import source
-from kubeforge.operations import rotation
+from kubeforge.operations import credential_renewal
 from tests import dataset
 from tests.component.apiserver.running_server import Launcher, RunningServer
 from tests.component.apiserver.storage.test_encryption_at_rest import etcd_flags, keys, write_config
@@ -52,7 +52,7 @@ def digest(secret: dataset.Object) -> tuple[str, str]:
 
 async def rewrite_secrets(server: RunningServer) -> int:
     async with Client(load_kubeconfig(str(server.kubeconfig()))) as api:
-        return await rotation.rewrite_secrets(api)
+        return await credential_renewal.rewrite_secrets(api)
 
 
 def test_the_data_survives_a_restart_a_key_rotation_and_a_backup(

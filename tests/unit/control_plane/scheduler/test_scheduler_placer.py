@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from control_plane.scheduler.config import profile_settings
 from control_plane.scheduler.config_schema import PluginConfig, Profile
+from control_plane.scheduler.equivalence_cache import Placer
 from control_plane.scheduler.filters import View, run_filters
-from control_plane.scheduler.node_selection import Placer
 from control_plane.scheduler.node_table import NodeTable
 from control_plane.scheduler.plugins import ProfileSettings
 from control_plane.scheduler.pod_info import PodInfo, parse, slim_pod

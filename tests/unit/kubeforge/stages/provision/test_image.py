@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from kubeforge.config import local_machines
-from kubeforge.stages.preflight import facts
+from kubeforge.stages.preflight import supported_systems
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.local import apt_sources, image
 
@@ -57,4 +57,4 @@ def test_every_release_that_may_be_named_is_known_and_supported() -> None:
     named = typing.get_args(typing.get_type_hints(local_machines.LocalSettings)["release"])
     assert set(named) == set(apt_sources.RELEASES)
     for release in apt_sources.RELEASES.values():
-        assert (release.distribution.id, release.version) in facts.PYTHONS
+        assert (release.distribution.id, release.version) in supported_systems.PYTHONS

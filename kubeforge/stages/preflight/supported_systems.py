@@ -1,0 +1,12 @@
+"""The operating system releases that cluster machines may run."""
+
+from __future__ import annotations
+
+PYTHONS = {
+    ("debian", "12"): "3.11",
+    ("debian", "13"): "3.13",
+    ("ubuntu", "22.04"): "3.11",
+    ("ubuntu", "24.04"): "3.12",
+}
+"""Supported systems and the Python each runs the services with (installed by the role where it is not the
+default)."""
