@@ -22,10 +22,8 @@ from control_plane.controller_manager.access.pod_certificates import (
     PodCertificateRequestCleaner,
     ServingBundlePublisher,
 )
-from control_plane.controller_manager.access.service_accounts import (
-    RootCaPublisher,
-    ServiceAccountsController,
-)
+from control_plane.controller_manager.access.root_ca_publisher import RootCaPublisher
+from control_plane.controller_manager.access.service_accounts import ServiceAccountsController
 from control_plane.controller_manager.access.tokens import TokensController
 from control_plane.controller_manager.autoscaling.controller import HorizontalPodAutoscalerController
 from control_plane.controller_manager.context import ControllerContext, Factory, Options

@@ -15,7 +15,7 @@ from control_plane.lib.s3 import bucket
 from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.inventory import model
-from kubeforge.operations.backup import check, contents, keyless_backups, locations, record
+from kubeforge.operations.backup import check, keyless_backups, locations, record, restore_preparation
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.state import encryption
 from kubeforge.state import local as states
@@ -47,7 +47,7 @@ def _verify(name: str, inventory: common.InventoryOption) -> None:
     """
     if not name:
         raise errors.ConfigError(["--verify needs a FILE"])
-    with local_backup(name, inventory) as file, contents.opened(file, name) as opened:
+    with local_backup(name, inventory) as file, restore_preparation.opened(file, name) as opened:
         for line in check.describe(opened):
             common.console.print(f"{line}.", markup=False, soft_wrap=True)
 

@@ -15,7 +15,7 @@ from control_plane.client import rest
 from control_plane.lib.datastore_files import keys as at_rest
 from kubeforge import errors
 from kubeforge.cli import backup, common
-from kubeforge.operations.backup import contents
+from kubeforge.operations.backup import restore_preparation
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.verify import stage as verify
@@ -75,14 +75,14 @@ def restore(
     common.require_converged(loaded, state)
     given = _read_keys(keys)
     name = loaded.settings.name
-    with backup.local_backup(file, inventory) as here, contents.opened(here, file) as saved:
+    with backup.local_backup(file, inventory) as here, restore_preparation.opened(here, file) as saved:
         if not yes and not typer.confirm(f"Replace all objects of cluster {name} with those in {file}?"):
             common.declined("nothing was replaced")
         with common.working(loaded, state, "restore"):
             view = common.reporter()
             try:
                 view.stage_started("restore")
-                adoption = contents.adapt(
+                adoption = restore_preparation.adapt(
                     saved,
                     loaded,
                     state,

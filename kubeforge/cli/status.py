@@ -13,7 +13,7 @@ from kubeforge.inventory import model
 from kubeforge.operations import cluster_status
 from kubeforge.operations import machine_status as services
 from kubeforge.stages.addons import report
-from kubeforge.stages.pki import expiry
+from kubeforge.stages.pki import expiry_report
 from kubeforge.stages.verify import stage as verify
 
 PROBLEMS = 8
@@ -95,7 +95,7 @@ def _addons(rows: tuple[report.Row, ...]) -> table.Table:
 def _expiry_table(found: dict[str, services.MachineStatus], api: cluster_status.FromApi) -> table.Table:
     """Build the expiry table. It shows only the earliest of each kind, as there may be hundreds."""
     every = sorted(ending for one in found.values() for ending in one.endings)
-    people = sorted(expiry.Expiry(one.expires, f"of {one.user}") for one in api.credentials)
+    people = sorted(expiry_report.Expiry(one.expires, f"of {one.user}") for one in api.credentials)
     kinds = {
         "certificates": [one for one in every if not one.authority and not one.renewed],
         "kubelet certificates": [one for one in every if one.renewed],

@@ -11,7 +11,7 @@ from kubeforge.config import bgp, network_plugins, node_storage
 from kubeforge.inventory import model
 from kubeforge.operations.backup import quorum
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.pki import expiry
+from kubeforge.stages.pki import expiry_report
 from kubeforge.stages.preflight import checks
 from kubeforge.stages.software import end_of_life, installed
 from kubeforge.state import identity
@@ -41,7 +41,7 @@ class MachineStatus(msgspec.Struct, frozen=True):
     down: tuple[str, ...] = ()
     count: int = 0
     release: str = ""
-    endings: tuple[expiry.Expiry, ...] = ()
+    endings: tuple[expiry_report.Expiry, ...] = ()
     etcd: quorum.Report | None = None
     versions: dict[str, str] = {}
     upstream: dict[str, str] = {}
@@ -66,7 +66,7 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         units += ["metrics-server"] if inventory.settings.metrics_server else []
         units += ["cloud-controller-manager"] if inventory.cloud_provider else []
     script = f"{shlex.join(['systemctl', 'is-active', *units])}\n{_RELEASE}\n{_SESSIONS}"
-    script += f"{end_of_life.SCRIPT}{installed.SCRIPT}{expiry.SCRIPT}"
+    script += f"{end_of_life.SCRIPT}{installed.SCRIPT}{expiry_report.SCRIPT}"
     is_member = machine in inventory.etcd
     if is_member:
         script += f"\n{quorum.SCRIPT}"
@@ -81,7 +81,7 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         down=(*down, *(f"BGP to {peer}" for peer in sessions_down(lines))),
         count=len(units) - len(down),
         release=identity.release(told),
-        endings=tuple(expiry.read(machine.name, lines)),
+        endings=tuple(expiry_report.read(machine.name, lines)),
         etcd=quorum.parse(lines) if is_member else None,
         versions=end_of_life.parse(lines),
         upstream=installed.upstream_versions(installed.parse(lines)),

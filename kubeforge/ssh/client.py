@@ -20,7 +20,7 @@ from paramiko import ssh_exception
 from kubeforge.config import families
 from kubeforge.inventory import connection, model
 from kubeforge.ssh import framing
-from kubeforge.ssh import keys as private_keys
+from kubeforge.ssh import private_key_checks as private_keys
 
 # paramiko's threads log tracebacks for errors that we report ourselves.
 logging.getLogger("paramiko").addHandler(logging.NullHandler())

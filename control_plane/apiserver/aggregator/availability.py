@@ -21,7 +21,7 @@ from control_plane.apiserver.aggregator.metrics import METRICS
 from control_plane.apiserver.aggregator.services import Remote
 from control_plane.apiserver.bootstrap import writer
 from control_plane.apiserver.storage.interface import BackendUnavailable, Event, Store
-from control_plane.apiserver.webhook import failure, resolver
+from control_plane.apiserver.webhook import error_messages, resolver
 from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
@@ -261,7 +261,7 @@ class Availability:
         except transport.Unreachable as error:
             return f'failing or missing response from {url}: Get "{url}": {error}'
         except (OSError, TimeoutError) as error:
-            return f'failing or missing response from {url}: Get "{url}": {failure.reason(error)}'
+            return f'failing or missing response from {url}: Get "{url}": {error_messages.reason(error)}'
         if not 200 <= answer.status < 300:
             bad = f"bad status from {url}: {answer.status}"
             return f"failing or missing response from {url}: {bad}"

@@ -19,7 +19,7 @@ from control_plane.api.errors import StatusError
 from control_plane.apiserver.aggregator.services import Remote
 from control_plane.apiserver.endpoints.connect import upstream
 from control_plane.apiserver.request import MASTERS_GROUP, UserInfo
-from control_plane.apiserver.webhook import credentials, failure
+from control_plane.apiserver.webhook import credentials, error_messages
 from control_plane.apiserver.webhook.resolver import ServiceResolver
 from control_plane.lib import sockets
 
@@ -186,7 +186,7 @@ class Transport:
             except BaseException as error:
                 kept.close()
                 if isinstance(error, TimeoutError):
-                    raise Unreachable(failure.reason(error)) from error
+                    raise Unreachable(error_messages.reason(error)) from error
                 if isinstance(error, OSError):
                     # The idle connection was closed, so try another.
                     continue
@@ -196,7 +196,7 @@ class Transport:
             async with asyncio.timeout(CONNECT_TIMEOUT):
                 connection = await self._connect(host, port, context, remote.server_name)
         except (OSError, TimeoutError) as error:
-            raise Unreachable(failure.reason(error)) from error
+            raise Unreachable(error_messages.reason(error)) from error
         try:
             upstream.send_head(connection, host, port, method, target, listed)
         except BaseException:
@@ -211,7 +211,7 @@ class Transport:
                 Connection, host=host, port=port, ssl=context, server_hostname=server_name
             )
         except OSError as error:
-            raise failure.of_dial(host, port, error) from error
+            raise error_messages.of_dial(host, port, error) from error
 
     def _pop_idle(self, key: tuple[str, int, str, bytes, bool]) -> Connection | None:
         now = asyncio.get_running_loop().time()

@@ -23,7 +23,7 @@ from control_plane.apiserver import budget
 from control_plane.apiserver.apiextensions.compiled import Compiled
 from control_plane.apiserver.apiextensions.crd_info import CrdInfo
 from control_plane.apiserver.webhook import client
-from control_plane.apiserver.webhook.failure import CallFailed
+from control_plane.apiserver.webhook.error_messages import CallFailed
 
 TIMEOUT = 30.0
 _REVIEW_VERSIONS = ("v1", "v1beta1")

@@ -6,7 +6,7 @@ import asyncio
 import ssl
 from urllib.parse import urljoin, urlsplit
 
-from control_plane.apiserver.webhook import connection, failure
+from control_plane.apiserver.webhook import connection, error_messages
 
 TIMEOUT = 30.0
 _LIMIT = 8 << 20
@@ -40,9 +40,9 @@ class Fetcher:
                     if urlsplit(before).netloc != urlsplit(url).netloc:
                         token = ""
         except TimeoutError as error:
-            raise FetchError(f'Get "{url}": {failure.DEADLINE}') from error
+            raise FetchError(f'Get "{url}": {error_messages.DEADLINE}') from error
         except (OSError, ValueError) as error:
-            raise FetchError(f'Get "{url}": {failure.reason(error)}') from error
+            raise FetchError(f'Get "{url}": {error_messages.reason(error)}') from error
         if not 200 <= answer.status < 300:
             raise FetchError(f'Get "{url}": unexpected status {answer.status}')
         return answer

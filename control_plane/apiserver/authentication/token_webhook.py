@@ -12,7 +12,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver import request
 from control_plane.apiserver.authentication import audiences as audience_sets
 from control_plane.apiserver.authentication import interface
-from control_plane.apiserver.webhook.failure import CallFailed
+from control_plane.apiserver.webhook.error_messages import CallFailed
 
 
 class Poster(Protocol):

@@ -17,7 +17,7 @@ import msgspec
 from control_plane.api.meta import Object
 from control_plane.apiserver.authorization import conditions, interface, metrics, selector_requirements
 from control_plane.apiserver.request import UserInfo
-from control_plane.apiserver.webhook.failure import CallFailed
+from control_plane.apiserver.webhook.error_messages import CallFailed
 
 CACHE_SIZE = 8192
 #: Requests with longer attributes are not cached, so that clients cannot exhaust memory.

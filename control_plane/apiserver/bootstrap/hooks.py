@@ -23,6 +23,7 @@ from control_plane.apiserver.bootstrap import (
     kubernetes_service,
     legacy_tokens,
     namespaces,
+    priority_classes,
     rbac,
     writer,
 )
@@ -95,7 +96,7 @@ class PostStartHooks:
             *self._rbac_hooks(options, store, write),
             Hook(
                 "scheduling/bootstrap-system-priority-classes",
-                lambda: namespaces.create_priority_classes(write),
+                lambda: priority_classes.create_priority_classes(write),
             ),
             Hook(
                 "start-cluster-authentication-info-controller",

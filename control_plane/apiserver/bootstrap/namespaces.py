@@ -1,7 +1,6 @@
-"""Creates the system namespaces and the system PriorityClasses.
+"""Creates the system namespaces.
 
-Source: kubernetes/pkg/controlplane/controller/systemnamespaces,
-pkg/registry/scheduling/rest/storage_scheduling.go.
+Source: kubernetes pkg/controlplane/controller/systemnamespaces.
 """
 
 from __future__ import annotations
@@ -11,19 +10,6 @@ from typing import Final
 from control_plane.apiserver.bootstrap import writer
 
 NAMESPACES: Final = ("kube-system", "kube-public", "kube-node-lease", "default")
-PRIORITY_CLASSES: Final = (
-    (
-        "system-node-critical",
-        2_000_001_000,
-        "Used for system critical pods that must not be moved from their current node.",
-    ),
-    (
-        "system-cluster-critical",
-        2_000_000_000,
-        "Used for system critical pods that must run in the cluster, but can be moved to another node if "
-        "necessary.",
-    ),
-)
 
 
 async def create_namespaces(write: writer.Writer) -> None:
@@ -31,19 +17,4 @@ async def create_namespaces(write: writer.Writer) -> None:
         if await write.get(writer.NAMESPACES, "", name) is None:
             await write.create(
                 writer.NAMESPACES, {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}
-            )
-
-
-async def create_priority_classes(write: writer.Writer) -> None:
-    for name, value, description in PRIORITY_CLASSES:
-        if await write.get(writer.PRIORITY_CLASSES, "", name) is None:
-            await write.create(
-                writer.PRIORITY_CLASSES,
-                {
-                    "apiVersion": "scheduling.k8s.io/v1",
-                    "kind": "PriorityClass",
-                    "metadata": {"name": name},
-                    "value": value,
-                    "description": description,
-                },
             )

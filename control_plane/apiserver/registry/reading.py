@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from control_plane.api import errors, scheme
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import GroupVersionKind, Object
-from control_plane.apiserver.registry import body_decoding, selection
+from control_plane.apiserver.registry import body_decoding, continue_tokens, selection
 from control_plane.apiserver.registry.interface import ListOptions, ListResult, OpenWatch, Reply, WatchOptions
 from control_plane.apiserver.registry.strategy import Strategy
 from control_plane.apiserver.request import RequestContext
@@ -79,8 +79,8 @@ class ReadingRegistry(body_decoding.BuiltinCoding):
         if options.continue_token:
             if options.resource_version not in ("", "0"):
                 raise errors.bad_request("specifying resource version is not allowed when using continue")
-            start_key, revision = selection.decode_token(options.continue_token, key_prefix)
-            exact = revision != selection.INCONSISTENT
+            start_key, revision = continue_tokens.decode_token(options.continue_token, key_prefix)
+            exact = revision != continue_tokens.INCONSISTENT
             if not exact:
                 revision = 0
                 await self.store.fresh()
@@ -108,8 +108,10 @@ class ReadingRegistry(body_decoding.BuiltinCoding):
         except StatusError as error:
             if error.code != 410:
                 raise
-            raise selection.expired(start_key, key_prefix, bool(options.continue_token)) from error
-        token = selection.encode_token(page.next_key, key_prefix, page.revision) if page.next_key else ""
+            raise continue_tokens.expired(start_key, key_prefix, bool(options.continue_token)) from error
+        token = (
+            continue_tokens.encode_token(page.next_key, key_prefix, page.revision) if page.next_key else ""
+        )
         return ListResult(page, token)
 
     def _addressable(self, namespace: str) -> bool:

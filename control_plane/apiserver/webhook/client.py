@@ -18,8 +18,8 @@ from control_plane.api import limits
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.apiserver import version
-from control_plane.apiserver.webhook import connection, credentials, failure
-from control_plane.apiserver.webhook.failure import CallFailed
+from control_plane.apiserver.webhook import connection, credentials, error_messages
+from control_plane.apiserver.webhook.error_messages import CallFailed
 from control_plane.apiserver.webhook.resolver import ServiceResolver
 
 #: The response size limit. A patch can hold a 3 MiB object twice, in base64.
@@ -112,7 +112,9 @@ class WebhookClient:
             host, port = self._place()
         except StatusError as error:
             return CallFailed(f'Post "{url}": {error.message}')
-        return failure.of_url("Post", url, failure.of_dial(host, port, ConnectionRefusedError()))
+        return error_messages.of_url(
+            "Post", url, error_messages.of_dial(host, port, ConnectionRefusedError())
+        )
 
     async def call(
         self,
@@ -135,14 +137,16 @@ class WebhookClient:
             async with asyncio.timeout(seconds):
                 return await self._call(target, url, data, content_type)
         except TimeoutError as error:
-            raise failure.of_url("Post", url, error) from error
+            raise error_messages.of_url("Post", url, error) from error
 
     async def _call(self, target: str, url: str, data: bytes, content_type: str) -> bytes:
         for attempt in range(_MAX_RETRIES + 1):
             answer = await self._exchange(target, url, data, content_type)
             if 200 <= answer.status < 300:
                 return answer.body
-            failed = failure.of_response(answer.status, answer.body, answer.headers.get("retry-after", ""))
+            failed = error_messages.of_response(
+                answer.status, answer.body, answer.headers.get("retry-after", "")
+            )
             again = failed.retry_after is not None and (answer.status == 429 or answer.status >= 500)
             if not again or attempt == _MAX_RETRIES:
                 raise failed
@@ -172,7 +176,7 @@ class WebhookClient:
         except TimeoutError:
             raise
         except (OSError, ValueError) as error:
-            raise failure.of_url("Post", url, error) from error
+            raise error_messages.of_url("Post", url, error) from error
 
     def _place(self) -> tuple[str, int]:
         """Returns the host and port to connect to.

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from control_plane.apiserver.webhook import failure
+from control_plane.apiserver.webhook import error_messages
 from control_plane.lib import sockets
 from control_plane.lib.http import protocol
 
@@ -120,7 +120,7 @@ class Pool:
                 server_hostname=self._server_name if self._context is not None else None,
             )
         except OSError as error:
-            raise failure.of_dial(host, port, error) from error
+            raise error_messages.of_dial(host, port, error) from error
 
     def close(self) -> None:
         while self._idle:

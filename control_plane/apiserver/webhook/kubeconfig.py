@@ -12,7 +12,7 @@ from collections.abc import Callable
 import msgspec
 
 from control_plane.apiserver.webhook import client, credentials
-from control_plane.apiserver.webhook.failure import CallFailed
+from control_plane.apiserver.webhook.error_messages import CallFailed
 
 
 class Backoff(msgspec.Struct, frozen=True):

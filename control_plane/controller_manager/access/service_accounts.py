@@ -1,32 +1,16 @@
-"""Gives every namespace a ``default`` ServiceAccount and a ConfigMap with the cluster's CA.
+"""Gives every namespace a ``default`` ServiceAccount.
 
-Source: k8s.io/kubernetes/pkg/controller/serviceaccount/serviceaccounts_controller.go,
-pkg/controller/certificates/rootcacertpublisher.
+Source: kubernetes pkg/controller/serviceaccount/serviceaccounts_controller.go.
 """
 
 from __future__ import annotations
 
-import contextlib
-
-from control_plane.api.errors import StatusError, is_already_exists, is_not_found
+from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object, is_deleting, name_of, namespace_of
-from control_plane.api.resources import CONFIG_MAPS, NAMESPACES, SERVICE_ACCOUNTS
+from control_plane.api.resources import NAMESPACES, SERVICE_ACCOUNTS
 from control_plane.client.controller import Controller
-from control_plane.component_base.flags import read_file
+from control_plane.controller_manager.access.root_ca_publisher import is_creation_unnecessary
 from control_plane.controller_manager.context import ControllerContext
-from control_plane.controller_manager.pods import is_namespace_terminating
-
-ROOT_CA = "kube-root-ca.crt"
-_DESCRIPTION = (
-    "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints "
-    "such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across "
-    "distributions of Kubernetes clusters."
-)
-
-
-def _gone(error: StatusError) -> bool:
-    """Returns whether the object already exists, or its namespace is terminating or gone."""
-    return is_not_found(error) or is_already_exists(error) or is_namespace_terminating(error)
 
 
 class ServiceAccountsController:
@@ -62,56 +46,6 @@ class ServiceAccountsController:
         try:
             await self._client.create(SERVICE_ACCOUNTS, body)
         except StatusError as error:
-            if not _gone(error):
+            if not is_creation_unnecessary(error):
                 raise
-        return None
-
-
-class RootCaPublisher:
-    """Publishes the API server's CA as a ConfigMap in every namespace. Keys are namespace names."""
-
-    def __init__(self, context: ControllerContext) -> None:
-        self._client = context.client
-        self._ca = read_file(context.options.root_ca_file, "root-ca-file").decode()
-        self._controller: Controller[str] = Controller(
-            "root-ca-certificate-publisher-controller", self.reconcile, workers=3, clock=context.clock
-        )
-        self._namespaces = context.informers.informer(NAMESPACES)
-        self._maps = context.informers.informer(CONFIG_MAPS, field_selector=f"metadata.name={ROOT_CA}")
-        self._namespaces.add_handler(
-            on_add=lambda obj: self._controller.enqueue(name_of(obj)),
-            on_update=lambda _, new: self._controller.enqueue(name_of(new)),
-        )
-        self._maps.add_handler(
-            on_update=lambda _, new: self._controller.enqueue(namespace_of(new)),
-            on_delete=lambda obj: self._controller.enqueue(namespace_of(obj)),
-        )
-
-    async def run(self) -> None:
-        await self._namespaces.wait_for_sync()
-        await self._maps.wait_for_sync()
-        await self._controller.run()
-
-    async def reconcile(self, namespace: str) -> float | None:
-        found = self._namespaces.lister.get(namespace)
-        if found is None or is_deleting(found):
-            return None
-        current = self._maps.lister.get(ROOT_CA, namespace)
-        annotations = {"kubernetes.io/description": _DESCRIPTION}
-        data = {"ca.crt": self._ca}
-        if current is None:
-            body: Object = {
-                "apiVersion": "v1",
-                "kind": "ConfigMap",
-                "metadata": {"name": ROOT_CA, "namespace": namespace, "annotations": annotations},
-                "data": data,
-            }
-            try:
-                await self._client.create(CONFIG_MAPS, body)
-            except StatusError as error:
-                if not _gone(error):
-                    raise
-        elif current.get("data") != data:
-            with contextlib.suppress(StatusError):
-                await self._client.update(CONFIG_MAPS, {**current, "data": data})
         return None

@@ -23,7 +23,7 @@ from control_plane.api.resources import CONTROLLER_REVISIONS
 from control_plane.client.informer import Informer
 from control_plane.client.rest import Client
 from control_plane.controller_manager.ownership import Ownership
-from control_plane.controller_manager.workload.rolling_update import template_hash
+from control_plane.controller_manager.workload.pod_template_hash import template_hash
 
 HASH_LABEL = "controller-revision-hash"
 _TEMPLATE = "io.k8s.api.core.v1.PodTemplateSpec"

@@ -42,6 +42,7 @@ from control_plane.controller_manager.pods import (
 )
 from control_plane.controller_manager.workload import deployment_rollout as rollouts
 from control_plane.controller_manager.workload import deployment_status as statuses
+from control_plane.controller_manager.workload import pod_template_hash
 from control_plane.controller_manager.workload import rolling_update as rolling
 from control_plane.controller_manager.workload.deployment_rollout import KIND, Rollout
 
@@ -215,7 +216,7 @@ class DeploymentController:
         if (
             reference is not None
             and reference.get("uid") == uid_of(deployment)
-            and rolling.same_template(there["spec"]["template"], deployment["spec"]["template"])
+            and pod_template_hash.same_template(there["spec"]["template"], deployment["spec"]["template"])
         ):
             return there
         status = {**(deployment.get("status") or {})}

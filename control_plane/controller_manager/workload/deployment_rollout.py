@@ -16,6 +16,7 @@ from control_plane.api.meta import (
     new_controller_reference,
     uid_of,
 )
+from control_plane.controller_manager.workload import pod_template_hash
 from control_plane.controller_manager.workload import rolling_update as rolling
 
 KIND = GroupVersionKind("apps", "v1", "Deployment")
@@ -80,11 +81,11 @@ def new_set(rollout: Rollout, revision: int) -> Object:
     deployment = rollout.deployment
     spec = deployment["spec"]
     template = spec["template"]
-    digest = rolling.template_hash(template, (deployment.get("status") or {}).get("collisionCount"))
+    digest = pod_template_hash.template_hash(template, (deployment.get("status") or {}).get("collisionCount"))
     template_meta = template.get("metadata") or {}
-    labels = {**(template_meta.get("labels") or {}), rolling.HASH_LABEL: digest}
+    labels = {**(template_meta.get("labels") or {}), pod_template_hash.HASH_LABEL: digest}
     selector = dict(spec["selector"])
-    selector["matchLabels"] = {**(selector.get("matchLabels") or {}), rolling.HASH_LABEL: digest}
+    selector["matchLabels"] = {**(selector.get("matchLabels") or {}), pod_template_hash.HASH_LABEL: digest}
     made: Object = {
         "apiVersion": "apps/v1",
         "kind": "ReplicaSet",

@@ -1,19 +1,16 @@
-"""Pure arithmetic of rolling updates: revisions, template hashes, surge, proportions.
+"""Pure arithmetic of rolling updates: revisions, surge and proportions.
 
 Source: k8s.io/kubernetes/pkg/controller/deployment/util.
 """
 
 from __future__ import annotations
 
-import hashlib
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-import msgspec
-
-from control_plane.api import v1
-from control_plane.api.meta import Object, annotations_of, labels_of, metadata, name_of, uid_of
+from control_plane.api.meta import Object, annotations_of, metadata, name_of, uid_of
+from control_plane.controller_manager.workload.pod_template_hash import same_template
 
 REVISION = "deployment.kubernetes.io/revision"
 REVISION_HISTORY = "deployment.kubernetes.io/revision-history"
@@ -21,40 +18,9 @@ DESIRED_REPLICAS = "deployment.kubernetes.io/desired-replicas"
 MAX_REPLICAS = "deployment.kubernetes.io/max-replicas"
 DEPRECATED_ROLLBACK = "deprecated.deployment.rollback.to"
 LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
-HASH_LABEL = "pod-template-hash"
 NOT_COPIED = frozenset(
     {LAST_APPLIED, REVISION, REVISION_HISTORY, DESIRED_REPLICAS, MAX_REPLICAS, DEPRECATED_ROLLBACK}
 )
-
-_SAFE = "bcdfghjklmnpqrstvwxz2456789"
-
-
-def template_hash(template: v1.PodTemplateSpec, collisions: int | None = None) -> str:
-    """Returns a short, stable hash of a pod template in upstream's alphabet.
-
-    The API does not specify the algorithm. Existing ReplicaSets are matched by template, never by name.
-    """
-    data = msgspec.json.encode(template, order="sorted")
-    if collisions is not None:
-        data += b"/%d" % collisions
-    number = int.from_bytes(hashlib.sha256(data).digest()[:4], "big")
-    return "".join(_SAFE[ord(char) % len(_SAFE)] for char in str(number))
-
-
-def same_template(first: v1.PodTemplateSpec, second: v1.PodTemplateSpec) -> bool:
-    """Compares two templates, ignoring the hash label that the controller adds."""
-    return _without_hash(first) == _without_hash(second)
-
-
-def _without_hash(template: v1.PodTemplateSpec) -> Object:
-    meta = {key: value for key, value in (template.get("metadata") or {}).items() if value}
-    meta.pop("creationTimestamp", None)
-    labels = {key: value for key, value in labels_of(template).items() if key != HASH_LABEL}
-    if labels:
-        meta["labels"] = labels
-    else:
-        meta.pop("labels", None)
-    return {"metadata": meta, "spec": template.get("spec")}
 
 
 def revision_of(obj: Mapping[str, Any]) -> int:

@@ -37,10 +37,10 @@ from control_plane.node.kube_proxy import interfaces, limits, metrics, service_c
 from control_plane.node.kube_proxy.address_conflicts import FrontendOwners
 from control_plane.node.kube_proxy.config import IPTABLES, IPVS, NFTABLES, Settings
 from control_plane.node.kube_proxy.endpoint_selection import choose
-from control_plane.node.kube_proxy.iptables.rules import IptablesRules
-from control_plane.node.kube_proxy.ipvs.rules import IpvsRules
+from control_plane.node.kube_proxy.iptables.writer import IptablesRules
+from control_plane.node.kube_proxy.ipvs.writer import IpvsRules
 from control_plane.node.kube_proxy.mode import Entry, Node, Rules
-from control_plane.node.kube_proxy.nftables.rules import NftablesRules
+from control_plane.node.kube_proxy.nftables.writer import NftablesRules
 from control_plane.node.kube_proxy.services import (
     PROXY_NAME,
     SERVICE_NAME,

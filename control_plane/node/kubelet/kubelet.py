@@ -17,7 +17,7 @@ import os
 from control_plane.client import rest
 from control_plane.component_base import app, tasks
 from control_plane.lib.clock import RealClock
-from control_plane.node.kubelet import machine, metrics, startup, tracing
+from control_plane.node.kubelet import host_checks, machine, metrics, node_ip, startup, tracing
 from control_plane.node.kubelet.assembly import loops, parts
 from control_plane.node.kubelet.assembly.base import Host
 from control_plane.node.kubelet.cri.client import RuntimeClient
@@ -36,7 +36,7 @@ class _Stopped(Exception):
 async def serve(options: Options, stop: asyncio.Event) -> None:
     """Runs until ``stop`` is set. Raises: UsageError."""
     config, clock = options.config, RealClock()
-    startup.check_host(config)
+    host_checks.check_host(config)
     os.makedirs(options.root_dir, mode=0o750, exist_ok=True)
     mounts.make_shared(options.root_dir)
     spans = tracing.build(config.tracing, options.node_name)
@@ -46,7 +46,7 @@ async def serve(options: Options, stop: asyncio.Event) -> None:
         timeout=config.runtime_request_timeout,
         spans=spans,
     )
-    addresses = startup.node_addresses(options)
+    addresses = node_ip.node_addresses(options)
     try:
         # On a slow machine the controller manager, which signs the certificate, may start much later.
         async with app.start_extended(clock):

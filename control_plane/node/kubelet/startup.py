@@ -1,4 +1,4 @@
-"""Checks the host, and waits for the container runtime and the client certificate.
+"""Waits for the container runtime and the client certificate.
 
 The waits have no timeout, and return early when the kubelet is stopped.
 
@@ -19,25 +19,13 @@ import msgspec
 from control_plane.client import config as client_config
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import Clock
-from control_plane.node.kubelet import config as kubelet_config
-from control_plane.node.kubelet import machine
 from control_plane.node.kubelet.certificates import manager as certificates
 from control_plane.node.kubelet.cri import client as cri_client
 from control_plane.node.kubelet.options import Options
-from control_plane.node.kubelet.runtime import cgroups
 
 log = logging.getLogger(__name__)
 
 _RUNTIME_RETRY_SECONDS: Final = 1.0
-#: Source: kubernetes pkg/kubelet/cm/container_manager_linux.go (setupKernelTunables).
-_KERNEL: Final = {
-    "vm/overcommit_memory": 1,
-    "vm/panic_on_oom": 0,
-    "kernel/panic": 10,
-    "kernel/panic_on_oops": 1,
-    "kernel/keys/root_maxkeys": 1_000_000,
-    "kernel/keys/root_maxbytes": 25_000_000,
-}
 _T = TypeVar("_T")
 
 
@@ -46,53 +34,6 @@ class RuntimeIdentity(msgspec.Struct, frozen=True):
 
     name: str
     version: str
-
-
-def node_addresses(options: Options) -> tuple[str, ...]:
-    """Returns the --node-ip addresses, or else a detected address.
-
-    Raises: UsageError.
-    """
-    if options.node_ips:
-        return options.node_ips
-    found = machine.address_of_name(options.node_name) or machine.default_address()
-    if not found:
-        raise UsageError("cannot find this node's address; set it with --node-ip")
-    return (found,)
-
-
-def check_host(config: kubelet_config.KubeletConfiguration) -> None:
-    """Checks that the host meets the configuration's requirements.
-
-    Raises: UsageError.
-    """
-    if config.fail_swap_on and machine.discover().swap > 0:
-        raise UsageError(
-            "running with swap on is not supported, please disable swap or set failSwapOn to false"
-        )
-    if config.memory_swap.swap_behavior == "LimitedSwap" and not cgroups.is_v2():
-        log.warning("memorySwap: containers get no swap, as this host has cgroup v1")
-    if config.protect_kernel_defaults:
-        _check_kernel()
-    if config.fail_cgroup_v1 and not cgroups.is_v2():
-        raise UsageError("kubelet is configured to not run on a host using cgroup v1 (failCgroupV1)")
-
-
-def _check_kernel(folder: str = "/proc/sys") -> None:
-    """Checks the sysctls that protectKernelDefaults requires.
-
-    Raises: UsageError.
-    """
-    wrong = []
-    for name, wanted in _KERNEL.items():
-        with open(os.path.join(folder, name), encoding="ascii") as stream:
-            found = int(stream.read())
-        if found != wanted:
-            wrong.append(f"{name.replace('/', '.')}={wanted} (it is {found})")
-    if wrong:
-        raise UsageError(
-            f"protectKernelDefaults: set these with sysctl, or disable the option: {', '.join(wrong)}"
-        )
 
 
 async def runtime_identity(

@@ -26,7 +26,7 @@ import dns.rcode
 from control_plane.api import name_servers
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import Clock
-from control_plane.services.cluster_dns import limits, upstream
+from control_plane.services.cluster_dns import limits, query_transport
 from control_plane.services.cluster_dns.overrides import Overrides
 
 log = logging.getLogger(__name__)
@@ -37,7 +37,7 @@ _DENIAL_TTL = 5
 _FAILURE_TTL = 5
 #: Seconds for which a server that did not answer is asked last.
 _DOWN = 10
-_FAILURE = upstream.Reply(dns.rcode.SERVFAIL)
+_FAILURE = query_transport.Reply(dns.rcode.SERVFAIL)
 
 
 def read_resolv_conf(path: str, own_addresses: frozenset[str]) -> tuple[str, ...]:
@@ -113,9 +113,9 @@ class Forwarder:
         self._port = port
         self._timeout = timeout
         self._down: dict[str, float] = {}
-        self._sockets: upstream.IdleSockets = {}
+        self._sockets: query_transport.IdleSockets = {}
         self._cache_bytes = 0
-        self._cache: OrderedDict[bytes, tuple[float, upstream.Reply]] = OrderedDict()
+        self._cache: OrderedDict[bytes, tuple[float, query_transport.Reply]] = OrderedDict()
 
     def servers(self, question: bytes = b"") -> list[str]:
         """The servers of the question's stub domain, or else the upstream servers, in the order to try."""
@@ -132,7 +132,7 @@ class Forwarder:
 
     def expiry(self, query: dns.message.Message) -> float:
         """When the cached answer to this query expires. Without one, that time has passed."""
-        return self._cache.get(upstream.normalized(_question(query)), (-math.inf, None))[0]
+        return self._cache.get(query_transport.normalized(_question(query)), (-math.inf, None))[0]
 
     async def forward(self, query: dns.message.Message) -> dns.message.Message | None:
         """Returns the decoded response to any query, or None if no server sent a valid one."""
@@ -152,9 +152,9 @@ class Forwarder:
         response.answer, response.authority = decoded.answer, decoded.authority
         return response
 
-    async def resolve(self, question: bytes) -> tuple[float, upstream.Reply]:
+    async def resolve(self, question: bytes) -> tuple[float, query_transport.Reply]:
         """Returns the expiry time and the reply for an encoded question. Without a reply, it is SERVFAIL."""
-        key = upstream.normalized(question)
+        key = query_transport.normalized(question)
         cached = self._cache.get(key)
         if cached is not None and cached[0] > self._clock.monotonic():
             return cached
@@ -171,7 +171,7 @@ class Forwarder:
             self._cache_bytes -= len(key) + oldest.size
         return entry
 
-    async def _query_upstreams(self, question: bytes) -> upstream.Reply:
+    async def _query_upstreams(self, question: bytes) -> query_transport.Reply:
         for server in self.servers(question):
             try:
                 reply = await self._exchange(question, server)
@@ -183,8 +183,10 @@ class Forwarder:
             return reply
         return _FAILURE
 
-    async def _exchange(self, question: bytes, server: str) -> upstream.Reply:
-        return await upstream.ask(question, _endpoint(server, self._port), self._timeout, self._sockets)
+    async def _exchange(self, question: bytes, server: str) -> query_transport.Reply:
+        return await query_transport.ask(
+            question, _endpoint(server, self._port), self._timeout, self._sockets
+        )
 
 
 @functools.cache

@@ -14,7 +14,7 @@ import dns.rcode
 from dns.rdatatype import AAAA, PTR, A
 
 from control_plane.api import name_servers
-from control_plane.services.cluster_dns.upstream import Reply
+from control_plane.services.cluster_dns.query_transport import Reply
 
 _TTL = 30
 #: A compression pointer to the name in the question.

@@ -21,7 +21,7 @@ import dns.rdata
 import dns.rdatatype
 import msgspec
 
-from control_plane.services.cluster_dns.upstream import Reply
+from control_plane.services.cluster_dns.query_transport import Reply
 from control_plane.services.cluster_dns.zone import Record
 
 UDP_LIMIT: Final = 512

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from kubeforge import errors
 from kubeforge.inventory import members, model
 from kubeforge.operations.adoption import handover, inspection, objects, record, storage
-from kubeforge.operations.backup import contents
+from kubeforge.operations.backup import restore_preparation
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.upgrade import config_rollout, rollout
 from kubeforge.operations.upgrade.waves import Wave
@@ -162,7 +162,7 @@ class Adoption:
             prefix = inventory.settings.component_flags.get("kube-apiserver", {}).get(
                 "etcd-prefix", "/registry"
             )
-            with contents.opened(backup) as saved:
+            with restore_preparation.opened(backup) as saved:
                 outdated = list(storage.outdated(saved.found, prefix))
             self._step("", f"rewriting {len(outdated)} objects that are stored in old API versions")
             objects.call(state, lambda api: storage.rewrite(api, outdated))

@@ -7,14 +7,14 @@ from collections.abc import Iterator
 import yaml
 
 from control_plane.lib.datastore_files import archive, ciphers, entries
-from kubeforge.operations.backup import contents
+from kubeforge.operations.backup import restore_preparation
 from kubeforge.state import encryption
 
 _CONFIGURATION = "/registry/configmaps/kube-system/kubeadm-config"
 _LEASES = "/registry/leases/"
 
 
-def describe(found: contents.Contents) -> Iterator[str]:
+def describe(found: restore_preparation.Contents) -> Iterator[str]:
     """Yield a human-readable summary.
 
     Raises: contents.InvalidBackup or errors.StateError if the backup's keys do not decrypt its Secrets.
@@ -34,7 +34,7 @@ def describe(found: contents.Contents) -> Iterator[str]:
     yield _secrets(found, sealed)
 
 
-def _manifest(found: contents.Contents) -> archive.Manifest:
+def _manifest(found: restore_preparation.Contents) -> archive.Manifest:
     """Derive a manifest from the objects of a bare datastore snapshot."""
     plain = {key: value for key, value in found.found if key == _CONFIGURATION or key.startswith(_LEASES)}
     name = ""
@@ -44,7 +44,7 @@ def _manifest(found: contents.Contents) -> archive.Manifest:
     return archive.Manifest(cluster=name, time=max(times, default="").partition(".")[0])
 
 
-def _secrets(found: contents.Contents, sealed: int) -> str:
+def _secrets(found: restore_preparation.Contents, sealed: int) -> str:
     if not sealed:
         return "Nothing in it is encrypted"
     if not found.backup.keys:
@@ -58,7 +58,7 @@ def _secrets(found: contents.Contents, sealed: int) -> str:
     keys = found.keys()
     closed = sum(keys.open(key, value) is None for key, value in found.found)
     if closed:
-        raise contents.InvalidBackup(
+        raise restore_preparation.InvalidBackup(
             f"{closed} of {sealed} encrypted objects cannot be decrypted with the backup's keys"
         )
     return f"{sealed} objects are encrypted, and can be decrypted with the keys in the backup"

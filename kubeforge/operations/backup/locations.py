@@ -18,7 +18,7 @@ from control_plane.lib.s3 import bucket, credentials, signature
 from kubeforge import errors
 from kubeforge.config import backups
 from kubeforge.inventory import connection, model
-from kubeforge.operations.backup import contents
+from kubeforge.operations.backup import restore_preparation
 from kubeforge.ssh import client as ssh
 from kubeforge.ssh import framing
 from kubeforge.stages.provision import stage as provisioning
@@ -136,7 +136,7 @@ def _storage_errors() -> Iterator[None]:
     try:
         yield
     except bucket.StoreError as error:
-        raise contents.InvalidBackup(
+        raise restore_preparation.InvalidBackup(
             str(error), hint="see backup.target and backup.s3 in the inventory"
         ) from error
 
@@ -187,17 +187,17 @@ def _download(
                 shutil.copyfileobj(running.stdout, out, 1 << 20)
                 code, said = running.finish()
         except ssh.Unreachable as error:
-            raise contents.InvalidBackup(str(error), hint=error.hint) from error
+            raise restore_preparation.InvalidBackup(str(error), hint=error.hint) from error
         except (OSError, EOFError, paramiko.SSHException) as error:
-            raise contents.InvalidBackup(
+            raise restore_preparation.InvalidBackup(
                 f"{name}: {path} could not be downloaded: {str(error) or type(error).__name__}",
                 hint="try again",
             ) from error
         if code:
-            raise contents.InvalidBackup(
+            raise restore_preparation.InvalidBackup(
                 f"{name}: {said.strip() or f'exit code {code}'}", hint="see: kubeforge backup --list"
             )
         part.chmod(0o600)
         if verify:
-            contents.verify(part, f"{name}:{path}")
+            restore_preparation.verify(part, f"{name}:{path}")
         atomic_write.replace(part, target)

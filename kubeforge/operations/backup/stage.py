@@ -16,7 +16,7 @@ from control_plane.lib.datastore_files import archive, entries
 from control_plane.lib.files import atomic_write
 from kubeforge import errors
 from kubeforge.inventory import model
-from kubeforge.operations.backup import contents
+from kubeforge.operations.backup import restore_preparation
 from kubeforge.stages.converge import stage as converge
 from kubeforge.state import encryption
 from kubeforge.state import local as states
@@ -80,8 +80,10 @@ def _pack(
     try:
         archive.write(target, manifest(inventory, datetime.datetime.now(datetime.UTC)), data, _keys(state))
     except entries.Damaged as error:
-        raise contents.InvalidBackup(f"{name} is damaged: {error}", hint="run the command again") from error
-    contents.verify(target, name)
+        raise restore_preparation.InvalidBackup(
+            f"{name} is damaged: {error}", hint="run the command again"
+        ) from error
+    restore_preparation.verify(target, name)
 
 
 def manifest(inventory: model.Inventory, now: datetime.datetime) -> archive.Manifest:

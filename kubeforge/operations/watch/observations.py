@@ -21,7 +21,7 @@ from kubeforge.operations.watch import repair_policy
 from kubeforge.progress import Silent
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.builtin_objects import stage as builtin_objects
-from kubeforge.stages.pki import expiry
+from kubeforge.stages.pki import expiry_report
 from kubeforge.stages.plan import stage as plans
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.verify import external_cni
@@ -157,7 +157,7 @@ def expiring(
 
 
 def overdue(
-    found: Iterable[expiry.Expiry], now: datetime.datetime, renew_before: datetime.timedelta
+    found: Iterable[expiry_report.Expiry], now: datetime.datetime, renew_before: datetime.timedelta
 ) -> tuple[list[str], list[str]]:
     """Return the certificates that machines failed to renew, and the CAs that expire soon."""
     late = now + renew_before - min(_MARGIN, renew_before / 4)
@@ -171,10 +171,10 @@ def overdue(
     return due, authorities
 
 
-def _expiries(machine: model.Machine, state: states.ClusterState) -> Iterator[expiry.Expiry]:
+def _expiries(machine: model.Machine, state: states.ClusterState) -> Iterator[expiry_report.Expiry]:
     try:
         with ssh.connect(machine, state.known_hosts) as client:
-            lines = machines.as_root(client, machine, expiry.SCRIPT).splitlines()
+            lines = machines.as_root(client, machine, expiry_report.SCRIPT).splitlines()
     except ssh.Unreachable:
         return iter(())  # the health check handles unreachable machines
-    return expiry.read(machine.name, lines)
+    return expiry_report.read(machine.name, lines)

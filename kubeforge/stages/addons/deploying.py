@@ -14,7 +14,16 @@ from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.dev.check import documents
-from kubeforge.stages.addons import applied_records, applying, health, kinds, objects, sources, waiting
+from kubeforge.stages.addons import (
+    applied_records,
+    apply_order,
+    applying,
+    health,
+    kinds,
+    objects,
+    sources,
+    waiting,
+)
 
 Tell = Callable[[str], None]
 
@@ -58,8 +67,8 @@ class AddonDeployer:
 
         Raises: errors.VerifyError naming the object and the reason.
         """
-        ordered = sorted(self._addon.manifests, key=lambda one: objects.rank(one.kind))
-        first = [one for one in ordered if objects.is_first(one.kind)]
+        ordered = sorted(self._addon.manifests, key=lambda one: apply_order.rank(one.kind))
+        first = [one for one in ordered if apply_order.is_first(one.kind)]
         late: list[documents.Manifest] = []
         parts = await self._wave(first, late)
         definitions = [part for part in parts if part.object["kind"] == objects.DEFINITION[1]]
@@ -115,7 +124,7 @@ class AddonDeployer:
                 unfinished=True,
             )
             await applied_records.write(self._api, self.note)
-        for _, same in itertools.groupby(parts, key=lambda part: objects.rank(part.object["kind"])):
+        for _, same in itertools.groupby(parts, key=lambda part: apply_order.rank(part.object["kind"])):
             await applying.each(same, self._apply)
         return parts
 

@@ -16,7 +16,7 @@ from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object, annotations_of, is_deleting, labels_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
-from kubeforge.stages.addons import applying, kinds, objects
+from kubeforge.stages.addons import apply_order, applying, kinds, objects
 
 _GONE_SECONDS = 60.0
 """How long to wait for finalizers. Deletion then continues in the background."""
@@ -42,7 +42,7 @@ async def find(
     api: rest.Client, served: kinds.Kinds, keys: Iterable[objects.Key], going: Iterable[objects.Key] = ()
 ) -> list[Removal]:
     """Decide which recorded objects can be pruned. `going` lists others that are deleted with them."""
-    ordered = sorted(keys, key=lambda key: -objects.rank(key.kind))
+    ordered = sorted(keys, key=lambda key: -apply_order.rank(key.kind))
     leaving = {*ordered, *going}
     found = []
     for key in ordered:
@@ -112,7 +112,7 @@ async def remove(
 ) -> list[applying.Change]:
     """Delete the objects. Custom resources go first, while their operators can still finalize them."""
     going = [one for one in removals if not one.why]
-    custom = [one for one in going if objects.is_custom(one.key.kind)]
+    custom = [one for one in going if apply_order.is_custom(one.key.kind)]
     rest_of = [one for one in going if one not in custom]
     for part in (custom, rest_of):
         for one in part:

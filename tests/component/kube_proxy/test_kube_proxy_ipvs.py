@@ -17,9 +17,9 @@ from control_plane.api.meta import ObjectKey
 from control_plane.node.kube_proxy.config import FLAG_SET, settings_of
 from control_plane.node.kube_proxy.endpoint_selection import choose
 from control_plane.node.kube_proxy.ipvs import kernel
-from control_plane.node.kube_proxy.ipvs.rules import IpvsRules
+from control_plane.node.kube_proxy.ipvs.writer import IpvsRules
 from control_plane.node.kube_proxy.mode import Node, Rules
-from control_plane.node.kube_proxy.nftables.rules import NftablesRules
+from control_plane.node.kube_proxy.nftables.writer import NftablesRules
 from control_plane.node.kube_proxy.services import Endpoint, service_ports
 from control_plane.node.network.policy import families
 from control_plane.node.network.policy import pods as policies

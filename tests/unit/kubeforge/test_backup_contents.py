@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.operations.backup import contents
+from kubeforge.operations.backup import restore_preparation
 
 
 def test_a_database_of_something_else_is_no_backup(tmp_path: Path) -> None:
@@ -17,7 +17,9 @@ def test_a_database_of_something_else_is_no_backup(tmp_path: Path) -> None:
         database.execute("CREATE TABLE notes (text)")
         database.commit()
     with (
-        pytest.raises(contents.InvalidBackup, match=r"other\.db is not an intact backup: no such table"),
-        contents.opened(file) as opened,
+        pytest.raises(
+            restore_preparation.InvalidBackup, match=r"other\.db is not an intact backup: no such table"
+        ),
+        restore_preparation.opened(file) as opened,
     ):
         list(opened.found)

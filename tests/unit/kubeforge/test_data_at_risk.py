@@ -11,7 +11,7 @@ import yaml
 from control_plane.api import node_storage
 from kubeforge.cli import common, down, main, rotate
 from kubeforge.inventory import load
-from kubeforge.operations.backup import contents, keyless_backups
+from kubeforge.operations.backup import keyless_backups, restore_preparation
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.membership import lost_volumes
 from kubeforge.stages.builtin_objects import volume_losses
@@ -113,11 +113,11 @@ def test_a_damaged_download_is_not_saved_as_a_backup(tmp_path, monkeypatch):
         monkeypatch.setattr(converge, "play", play)
         datastore.save(load.load(SINGLE), states.ClusterState(tmp_path), tmp_path / "b.tar", lambda *_: None)
 
-    with pytest.raises(contents.InvalidBackup):
+    with pytest.raises(restore_preparation.InvalidBackup):
         save(b"Hello from the login\n")
     assert list(tmp_path.iterdir()) == [good]
     save(b"")
-    contents.verify(tmp_path / "b.tar", "b.tar")
+    restore_preparation.verify(tmp_path / "b.tar", "b.tar")
 
 
 def test_logs_of_earlier_runs_are_kept_up_to_a_limit(tmp_path, monkeypatch):

@@ -11,7 +11,7 @@ import yaml
 from kubeforge import errors
 from kubeforge.config import gateway, kubelets
 from kubeforge.inventory import example_addresses, load
-from kubeforge.ssh import keys
+from kubeforge.ssh import private_key_checks
 from kubeforge.stages.preflight import checks, facts, immutable_settings, stage
 from kubeforge.state import identity
 from tests import layouts
@@ -332,12 +332,12 @@ def test_a_private_key_that_ssh_would_refuse_is_told_with_its_cause(tmp_path: Pa
         (b"hello\n", "not a private key"),
     ):
         file.write_bytes(content)
-        found = keys.problem(file)
+        found = private_key_checks.problem(file)
         assert cause in found[0] if found else not cause
     file.write_text(good)
     file.chmod(0o644)
-    assert "readable by other users" in (keys.problem(file) or ("", ""))[0]
-    assert "does not exist" in (keys.problem(tmp_path / "none") or ("", ""))[0]
+    assert "readable by other users" in (private_key_checks.problem(file) or ("", ""))[0]
+    assert "does not exist" in (private_key_checks.problem(tmp_path / "none") or ("", ""))[0]
 
 
 @pytest.mark.parametrize(

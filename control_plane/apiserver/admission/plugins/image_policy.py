@@ -147,11 +147,11 @@ class ImagePolicyWebhook(plugin.Plugin):
             "spec": asked,
             "status": {"allowed": False},
         }
-        from control_plane.apiserver.webhook import failure  # only where a webhook is configured
+        from control_plane.apiserver.webhook import error_messages  # only where a webhook is configured
 
         try:
             answer = await self._webhook.post(review, TIMEOUT_SECONDS)
-        except failure.CallFailed as error:
+        except error_messages.CallFailed as error:
             self._handle_failure(attributes, error)
             return None
         found: Any = answer.get("status")

@@ -19,7 +19,7 @@ from control_plane.apiserver.admission.webhook import review
 from control_plane.apiserver.admission.webhook.configuration import Webhook
 from control_plane.apiserver.admission.webhook.metrics import CALLING_ERROR, INTERNAL_ERROR, METRICS, NO_ERROR
 from control_plane.apiserver.webhook import client
-from control_plane.apiserver.webhook.failure import CallFailed
+from control_plane.apiserver.webhook.error_messages import CallFailed
 
 log = logging.getLogger(__name__)
 

@@ -14,7 +14,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.filters.audit.backend import Counters
 from control_plane.apiserver.filters.audit.policy import API_VERSION
 from control_plane.apiserver.webhook import kubeconfig
-from control_plane.apiserver.webhook.failure import CallFailed
+from control_plane.apiserver.webhook.error_messages import CallFailed
 from control_plane.component_base.flags import UsageError
 
 _TIMEOUT = 30.0

@@ -15,7 +15,7 @@ from control_plane.apiserver import http
 from control_plane.apiserver.filters import inflight
 from control_plane.apiserver.filters.exchange import EarlyResponse, Exchange
 from control_plane.apiserver.filters.fault_injection import rules
-from control_plane.apiserver.registry import selection
+from control_plane.apiserver.registry import continue_tokens
 from control_plane.apiserver.request import OpenedWatch
 from control_plane.apiserver.storage.interface import WatchEnded
 from control_plane.lib.duration import parse_duration
@@ -68,8 +68,8 @@ async def inject(rule: rules.Rule, exchange: Exchange) -> None:
     if rule.expire_tokens:
         raise errors.unauthorized()
     if rule.expire_versions:
-        start, _ = selection.decode_token(_first(exchange.query, "continue"), "")
-        raise selection.expired(start, "", True)
+        start, _ = continue_tokens.decode_token(_first(exchange.query, "continue"), "")
+        raise continue_tokens.expired(start, "", True)
     if rule.lose_answer:
         # This runs after the handler, before the response is written.
         exchange.release.append(exchange.request.connection.abort)

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from datetime import UTC, datetime
 
 from control_plane.lib.files import atomic_write
-from control_plane.node.kubelet.certificates import validity
+from control_plane.node.kubelet.certificates import der_parser as validity
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import weakref
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -20,10 +19,10 @@ from typing import Final
 import msgspec
 
 from control_plane.lib.clock import Clock
-from control_plane.node.kubelet import limits, metrics
+from control_plane.node.kubelet import metrics
 from control_plane.node.kubelet.cri import client, labels, replies, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.volumes import untrusted
+from control_plane.node.kubelet.runtime.termination_messages import termination_message
 
 log = logging.getLogger(__name__)
 
@@ -31,8 +30,6 @@ RELIST_SECONDS: Final = 1.0
 RELIST_THRESHOLD_SECONDS: Final = 180.0
 _AFTER_EVENT_SECONDS: Final = (0.01, 0.03, 0.1)
 """Relist delays after an event. The runtime's state lags slightly behind its events."""
-_LOG_LINES: Final = 80
-_LOG_BYTES: Final = 2048
 
 
 class RuntimeCache:
@@ -272,40 +269,3 @@ def _states(pod: state.PodRuntimeStatus) -> set[tuple[str, object]]:
         *((sandbox.id, sandbox.ready) for sandbox in pod.sandboxes),
         *((container.id, container.state) for container in pod.containers),
     }
-
-
-def termination_message(status: cri.ContainerStatus) -> str:
-    """Reads a container's termination message, falling back to its log if the policy says so.
-
-    Source: pkg/kubelet/kuberuntime/kuberuntime_container.go (getTerminationMessage).
-    """
-    path = status.annotations.get(labels.TERMINATION_MESSAGE_PATH, "")
-    # The kubelet's own file is mounted last. An earlier mount at the same path is one of the pod's volumes.
-    files = [mount.host_path for mount in status.mounts if path and mount.container_path == path]
-    if files and (text := _read_message(files[-1])):
-        return text
-    policy = status.annotations.get(labels.TERMINATION_MESSAGE_POLICY, "")
-    if policy == "FallbackToLogsOnError" and status.exit_code != 0:
-        return _log_tail(status.log_path)
-    return ""
-
-
-def _read_message(path: str) -> str:
-    try:
-        with untrusted.pinned(path) as handle, untrusted.open_regular(handle) as stream:
-            return stream.read(limits.TERMINATION_MESSAGE_BYTES).decode("utf-8", "replace")
-    except OSError as error:
-        log.info("cannot read the termination message in %s: %s", path, error)
-        return ""
-
-
-def _log_tail(path: str) -> str:
-    try:
-        with open(path, "rb") as stream:
-            size = os.fstat(stream.fileno()).st_size
-            stream.seek(max(0, size - 4 * _LOG_BYTES))
-            raw = stream.read().removesuffix(b"\n").split(b"\n")
-    except OSError:
-        return ""
-    lines = [line.split(b" ", 3)[3] for line in raw[-_LOG_LINES:] if line.count(b" ") >= 3]
-    return b"\n".join(lines)[-_LOG_BYTES:].decode("utf-8", "replace")

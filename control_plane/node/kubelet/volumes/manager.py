@@ -20,7 +20,7 @@ import msgspec
 from control_plane.api import meta, quantity, v1
 from control_plane.lib.files import safe_remove
 from control_plane.node.kubelet import environment, metrics, pod_util, resource_conversion
-from control_plane.node.kubelet.volumes import atomic_writer, host_path, local, mounts, payload
+from control_plane.node.kubelet.volumes import atomic_writer, host_path, local_pv, mounts, payload
 from control_plane.node.kubelet.volumes.csi import expansion
 from control_plane.node.kubelet.volumes.csi import plugin as csi_plugin
 from control_plane.node.kubelet.volumes.csi.proto.csi_pb2 import VolumeUsage
@@ -103,14 +103,14 @@ class VolumeManager:
         root: str,
         sources: Sources,
         capacity_memory: int,
-        record: local.Record,
+        record: local_pv.Record,
         csi: csi_plugin.CsiPlugin | None = None,
         expander: expansion.Expander | None = None,
         files_context: str | None = None,
     ) -> None:
         self._context = files_context
         self._root = root
-        self._local = local.LocalVolumes(root, record)
+        self._local = local_pv.LocalVolumes(root, record)
         self._expander = expander
         self._remote = remote.RemoteVolumes(root, csi.secret if csi else remote.refuse)
         self._sources = sources
@@ -134,10 +134,10 @@ class VolumeManager:
 
     async def usage(self, mounted: Mounted) -> Sequence[VolumeUsage]:
         """How full a volume is, where that is known. Raises VolumeError."""
-        if mounted.plugin == local.PLUGIN and not mounted.device:
-            return local.usage(mounted.path)
+        if mounted.plugin == local_pv.PLUGIN and not mounted.device:
+            return local_pv.usage(mounted.path)
         if mounted.plugin in remote.PLUGINS and not mounted.device:
-            return local.figures(await self._remote.facts(mounted.path))
+            return local_pv.figures(await self._remote.facts(mounted.path))
         return await self._csi.usage(mounted.csi) if self._csi is not None and mounted.csi is not None else ()
 
     def in_use(self) -> list[str]:
@@ -290,7 +290,7 @@ class VolumeManager:
             return Mounted(path=mount.path, read_only=read_only, device=device, claim=name, csi=mount)
         if found["spec"].get("local"):
             path = await self._mount_local(pod, claim, found, read_only=read_only)
-            return Mounted(path=path, read_only=read_only, device=device, claim=name, plugin=local.PLUGIN)
+            return Mounted(path=path, read_only=read_only, device=device, claim=name, plugin=local_pv.PLUGIN)
         if plugin := next((f"kubernetes.io/{kind}" for kind in remote.KINDS if found["spec"].get(kind)), ""):
             path = await self._remote.mount(
                 pod,
@@ -310,7 +310,7 @@ class VolumeManager:
         path = str(volume["spec"]["local"]["path"])
         if volume["spec"].get("volumeMode") != "Block":
             path = await self._local.mount(pod, volume, read_only=read_only)
-        elif not local.is_device(path):
+        elif not local_pv.is_device(path):
             raise payload.VolumeError(f"{path} is not a block device")
         if self._expander is not None and not read_only:
             target = self._local.target(pod, volume)

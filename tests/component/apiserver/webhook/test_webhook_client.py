@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from control_plane.apiserver.webhook import client, credentials, kubeconfig
-from control_plane.apiserver.webhook.failure import CallFailed
+from control_plane.apiserver.webhook.error_messages import CallFailed
 from tests.component.apiserver.running_server import Authority, write_key
 
 Script = Callable[[asyncio.StreamReader, asyncio.StreamWriter, int], Awaitable[None]]

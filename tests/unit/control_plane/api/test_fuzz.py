@@ -18,7 +18,7 @@ from control_plane.api import codec, errors, patch, protobuf, selectors
 from control_plane.api.meta import GroupVersionKind
 from control_plane.apiserver.endpoints import negotiation, options
 from control_plane.apiserver.filters import request_info
-from control_plane.apiserver.registry import selection
+from control_plane.apiserver.registry import continue_tokens, selection
 from tests.fuzzing import EXAMPLE, fuzzed, mutants_of, operations, values
 
 POD = GroupVersionKind("", "v1", "Pod")
@@ -201,7 +201,7 @@ def test_any_selector(text: str) -> None:
     )
 )
 def test_any_continue_token(token: str) -> None:
-    refused_politely(selection.decode_token, token, "/registry/pods/")
+    refused_politely(continue_tokens.decode_token, token, "/registry/pods/")
 
 
 _PARAMETERS = (

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 import pytest
 
 from control_plane.api.meta import Object
-from control_plane.controller_manager.workload import deployment_rollout, deployment_status
+from control_plane.controller_manager.workload import deployment_rollout, deployment_status, pod_template_hash
 from control_plane.controller_manager.workload import rolling_update as rolling
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
@@ -39,7 +39,7 @@ def replica_set(
             "annotations": annotations,
             "creationTimestamp": f"2026-01-01T00:00:{age:02}Z",
         },
-        "spec": {"replicas": replicas, "template": template(image, **{rolling.HASH_LABEL: uid})},
+        "spec": {"replicas": replicas, "template": template(image, **{pod_template_hash.HASH_LABEL: uid})},
         "status": {},
     }
 
@@ -73,8 +73,8 @@ def test_a_replica_set_is_found_by_its_template_whatever_its_hash_label() -> Non
 
 
 def test_template_hash_is_stable_and_differs_after_a_collision() -> None:
-    assert rolling.template_hash(template("a")) == rolling.template_hash(template("a"))
-    assert len({rolling.template_hash(template("a"), count) for count in (None, 1, 2)}) == 3
+    assert pod_template_hash.template_hash(template("a")) == pod_template_hash.template_hash(template("a"))
+    assert len({pod_template_hash.template_hash(template("a"), count) for count in (None, 1, 2)}) == 3
 
 
 def test_scaling_during_a_rollout_keeps_the_proportions() -> None:

@@ -19,7 +19,7 @@ from control_plane.apiserver.admission.plugins import (
 from control_plane.apiserver.authorization.bootstrap_policy.tables import cluster_role, rule
 from control_plane.apiserver.request import UserInfo
 from control_plane.apiserver.storage.interface import Store
-from control_plane.apiserver.webhook.failure import CallFailed
+from control_plane.apiserver.webhook.error_messages import CallFailed
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import FakeClock
 from tests.unit.control_plane.apiserver.admission.chain_server import Server, attributes_of

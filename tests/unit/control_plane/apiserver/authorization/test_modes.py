@@ -11,7 +11,7 @@ import pytest
 from control_plane.api.meta import Object
 from control_plane.apiserver.authorization import abac, conditions, factory, interface, union, webhook
 from control_plane.apiserver.request import UserInfo
-from control_plane.apiserver.webhook.failure import CallFailed
+from control_plane.apiserver.webhook.error_messages import CallFailed
 
 JANE = UserInfo("jane", groups=("dev", "system:authenticated"))
 NOBODY = UserInfo("system:anonymous", groups=("system:unauthenticated",))

@@ -12,7 +12,7 @@ import pytest
 from control_plane.api import qos
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
-from control_plane.apiserver.registry import deletion, selection
+from control_plane.apiserver.registry import continue_tokens, deletion, selection
 from control_plane.apiserver.registry.interface import DeleteOptions, ListOptions, WatchOptions
 from control_plane.apiserver.registry.services import addresses, ports
 from control_plane.apiserver.registry.strategies.core import STRATEGIES as CORE
@@ -110,10 +110,10 @@ def test_jobs_orphan_their_pods_unless_told_otherwise() -> None:
 
 
 def test_continue_tokens_are_upstreams() -> None:
-    token = selection.encode_token("/registry/pods/default/b\0", "/registry/pods/", 7)
+    token = continue_tokens.encode_token("/registry/pods/default/b\0", "/registry/pods/", 7)
     text = base64.urlsafe_b64decode(token + "=" * (-len(token) % 4))
     assert json.loads(text) == {"v": "meta.k8s.io/v1", "rv": 7, "start": "default/b\0"}
-    assert selection.decode_token(token, "/registry/pods/") == ("/registry/pods/default/b\0", 7)
+    assert continue_tokens.decode_token(token, "/registry/pods/") == ("/registry/pods/default/b\0", 7)
 
 
 @pytest.mark.parametrize(
@@ -129,15 +129,15 @@ def test_continue_tokens_are_upstreams() -> None:
 def test_foreign_continue_tokens_are_refused(content: bytes) -> None:
     token = base64.urlsafe_b64encode(content).rstrip(b"=").decode()
     with pytest.raises(StatusError, match="continue key is not valid") as caught:
-        selection.decode_token(token, "/registry/pods/")
+        continue_tokens.decode_token(token, "/registry/pods/")
     assert caught.value.code == 400
 
 
 def test_an_expired_page_offers_an_inconsistent_rest() -> None:
-    error = selection.expired("/registry/pods/default/b\0", "/registry/pods/", True)
+    error = continue_tokens.expired("/registry/pods/default/b\0", "/registry/pods/", True)
     token = error.status["metadata"]["continue"]
     assert error.code == 410
-    assert selection.decode_token(token, "/registry/pods/")[1] == selection.INCONSISTENT
+    assert continue_tokens.decode_token(token, "/registry/pods/")[1] == continue_tokens.INCONSISTENT
 
 
 def test_unknown_field_selectors_are_refused_as_upstream_does() -> None:

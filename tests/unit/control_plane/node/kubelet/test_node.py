@@ -18,9 +18,9 @@ from control_plane.client import rest
 from control_plane.client.config import ClientConfig
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import FakeClock, RealClock
-from control_plane.node.kubelet import machine, pod_util, startup, watchdog
+from control_plane.node.kubelet import host_checks, machine, pod_util, startup, watchdog
 from control_plane.node.kubelet.backoff import Backoff
-from control_plane.node.kubelet.certificates import keys, manager, requests, store, validity
+from control_plane.node.kubelet.certificates import der_parser, keys, manager, requests, store
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.node import (
     admission,
@@ -268,7 +268,7 @@ def test_a_static_pod_gets_name_uid_and_annotations_of_its_node() -> None:
 
 async def test_made_certificates_tell_their_validity_and_are_kept_privately(tmp_path: Path) -> None:
     pair = await keys.self_signed("node-1", ("node-1",), ("192.0.2.1",))
-    found = validity.of_pem(pair.document)
+    found = der_parser.of_pem(pair.document)
     assert timedelta(days=364) < found.not_after - found.not_before < timedelta(days=366)
     certificates = store.CertificateStore(str(tmp_path), "kubelet-client")
     assert not certificates.usable(datetime.now(UTC))
@@ -413,14 +413,14 @@ async def test_limits_that_pods_are_above_are_tried_again_and_told_once() -> Non
 
 
 def test_a_kernel_that_is_not_set_up_for_a_node_is_named(tmp_path: Path) -> None:
-    for name, value in startup._KERNEL.items():
+    for name, value in host_checks._KERNEL.items():
         path = tmp_path / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(f"{value}\n")
-    startup._check_kernel(str(tmp_path))
+    host_checks._check_kernel(str(tmp_path))
     (tmp_path / "kernel/panic").write_text("0\n")
     with pytest.raises(UsageError, match=r"kernel.panic=10 \(it is 0\)"):
-        startup._check_kernel(str(tmp_path))
+        host_checks._check_kernel(str(tmp_path))
 
 
 @pytest.mark.parametrize(

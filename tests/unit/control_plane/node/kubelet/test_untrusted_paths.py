@@ -13,7 +13,7 @@ from control_plane.lib.files import safe_remove
 from control_plane.node.kubelet import local_storage
 from control_plane.node.kubelet.cri import labels
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.runtime import pleg
+from control_plane.node.kubelet.runtime import termination_messages
 from control_plane.node.kubelet.volumes import atomic_writer, fs_group, mounts, payload, sub_path
 from control_plane.node.kubelet.volumes.atomic_writer import File
 
@@ -86,7 +86,7 @@ def test_termination_message_is_read_only_from_a_regular_file(
         annotations={labels.TERMINATION_MESSAGE_PATH: "/m"},
         mounts=[cri.Mount(container_path="/m", host_path=str(path))],
     )
-    assert pleg.termination_message(status) == ("bye" if kind == "file" else "")
+    assert termination_messages.termination_message(status) == ("bye" if kind == "file" else "")
 
 
 @pytest.mark.parametrize("path", ["./config.yaml", "a//b", "./a/./b", "a/"])

@@ -18,8 +18,8 @@ from control_plane.lib.clock import FakeClock
 from control_plane.services.cluster_dns import __main__ as program
 from control_plane.services.cluster_dns import limits
 from control_plane.services.cluster_dns.forward import Forwarder
+from control_plane.services.cluster_dns.query_transport import Reply, parse
 from control_plane.services.cluster_dns.responder import Responder
-from control_plane.services.cluster_dns.upstream import Reply, parse
 from control_plane.services.cluster_dns.zone import Sources, Zone
 
 NAME = "web.default.svc.cluster.local."

@@ -11,8 +11,8 @@ import pytest
 from control_plane.lib.clock import FakeClock
 from control_plane.services.cluster_dns import packets
 from control_plane.services.cluster_dns.forward import Forwarder
+from control_plane.services.cluster_dns.query_transport import MalformedResponse, parse
 from control_plane.services.cluster_dns.responder import Responder
-from control_plane.services.cluster_dns.upstream import MalformedResponse, parse
 from control_plane.services.cluster_dns.zone import Sources, Zone
 
 SPECS = {

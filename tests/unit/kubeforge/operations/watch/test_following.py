@@ -14,7 +14,7 @@ from kubeforge import errors
 from kubeforge.inventory import load, members, pool_sizes
 from kubeforge.operations.watch import git_checkout, observations, pools, unit
 from kubeforge.operations.watch.backoff import LONGEST, Backoff, MessageDeduplicator
-from kubeforge.stages.pki import expiry
+from kubeforge.stages.pki import expiry_report
 from kubeforge.state import local as states
 from tests.unit.kubeforge.test_inventory import write
 
@@ -130,11 +130,11 @@ def test_a_machine_that_a_cloud_took_away_is_gone_and_one_that_is_ill_is_not(tmp
 def test_certificates_that_machines_did_not_renew_are_due_and_authorities_are_named() -> None:
     now, day = datetime.datetime(2026, 12, 20, tzinfo=datetime.UTC), datetime.timedelta(days=1)
     found = [
-        expiry.Expiry(now + 29 * day, "a"),
-        expiry.Expiry(now + 27 * day, "b"),
-        expiry.Expiry(now + 1 * day, "kubelet", renewed=True),
-        expiry.Expiry(now + 100 * day, "ca", authority=True),
-        expiry.Expiry(now + 3000 * day, "other ca", authority=True),
+        expiry_report.Expiry(now + 29 * day, "a"),
+        expiry_report.Expiry(now + 27 * day, "b"),
+        expiry_report.Expiry(now + 1 * day, "kubelet", renewed=True),
+        expiry_report.Expiry(now + 100 * day, "ca", authority=True),
+        expiry_report.Expiry(now + 3000 * day, "other ca", authority=True),
     ]
     assert observations.overdue(found, now, 30 * day) == (["b"], ["ca expires on 2027-03-30"])
 

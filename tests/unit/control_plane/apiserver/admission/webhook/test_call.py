@@ -10,7 +10,7 @@ from control_plane.api.errors import StatusError
 from control_plane.apiserver.admission import matching
 from control_plane.apiserver.admission.webhook import call, configuration
 from control_plane.apiserver.storage.interface import Store
-from control_plane.apiserver.webhook import client, credentials, failure
+from control_plane.apiserver.webhook import client, credentials, error_messages
 from control_plane.apiserver.webhook.resolver import StoreResolver
 from tests.unit.control_plane.apiserver.admission.chain_server import attributes_of
 from tests.unit.control_plane.apiserver.fake_store import FakeStore
@@ -87,4 +87,4 @@ def test_the_first_annotation_of_a_key_stays() -> None:
 
 
 def test_an_invalid_retry_after_header_is_ignored() -> None:
-    assert vars(failure.of_response(503, b"", "²")) == vars(failure.of_response(503, b"", ""))
+    assert vars(error_messages.of_response(503, b"", "²")) == vars(error_messages.of_response(503, b"", ""))

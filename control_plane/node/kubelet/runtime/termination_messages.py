@@ -1,0 +1,53 @@
+"""Reads a container's termination message from its file or the end of its log."""
+
+from __future__ import annotations
+
+import logging
+import os
+from typing import Final
+
+from control_plane.node.kubelet import limits
+from control_plane.node.kubelet.cri import labels
+from control_plane.node.kubelet.cri.proto import api_pb2 as cri
+from control_plane.node.kubelet.volumes import untrusted
+
+log = logging.getLogger(__name__)
+_LOG_LINES: Final = 80
+_LOG_BYTES: Final = 2048
+
+
+def termination_message(status: cri.ContainerStatus) -> str:
+    """Reads a container's termination message, falling back to its log if the policy says so.
+
+    Source: pkg/kubelet/kuberuntime/kuberuntime_container.go (getTerminationMessage).
+    """
+    path = status.annotations.get(labels.TERMINATION_MESSAGE_PATH, "")
+    # The kubelet's own file is mounted last. An earlier mount at the same path is one of the pod's volumes.
+    files = [mount.host_path for mount in status.mounts if path and mount.container_path == path]
+    if files and (text := _read_message(files[-1])):
+        return text
+    policy = status.annotations.get(labels.TERMINATION_MESSAGE_POLICY, "")
+    if policy == "FallbackToLogsOnError" and status.exit_code != 0:
+        return _log_tail(status.log_path)
+    return ""
+
+
+def _read_message(path: str) -> str:
+    try:
+        with untrusted.pinned(path) as handle, untrusted.open_regular(handle) as stream:
+            return stream.read(limits.TERMINATION_MESSAGE_BYTES).decode("utf-8", "replace")
+    except OSError as error:
+        log.info("cannot read the termination message in %s: %s", path, error)
+        return ""
+
+
+def _log_tail(path: str) -> str:
+    try:
+        with open(path, "rb") as stream:
+            size = os.fstat(stream.fileno()).st_size
+            stream.seek(max(0, size - 4 * _LOG_BYTES))
+            raw = stream.read().removesuffix(b"\n").split(b"\n")
+    except OSError:
+        return ""
+    lines = [line.split(b" ", 3)[3] for line in raw[-_LOG_LINES:] if line.count(b" ") >= 3]
+    return b"\n".join(lines)[-_LOG_BYTES:].decode("utf-8", "replace")
