@@ -10,6 +10,8 @@ if [ -z "${CONFORMANCE_KUBECONFIG:-}" ]; then
   kubeforge up -i "$inventory"
   export CONFORMANCE_KUBECONFIG=$PWD/tests/conformance/.kubeforge/conformance/admin.conf
 fi
-# The workers' end leaves a listing of a folder open.
-pytest -q -n "${CONFORMANCE_WORKERS:-6}" -W default::ResourceWarning -m 'not serial' tests/conformance "$@"
-pytest -q -m serial tests/conformance "$@"
+code=0
+# The workers leave a directory listing open when they exit.
+pytest -q -n "${CONFORMANCE_WORKERS:-6}" -W default::ResourceWarning -m 'not serial' tests/conformance "$@" || code=$?
+pytest -q -m serial tests/conformance "$@" || code=$?
+exit $code

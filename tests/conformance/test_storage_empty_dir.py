@@ -18,7 +18,7 @@ _CASES = tuple(itertools.product(("root", "non-root"), ("0644", "0666", "0777"),
     "[sig-storage] EmptyDir volumes volume on default medium should have the correct mode",
     "[sig-storage] EmptyDir volumes volume on tmpfs should have the correct mode",
 )
-def test_files_and_folder_have_their_modes(shared: Namespace) -> None:
+def test_files_and_directory_have_their_modes(shared: Namespace) -> None:
     # One container for each case; upstream has a pod for each.
     script = (
         "stat -c '%a' /test; echo content >/test/{0}; chmod {1} /test/{0}; "
@@ -34,7 +34,8 @@ def test_files_and_folder_have_their_modes(shared: Namespace) -> None:
         containers.append(
             shell(script.format(name, mode), name, volumeMounts=mounts, securityContext=context)
         )
-        expected[name] = f"777\n{mode[1:]} {uid} content\n{medium}"
+        directory = "1777" if medium == "tmpfs" else "777"  # Upstream keeps the sticky bit of a tmpfs.
+        expected[name] = f"{directory}\n{mode[1:]} {uid} content\n{medium}"
     volumes = [{"name": "default", "emptyDir": {}}, {"name": "tmpfs", "emptyDir": {"medium": "Memory"}}]
     made = pod(fresh("modes"), *containers, volumes=volumes, restartPolicy="Never")
     assert shared.outputs(made) == expected
