@@ -59,7 +59,9 @@ def test_status_shows_machines_nodes_and_services(cluster: Cluster) -> None:
         assert re.search(row, shown, re.MULTILINE), shown
     for kind in ("certificates", "kubelet certificates", "CAs"):
         assert re.search(rf"^{kind} +\d{{4}}-\d\d-\d\d ", shown, re.MULTILINE), shown
-    assert "Last backup: " in shown and "`kubeforge up`" not in shown
+    assert "Last backup: " in shown
+    # Debian 12's etcd and containerd get a warning. Nothing else may ask for another run.
+    assert all("end of life" in line for line in shown.splitlines() if "`kubeforge up`" in line), shown
     assert "down:" not in shown and "Off, because" not in shown and "verify kubelets" not in shown
 
 
