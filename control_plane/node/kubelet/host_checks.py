@@ -40,14 +40,14 @@ def check_host(config: kubelet_config.KubeletConfiguration) -> None:
         raise UsageError("kubelet is configured to not run on a host using cgroup v1 (failCgroupV1)")
 
 
-def _check_kernel(folder: str = "/proc/sys") -> None:
+def _check_kernel(directory: str = "/proc/sys") -> None:
     """Checks the sysctls that protectKernelDefaults requires.
 
     Raises: UsageError.
     """
     wrong = []
     for name, wanted in _KERNEL.items():
-        with open(os.path.join(folder, name), encoding="ascii") as stream:
+        with open(os.path.join(directory, name), encoding="ascii") as stream:
             found = int(stream.read())
         if found != wanted:
             wrong.append(f"{name.replace('/', '.')}={wanted} (it is {found})")
