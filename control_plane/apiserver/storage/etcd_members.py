@@ -64,6 +64,8 @@ QUORUM_READ = pb.RangeRequest(key=b"\0", count_only=True)
 
 #: etcd answers UNKNOWN for raft's own errors while a member stops.
 _RETRIED = frozenset((Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED, Code.UNKNOWN, Code.INTERNAL))
+#: etcd 3.6 reports this as FAILED_PRECONDITION, although another member can serve the call.
+_LEARNER = "etcdserver: rpc not supported for learner"
 _OVERLOADED = "etcdserver: too many requests"
 
 
@@ -210,7 +212,7 @@ class Members:
     def _retry_reason(self, member: Member, error: RpcError) -> str:
         """Returns the reason for a retry, or raises if the error is permanent."""
         code, details = error.code, error.details
-        if code in _RETRIED:
+        if code in _RETRIED or details == _LEARNER:
             if member is self.current:
                 self._start_selection(suspicion=False, reason=details)
             return details

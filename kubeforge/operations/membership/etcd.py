@@ -46,6 +46,7 @@ def members(client: paramiko.SSHClient, machine: model.Machine) -> list[quorum_c
             id=f"{one['ID']:x}",
             name=one.get("name", ""),
             healthy=bool(healthy & set(one.get("clientURLs", ()))),
+            is_learner=one.get("isLearner", False),
         )
         for one in json.loads(listed)["members"]
     ]

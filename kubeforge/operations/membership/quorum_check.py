@@ -15,10 +15,12 @@ class EtcdMember(msgspec.Struct, frozen=True, kw_only=True):
     id: str
     name: str
     healthy: bool
+    is_learner: bool = False
 
 
 def quorum_problem(found: Sequence[EtcdMember], name: str) -> str:
     """Return why the member cannot be removed now, or an empty string if it can."""
+    found = [member for member in found if not member.is_learner]
     staying = [member for member in found if member.name != name]
     healthy = sum(member.healthy for member in found)
     if not staying:

@@ -159,3 +159,12 @@ def test_the_only_member_does_not_change_its_address_while_others_join(tmp_path:
     assert not removal_plan.problems(inventory(tmp_path, "c1", addresses={"c1": 7}), old)
     grown = inventory(tmp_path, "c1", "c2", "c3", addresses={"c1": 7}, api={"vip": "192.0.2.9"})
     assert "with the new address first" in removal_plan.problems(grown, old)[0]
+
+
+def test_a_learner_does_not_count_towards_quorum():
+    found = [
+        quorum_check.EtcdMember(id="1", name="cp1", healthy=True),
+        quorum_check.EtcdMember(id="2", name="cp2", healthy=False, is_learner=True),
+    ]
+    assert not quorum_check.quorum_problem(found, "cp2")
+    assert "only etcd member" in quorum_check.quorum_problem(found, "cp1")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import getpass
+import json
 from pathlib import Path
 from typing import Any
 
@@ -23,13 +24,19 @@ class Cluster:
         self.views: dict[str, list[dict[str, Any]]] = {}
         self.changes: list[tuple[str, ...]] = []
 
-    def ask(self, endpoints: list[str], *arguments: str) -> dict[str, Any]:
+    def etcdctl(self, *arguments: str, endpoints: list[str]) -> str:
+        """Behaves like etcd 3.3, which has no learners. The component tests cover later versions."""
+        if "--learner" in arguments:
+            raise Failure("unknown flag: --learner")
+        arguments = tuple(
+            one for one in arguments if not one.startswith(("--write-out", "--command-timeout"))
+        )
         address = endpoints[0].removeprefix("https://").removesuffix(":2379")
         if arguments != ("member", "list", "--consistency=s") and not self.quorum:
             raise Failure("context deadline exceeded")
         if arguments[0] == "member" and arguments[1] != "list":
             self.changes.append((address, *arguments[1:]))
-        return {"members": self.views[address]}
+        return json.dumps({"members": self.views[address]})
 
     def run(self, *, has_data: bool, members: int = 3, **params: Any) -> dict[str, Any]:
         if has_data:
@@ -42,7 +49,7 @@ class Cluster:
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     made = Cluster(tmp_path)
-    monkeypatch.setattr(etcd_member, "ask", made.ask)
+    monkeypatch.setattr(etcd_member, "etcdctl", made.etcdctl)
     monkeypatch.setattr(etcd_member, "listens", lambda address, port: address in made.views)
     monkeypatch.setattr(systemd, "systemctl", lambda *arguments, **options: "")
     return made

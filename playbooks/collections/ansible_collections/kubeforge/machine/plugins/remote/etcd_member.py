@@ -1,5 +1,6 @@
 """Adds a machine without data to the existing etcd cluster, or bootstraps a new one if none responds.
 
+A new member is a learner until it has caught up, so a failed start cannot cost the cluster its quorum.
 A member that lost its disk is removed first, because etcd does not readmit one that has forgotten its votes.
 The unit reads the start mode from `start.env` in the data directory, which matters only on the first start. A
 member with data that the cluster no longer lists, as after quorum recovery, rejoins the same way.
@@ -22,10 +23,12 @@ from ansible_collections.kubeforge.machine.plugins.remote.etcdctl import etcdctl
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 CONNECT = 1.0
-PATIENCE = 60.0
+ADD_TIMEOUT = 60.0
 """Seconds to retry `member add`, which etcd rejects until all members have been connected for five."""
 START = 180.0
 """Seconds for a new member to catch up."""
+_UNSETTLED = ("unhealthy cluster",)
+_NOT_CAUGHT_UP = ("in sync with leader", "not enough started members")
 NO_QUORUM = (
     "etcd has no quorum, so {name} cannot join it; bring the other members back, or run: "
     "kubeforge recover-etcd"
@@ -46,7 +49,7 @@ def listens(address: str, port: int) -> bool:
         return False
 
 
-def ask(endpoints: list[str], *arguments: str) -> dict[str, Any]:
+def etcdctl_json(endpoints: list[str], *arguments: str) -> dict[str, Any]:
     """Run etcdctl and return its JSON output."""
     return dict(
         json.loads(etcdctl(*arguments, "--write-out=json", "--command-timeout=10s", endpoints=endpoints))
@@ -56,23 +59,67 @@ def ask(endpoints: list[str], *arguments: str) -> dict[str, Any]:
 def member_list(endpoint: str) -> list[dict[str, Any]]:
     """Return one member's own view. Without quorum, etcdctl 3.6 needs a flag that older versions reject."""
     try:
-        return list(ask([endpoint], "member", "list", "--consistency=s")["members"])
+        return list(etcdctl_json([endpoint], "member", "list", "--consistency=s")["members"])
     except Failure as failure:
         if "unknown flag" not in str(failure):
             raise
-    return list(ask([endpoint], "member", "list")["members"])
+    return list(etcdctl_json([endpoint], "member", "list")["members"])
+
+
+def _retry(seconds: float, reasons: tuple[str, ...], endpoints: list[str], *arguments: str) -> str:
+    """Run etcdctl until it no longer fails for one of the temporary `reasons`."""
+    deadline = time.monotonic() + seconds
+    while True:
+        try:
+            return etcdctl(*arguments, "--command-timeout=10s", endpoints=endpoints)
+        except Failure as failure:
+            if not any(reason in str(failure) for reason in reasons) or time.monotonic() > deadline:
+                raise
+        time.sleep(1)
 
 
 def add(endpoints: list[str], name: str, url: str) -> list[dict[str, Any]]:
-    """Add the member to the cluster, and return all members."""
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        try:
-            return list(ask(endpoints, "member", "add", name, f"--peer-urls={url}")["members"])
-        except Failure as failure:
-            if "unhealthy cluster" not in str(failure) or time.monotonic() > deadline:
-                raise
-        time.sleep(1)
+    """Add the member as a learner, and return all members. etcd 3.3 can only add voting members."""
+    command = ("member", "add", name, f"--peer-urls={url}", "--write-out=json")
+    try:
+        output = _retry(ADD_TIMEOUT, _UNSETTLED, endpoints, *command, "--learner")
+    except Failure as failure:
+        if "unknown flag" not in str(failure):
+            raise
+        output = _retry(ADD_TIMEOUT, _UNSETTLED, endpoints, *command)
+    return list(json.loads(output)["members"])
+
+
+def _learners(members: list[dict[str, Any]]) -> dict[str, dict[str, Any]]:
+    """Return the non-voting members by peer URL."""
+    return {url: one for one in members if one.get("isLearner") for url in one["peerURLs"]}
+
+
+def _peer_urls(params: dict[str, Any]) -> dict[str, str]:
+    return {
+        one["name"]: f"https://{in_url(one['address'])}:{params['peer_port']}" for one in params["members"]
+    }
+
+
+def _remove_abandoned_learners(
+    params: dict[str, Any], endpoints: list[str], others: list[dict[str, Any]]
+) -> None:
+    """Remove learners that never started and are no longer wanted, because etcd allows only one."""
+    for url, learner in _learners(others).items():
+        if learner.get("name") or url in _peer_urls(params).values():
+            raise Failure(
+                f"{params['name']} cannot join etcd, because the member at {url} has not finished joining; "
+                "fix or remove that member, and run the command again"
+            )
+        etcdctl_json(endpoints, "member", "remove", f"{learner['ID']:x}")
+
+
+def _start_and_promote(endpoints: list[str], members: list[dict[str, Any]], url: str) -> None:
+    systemd.systemctl("reset-failed", "etcd")
+    if complaint := systemd.systemctl("restart", "etcd", timeout=START):
+        raise Failure(f"{complaint}\n{systemd.journal('etcd')}")
+    if learner := _learners(members).get(url):
+        _retry(START, _NOT_CAUGHT_UP, endpoints, "member", "promote", f"{learner['ID']:x}")
 
 
 def write_start(params: dict[str, Any], state: str, urls: list[tuple[str, str]]) -> None:
@@ -89,25 +136,24 @@ def write_start(params: dict[str, Any], state: str, urls: list[tuple[str, str]])
 def join(params: dict[str, Any], endpoints: list[str], members: list[dict[str, Any]], url: str) -> None:
     """Join, and wait until the member has caught up: only then may the next one join."""
     name = params["name"]
-    # A member has no name until it starts. If an interrupted run added this one to a single-member cluster,
-    # there is no quorum until then.
+    # A member has no name until it starts. If an interrupted run added this one to a single-member cluster
+    # as a voting member, there is no quorum until then.
     own = next((member for member in members if url in member["peerURLs"]), None)
     if own is None or own.get("name"):
         if not has_quorum(endpoints):
             raise Failure(NO_QUORUM.format(name=name))
+        _remove_abandoned_learners(params, endpoints, [one for one in members if one is not own])
         if own is not None:
-            ask(endpoints, "member", "remove", f"{own['ID']:x}")
+            etcdctl_json(endpoints, "member", "remove", f"{own['ID']:x}")
         members = add(endpoints, name, url)
     known = [(one.get("name") or name, peer) for one in members for peer in one["peerURLs"]]
     write_start(params, "existing", known)
-    systemd.systemctl("reset-failed", "etcd")
-    if complaint := systemd.systemctl("restart", "etcd", timeout=START):
-        raise Failure(f"{complaint}\n{systemd.journal('etcd')}")
+    _start_and_promote(endpoints, members, url)
 
 
 def has_quorum(endpoints: list[str]) -> bool:
     try:
-        ask(endpoints, "get", "health")
+        etcdctl_json(endpoints, "get", "health")
     except Failure:
         return False
     return True
@@ -139,13 +185,17 @@ def follow_address(params: dict[str, Any], url: str, check: bool) -> bool:
     """Update a sole member's peer URL to its machine's new address, for future members."""
     own = [f"https://127.0.0.1:{params['client_port']}"]
     try:
-        members = ask(own, "member", "list")["members"] if listens("127.0.0.1", params["client_port"]) else []
+        members = (
+            etcdctl_json(own, "member", "list")["members"]
+            if listens("127.0.0.1", params["client_port"])
+            else []
+        )
     except Failure:
         return False  # not up yet; the next run updates it
     if len(members) != 1 or is_listed(url, members):
         return False
     if not check:
-        ask(own, "member", "update", f"{members[0]['ID']:x}", f"--peer-urls={url}")
+        etcdctl_json(own, "member", "update", f"{members[0]['ID']:x}", f"--peer-urls={url}")
     return True
 
 
@@ -159,13 +209,16 @@ def set_aside(data: str) -> None:
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Join or bootstrap the cluster, unless this member has data and is still listed."""
     name, data = params["name"], params["data"]
-    urls = {
-        one["name"]: f"https://{in_url(one['address'])}:{params['peer_port']}" for one in params["members"]
-    }
+    urls = _peer_urls(params)
     found = views(params, urls)
     endpoints, members = list(found), next(iter(found.values()), [])
     # Only the WAL proves membership. A failed start leaves the parent directories behind.
     has_data = os.path.isdir(f"{data}/member/wal")
+    if has_data and urls[name] in _learners(members):
+        if not check:
+            _start_and_promote(endpoints, members, urls[name])
+        diff = {"prepared": f"etcd: {name} becomes a voting member\n"}
+        return {"changed": True, "joined": not check, "diff": diff}
     if has_data and not (members and is_removed(name, urls[name], found)):
         moved = not members and follow_address(params, urls[name], check)
         diff = {"prepared": f"etcd: {name} is a member at {urls[name]}\n"} if moved else {}
