@@ -1,15 +1,10 @@
-"""Connects with paramiko, using the inventory, the SSH agent, key files and ~/.ssh/config.
-
-A host key is saved on first contact in the cluster's known_hosts file, which Ansible and `kubeforge ssh` also
-use. A changed key is rejected.
-"""
+"""Connects with paramiko, using the inventory, the SSH agent, key files and ~/.ssh/config."""
 
 from __future__ import annotations
 
 import contextlib
 import logging
 import socket
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,7 +14,7 @@ from paramiko import ssh_exception
 
 from kubeforge.config import families
 from kubeforge.inventory import connection, model
-from kubeforge.ssh import framing
+from kubeforge.ssh import framing, host_keys
 from kubeforge.ssh import private_key_checks as private_keys
 
 # paramiko's threads log tracebacks for errors that we report ourselves.
@@ -28,7 +23,6 @@ logging.getLogger("paramiko").propagate = False
 
 TIMEOUT = 10.0
 """Seconds for the TCP connection. A machine that has accepted it gets longer, because it may be slow."""
-_saving = threading.Lock()
 
 
 class Unreachable(Exception):
@@ -49,20 +43,6 @@ class Output(msgspec.Struct, frozen=True):
     stderr: str
 
 
-class _TrustOnFirstUse(paramiko.MissingHostKeyPolicy):
-    """Trust on first use, kept in one file that several threads write."""
-
-    def __init__(self, file: Path) -> None:
-        self.file = file
-
-    def missing_host_key(self, client: paramiko.SSHClient, hostname: str, key: paramiko.PKey) -> None:
-        with _saving:
-            self.file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            with self.file.open("a") as file:
-                file.write(f"{hostname} {key.get_name()} {key.get_base64()}\n")
-            self.file.chmod(0o600)
-
-
 @contextlib.contextmanager
 def connect(machine: model.Machine, known_hosts: Path) -> Iterator[paramiko.SSHClient]:
     """Open a connection to `machine`.
@@ -72,10 +52,7 @@ def connect(machine: model.Machine, known_hosts: Path) -> Iterator[paramiko.SSHC
     if machine.ssh_key and (unfit := private_keys.problem(machine.ssh_key)):
         raise Unreachable(machine.name, *unfit)
     client = paramiko.SSHClient()
-    with _saving:
-        if known_hosts.exists():
-            client.load_host_keys(str(known_hosts))
-    client.set_missing_host_key_policy(_TrustOnFirstUse(known_hosts))
+    host_keys.configure(client, known_hosts)
     try:
         host, port, user, keys, channel = _route(machine)
     except (OSError, UnicodeDecodeError, ValueError, paramiko.SSHException) as error:

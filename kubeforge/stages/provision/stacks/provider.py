@@ -17,6 +17,7 @@ from kubeforge.config import cloud, cloud_layout, providers
 from kubeforge.inventory import bastion as inventory_bastion
 from kubeforge.inventory import clouds
 from kubeforge.pulumi import credentials
+from kubeforge.ssh import host_keys
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.local import keys
 from kubeforge.stages.provision.stacks import automation, immutable_settings
@@ -293,15 +294,7 @@ class StackProvider:
             for machine in (*old.values(), *now.machines)
             for address in (machine.address, machine.public_address)
         } - kept
-        known = self.state.known_hosts
-        if known.exists():
-            # A name that OpenSSH has hashed may be a stale address too.
-            lines = [
-                line
-                for line in known.read_text().splitlines()
-                if _host(line) not in stale and not line.startswith("|")
-            ]
-            states.write_atomic(known, "".join(f"{line}\n" for line in lines))
+        host_keys.forget(self.state.known_hosts, {address for address in stale if address})
 
     def _wait_for(
         self,
@@ -334,10 +327,6 @@ class StackProvider:
             with futures.ThreadPoolExecutor(max_workers=16) as pool:
                 for waited in [pool.submit(wait, machine) for machine in group]:
                     waited.result()
-
-
-def _host(line: str) -> str:
-    return line.split()[0] if line.strip() else ""
 
 
 def wait_for_login(arguments: Sequence[str], machine: str) -> None:

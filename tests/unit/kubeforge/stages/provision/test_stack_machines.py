@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import msgspec
+import paramiko
 import pytest
 
 from kubeforge.config import cloud, cloud_layout
@@ -119,7 +120,7 @@ def test_only_host_keys_of_new_and_deleted_machines_are_dropped(tmp_path: Path, 
     made = cluster(tmp_path, "gcp", 1, 2)
     hybrid = "198.51.100.7 ssh-ed25519 A\n[edge.example]:2222 ssh-ed25519 B\n"
     stays, goes = (f"10.80.128.{stack.number(name)} ssh-ed25519 C\n" for name in ("work-1", "work-2"))
-    states.write_atomic(made.state.known_hosts, hybrid + stays + "|1|salt|hash ssh-ed25519 D\n")
+    states.write_atomic(made.state.known_hosts, hybrid + stays)
     made.ensure((), nothing)
     assert made.state.known_hosts.read_text() == hybrid
     states.write_atomic(made.state.known_hosts, hybrid + stays + goes)
@@ -135,3 +136,18 @@ def test_an_update_returns_its_changes(tmp_path: Path, monkeypatch: pytest.Monke
     made = automation.Stack("prod", tmp_path, backend="", configuration={}, program=dict)
     monkeypatch.setattr(made, "_run", run)
     assert made.up(lambda *_: None).changes == (("create", "a:Machine", "cp1"),)
+
+
+def test_hashed_host_keys_of_remaining_machines_are_kept(tmp_path, stack):
+    """Debian's and Ubuntu's ssh hash the names that they save."""
+    made = cluster(tmp_path, "gcp", 1, 2)
+    made.ensure((), nothing)
+    file = made.state.known_hosts
+    stays, goes = (
+        paramiko.HostKeys.hash_host(f"10.80.128.{stack.number(name)}") + " ssh-ed25519 A\n"
+        for name in ("work-1", "work-2")
+    )
+    other = "# comment\n\n|1|damaged|x key\n"
+    file.write_text(other + stays + goes)
+    cluster(tmp_path, "gcp", 1, 1).retire(nothing)
+    assert file.read_text() == other + stays

@@ -1,0 +1,60 @@
+"""Decides which SSH host keys are trusted.
+
+A key is saved on first contact in the cluster's known_hosts file, and a changed key is rejected. OpenSSH
+shares that file, and gets the same policy as `StrictHostKeyChecking=accept-new`.
+"""
+
+from __future__ import annotations
+
+import base64
+import hmac
+import threading
+from collections.abc import Set
+from pathlib import Path
+
+import paramiko
+
+from kubeforge.state import local as states
+
+_saving = threading.Lock()
+
+
+class _TrustOnFirstUse(paramiko.MissingHostKeyPolicy):
+    """Trust on first use, kept in one file that several threads write."""
+
+    def __init__(self, file: Path) -> None:
+        self.file = file
+
+    def missing_host_key(self, client: paramiko.SSHClient, hostname: str, key: paramiko.PKey) -> None:
+        with _saving:
+            self.file.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            with self.file.open("a") as file:
+                file.write(f"{hostname} {key.get_name()} {key.get_base64()}\n")
+            self.file.chmod(0o600)
+
+
+def configure(client: paramiko.SSHClient, file: Path) -> None:
+    """Make `client` verify host keys against `file`, and save new ones there."""
+    with _saving:
+        if file.exists():
+            client.load_host_keys(str(file))
+    client.set_missing_host_key_policy(_TrustOnFirstUse(file))
+
+
+def forget(file: Path, hosts: Set[str]) -> None:
+    """Remove the keys of `hosts`, including those whose names OpenSSH has hashed."""
+    with _saving:
+        if hosts and file.exists():
+            kept = [line for line in file.read_text().splitlines() if not _matches(line, hosts)]
+            states.write_atomic(file, "".join(f"{line}\n" for line in kept))
+
+
+def _matches(line: str, hosts: Set[str]) -> bool:
+    names = next(iter(line.split()), "")
+    if not names.startswith("|1|"):
+        return not hosts.isdisjoint(names.split(","))
+    try:
+        salt, digest = map(base64.b64decode, names.split("|")[2:])
+    except ValueError:
+        return False  # OpenSSH ignores a damaged line too.
+    return any(hmac.digest(salt, host.encode(), "sha1") == digest for host in hosts)
