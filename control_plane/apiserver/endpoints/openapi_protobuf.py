@@ -60,12 +60,15 @@ def repeated(writer: Writer) -> Writer:
     return lambda number, values: b"".join(writer(number, value) for value in values)
 
 
-def named(writer: Writer) -> Writer:
-    """A map as a message of (name, value) pairs."""
-    return lambda number, values: _block(
-        number,
-        b"".join(_block(1, text(1, name) + writer(2, value)) for name, value in values.items()),
-    )
+def named(writer: Writer, extensions: int = 0) -> Writer:
+    """Returns a writer of (name, value) pairs. `extensions` is as in `message`."""
+
+    def pair(name: str, value: Any) -> bytes:
+        if extensions and name.startswith("x-"):
+            return _block(extensions, text(1, name) + anything(2, value))
+        return _block(1, text(1, name) + writer(2, value))
+
+    return lambda number, values: _block(number, b"".join(pair(*item) for item in values.items()))
 
 
 def message(table: Table, extensions: int = 0) -> Writer:
@@ -92,6 +95,10 @@ def within(number: int, writer: Writer) -> Writer:
 
 def _schema(number: int, value: Mapping[str, Any]) -> bytes:
     return _SCHEMA(number, value)
+
+
+def _schemas(number: int, value: Mapping[str, Any] | list[Mapping[str, Any]]) -> bytes:
+    return _block(number, repeated(_schema)(1, value if isinstance(value, list) else [value]))
 
 
 def _type(number: int, value: str | list[str]) -> bytes:
@@ -121,6 +128,16 @@ def _limits(first: int) -> dict[str, tuple[int, Writer]]:
 
 
 _EXTERNAL_DOCS: Final = message({"description": (1, text), "url": (2, text)}, extensions=3)
+_XML: Final = message(
+    {
+        "name": (1, text),
+        "namespace": (2, text),
+        "prefix": (3, text),
+        "attribute": (4, boolean),
+        "wrapped": (5, boolean),
+    },
+    extensions=6,
+)
 _SCHEMA: Final = message(
     {
         "$ref": (1, text),
@@ -136,11 +153,12 @@ _SCHEMA: Final = message(
         "enum": (20, repeated(anything)),
         "additionalProperties": (21, _additional),
         "type": (22, _type),
-        "items": (23, within(1, _schema)),
+        "items": (23, _schemas),
         "allOf": (24, repeated(_schema)),
         "properties": (25, named(_schema)),
         "discriminator": (26, text),
         "readOnly": (27, boolean),
+        "xml": (28, _XML),
         "externalDocs": (29, _EXTERNAL_DOCS),
         "example": (30, anything),
     },
@@ -158,28 +176,34 @@ _BODY: Final = message(
 )
 
 
-def _primitive(first: int, *, may_be_empty: bool) -> Table:
-    """Returns the fields common to non-body parameters. `first` is the field number of `type`."""
-    table: dict[str, tuple[int, Writer]] = {
-        "required": (1, boolean),
-        "in": (2, text),
-        "description": (3, text),
-        "name": (4, text),
+def _items(number: int, value: Mapping[str, Any]) -> bytes:
+    return _ITEMS(number, value)
+
+
+def _primitive(first: int) -> Table:
+    """Returns the fields of a value outside the body. `first` is the field number of `type`."""
+    return {
         "type": (first, text),
         "format": (first + 1, text),
+        "items": (first + 2, _items),
         "collectionFormat": (first + 3, text),
         "default": (first + 4, anything),
         **_limits(first + 5),
         "enum": (first + 15, repeated(anything)),
         "multipleOf": (first + 16, double),
     }
-    if may_be_empty:
-        table["allowEmptyValue"] = (5, boolean)
-    return table
 
 
-_QUERY: Final = message(_primitive(6, may_be_empty=True), extensions=23)
-_PLAIN: Final = message(_primitive(5, may_be_empty=False), extensions=22)
+_ITEMS: Final = message(_primitive(1), extensions=18)
+_HEADER: Final = message({**_primitive(1), "description": (18, text)}, extensions=19)
+_PARAMETER: Final[Table] = {
+    "required": (1, boolean),
+    "in": (2, text),
+    "description": (3, text),
+    "name": (4, text),
+}
+_QUERY: Final = message({**_PARAMETER, "allowEmptyValue": (5, boolean), **_primitive(6)}, extensions=23)
+_PLAIN: Final = message({**_PARAMETER, **_primitive(5)}, extensions=22)
 #: (field of NonBodyParameter, writer)
 _PLACES: Final[dict[str, tuple[int, Writer]]] = {
     "header": (1, _PLAIN),
@@ -205,7 +229,16 @@ def _or_reference(writer: Writer) -> Writer:
     )
 
 
-_RESPONSE: Final = message({"description": (1, text), "schema": (2, within(1, _schema))}, extensions=5)
+_RESPONSE: Final = message(
+    {
+        "description": (1, text),
+        "schema": (2, within(1, _schema)),
+        "headers": (3, named(_HEADER)),
+        "examples": (4, named(anything)),
+    },
+    extensions=5,
+)
+_SECURITY: Final = repeated(named(within(1, repeated(text))))
 _OPERATION: Final = message(
     {
         "tags": (1, repeated(text)),
@@ -216,23 +249,24 @@ _OPERATION: Final = message(
         "produces": (6, repeated(text)),
         "consumes": (7, repeated(text)),
         "parameters": (8, repeated(_or_reference(_parameter))),
-        "responses": (9, named(_or_reference(_RESPONSE))),
+        "responses": (9, named(_or_reference(_RESPONSE), extensions=2)),
         "schemes": (10, repeated(text)),
         "deprecated": (11, boolean),
+        "security": (12, _SECURITY),
     },
     extensions=13,
 )
 _METHODS: Final = ("get", "put", "post", "delete", "options", "head", "patch")
 _PATH_ITEM: Final = message(
     {method: (number, _OPERATION) for number, method in enumerate(_METHODS, 2)}
-    | {"parameters": (9, repeated(_or_reference(_parameter)))},
+    | {"$ref": (1, text), "parameters": (9, repeated(_or_reference(_parameter)))},
     extensions=10,
 )
 _API_KEY: Final = message({"type": (1, text), "name": (2, text), "in": (3, text), "description": (4, text)})
 _DOCUMENT: Final[Table] = {
     "swagger": (1, text),
     "info": (2, message({"title": (1, text), "version": (2, text)})),
-    "security": (12, repeated(named(lambda number, scopes: _block(number, repeated(text)(1, scopes))))),
+    "security": (12, _SECURITY),
     "securityDefinitions": (13, named(within(2, _API_KEY))),
 }
 

@@ -104,3 +104,23 @@ def test_protobuf_encodes_external_docs() -> None:
     schema = openapi_v2.from_v3({"externalDocs": {"description": "d", "url": "u"}})
     # Schema.external_docs (29), description (1), url (2).
     assert openapi_protobuf.entries("definitions", {"K": schema}).endswith(b"\xea\x01\x06\x0a\x01d\x12\x01u")
+
+
+@pytest.mark.parametrize(
+    ("operation", "encoded"),
+    [
+        ({"parameters": [{"in": "query", "items": {"items": STRING}}]}, b"\x42\x0a\x1a\x08\x0a\x06string"),
+        ({"parameters": [{"in": "header", "items": STRING}]}, b"\x3a\x08\x0a\x06string"),
+        (
+            {"responses": {"200": {"headers": {"H": STRING}}}},
+            b"\x1a\x0f\x0a\x0d\x0a\x01H\x12\x08\x0a\x06string",
+        ),
+        ({"responses": {"200": {"examples": {"t": 1}}}}, b"\x22\x0b\x0a\x09\x0a\x01t\x12\x04\x12\x021\n"),
+        ({"responses": {"200": {"schema": {"xml": {"name": "n"}}}}}, b"\xe2\x01\x03\x0a\x01n"),
+        ({"responses": {"200": {"schema": {"items": [{}, {}]}}}}, b"\xba\x01\x04\x0a\x00\x0a\x00"),
+        ({"responses": {"x-a": 1}}, b"\x4a\x0d\x12\x0b\x0a\x03x-a\x12\x04\x12\x021\n"),
+        ({"security": [{"k": []}]}, b"\x62\x07\x0a\x05\x0a\x01k\x12\x00"),
+    ],
+)
+def test_protobuf_encodes_keys_that_only_aggregated_apis_use(operation, encoded):
+    assert openapi_protobuf.entries("paths", {"/a": {"get": operation}}).endswith(encoded)
