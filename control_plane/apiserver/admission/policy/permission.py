@@ -47,7 +47,7 @@ class PolicyParameters(plugin.Plugin):
         old = ((attributes.old_object or {}).get("spec") or {}).get("paramKind")
         if kind is None or kind == old:
             return
-        if not await self._may_read(attributes, kind, "*", "*"):
+        if not await self._may_read(attributes, "get", kind, "*", "*"):
             raise plugin.forbidden(
                 attributes,
                 f'user "{attributes.context.user.name}" must have "get" permission on all objects of the '
@@ -65,16 +65,17 @@ class PolicyParameters(plugin.Plugin):
         if kind is None:
             # The parameter kind is not known yet, so the user must be able to read every kind.
             kind = {"apiVersion": "*/*", "kind": "*"}
-        name, namespace = ref.get("name") or "*", ref.get("namespace") or "*"
-        if not await self._may_read(attributes, kind, name, namespace):
+        name, namespace = ref.get("name") or "", ref.get("namespace") or ""
+        verb = "get" if name else "list"
+        if not await self._may_read(attributes, verb, kind, name, namespace):
             raise plugin.forbidden(
                 attributes,
-                f'user "{attributes.context.user.name}" does not have "get" permission on the object '
+                f'user "{attributes.context.user.name}" does not have "{verb}" permission on the object '
                 "referenced by paramRef",
             )
 
     async def _may_read(
-        self, attributes: AdmissionAttributes, kind: Object, name: str, namespace: str
+        self, attributes: AdmissionAttributes, verb: str, kind: Object, name: str, namespace: str
     ) -> bool:
         group, _, version = (kind.get("apiVersion") or "").rpartition("/")
         found = self._kinds.of_kind(group, version, kind.get("kind") or "")
@@ -82,7 +83,7 @@ class PolicyParameters(plugin.Plugin):
         decision = await self._authorizer.authorize(
             AuthorizationAttributes(
                 user=attributes.context.user,
-                verb="get",
+                verb=verb,
                 is_resource_request=True,
                 group=group,
                 version=version,

@@ -119,7 +119,7 @@ def _path_matches(pattern: str, path: str) -> bool:
 
 
 def _resource_matches(entry: GroupResources, info: RequestInfo) -> bool:
-    if entry.group != info.group:
+    if entry.group not in ("*", info.group):
         return False
     if not entry.resources:
         return True

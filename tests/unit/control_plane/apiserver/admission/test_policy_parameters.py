@@ -20,3 +20,24 @@ async def test_changing_the_policy_name_requires_access_to_parameters(server: Se
     await update("original")
     with pytest.raises(StatusError, match="referenced by paramRef"):
         await update("other")
+
+
+@pytest.mark.parametrize(("reference", "verb"), [({"name": "p"}, "get"), ({"selector": {}}, "list")])
+async def test_a_name_requires_get_and_a_selector_requires_list(server, reference, verb):
+    for name in ("get", "list"):
+        rule = {"apiGroups": ["*"], "resources": ["*"], "verbs": [name]}
+        server.store.put("clusterroles", {"metadata": {"name": name}, "rules": [rule]})
+        grant = {
+            "roleRef": {"kind": "ClusterRole", "name": name},
+            "subjects": [{"kind": "User", "name": name}],
+        }
+        server.store.put("clusterrolebindings", {"metadata": {"name": name}, **grant})
+
+    async def create(user):
+        binding = {"metadata": {"name": "b"}, "spec": {"policyName": "p", "paramRef": reference}}
+        resource, group = "validatingadmissionpolicybindings", "admissionregistration.k8s.io"
+        await server.send("CREATE", resource, binding, group=group, user=UserInfo(user), namespace="")
+
+    await create(verb)
+    with pytest.raises(StatusError, match=f'"{verb}" permission'):
+        await create("list" if verb == "get" else "get")

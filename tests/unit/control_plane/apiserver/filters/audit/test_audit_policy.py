@@ -37,6 +37,7 @@ def _rule(**fields: Any) -> policy.Rule:
         pytest.param(_rule(verbs=["list"]), _info(), False, id="verb"),
         pytest.param(_rule(resources=[{"group": ""}]), _info(subresource="log"), True, id="all-of-group"),
         pytest.param(_rule(resources=[{"group": "apps"}]), _info(), False, id="other-group"),
+        pytest.param(_rule(resources=[{"group": "*"}]), _info(group="apps"), True, id="any-group"),
         pytest.param(
             _rule(resources=[{"resources": ["pods"]}]), _info(subresource="log"), False, id="main-only"
         ),
