@@ -35,7 +35,7 @@ PARTS = {
     ("PriorityAndFairness.", "flowcontrol/filter.py"): "priority and fairness",
     ("Ticket.", "flowcontrol/queueset.py"): "priority and fairness",
     ("Chain.", "filters/chain.py"): "the stages' frame: request line, audit id, metrics",
-    ("Resources.serve", "endpoints/resources.py"): "the endpoint's frame",
+    ("Resources.serve", "endpoints/verb_dispatch.py"): "the endpoint's frame",
     ("decode", "endpoints/write.py"): "decode and type-check the body",
     ("pod", "registry/defaults/pods.py"): "defaults",
     ("FieldManager.", "registry/managed_fields.py"): "managed fields",
@@ -49,7 +49,7 @@ PARTS = {
     ("MeteredBackend.", "storage/metered.py"): "call etcd",
     ("Connection.", "rpc/connection.py"): "call etcd",
     ("watch", "storage/etcd_watch.py"): "watch cache: follow etcd",
-    ("Replica.", "storage/replica.py"): "watch cache: follow etcd",
+    ("Replica.", "storage/cache_sync.py"): "watch cache: follow etcd",
 }
 _REST = "event loop, TLS and system calls outside of the above"
 

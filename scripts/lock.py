@@ -15,7 +15,7 @@ from typing import Any
 
 from kubeforge import errors
 from kubeforge.config import providers
-from kubeforge.stages.bundle import wheels
+from kubeforge.stages.bundle import python_dependencies
 
 ROOT = Path(__file__).parents[1]
 FOLDER = ROOT / "requirements"
@@ -56,7 +56,7 @@ def main() -> None:
 
 def _compile(requirements: str, *options: str) -> str:
     command = [
-        wheels.find_uv(),
+        python_dependencies.find_uv(),
         "pip",
         "compile",
         "-",

@@ -20,7 +20,7 @@ import measure
 from comparison import cluster
 from comparison.client import Job, write
 from comparison.side import Failure, Side
-from kubeforge.stages.bundle import cache, images, wheels
+from kubeforge.stages.bundle import cache, images, python_dependencies
 from tests import dataset
 from tests.component import netns
 from tests.component.apiserver.running_server import RunningServer, find_kubectl
@@ -46,7 +46,9 @@ _SYSCTLS = (
 
 def run(side: Side, directory: Path) -> None:
     for image in images.IMAGES:  # Building them may need the network.
-        images.make(image, wheels.own_arch(), cache.Cache(measure.ROOT / ".cache/bundle"), lambda _: None)
+        images.make(
+            image, python_dependencies.own_arch(), cache.Cache(measure.ROOT / ".cache/bundle"), lambda _: None
+        )
     with contextlib.ExitStack() as stack:
         cgroup = stack.enter_context(_cgroup(directory.name))
         stack.enter_context(cluster.isolated())

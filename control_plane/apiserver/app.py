@@ -28,9 +28,9 @@ from control_plane.apiserver.bootstrap import hooks, storage_migration
 from control_plane.apiserver.endpoints import (
     admission_conversion,
     health,
-    resources,
     router,
     table,
+    verb_dispatch,
     watch,
     watch_metrics,
 )
@@ -60,7 +60,7 @@ from control_plane.apiserver.server.subsystem_options import (
     private_headers,
     tls_settings,
 )
-from control_plane.apiserver.storage import compaction, metered, quota
+from control_plane.apiserver.storage import compaction, metered, space_monitor
 from control_plane.apiserver.storage import factory as storage
 from control_plane.apiserver.storage.interface import BackendUnavailable, Store
 from control_plane.apiserver.webhook import resolver
@@ -108,7 +108,7 @@ class ApiServer:
         )
         self.backend = metered.MeteredBackend(make_backend(values))
         REGISTRY.register(self.backend)
-        self.room = quota.QuotaMonitor(self.backend)
+        self.room = space_monitor.QuotaMonitor(self.backend)
         self.encryption = storage.make_transformer(
             values.string("encryption-provider-config"),
             reload=values.boolean("encryption-provider-config-automatic-reload"),
@@ -204,7 +204,7 @@ class ApiServer:
             self.admission,
             self.authorizer,
         )
-        served = resources.Resources(
+        served = verb_dispatch.Resources(
             self.registries.catalog,
             self.admission,
             self.connector,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from control_plane.api import memo, schema
-from control_plane.apiserver import compression
+from control_plane.apiserver import gzip_codec
 
 _decode = msgspec.json.Decoder(tuple[str, dict[str, str]]).decode
 
@@ -17,5 +17,5 @@ def of(definition: str) -> tuple[str, dict[str, str]]:
 
 @memo.bounded_cache(1)
 def _encoded() -> dict[str, msgspec.Raw]:
-    data = compression.decompress(schema.DESCRIPTIONS_FILE.read_bytes())
+    data = gzip_codec.decompress(schema.DESCRIPTIONS_FILE.read_bytes())
     return msgspec.json.decode(data, type=dict[str, msgspec.Raw])

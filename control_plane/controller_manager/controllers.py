@@ -18,13 +18,11 @@ from control_plane.controller_manager.access.cluster_roles import ClusterRoleAgg
 from control_plane.controller_manager.access.csr_approver import CsrApprover
 from control_plane.controller_manager.access.csr_cleaner import CsrCleaner
 from control_plane.controller_manager.access.csr_signer import CsrSigner
-from control_plane.controller_manager.access.pod_certificates import (
-    PodCertificateRequestCleaner,
-    ServingBundlePublisher,
-)
+from control_plane.controller_manager.access.pod_certificate_cleaner import PodCertificateRequestCleaner
 from control_plane.controller_manager.access.root_ca_publisher import RootCaPublisher
 from control_plane.controller_manager.access.service_accounts import ServiceAccountsController
-from control_plane.controller_manager.access.tokens import TokensController
+from control_plane.controller_manager.access.token_secrets import TokensController
+from control_plane.controller_manager.access.trust_bundle_publisher import ServingBundlePublisher
 from control_plane.controller_manager.autoscaling.controller import HorizontalPodAutoscalerController
 from control_plane.controller_manager.context import ControllerContext, Factory, Options
 from control_plane.controller_manager.lifecycle.backup_metrics import BackupMetrics

@@ -23,7 +23,8 @@ from control_plane.scheduler.custom_plugins import PluginError
 from control_plane.scheduler.devices.allocator import AllocationFailed
 from control_plane.scheduler.extenders import ExtenderError
 from control_plane.scheduler.filters import FilterResult
-from control_plane.scheduler.gangs import TOO_FEW, Gang, Gangs, condition_of, key_of_group, victims
+from control_plane.scheduler.gang_preemption import victims
+from control_plane.scheduler.gangs import TOO_FEW, Gang, Gangs, condition_of, key_of_group
 from control_plane.scheduler.metrics import ALGORITHM
 from control_plane.scheduler.pod_info import PodInfo
 from control_plane.scheduler.pod_writer import SCHEDULER_ERROR

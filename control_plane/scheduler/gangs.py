@@ -1,4 +1,4 @@
-"""Tracks PodGroup membership and selects preemption victims for gangs.
+"""Tracks PodGroup membership, and holds a gang's pods until there are enough.
 
 A group with the ``gang`` policy waits until it has ``minCount`` pods, which are then scheduled together. If
 fewer fit, none is bound. This requires the GenericWorkload feature gate.
@@ -9,9 +9,8 @@ framework/preemption/podgrouppreemption.go.
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Final
 
@@ -36,8 +35,6 @@ from control_plane.scheduler.scheduling_cycle import Decision
 TOO_FEW: Final = "waiting for minCount pods from a gang to be scheduled"
 _SCHEDULED: Final = "PodGroupInitiallyScheduled"
 _ALL: Final = "all pods in a single pod group"
-#: The time limit in seconds for reprieving victims one by one.
-_REPRIEVE_SECONDS: Final = 0.5
 
 
 class Gang(msgspec.Struct, frozen=True):
@@ -175,38 +172,3 @@ class Gangs:
             if policies[0] != policies[1]:
                 return f"{_ALL} should have the same preemption policy, got {policies[0]} and {policies[1]}"
         return ""
-
-
-def victims(table: NodeTable, units: Sequence[Unit], fits: Callable[[], bool]) -> tuple[PodInfo, ...]:
-    """Returns the pods to evict so that a gang fits, or none if that would not help.
-
-    A binary search finds the shortest sufficient prefix of ``units``, and unnecessary victims are then
-    reprieved. The table is restored afterwards.
-    """
-    nodes = {info.uid: table.where(info.uid) for unit in units for info in unit}
-
-    def without(gone: Iterable[Unit]) -> bool:
-        taken = [info for unit in gone for info in unit]
-        for info in taken:
-            table.remove_pod(info.uid)
-        try:
-            return fits()
-        finally:
-            for info in taken:
-                table.add_pod(info, nodes[info.uid])
-
-    if not units or not without(units):
-        return ()
-    low, high = 0, len(units)
-    while high - low > 1:
-        middle = (low + high) // 2
-        low, high = (low, middle) if without(units[:middle]) else (middle, high)
-    chosen = list(units[:high])
-    until = time.perf_counter() + _REPRIEVE_SECONDS
-    for unit in reversed(units[:high]):
-        if time.perf_counter() > until:
-            break
-        rest = [other for other in chosen if other is not unit]
-        if without(rest):
-            chosen = rest
-    return tuple(sorted((info for unit in chosen for info in unit), key=importance))

@@ -13,7 +13,7 @@ import typer
 from control_plane.lib.datastore_files import retention
 from control_plane.lib.s3 import bucket
 from kubeforge import errors
-from kubeforge.cli import common
+from kubeforge.cli import common, signals
 from kubeforge.inventory import model
 from kubeforge.operations.backup import check, keyless_backups, locations, record, restore_preparation
 from kubeforge.operations.backup import stage as datastore
@@ -113,7 +113,7 @@ def backup(
         raise errors.ConfigError(
             [f"the directory {target.absolute().parent} does not exist"], hint="create it first"
         )
-    with state.lock(), common.stoppable():
+    with state.lock(), signals.stoppable():
         view = common.reporter()
         view.stage_started("backup")
         try:

@@ -1,4 +1,4 @@
-"""Helpers that commands share: opening and locking a cluster, prompts, progress and signals.
+"""Helpers that commands share: opening and locking a cluster, prompts and progress.
 
 `kubeforge.state.remote` is imported lazily, because loading its SSH library takes longer than the commands
 that do not need it take to run.
@@ -9,24 +9,23 @@ from __future__ import annotations
 import contextlib
 import datetime
 import os
-import signal
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from types import FrameType
 from typing import TYPE_CHECKING, NoReturn
 
 import typer
 
 from kubeforge import errors, progress
 from kubeforge.cli import inventories, live
-from kubeforge.cli.outcome import console as console
-from kubeforge.cli.outcome import stderr as stderr
+from kubeforge.cli.error_reporting import console as console
+from kubeforge.cli.error_reporting import stderr as stderr
 from kubeforge.inventory import clouds, load, model
 from kubeforge.state import local as states
 
 if TYPE_CHECKING:
     from kubeforge.ssh import client as ssh
     from kubeforge.state.remote import session
+from kubeforge.cli.signals import stoppable
 
 InventoryOption = model.Sources | None
 """The type of a command's `inventory` argument. `inventories` adds the options that fill it."""
@@ -183,31 +182,3 @@ def working(
         if what.split()[0] not in ("adopt", "backup", "state"):
             state.refuse_open_adoption()
         yield held
-
-
-@contextlib.contextmanager
-def stoppable() -> Iterator[None]:
-    """Treat SIGTERM and SIGHUP like Ctrl-C, so that children stop and files stay intact."""
-    terminals = [stream for stream in (0, 1, 2) if os.isatty(stream)]
-
-    def stop(number: int, frame: FrameType | None) -> None:
-        if number == signal.SIGHUP:
-            _detach_terminal(terminals)
-        raise KeyboardInterrupt
-
-    # Keep ignoring SIGHUP under `nohup`.
-    numbers = [signal.SIGTERM] + [signal.SIGHUP] * (signal.getsignal(signal.SIGHUP) != signal.SIG_IGN)
-    before = {number: signal.signal(number, stop) for number in numbers}
-    try:
-        yield
-    finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)
-
-
-def _detach_terminal(terminals: list[int]) -> None:
-    """Redirect a closed terminal to /dev/null, so that failed writes do not abort the cleanup."""
-    nowhere = os.open(os.devnull, os.O_RDWR)
-    for stream in terminals:
-        os.dup2(nowhere, stream)
-    os.close(nowhere)

@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
-from kubeforge.cli import common
+from kubeforge.cli import common, signals
 from kubeforge.inventory import model
 from kubeforge.operations.dashboard import cluster, server
 from kubeforge.state import local as states
@@ -32,7 +32,7 @@ def dashboard(
     """Serve a read-only web dashboard on this computer, with nodes, pods, load and problems."""
     loaded, state = common.open_cluster(inventory)
     common.require_state(loaded, state)
-    with common.stoppable():
+    with signals.stoppable():
         try:
             asyncio.run(_serve(loaded, state, port, browser=browser and _has_screen()))
         except KeyboardInterrupt:

@@ -13,7 +13,7 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
-from kubeforge.cli.outcome import console, stderr
+from kubeforge.cli.error_reporting import console, stderr
 from kubeforge.dev import background, launch
 from kubeforge.dev.check import model
 

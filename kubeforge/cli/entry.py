@@ -13,7 +13,7 @@ import sys
 import typer
 
 from kubeforge import errors
-from kubeforge.cli import dev, outcome
+from kubeforge.cli import dev, error_reporting
 
 
 def main() -> None:
@@ -21,7 +21,7 @@ def main() -> None:
     gc.set_threshold(20_000, 20, 100)  # most allocations are modules, which are never freed
     atexit.register(gc.freeze)  # skip garbage collection at exit
     arguments = sys.argv[1:]
-    sys.exit(outcome.run(_app(arguments), arguments))
+    sys.exit(error_reporting.run(_app(arguments), arguments))
 
 
 def _app(arguments: list[str]) -> typer.Typer:

@@ -16,10 +16,10 @@ from control_plane.api import errors as api_errors
 from control_plane.api.resources import PODS
 from control_plane.client import rest
 from kubeforge import errors, progress
-from kubeforge.cli import access, common, inventories
+from kubeforge.cli import common, inventories, machine_lookup
 from kubeforge.inventory import model
 from kubeforge.operations.images import archives, engines, listing, nodes, push, references, save
-from kubeforge.stages.builtin_objects import stage as builtin_objects
+from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
 
@@ -165,7 +165,7 @@ def _select_nodes(
     """Return the nodes that were named, or all."""
     loaded, state = common.open_cluster(given)
     reached = provisioning.with_connections(loaded, state)
-    chosen = tuple(dict.fromkeys(access.machine(reached, name).name for name in names or ()))
+    chosen = tuple(dict.fromkeys(machine_lookup.machine(reached, name).name for name in names or ()))
     if others := [name for name in chosen if name not in {one.name for one in reached.cluster}]:
         raise errors.ConfigError([f"{name} is not a node, so it has no container images" for name in others])
     return loaded, state, tuple(one for one in reached.cluster if not chosen or one.name in chosen)
@@ -186,14 +186,14 @@ def _qualified_names(names: list[str]) -> tuple[str, ...]:
 
 def _running(state: states.ClusterState) -> tuple[str, ...]:
     async def ask() -> tuple[str, ...]:
-        async with builtin_objects.client(state) as api:
+        async with admin_client.client(state) as api:
             return save.of_pods((await api.list(PODS)).items)
 
     try:
         return asyncio.run(ask())
     except (rest.Unavailable, api_errors.StatusError) as error:
         raise errors.VerifyError(
-            f"cannot ask the API server which images pods use: {builtin_objects.reason(error)}",
+            f"cannot ask the API server which images pods use: {admin_client.reason(error)}",
             hint="name the images, or see: kubeforge status",
         ) from error
 

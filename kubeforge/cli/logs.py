@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
-from kubeforge.cli import access, common
+from kubeforge.cli import common, machine_lookup
 from kubeforge.config import decode
 from kubeforge.inventory import connection, model
 from kubeforge.ssh import client as ssh
@@ -85,7 +85,7 @@ def logs(
     """Show the journal of the cluster's systemd units from all machines, with each line's machine."""
     loaded, state = common.open_cluster(inventory)
     reached = provisioning.with_connections(loaded, state)
-    chosen = [access.machine(reached, name) for name in machine or ()] or list(reached.machines)
+    chosen = [machine_lookup.machine(reached, name) for name in machine or ()] or list(reached.machines)
     units = [part for name in unit or UNITS for part in ("-u", name)]
     command = [
         "journalctl",

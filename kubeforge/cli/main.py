@@ -1,7 +1,7 @@
 """Assembles the commands into the `kubeforge` application.
 
 Each command is a function in a module of the same name. Only the requested one is imported, because importing
-all of them takes longer than most take to run. `outcome` handles errors.
+all of them takes longer than most take to run. `error_reporting` handles errors.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Annotated, Any
 
 import typer
 
-from kubeforge.cli import dev, help, inventories, outcome
+from kubeforge.cli import dev, error_reporting, help, inventories
 
 VERBS = (
     "up",
@@ -97,7 +97,7 @@ def main() -> None:
 
 def run(arguments: list[str]) -> int:
     """Run the command line and return its exit code; nothing is raised."""
-    return outcome.run(app(arguments), arguments)
+    return error_reporting.run(app(arguments), arguments)
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ import typer
 from rich import text
 
 from kubeforge import __version__, progress
-from kubeforge.cli import common, output, version
+from kubeforge.cli import common, output, signals, version
 from kubeforge.stages.plan import model, stage
 from kubeforge.stages.provision import stage as provisioning
 
@@ -34,7 +34,7 @@ def plan(
     common.refresh(loaded, state)
     view = progress.Plain(sys.stderr) if form is output.Format.JSON else common.reporter()
     view.stage_started("plan")
-    with common.stoppable():
+    with signals.stoppable():
         try:
             found = stage.run(loaded, state, datetime.datetime.now(datetime.UTC), view.step)
         finally:

@@ -17,6 +17,7 @@ from kubeforge import errors
 from kubeforge.cli import backup, common
 from kubeforge.operations.backup import restore_preparation
 from kubeforge.operations.backup import stage as datastore
+from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
@@ -40,7 +41,7 @@ def _live_nodes(state: states.ClusterState) -> dict[str, Object]:
     """Return the Nodes by name; none if the API is unavailable, which may be why the cluster is restored."""
 
     async def ask() -> dict[str, Object]:
-        async with builtin_objects.client(state) as api, asyncio.timeout(_RESPONSE):
+        async with admin_client.client(state) as api, asyncio.timeout(_RESPONSE):
             return {name_of(node): node for node in (await api.list(NODES)).items}
 
     try:

@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from kubeforge import errors
-from kubeforge.cli import access, common
+from kubeforge.cli import common, machine_lookup
 from kubeforge.inventory import connection
 from kubeforge.stages.provision import stage as provisioning
 
@@ -34,8 +34,8 @@ def ssh(
     # Accept `--` as the end of the options, as ssh does.
     command = command[1:] if command and command[0] == "--" else command
     loaded, state = common.open_cluster(inventory)
-    access.machine(loaded, machine)
-    target = access.machine(provisioning.with_connections(loaded, state), machine)
+    machine_lookup.machine(loaded, machine)
+    target = machine_lookup.machine(provisioning.with_connections(loaded, state), machine)
     program = shutil.which("ssh")
     if program is None:
         raise errors.MachineError(

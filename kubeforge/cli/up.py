@@ -11,7 +11,7 @@ from rich import table
 from kubeforge import errors
 from kubeforge.cli import backup, common, removal_prompt
 from kubeforge.inventory import model
-from kubeforge.operations import replacement
+from kubeforge.operations import control_plane_replacement
 from kubeforge.stages import pipeline
 from kubeforge.state import local as states
 
@@ -49,7 +49,7 @@ def up(
                 context = pipeline.Context(
                     state=state, reporter=view, now=common.now(), held=held, risks_confirmed=confirmed
                 )
-                return replacement.run(
+                return control_plane_replacement.run(
                     context, loaded, lambda: common.open_cluster(inventory)[0], stages, packages=packages
                 )
 

@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 
 from kubeforge import progress
-from kubeforge.cli import common, inventories, removal_prompt
+from kubeforge.cli import common, inventories, removal_prompt, signals
 from kubeforge.inventory import load, model
 from kubeforge.operations.watch import loop, unit
 from kubeforge.stages import pipeline
@@ -35,7 +35,7 @@ def watch(
         _install(given, report=report)
         return
     kept = loop.Watch(lambda: load.load(given), _working, _print_line, report=report)
-    with common.stoppable():
+    with signals.stoppable():
         try:
             kept.run()
         except KeyboardInterrupt:

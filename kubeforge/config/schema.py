@@ -108,3 +108,8 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     def hosted(self) -> local_machines.LocalSettings | vms.LibvirtSettings:
         """The settings with the network and the pools of such machines."""
         return self.libvirt if self.provider == "libvirt" else self.local
+
+    @property
+    def effective_cgroup_driver(self) -> str:
+        """The cgroup driver of the kubelet and containerd."""
+        return self.cgroup_driver or ("cgroupfs" if self.provider == "local" else "systemd")

@@ -28,12 +28,12 @@ from kubeforge.config import (
 from kubeforge.inventory import (
     clouds,
     hybrid,
-    kubelets,
-    load_balancing,
     model,
-    networks,
     upstream,
+    validate_kubelets,
     validate_libvirt,
+    validate_load_balancer_pools,
+    validate_networks,
 )
 
 COMPONENTS = (
@@ -64,7 +64,7 @@ def problems(inventory: model.Inventory, where: decode.Where) -> list[str]:
         _versions,
         _members,
         _names,
-        networks.problems,
+        validate_networks.problems,
         _api,
         _components,
         _plain_text,
@@ -79,8 +79,8 @@ def problems(inventory: model.Inventory, where: decode.Where) -> list[str]:
         _dns,
         _gateway,
         _http_proxy,
-        load_balancing.problems,
-        kubelets.problems,
+        validate_load_balancer_pools.problems,
+        validate_kubelets.problems,
         upstream.problems,
         validate_libvirt.problems,
     )
@@ -216,7 +216,7 @@ def _members(inventory: model.Inventory) -> Found:
 def _names(inventory: model.Inventory) -> Found:
     owners: dict[str, str] = {}
     for machine in inventory.machines:
-        place = networks.place(machine)
+        place = validate_networks.place(machine)
         if not _NODE_NAME.match(machine.name) or len(machine.name) > 253:
             yield (
                 place,

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from kubeforge.config import libvirt
-from kubeforge.inventory import model, networks, source_locations
+from kubeforge.inventory import model, source_locations, validate_networks
 
 _Problems = Iterator[tuple[str, str]]
 _CHECKSUM = re.compile(r"sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128}|https://\S+", re.IGNORECASE)
@@ -18,7 +18,7 @@ _URI = re.compile(r"qemu(\+(ssh|libssh2?|tls|unix))?://[^/\s]*/system(\?\S*)?")
 _HOSTNAME_LENGTH = 63
 
 
-def problems(inventory: model.Inventory) -> networks.Found:
+def problems(inventory: model.Inventory) -> validate_networks.Found:
     """Yield the keys and the description of each error."""
     settings, here = inventory.settings.libvirt, (*source_locations.SETTINGS, "libvirt")
     if (provider := inventory.settings.provider) != "libvirt":
@@ -30,7 +30,7 @@ def problems(inventory: model.Inventory) -> networks.Found:
             yield (*here, *key.split(".")), text
     for machine in inventory.machines:
         for text in _machine(settings, machine):
-            yield networks.place(machine), text
+            yield validate_networks.place(machine), text
 
 
 def _is_url(text: str) -> bool:

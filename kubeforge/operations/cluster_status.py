@@ -21,7 +21,7 @@ from kubeforge.operations.backup import locations, quorum
 from kubeforge.operations.backup import record as backups
 from kubeforge.operations.membership import removal_plan
 from kubeforge.stages.addons import report
-from kubeforge.stages.builtin_objects import stage as builtin_objects
+from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.software import end_of_life
 from kubeforge.stages.verify import stage as verify
@@ -78,7 +78,7 @@ def collect(inventory: model.Inventory, state: states.ClusterState, now: datetim
     try:
         api = asyncio.run(_ask(inventory, state, now))
     except rest.Unavailable as error:
-        api = FromApi(problem=f"is unavailable: {builtin_objects.reason(error)}")
+        api = FromApi(problem=f"is unavailable: {admin_client.reason(error)}")
     except api_errors.StatusError as error:
         api = FromApi(problem=f"returns an error: {error.message}")
     differences = list(
@@ -98,7 +98,7 @@ def collect(inventory: model.Inventory, state: states.ClusterState, now: datetim
 
 
 async def _ask(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> FromApi:
-    async with builtin_objects.client(state) as api:
+    async with admin_client.client(state) as api:
         credentials = await users.credentials(api, now)
         rows = await report.rows(api, inventory)
         return FromApi(await verify.nodes_now(api), credentials, await backups.last(api), rows)

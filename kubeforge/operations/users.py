@@ -16,7 +16,7 @@ from control_plane.client import config, rest
 from control_plane.lib.tls import certificates
 from kubeforge import errors
 from kubeforge.inventory import model
-from kubeforge.stages.builtin_objects import manifests, stage
+from kubeforge.stages.builtin_objects import admin_client, manifests
 from kubeforge.stages.pki import kubeconfig, user_token
 from kubeforge.state import local as states
 
@@ -99,7 +99,7 @@ async def issue(
         )
         ca = (state.pki / "ca.crt").read_bytes()
         asked = config.ClientConfig(server=api.config.server, ca=ca, token=token)
-        async with rest.Client(asked, user_agent=stage.FIELD_MANAGER) as person:
+        async with rest.Client(asked, user_agent=admin_client.FIELD_MANAGER) as person:
             try:
                 await person.raw("GET", "/version")
             except api_errors.StatusError as error:
@@ -136,11 +136,11 @@ async def session(inventory: model.Inventory, state: states.ClusterState) -> Asy
     Raises: errors.VerifyError if the API is unavailable or rejects a request.
     """
     try:
-        async with stage.client(state) as api:
+        async with admin_client.client(state) as api:
             yield api
     except rest.Unavailable as error:
         raise errors.VerifyError(
-            f"the API at {inventory.api_url} is unavailable: {stage.reason(error)}",
+            f"the API at {inventory.api_url} is unavailable: {admin_client.reason(error)}",
             hint="see: kubeforge status, and kubeforge logs -u kube-apiserver",
         ) from error
     except api_errors.StatusError as error:

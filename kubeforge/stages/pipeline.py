@@ -30,7 +30,7 @@ from kubeforge.stages.addons import webhooks
 from kubeforge.stages.addons.webhooks import Webhook
 from kubeforge.stages.builtin_objects import drain
 from kubeforge.stages.builtin_objects import stage as builtin_objects
-from kubeforge.stages.bundle import scheduler_plugins, wheels
+from kubeforge.stages.bundle import python_dependencies, scheduler_plugins
 from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.converge import ansible, backups
 from kubeforge.stages.converge import stage as converge
@@ -230,11 +230,12 @@ def make_bundle(context: Context, outcome: Outcome) -> Outcome:
     return _with(outcome, bundles={name: made[target] for name, target in target_of.items()}, upgrade=found)
 
 
-def targets(outcome: Outcome) -> dict[str, wheels.Target]:
+def targets(outcome: Outcome) -> dict[str, python_dependencies.Target]:
     """Return each node's Python and CPU."""
     found = outcome.facts
     return {
-        m.name: wheels.Target(found[m.name].python, found[m.name].arch) for m in outcome.inventory.cluster
+        m.name: python_dependencies.Target(found[m.name].python, found[m.name].arch)
+        for m in outcome.inventory.cluster
     }
 
 

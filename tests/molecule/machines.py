@@ -19,8 +19,8 @@ import yaml
 from control_plane.lib.tls import certificate_files
 from kubeforge.inventory import load, model
 from kubeforge.stages.builtin_objects import stage as builtin_objects
+from kubeforge.stages.bundle import python_dependencies
 from kubeforge.stages.bundle import stage as bundle
-from kubeforge.stages.bundle import wheels
 from kubeforge.stages.converge import variables
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.preflight import supported_systems
@@ -53,8 +53,9 @@ def create(inventory: model.Inventory, folder: state.ClusterState, target: Path)
     assert admin is not None
     state.write_atomic(target.parent.parent / "admin.pem", admin.certificate + admin.key)
     release = apt_sources.RELEASES[inventory.settings.local.release]
-    python = wheels.Target(
-        python=supported_systems.PYTHONS[release.distribution.id, release.version], arch=wheels.own_arch()
+    python = python_dependencies.Target(
+        python=supported_systems.PYTHONS[release.distribution.id, release.version],
+        arch=python_dependencies.own_arch(),
     )
     bundles = bundle.run([python], inventory.settings.images, folder, lambda step: say("", step))
     data = variables.build(inventory, folder, {m.name: bundles[python] for m in inventory.cluster})

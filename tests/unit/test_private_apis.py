@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from control_plane.apiserver.server import client_verification, tls
+from control_plane.apiserver.server import deferred_verification, tls
 from control_plane.lib.tls import chain as tls_chain
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -68,11 +68,11 @@ def test_an_ansible_task_has_an_id_and_a_parent():
 
 
 def test_openssl_is_found_behind_a_context():
-    assert client_verification._problem() == ""
+    assert deferred_verification._problem() == ""
 
 
 def test_the_object_behind_a_tls_connection_reads_writes_and_has_the_chain():
-    certificate, key = client_verification._untrusted_certificate()
+    certificate, key = deferred_verification._untrusted_certificate()
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls_chain.load(server, key + certificate.encode())
     client.check_hostname, client.verify_mode, client.sslobject_class = False, ssl.CERT_NONE, tls._Direct

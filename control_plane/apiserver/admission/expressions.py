@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 
 if TYPE_CHECKING:
     from control_plane.lib.cel.library import authz
@@ -28,7 +28,7 @@ async def evaluate(
     from control_plane.lib.cel import program
     from control_plane.lib.cel.library import authz
 
-    if not budget.is_heavy():
+    if not offloading.is_heavy():
         with contextlib.suppress(program.QuotaExceeded):
 
             def inline() -> T:
@@ -38,6 +38,6 @@ async def evaluate(
             return await authz.run_with_checks(inline, answers, authorize)
     while True:
         try:
-            return await budget.offload(user, run)
+            return await offloading.offload(user, run)
         except authz.CheckPending as question:
             answers.known[question.check] = await authorize(question.check)

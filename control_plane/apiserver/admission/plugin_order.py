@@ -14,6 +14,8 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.admission import manifests, matching, objects, plugin
 from control_plane.apiserver.admission.plugins import (
     always,
+    always_pull_images,
+    anti_affinity_topology,
     certificates,
     event_rate_limit,
     image_policy,
@@ -28,7 +30,6 @@ from control_plane.apiserver.admission.plugins import (
     pod_resize,
     pod_security,
     pod_toleration_restriction,
-    pods,
     priority,
     resource_quota,
     runtime_class,
@@ -81,12 +82,14 @@ PLUGINS: Mapping[str, Builder] = {
     ),
     "NamespaceLifecycle": lambda parts: namespace_lifecycle.NamespaceLifecycle(parts.objects),
     "NamespaceExists": lambda parts: namespace_lifecycle.NamespaceExists(parts.objects),
-    "LimitPodHardAntiAffinityTopology": lambda parts: pods.LimitPodHardAntiAffinityTopology(),
+    "LimitPodHardAntiAffinityTopology": lambda parts: (
+        anti_affinity_topology.LimitPodHardAntiAffinityTopology()
+    ),
     "LimitRanger": lambda parts: limit_ranger.LimitRanger(parts.objects),
     "ServiceAccount": lambda parts: service_account.ServiceAccount(parts.objects, parts.clock),
     "NodeRestriction": lambda parts: node_restriction.NodeRestriction(parts.objects, parts.authorizer),
     "TaintNodesByCondition": lambda parts: nodes.TaintNodesByCondition(),
-    "AlwaysPullImages": lambda parts: pods.AlwaysPullImages(),
+    "AlwaysPullImages": lambda parts: always_pull_images.AlwaysPullImages(),
     "ImagePolicyWebhook": lambda parts: image_policy.build(
         parts.configuration("ImagePolicyWebhook"), parts.clock
     ),

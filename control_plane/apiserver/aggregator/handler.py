@@ -15,7 +15,7 @@ import msgspec
 
 from control_plane.api import errors
 from control_plane.api.meta import Object
-from control_plane.apiserver import compression, http
+from control_plane.apiserver import gzip_codec, http
 from control_plane.apiserver.aggregator import (
     availability,
     discovery,
@@ -27,7 +27,7 @@ from control_plane.apiserver.aggregator import (
 )
 from control_plane.apiserver.bootstrap import writer
 from control_plane.apiserver.endpoints import discovery as local_discovery
-from control_plane.apiserver.endpoints import negotiation, responses, router
+from control_plane.apiserver.endpoints import negotiation, response_compression, responses, router
 from control_plane.apiserver.endpoints import openapi as local_openapi
 from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.registry.interface import Registries
@@ -181,7 +181,7 @@ class Aggregator:
                 return True, await self._version_2(request)
             case ["openapi", "v3"]:
                 body = self._openapi.v3_index()
-                return True, responses.compressed(request, http.Response(200, body))
+                return True, response_compression.compressed(request, http.Response(200, body))
             case ["openapi", "v3", *path]:
                 remote_server = self._openapi.remote_of("/".join(path))
                 if remote_server is not None:
@@ -232,6 +232,6 @@ def _packed(
 ) -> http.Response:
     """Serves a gzipped document, and decompresses it if the client requires that."""
     listed = [*headers, ("Vary", "Accept")]
-    if responses.accepts_gzip(request):
+    if response_compression.accepts_gzip(request):
         return http.Response(200, packed, media, [*listed, ("Content-Encoding", "gzip")])
-    return http.Response(200, compression.decompress(packed), media, listed)
+    return http.Response(200, gzip_codec.decompress(packed), media, listed)

@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from control_plane.apiserver import compression
+from control_plane.apiserver import gzip_codec
 from control_plane.apiserver.aggregator import openapi_conversion, services, transport
 from control_plane.apiserver.aggregator.services import Remote
 from control_plane.apiserver.endpoints import openapi, openapi_protobuf
@@ -194,7 +194,7 @@ class Documents:
         made = await asyncio.to_thread(openapi_conversion.version_3, v2, remote.root)
         digest = hashlib.sha512(made).hexdigest().upper()
         address = f"/openapi/v3{remote.root}?hash={digest}"
-        return RemoteDocuments(address, v2, etag, compression.compress(made))
+        return RemoteDocuments(address, v2, etag, gzip_codec.compress(made))
 
     async def _index(self, remote: Remote, before: str) -> str:
         data, _ = await self._document(remote, "/openapi/v3", b"", "")
@@ -263,7 +263,7 @@ class Documents:
         made = self._merged.get(form)
         if made is None or made[0] != etag:
             data = self._protobuf() if protobuf else self._v2()
-            made = self._merged[form] = (etag, compression.compress(data))
+            made = self._merged[form] = (etag, gzip_codec.compress(data))
         return made[1]
 
     def _protobuf(self) -> bytes:
@@ -271,7 +271,7 @@ class Documents:
             return openapi_protobuf.encode(msgspec.json.decode(self._v2()))
         except Exception as error:  # A remote document is not valid OpenAPI.
             log.warning("omitting the OpenAPI documents of aggregated API servers: %r", error)
-            return compression.decompress(self._local.v2_protobuf_gzip())
+            return gzip_codec.decompress(self._local.v2_protobuf_gzip())
 
     def _v2(self) -> bytes:
         others = []
@@ -287,4 +287,4 @@ class Documents:
                 log.warning("the OpenAPI document of %s cannot be merged: %r", root, error)
                 continue
             usable.append((root, data))
-        return merge(compression.decompress(self._local.v2_gzip()), usable)
+        return merge(gzip_codec.decompress(self._local.v2_gzip()), usable)

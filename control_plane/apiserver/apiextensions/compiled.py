@@ -216,7 +216,7 @@ class Compiled:
     @cached_property
     def rules(self) -> Any:
         """The compiled CEL rules of the whole schema, as a ``rules.RuleSet``."""
-        from control_plane.apiserver.apiextensions import rules
+        from control_plane.apiserver.apiextensions import cel_rules as rules
 
         return rules.compile_root(self.schema)
 

@@ -9,17 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any
-from urllib.parse import urlsplit
 
 import msgspec
 
 from control_plane.api import meta
 from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import crd_info
-
-APPROVED_ANNOTATION = "api-approved.kubernetes.io"
-_PROTECTED = ("k8s.io", "kubernetes.io")
-_APPROVAL_HINT = "see https://github.com/kubernetes/enhancements/pull/1111"
+from control_plane.apiserver.apiextensions.api_approval import approval, is_protected
 
 
 def put(status: Object, kind: str, value: str, reason: str, message: str, now: datetime) -> None:
@@ -149,30 +145,6 @@ def _structural(obj: Object, status: Object, now: datetime) -> None:
     problems.append("spec.preserveUnknownFields: Invalid value: true: must be false")
     message = problems[0] if len(problems) == 1 else f"[{', '.join(problems)}]"
     put(status, "NonStructuralSchema", "True", "Violations", message, now)
-
-
-# -- approval of protected groups
-
-
-def is_protected(group: str) -> bool:
-    return any(group == name or group.endswith(f".{name}") for name in _PROTECTED)
-
-
-def approval(annotations: Mapping[str, str] | None) -> tuple[str, str]:
-    """Returns the API approval state (Approved, Bypassed, Invalid or Missing) and its message."""
-    text = (annotations or {}).get(APPROVED_ANNOTATION) or ""
-    lead = f'protected groups must have approval annotation "{APPROVED_ANNOTATION}"'
-    if not text:
-        return "Missing", f"{lead}, {_APPROVAL_HINT}"
-    try:
-        parts = urlsplit(text)
-    except ValueError:
-        parts = urlsplit("")
-    if parts.netloc and parts.scheme:
-        return "Approved", f"approved in {text}"
-    if text.startswith("unapproved"):
-        return "Bypassed", f"not approved: {msgspec.json.encode(text).decode()}"
-    return "Invalid", f'{lead} with either a URL or a reason starting with "unapproved", {_APPROVAL_HINT}'
 
 
 _APPROVALS = {

@@ -19,7 +19,7 @@ from prometheus_client import Histogram
 
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.apiextensions.compiled import Compiled
 from control_plane.apiserver.apiextensions.crd_info import CrdInfo
 from control_plane.apiserver.webhook import client
@@ -94,12 +94,12 @@ class NoneConverter:
 
     async def convert(self, objects: list[Object], version: str) -> list[Object]:
         api_version = self._definition.api_version(version)
-        pacer = budget.Pacer()
+        pacer = offloading.Pacer()
         for obj in objects:
             if pacer.due:
                 await pacer.pause()
             if obj.get("apiVersion") != api_version:
-                await budget.run(rename, obj, api_version, self._compiled[version])
+                await offloading.run(rename, obj, api_version, self._compiled[version])
         return objects
 
 
@@ -138,12 +138,12 @@ class WebhookConverter:
         try:
             answered = await self._call(sent, api_version, fail)
             failure = "conversion_webhook_invalid_converted_object_failure"
-            pacer = budget.Pacer()
+            pacer = offloading.Pacer()
             for index, before, after in zip(places, sent, answered, strict=True):
                 if pacer.due:
                     await pacer.pause()
                 objects[index] = _restored(before, after, api_version, fail)
-                await budget.run(self._compiled[version].prune, objects[index])
+                await offloading.run(self._compiled[version].prune, objects[index])
             succeeded = True
         finally:
             seconds = time.perf_counter() - start

@@ -12,7 +12,7 @@ import msgspec
 from control_plane.api import errors, meta, validation_names
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.apiextensions import conditions, crd_info, schemas
 from control_plane.apiserver.apiextensions.value_validation import quoted
 from control_plane.apiserver.registry import deletion
@@ -119,12 +119,12 @@ class CrdRegistry(GenericRegistry):
         async def checked(new: Object | None, old: Object | None) -> None:
             if new is not None:
                 if old is None:
-                    found = await budget.offload(context.user.name, validate, new)
+                    found = await offloading.offload(context.user.name, validate, new)
                 else:
-                    found = await budget.offload(context.user.name, validate_update, new, old)
+                    found = await offloading.offload(context.user.name, validate_update, new, old)
                 if found:
                     raise self.invalid(meta.name_of(new), found)
-                told = await budget.offload(context.user.name, warnings, new, old)
+                told = await offloading.offload(context.user.name, warnings, new, old)
                 known = set(context.warnings)
                 context.warnings += [text for text in told if text not in known]
             await validating(new, old)

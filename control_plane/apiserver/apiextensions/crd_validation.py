@@ -16,7 +16,7 @@ from control_plane.api import errors, validation_names
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import (
-    conditions,
+    api_approval,
     conversion_validation,
     crd_info,
     fieldpaths,
@@ -99,15 +99,15 @@ def _stored_versions(obj: Object) -> list[FieldError]:
 
 
 def _approval(new: Object, old: Object | None) -> list[FieldError]:
-    if not conditions.is_protected((new.get("spec") or {}).get("group") or ""):
+    if not api_approval.is_protected((new.get("spec") or {}).get("group") or ""):
         return []
     annotations = (new.get("metadata") or {}).get("annotations")
-    state, reason = conditions.approval(annotations)
-    if old is not None and conditions.approval((old.get("metadata") or {}).get("annotations"))[0] == state:
+    state, reason = api_approval.approval(annotations)
+    if old is not None and api_approval.approval((old.get("metadata") or {}).get("annotations"))[0] == state:
         return []
-    path = f"metadata.annotations[{conditions.APPROVED_ANNOTATION}]"
+    path = f"metadata.annotations[{api_approval.APPROVED_ANNOTATION}]"
     if state == "Invalid":
-        return [errors.field_invalid(path, (annotations or {})[conditions.APPROVED_ANNOTATION], reason)]
+        return [errors.field_invalid(path, (annotations or {})[api_approval.APPROVED_ANNOTATION], reason)]
     if state == "Missing":
         return [errors.field_required(path, reason)]
     return []

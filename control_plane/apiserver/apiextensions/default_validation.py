@@ -65,7 +65,7 @@ def _validate_one(schema: Object, path: str, pruned: bool) -> Iterator[FieldErro
     if unique is not None:
         unique(default, path, found)
     if not found and schemas.has_outside_junctors(schema, lambda inner: bool(inner.get(schemas.VALIDATIONS))):
-        from control_plane.apiserver.apiextensions import rules
+        from control_plane.apiserver.apiextensions import cel_rules
 
-        found += rules.compile_inner(schema).validate(default, None, path)
+        found += cel_rules.compile_inner(schema).validate(default, None, path)
     yield from found

@@ -18,7 +18,7 @@ from control_plane.api import codec, errors
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.api.structured import schema as structured
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.apiextensions import defaulting
 from control_plane.apiserver.apiextensions.compiled import Compiled
 from control_plane.apiserver.apiextensions.conversion import Converter
@@ -75,7 +75,7 @@ class _Custom:
             return obj, of
         # Conversion prunes in place, and the original still has to be written.
         copied: Object = defaulting.copy_json(obj)
-        return (await budget.on_loop(self.family.converter.convert([copied], name)))[0], of
+        return (await offloading.on_loop(self.family.converter.convert([copied], name)))[0], of
 
 
 class _RuleValidatingRegistry(_Custom, GenericRegistry):
@@ -84,7 +84,7 @@ class _RuleValidatingRegistry(_Custom, GenericRegistry):
     def _with_rules(self, context: RequestContext, validating: Validating) -> Validating:
         async def checked(new: Object | None, old: Object | None) -> None:
             if new is not None:
-                found = await budget.offload(context.user.name, self.compiled.rules.validate, new, old)
+                found = await offloading.offload(context.user.name, self.compiled.rules.validate, new, old)
                 if found:
                     raise self.invalid((new.get("metadata") or {}).get("name") or "", found)
             await validating(new, old)
@@ -161,7 +161,7 @@ class CustomRegistry(_RuleValidatingRegistry):
         found = await super().list(context, namespace, asked)
         entries = await self.versions.entries(found.page.entries)
         if late:
-            indexed = await budget.paced_map(lambda entry: self._indexed((entry,))[0], entries)
+            indexed = await offloading.paced_map(lambda entry: self._indexed((entry,))[0], entries)
             entries = [*filter(self._selects(options), indexed)]
         page = msgspec.structs.replace(found.page, entries=entries)
         return ListResult(page, found.continue_token)

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from control_plane.api import errors
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
-from control_plane.apiserver.apiextensions import internal_form, rules, schemas
+from control_plane.apiserver.apiextensions import cel_rules, internal_form, schemas
 from control_plane.lib.cel import limits, types
 from control_plane.lib.cel import schemas as cel_schemas
 
@@ -49,7 +49,7 @@ class Costs:
     def _rule(
         self, rule: Object, type_: types.Type, path: str, often: int, uncorrelated: str
     ) -> Iterable[FieldError]:
-        compiled = rules.compile_rule(rule, type_)
+        compiled = cel_rules.compile_rule(rule, type_)
         if compiled.program is not None:
             cost = min(compiled.program.cost.max * often, limits.MAX_UINT64)
             yield from self._observe(f"{path}.rule", "estimated rule cost", cost)

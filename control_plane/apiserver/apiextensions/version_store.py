@@ -14,7 +14,7 @@ from typing import Any, cast
 import msgspec
 
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.apiextensions.compiled import Compiled
 from control_plane.apiserver.apiextensions.conversion import Converter
 from control_plane.apiserver.storage.interface import Entry, Event, Store, Transform, Validate, Watch
@@ -69,7 +69,7 @@ class VersionStore:
         if self._renames is None:
             self._renames = self._only_renamed()
         if self._renames:
-            return await budget.paced_map(self._renamed, entries)
+            return await offloading.paced_map(self._renamed, entries)
         result = list(entries)
         waiting: list[int] = []
         for index, entry in enumerate(result):
@@ -81,9 +81,9 @@ class VersionStore:
             else:
                 result[index] = known
         if waiting:
-            objects = await budget.paced_map(lambda index: result[index].decode(), waiting)
+            objects = await offloading.paced_map(lambda index: result[index].decode(), waiting)
             converted = await self._converter.convert(objects, self._version)
-            pacer = budget.Pacer()
+            pacer = offloading.Pacer()
             for index, obj in zip(waiting, converted, strict=True):
                 if pacer.due:
                     await pacer.pause()

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 from control_plane.api import errors, meta
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget, request
+from control_plane.apiserver import offloading, request
 from control_plane.apiserver.authorization import interface, rbac, rules
 
 GROUP = rbac.GROUP
@@ -58,7 +58,7 @@ class EscalationCheck:
         name = meta.name_of(obj)
         if await self._may(user, "escalate", resource, namespace, name):
             return
-        problem = await self._missing(user, namespace, await budget.run(rules.compile_rules, obj))
+        problem = await self._missing(user, namespace, await offloading.run(rules.compile_rules, obj))
         if problem:
             raise errors.forbidden(resource, name, problem, GROUP)
         aggregated = obj.get("aggregationRule") or (old or {}).get("aggregationRule")
@@ -105,7 +105,7 @@ class EscalationCheck:
         """Runs ``missing`` in a worker, because its cost depends on the stored roles."""
         granted, problems = self._resolver.granted(user, namespace)
         held = [grant.rule for grant in granted]
-        return await budget.offload(user.name, self._explain, user, held, wanted, problems)
+        return await offloading.offload(user.name, self._explain, user, held, wanted, problems)
 
     @staticmethod
     def _explain(

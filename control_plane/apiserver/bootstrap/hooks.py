@@ -16,15 +16,15 @@ from control_plane.api import errors
 from control_plane.apiserver.admission.quota import status as quota_status
 from control_plane.apiserver.authentication.factory import AuthenticationOptions
 from control_plane.apiserver.bootstrap import (
-    aggregation,
     authentication_info,
     flow_control,
     identity,
     kubernetes_service,
-    legacy_tokens,
     namespaces,
     priority_classes,
     rbac,
+    role_aggregation,
+    token_tracking_start,
     writer,
 )
 from control_plane.apiserver.registry.interface import Registries
@@ -86,7 +86,7 @@ class PostStartHooks:
         own = identity.Identity(store, write, self._clock)
         flow_objects = flow_control.FlowControlObjects(store, write, self._clock)
         recount = quota_status.QuotaStatusController(store, self._clock)
-        tracking = legacy_tokens.LegacyTokenTracking(write, self._clock)
+        tracking = token_tracking_start.LegacyTokenTracking(write, self._clock)
         self.hooks: tuple[Hook, ...] = (
             Hook(
                 "start-system-namespaces-controller",
@@ -116,7 +116,7 @@ class PostStartHooks:
     def _rbac_hooks(self, options: BootstrapOptions, store: Store, write: writer.Writer) -> tuple[Hook, ...]:
         if not options.rbac:
             return ()
-        aggregate = aggregation.Aggregation(store, write, self._clock)
+        aggregate = role_aggregation.Aggregation(store, write, self._clock)
         return (Hook("rbac/bootstrap-roles", lambda: rbac.reconcile(write), aggregate.run),)
 
     def checks(self) -> dict[str, Step]:

@@ -12,7 +12,7 @@ import msgspec
 
 from control_plane.api import codec, errors, jsontext, nesting, typecheck, yamltext
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.endpoints import bodies, options, write
 from control_plane.apiserver.endpoints.target import Target
 from control_plane.apiserver.registry import managed_entries
@@ -33,7 +33,7 @@ async def transform(
     except ValueError:
         await bodies.expect_aliases(context, data)
         if len(data) > bodies.LIGHT_YAML_BYTES:
-            budget.mark_heavy(context.user.name)
+            offloading.mark_heavy(context.user.name)
         config, repeated = await bodies.decode(context, target, _decode_yaml, data)
     if chosen.field_validation == "Ignore":
         repeated = []
@@ -60,7 +60,7 @@ async def transform(
         return obj
 
     async def apply(old: Object | None) -> Object:
-        obj = await budget.drive(merge(old))
+        obj = await offloading.drive(merge(old))
         return await write.admit(target, context, obj, old, chosen, "PatchOptions")
 
     return apply

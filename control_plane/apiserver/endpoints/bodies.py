@@ -7,7 +7,7 @@ from typing import Final, ParamSpec, TypeVar
 
 from control_plane.api import codec, limits, nesting
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget, http
+from control_plane.apiserver import http, offloading
 from control_plane.apiserver.endpoints.target import Target
 from control_plane.apiserver.registry import managed_fields
 from control_plane.apiserver.request import RequestContext
@@ -40,13 +40,13 @@ async def read(request: http.Request, context: RequestContext, target: Target) -
     context.body_size = len(data)
     stored = target.stored(context)
     if stored is not None and len(stored.data) > _LIGHT_BYTES:
-        await budget.admit_large_body(context.user.name, max(len(data), len(stored.data)))
+        await offloading.admit_large_body(context.user.name, max(len(data), len(stored.data)))
     elif (len(data) > _LIGHT_CEL_BYTES and context.info.group in _CEL_GROUPS) or _is_large(
         data, request.headers.get("content-type", "")
     ):
-        await budget.admit_large_body(context.user.name, len(data))
+        await offloading.admit_large_body(context.user.name, len(data))
     elif stored is not None and len(stored.data) > _LIGHT_BYTES // 2 and _has_many_items(stored.data):
-        budget.mark_heavy(context.user.name)
+        offloading.mark_heavy(context.user.name)
     return data
 
 
@@ -72,17 +72,17 @@ def _has_many_items(text: bytes) -> bool:
 async def mark_heavy_if_expanded(context: RequestContext, data: bytes, decoded: Object) -> None:
     """Makes the request heavy if a small body in protobuf became a large object."""
     # An empty message has two bytes, one of them zero. Any other message has at least four.
-    if budget.is_heavy() or (len(data) < 4 * _LIGHT_ITEMS and data.count(0) < _LIGHT_ITEMS // 2):
+    if offloading.is_heavy() or (len(data) < 4 * _LIGHT_ITEMS and data.count(0) < _LIGHT_ITEMS // 2):
         return
     text = codec.encode(decoded)
     if len(text) > _LIGHT_BYTES or _has_many_items(text):
-        await budget.admit_large_body(context.user.name, len(text))
+        await offloading.admit_large_body(context.user.name, len(text))
 
 
 async def expect_aliases(context: RequestContext, data: bytes) -> None:
     """Makes the request heavy if its YAML may have aliases, which expand to any size up to the limits."""
-    if not budget.is_heavy() and b"&" in data and b"*" in data:
-        await budget.admit_large_body(context.user.name, limits.YAML_ALIAS_BYTES)
+    if not offloading.is_heavy() and b"&" in data and b"*" in data:
+        await offloading.admit_large_body(context.user.name, limits.YAML_ALIAS_BYTES)
 
 
 async def decode(
@@ -94,17 +94,17 @@ async def decode(
     Raises: nesting.Exceeded, and what the decoder raises.
     """
     try:
-        return await budget.run(function, *arguments, **named)
+        return await offloading.run(function, *arguments, **named)
     except nesting.Exceeded:
         stored = target.stored(context) if context.info.verb in ("update", "patch") else None
         if stored is None:
             raise
-    budget.mark_heavy(context.user.name)
-    depth, containers = await budget.run(nesting.measure, stored.data)
+    offloading.mark_heavy(context.user.name)
+    depth, containers = await offloading.run(nesting.measure, stored.data)
     depth += _PATCH_LEVELS if context.info.verb == "patch" and depth > limits.NESTING_DEPTH else 0
     context.may_deepen = True
     with nesting.allowing(nesting.Shape(depth, limits.BODY_BYTES if containers > limits.CONTAINERS else 0)):
-        return await budget.run(function, *arguments, **named)
+        return await offloading.run(function, *arguments, **named)
 
 
 def check_depth(new: Object, old: Object | None) -> None:

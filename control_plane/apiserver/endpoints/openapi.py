@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from control_plane.api import codec, meta, schema, scheme
-from control_plane.apiserver import compression, descriptions
+from control_plane.apiserver import descriptions, gzip_codec
 from control_plane.apiserver.endpoints import openapi_parts, openapi_paths, openapi_v2
 from control_plane.apiserver.registry.catalog import Catalog
 
@@ -69,7 +69,7 @@ class Documents:
 
     def v2(self) -> bytes:
         """Returns the v2 document as JSON."""
-        return compression.decompress(self.v2_gzip())
+        return gzip_codec.decompress(self.v2_gzip())
 
     def v2_gzip(self) -> bytes:
         """Returns the v2 document as compressed JSON."""
@@ -111,7 +111,7 @@ class Documents:
             "security": [{"BearerToken": []}],
         }
         collected = [parts.collect("paths", paths), parts.collect("definitions", definitions)]
-        return compression.compress(parts.form.document(rest, *collected))
+        return gzip_codec.compress(parts.form.document(rest, *collected))
 
     def _v2_paths(self, group: str, version: str) -> meta.Object:
         found = openapi_paths.paths(self._catalog, group, version)
@@ -143,7 +143,7 @@ class Documents:
     def v3(self, group_version_path: str) -> bytes | None:
         """One document, for instance of `api/v1` or `apis/apps/v1`; None if that is not served."""
         data = self.v3_gzip(group_version_path)
-        return None if data is None else compression.decompress(data)
+        return None if data is None else gzip_codec.decompress(data)
 
     def v3_gzip(self, group_version_path: str) -> bytes | None:
         """Returns a compressed v3 document, or None if it is not served."""
@@ -171,7 +171,7 @@ class Documents:
             "paths": paths,
             "components": {"schemas": dict(sorted(schemas.items())), "securitySchemes": _BEARER},
         }
-        return compression.compress(codec.encode(document))
+        return gzip_codec.compress(codec.encode(document))
 
     def v3_hash(self, group_version_path: str) -> str:
         """Returns a hash of a document's inputs, without building the document."""

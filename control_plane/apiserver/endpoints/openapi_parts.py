@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Literal, Protocol
 
 from control_plane.api import codec, meta
-from control_plane.apiserver import compression
+from control_plane.apiserver import gzip_codec
 from control_plane.apiserver.endpoints import openapi_protobuf
 
 Section = Literal["paths", "definitions"]
@@ -69,9 +69,9 @@ class Parts:
             packed = self._kept.get((section, key))
             if packed is None:
                 part = self.form.entries(section, make())
-                packed = compression.compress(part)
+                packed = gzip_codec.compress(part)
             else:
-                part = compression.decompress(packed)
+                part = gzip_codec.decompress(packed)
             parts.append(part)
             kept[section, key] = packed
         others = {key: packed for key, packed in self._kept.items() if key[0] != section}

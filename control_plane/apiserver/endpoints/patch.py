@@ -13,7 +13,7 @@ from typing import Any
 from control_plane.api import codec, errors, limits, patch, schema
 from control_plane.api.meta import Object
 from control_plane.api.structured import types
-from control_plane.apiserver import budget, http
+from control_plane.apiserver import http, offloading
 from control_plane.apiserver.endpoints import apply, bodies, options, patch_body, write
 from control_plane.apiserver.endpoints.target import Target
 from control_plane.apiserver.registry import managed_fields
@@ -63,7 +63,7 @@ async def serve(
         document = await bodies.decode(context, target, patch_body.decode, data)
         if media == JSON_PATCH:
             await _flag_costly_operations(context, data, document)
-        transform = await budget.run(_transform, context, target, chosen, media, data, document)
+        transform = await offloading.run(_transform, context, target, chosen, media, data, document)
     validating = write.validating_update(target, context, chosen, "PatchOptions")
     namespace, name = target.namespace(context), context.info.name
     try:
@@ -86,8 +86,8 @@ async def _flag_costly_operations(context: RequestContext, data: bytes, document
     # An operation adds at most one level for each slash of its path and each bracket of its value.
     levels = data.count(b"/") + data.count(b"{") + data.count(b"[")
     context.may_deepen |= "copy" in names or "move" in names or levels > _FEW_LEVELS or b"\\u" in data
-    if "copy" in names and not budget.is_heavy():
-        await budget.admit_large_body(context.user.name, limits.JSON_PATCH_COPIED_BYTES)
+    if "copy" in names and not offloading.is_heavy():
+        await offloading.admit_large_body(context.user.name, limits.JSON_PATCH_COPIED_BYTES)
 
 
 def _option_errors(query: options.Query, media: str) -> tuple[errors.FieldError, ...]:
@@ -149,7 +149,7 @@ def _transform(
     async def transform(old: Object | None) -> Object:
         if old is None:
             raise errors.not_found(context.info.resource, context.info.name, context.info.group)
-        obj = await budget.run(apply_to, old)
+        obj = await offloading.run(apply_to, old)
         await write.update_managed_fields(target, context, old, obj, manager)
         return await write.admit(target, context, obj, old, chosen, "PatchOptions")
 

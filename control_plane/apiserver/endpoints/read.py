@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import AsyncGenerator, Iterable, Sequence
 
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget, http
+from control_plane.apiserver import http, offloading
 from control_plane.apiserver.endpoints import (
     negotiation,
     options,
@@ -31,7 +31,7 @@ async def get(
     version = options.first(query, "resourceVersion") if query else ""
     reply = await target.registry.get(context, target.namespace(context), context.info.name, version)
     if isinstance(reply, Entry) and responses.is_costly(request, form, len(reply.data)):
-        return await budget.offload(context.user.name, _response, request, target, form, reply)
+        return await offloading.offload(context.user.name, _response, request, target, form, reply)
     return _response(request, target, form, reply)
 
 
@@ -89,12 +89,12 @@ async def _pieces(
         yield layout.empty()
         return
     lead, separator, closing = layout.frame()
-    inline, pacer = responses.inline_size(layout.form), budget.Pacer()
+    inline, pacer = responses.inline_size(layout.form), offloading.Pacer()
     for group, size in representations.groups(entries):
         if pacer.due:
             await pacer.pause()
         if size > inline:
-            yield await budget.offload(user, layout.items, lead, group)
+            yield await offloading.offload(user, layout.items, lead, group)
         else:
             yield layout.items(lead, group)
         lead = separator

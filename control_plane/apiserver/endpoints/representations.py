@@ -13,7 +13,7 @@ import msgspec
 
 from control_plane.api import projection, schema, scheme
 from control_plane.api.meta import GroupVersionKind, Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.endpoints import encoded_cache, negotiation, pretty_output, responses, table
 from control_plane.apiserver.endpoints.negotiation import Form
 from control_plane.apiserver.registry.catalog import Columns
@@ -147,13 +147,13 @@ class Rendering:
         """Replaces large objects with the part that this form needs, so that they are scanned only once."""
         if self._reads is None:
             return entries
-        reduce, result, pacer = projection.of(self._reads).reduce, [*entries], budget.Pacer()
+        reduce, result, pacer = projection.of(self._reads).reduce, [*entries], offloading.Pacer()
         for index, entry in enumerate(entries):
             if len(entry.data) < _REDUCE_FROM:
                 continue
             data = encoded_cache.shared.peek(reduce, entry)
             if data is None and len(entry.data) > responses.PIECE:
-                data = await budget.offload(user, encoded_cache.shared.get, reduce, entry)
+                data = await offloading.offload(user, encoded_cache.shared.get, reduce, entry)
             elif data is None:
                 data = encoded_cache.shared.get(reduce, entry)
             result[index] = msgspec.structs.replace(entry, data=data)

@@ -13,7 +13,7 @@ from functools import cached_property
 
 from control_plane.api import protobuf, protobuf_encoder, protobuf_transcoder, schema
 from control_plane.api.meta import GroupVersionKind, Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.endpoints import encoded_cache, representations, responses
 from control_plane.apiserver.storage.interface import Entry, Event
 
@@ -59,10 +59,10 @@ class ProtobufRendering(representations.Rendering):
     async def messages(self, entries: Sequence[Entry], user: str = "") -> list[bytes]:
         """The bare messages of a list, encoded in time slices. Large ones are encoded in a worker."""
         result: list[bytes] = []
-        pacer, cache, convert = budget.Pacer(), encoded_cache.shared, self._convert
+        pacer, cache, convert = offloading.Pacer(), encoded_cache.shared, self._convert
         for entry in entries:
             if len(entry.data) > responses.PIECE and cache.peek(convert, entry) is None:
-                result.append(await budget.offload(user, cache.get, convert, entry))
+                result.append(await offloading.offload(user, cache.get, convert, entry))
                 continue
             result.append(cache.get(convert, entry))
             if pacer.due:

@@ -1,4 +1,4 @@
-"""Builds responses for objects, errors and streamed lists, and gzips large ones.
+"""Builds responses for objects, errors and streamed lists.
 
 Source: k8s.io/apiserver/pkg/endpoints/handlers/responsewriters/writers.go.
 """
@@ -10,13 +10,19 @@ from collections.abc import AsyncIterator, Iterable
 
 import msgspec
 
-from control_plane.api import errors, limits, protobuf
+from control_plane.api import errors, protobuf
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget, compression, http
+from control_plane.apiserver import gzip_codec, http, offloading
 from control_plane.apiserver.endpoints import negotiation, pretty_output, yaml_writer
+from control_plane.apiserver.endpoints.response_compression import (
+    ENCODING_HEADER,
+    VARY_HEADER,
+    accepts_gzip,
+    compressed,
+)
+from control_plane.apiserver.endpoints.warning_headers import add_warnings
 from control_plane.apiserver.request import RequestContext
 
-GZIP_FROM = 128 * 1024
 #: More than this goes out in chunks, so that neither side holds a whole list twice.
 STREAM_FROM = 512 * 1024
 GROUP = 100
@@ -24,11 +30,6 @@ GROUP = 100
 PIECE = 100_000
 _INLINE_YAML = 16 * 1024
 _INLINE_GZIP = 512 * 1024
-_ENCODING = ("Content-Encoding", "gzip")
-_VARY = ("Vary", "Accept-Encoding")
-#: When all warnings together exceed the first length, each is truncated to the second.
-_WARNINGS_LIMIT = 4 * 1024
-_WARNING_LIMIT = 256
 
 
 def failure(request: http.Request, error: errors.StatusError) -> http.Response:
@@ -41,33 +42,6 @@ def failure(request: http.Request, error: errors.StatusError) -> http.Response:
     if error.code in (401, 403):
         headers.append(("X-Content-Type-Options", "nosniff"))
     return http.Response(error.code, encode(error.status, media, pretty=False), media, headers)
-
-
-def add_warnings(request: http.Request, context: RequestContext) -> None:
-    """Adds a Warning header for each distinct warning (RFC 7234 section 5.5)."""
-    for warning in _bounded([*dict.fromkeys(context.warnings)]):
-        clean = "".join(character if character.isprintable() else " " for character in warning)
-        quoted = clean.replace("\\", "\\\\").replace('"', '\\"')
-        # Header bytes are Latin-1; UTF-8 in them is what Go sends.
-        request.extra_headers.append(("Warning", f'299 - "{quoted}"'.encode().decode("latin-1")))
-    context.warnings.clear()
-
-
-def _bounded(warnings: list[str]) -> Iterable[str]:
-    """Yields the warnings, truncated if they exceed the total limit.
-
-    Source: k8s.io/apiserver/pkg/endpoints/filters/warning.go.
-    """
-    if sum(map(len, warnings)) <= _WARNINGS_LIMIT:
-        yield from warnings
-        return
-    written = 0
-    for warning in warnings:
-        if written >= _WARNINGS_LIMIT:
-            return
-        short = warning[:_WARNING_LIMIT]
-        written += len(short)
-        yield short
 
 
 def encode(obj: Object, media: str, pretty: bool) -> bytes:
@@ -117,27 +91,6 @@ def from_object(
     return compressed(request, http.Response(status, encode(obj, form.media, form.pretty), form.media))
 
 
-def accepts_gzip(request: http.Request) -> bool:
-    accepted = request.headers.get("accept-encoding")
-    if not accepted:
-        return False
-    return accepted == "gzip" or any(
-        token.strip() == "gzip" for token in accepted[: limits.PARSED_HEADER_BYTES].split(",")
-    )
-
-
-def compressed(request: http.Request, response: http.Response) -> http.Response:
-    """Gzips the response if it is large enough and the client accepts that."""
-    if not accepts_gzip(request):
-        return response
-    parts = [response.body] if isinstance(response.body, bytes) else response.body
-    if sum(map(len, parts)) < GZIP_FROM:
-        return response
-    squeeze = compression.compressor()
-    body = b"".join([*map(squeeze.compress, parts), squeeze.flush()])
-    return http.Response(response.status, body, response.content_type, [*response.headers, _ENCODING, _VARY])
-
-
 async def stream(
     request: http.Request,
     context: RequestContext,
@@ -146,12 +99,12 @@ async def stream(
 ) -> None:
     """Sends a long response piece by piece, no faster than the client reads it and in time slices."""
     add_warnings(request, context)
-    gzip = compression.compressor() if accepts_gzip(request) else None
-    out = request.start(200, content_type, (_ENCODING, _VARY) if gzip else ())
-    pacer = budget.Pacer()
+    gzip = gzip_codec.compressor() if accepts_gzip(request) else None
+    out = request.start(200, content_type, (ENCODING_HEADER, VARY_HEADER) if gzip else ())
+    pacer = offloading.Pacer()
     async for chunk in chunks if isinstance(chunks, AsyncIterator) else _each(chunks):
         if gzip is not None and len(chunk) > _INLINE_GZIP:
-            chunk = await budget.offload(context.user.name, gzip.compress, chunk)
+            chunk = await offloading.offload(context.user.name, gzip.compress, chunk)
         elif gzip is not None:
             chunk = gzip.compress(chunk)
         await out.write(chunk)
@@ -171,5 +124,5 @@ async def whole(request: http.Request, context: RequestContext, response: http.R
     """Calls ``compressed``, in a worker if the body is large."""
     size = len(response.body) if isinstance(response.body, bytes) else sum(map(len, response.body))
     if size > _INLINE_GZIP and accepts_gzip(request):
-        return await budget.offload(context.user.name, compressed, request, response)
+        return await offloading.offload(context.user.name, compressed, request, response)
     return compressed(request, response)

@@ -12,15 +12,16 @@ import msgspec
 
 from control_plane.api import memo
 from control_plane.api.meta import Object
-from control_plane.apiserver import compression, http
+from control_plane.apiserver import gzip_codec, http
 from control_plane.apiserver.endpoints import (
     discovery,
     health,
     negotiation,
     openapi,
     options,
-    resources,
+    response_compression,
     responses,
+    verb_dispatch,
 )
 from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.request import RequestContext
@@ -44,7 +45,7 @@ class Router:
 
     def __init__(
         self,
-        served: resources.Resources,
+        served: verb_dispatch.Resources,
         checks: health.HealthChecks,
         documents: dict[str, Document],
         catalog: Catalog,
@@ -91,7 +92,7 @@ class Router:
             return http.text(404, _NOT_FOUND)
         if request.method not in _READ and (document is not None or self._is_routed(path)):
             if path.startswith(_ROUTED):
-                raise resources.method_not_allowed()
+                raise verb_dispatch.method_not_allowed()
             return http.text(405, "Method Not Allowed\n", (("Allow", "GET"),))
         if document is not None:
             content_type, body = await document()
@@ -142,9 +143,9 @@ class Router:
         if not body:
             found = self._discovery_document(parts)
             if found is None:
-                return resources.not_found(parts[1] if parts[0] == "apis" else "")
+                return verb_dispatch.not_found(parts[1] if parts[0] == "apis" else "")
             body = self._cached[key] = responses.encode(found, form.media, form.pretty)
-        return responses.compressed(request, http.Response(200, body, form.media))
+        return response_compression.compressed(request, http.Response(200, body, form.media))
 
     def _discovery_document(self, parts: list[str]) -> Object | None:
         catalog = self._catalog
@@ -177,7 +178,7 @@ class Router:
             make = self.openapi.v2_protobuf_gzip if protobuf else self.openapi.v2_gzip
             packed: bytes | None = await asyncio.to_thread(make)
         elif path.rstrip("/") == "/openapi/v3":
-            return responses.compressed(request, http.Response(200, self.openapi.v3_index()))
+            return response_compression.compressed(request, http.Response(200, self.openapi.v3_index()))
         else:
             name = path.removeprefix("/openapi/v3/")
             packed = await asyncio.to_thread(self.openapi.v3_gzip, name)
@@ -187,9 +188,9 @@ class Router:
         if request.headers.get("if-none-match") == etag:
             return with_etag(request, b"", etag, media)
         headers = [("Etag", etag), ("Vary", "Accept")]
-        if responses.accepts_gzip(request):
+        if response_compression.accepts_gzip(request):
             return http.Response(200, packed, media, [*headers, ("Content-Encoding", "gzip")])
-        return http.Response(200, await asyncio.to_thread(compression.decompress, packed), media, headers)
+        return http.Response(200, await asyncio.to_thread(gzip_codec.decompress, packed), media, headers)
 
 
 def aggregated_version(request: http.Request) -> discovery.AggregatedVersion | None:
@@ -221,7 +222,7 @@ def with_etag(request: http.Request, body: bytes, etag: str, content_type: str) 
     headers = [("Etag", etag), ("Vary", "Accept")]
     if request.headers.get("if-none-match") == etag:
         return http.Response(304, b"", "", headers)
-    return responses.compressed(request, http.Response(200, body, content_type, headers))
+    return response_compression.compressed(request, http.Response(200, body, content_type, headers))
 
 
 def document(content_type: str, make: Callable[[], bytes]) -> Document:

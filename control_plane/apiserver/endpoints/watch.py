@@ -17,8 +17,15 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from control_plane.api import errors
-from control_plane.apiserver import budget, http
-from control_plane.apiserver.endpoints import options, representations, responses, watch_metrics, watch_output
+from control_plane.apiserver import http, offloading
+from control_plane.apiserver.endpoints import (
+    options,
+    representations,
+    responses,
+    warning_headers,
+    watch_metrics,
+    watch_output,
+)
 from control_plane.apiserver.endpoints.target import Target
 from control_plane.apiserver.registry.interface import OpenWatch
 from control_plane.apiserver.request import RequestContext
@@ -66,7 +73,7 @@ async def watch(
     if context.accidents is not None and opened is not None:
         context.accidents.watching(opened.watch)
     try:
-        responses.add_warnings(request, context)
+        warning_headers.add_warnings(request, context)
         out = watch_output.open_output(request, form)
         if opened is None:
             assert refusal is not None
@@ -171,11 +178,11 @@ class _EventSender:
 
     async def _initial(self) -> None:
         initial = self._opened.initial
-        pacer = budget.Pacer()
+        pacer = offloading.Pacer()
         for group, size in representations.groups(initial):
             costly = size > self._inline
             await self._out.send(
-                await budget.offload(self._user, self._added, group) if costly else self._added(group)
+                await offloading.offload(self._user, self._added, group) if costly else self._added(group)
             )
             self._counters.initial(len(group))
             self._counters.sent(len(group))
@@ -196,12 +203,12 @@ class _EventSender:
         """Sends a backlog or large events without stalling the loop. Returns the number of frames."""
         # The watch's revision is ahead of what has been sent, so a last bookmark would skip events.
         self._is_following = False
-        pacer = budget.Pacer()
+        pacer = offloading.Pacer()
         start = sent = 0
         for group, size in representations.groups([event.entry for event in events]):
             part, start = events[start : start + len(group)], start + len(group)
             if size > self._inline:
-                frames = await budget.offload(self._user, self._frames, part, matches)
+                frames = await offloading.offload(self._user, self._frames, part, matches)
             else:
                 frames = self._frames(part, matches)
             if frames:

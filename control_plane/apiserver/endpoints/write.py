@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import re
 
-from control_plane.api import codec, errors, limits, meta
+from control_plane.api import errors, limits, meta
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget, http
+from control_plane.apiserver import http, offloading
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
 from control_plane.apiserver.endpoints import bodies, duplicate_owners, negotiation, options, read, responses
+from control_plane.apiserver.endpoints.field_validation import check_strictness
 from control_plane.apiserver.endpoints.target import Target
 from control_plane.apiserver.registry import body_decoding, managed_entries, managed_fields
 from control_plane.apiserver.registry.interface import Reply, UpdateTransform, Validating
@@ -58,20 +59,6 @@ _RETURN_DELETED = frozenset(
         "servicecidrs",
     )
 )
-
-
-def check_strictness(
-    context: RequestContext, decoded: codec.Decoded, kind: meta.GroupVersionKind, field_validation: str
-) -> Object:
-    """Returns the decoded object, and rejects, reports or ignores unknown fields as requested."""
-    context.off = decoded.off
-    fits = not (decoded.unknown_fields or decoded.duplicate_fields or decoded.repeated_keys)
-    if fits or field_validation == "Ignore":
-        return decoded.obj
-    if field_validation == "Strict":
-        raise codec.strict_error(decoded, kind)
-    context.warnings.extend(decoded.strict_errors)
-    return decoded.obj
 
 
 def decode(
@@ -140,7 +127,7 @@ async def create(
     if not context.info.subresource:
         for field in _SYSTEM_FIELDS:
             obj["metadata"].pop(field, None)
-    await budget.run(_complete, context, target, obj)
+    await offloading.run(_complete, context, target, obj)
     manager = managed_fields.manager_of(chosen.field_manager, context.user_agent)
     await update_managed_fields(target, context, None, obj, manager)
     attributes = target.attributes("CREATE", context, obj, None, _shown(chosen, "CreateOptions"))
@@ -172,7 +159,7 @@ async def update_managed_fields(
         return
     for holder, name, value in context.off:
         holder[name] = value
-    await budget.drive(target.fields.update(old, obj, manager))
+    await offloading.drive(target.fields.update(old, obj, manager))
     for holder, name, _ in context.off:
         holder.pop(name, None)
 
@@ -224,8 +211,14 @@ async def respond(
     status: int,
 ) -> http.Response:
     """Builds the response, in a worker if the object is expensive to convert."""
-    if responses.is_costly(request, form, len(reply.data)) if isinstance(reply, Entry) else budget.is_heavy():
-        return await budget.offload(context.user.name, build_response, request, reply, form, target, status)
+    if (
+        responses.is_costly(request, form, len(reply.data))
+        if isinstance(reply, Entry)
+        else offloading.is_heavy()
+    ):
+        return await offloading.offload(
+            context.user.name, build_response, request, reply, form, target, status
+        )
     return build_response(request, reply, form, target, status)
 
 
@@ -276,8 +269,8 @@ async def update(
         if obj is None:
             obj = await read("Ignore")
         if context.may_deepen:
-            await budget.run(bodies.check_depth, obj, old)
-        await budget.run(_complete, context, target, obj)
+            await offloading.run(bodies.check_depth, obj, old)
+        await offloading.run(_complete, context, target, obj)
         await update_managed_fields(target, context, old, obj, manager)
         return await admit(target, context, obj, old, chosen, "UpdateOptions")
 
@@ -315,7 +308,7 @@ async def mutate(target: Target, attributes: AdmissionAttributes) -> None:
     await target.admission.mutate(attributes)
     obj, warnings = attributes.object, attributes.context.warnings
     if obj is not None:
-        await budget.run(_after_admission, obj, before, warnings)
+        await offloading.run(_after_admission, obj, before, warnings)
 
 
 def _after_admission(obj: Object, before: list[Object] | None, warnings: list[str]) -> None:
@@ -369,7 +362,7 @@ async def _delete_body(request: http.Request, context: RequestContext, target: T
     if "yaml" in media.lower():
         await bodies.expect_aliases(context, data)
     try:
-        return (await budget.run(body_decoding.decode, data, media, options.DELETE_OPTIONS)).obj
+        return (await offloading.run(body_decoding.decode, data, media, options.DELETE_OPTIONS)).obj
     except errors.StatusError as error:
         # Errors in DeleteOptions report only the cause, without the expected kind.
         raise errors.StatusError(error.code, error.reason, _cause(error.message)) from error

@@ -19,8 +19,8 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from control_plane.api import errors, limits, selectors
-from control_plane.apiserver import budget, http
-from control_plane.apiserver.endpoints import responses
+from control_plane.apiserver import http, offloading
+from control_plane.apiserver.endpoints import responses, warning_headers
 from control_plane.apiserver.filters import cors, request_info
 from control_plane.apiserver.filters.exchange import EarlyResponse, Exchange
 from control_plane.apiserver.filters.metrics import RequestMetrics
@@ -109,7 +109,7 @@ class Chain:
             preflight = self._cors(request)
             if preflight is not None:
                 return preflight
-        budget.begin_request()
+        offloading.begin_request()
         try:
             size = len(request.raw_path) + len(request.query)
             query, info = _parse(request) if size <= _SHORT_URL else await _parse_long(request, size)
@@ -146,7 +146,7 @@ class Chain:
                 exchange.context.audit_level = exchange.record.level
             response = await self._endpoint(request, exchange.context, query)
             if exchange.context.warnings and response is not None:
-                responses.add_warnings(request, exchange.context)
+                warning_headers.add_warnings(request, exchange.context)
         except errors.StatusError as raised:
             # The traceback holds this frame, which holds the error: a cycle for each refused request.
             error = raised.with_traceback(None)
@@ -189,7 +189,7 @@ class Chain:
             request.connection.abort()
             return None
         if exchange.context is not None and exchange.context.warnings:
-            responses.add_warnings(request, exchange.context)
+            warning_headers.add_warnings(request, exchange.context)
         return responses.failure(request, error)
 
     def _account(
@@ -259,7 +259,7 @@ async def _parse_long(request: http.Request, size: int) -> tuple[dict[str, list[
         return query, info
 
     # The client is not authenticated yet.
-    return await budget.offload(f"address {request.remote_address}", parse)
+    return await offloading.offload(f"address {request.remote_address}", parse)
 
 
 def _try_again(info: RequestInfo) -> errors.StatusError:

@@ -13,7 +13,7 @@ import msgspec
 
 from control_plane.api import conversion, scheme
 from control_plane.api.meta import GroupVersionKind, Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.registry import body_decoding
 from control_plane.apiserver.registry.interface import (
     DeleteOptions,
@@ -64,7 +64,7 @@ class _ConvertedWatch:
         events = await self._watch.next(timeout)
         # If the watch is cancelled during the conversion, its last bookmark must not skip these events.
         self._converting = events[0].entry.revision if events else 0
-        converted = await budget.paced_map(self._event, events)
+        converted = await offloading.paced_map(self._event, events)
         self._converting = 0
         return converted
 
@@ -118,13 +118,13 @@ class ConvertedRegistry(body_decoding.BuiltinCoding):
         return await self._listed(await self.inner.list(context, namespace, options))
 
     async def _listed(self, found: ListResult) -> ListResult:
-        entries = await budget.paced_map(self._entry, found.page.entries)
+        entries = await offloading.paced_map(self._entry, found.page.entries)
         return ListResult(msgspec.structs.replace(found.page, entries=entries), found.continue_token)
 
     async def watch(self, context: RequestContext, namespace: str, options: WatchOptions) -> OpenWatch:
         opened = await self.inner.watch(context, namespace, options)
         try:
-            initial = await budget.paced_map(self._entry, opened.initial)
+            initial = await offloading.paced_map(self._entry, opened.initial)
         except BaseException:
             opened.watch.close()
             raise

@@ -16,7 +16,7 @@ from typing import Protocol
 from control_plane.api import errors, meta, scheme
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.registry import (
     deletion,
     generated_names,
@@ -158,7 +158,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         finish = await self.lifecycle.begin_create(context, obj) if self.lifecycle else None
         done = False
         try:
-            await budget.run(self._prepare_create, context, obj)
+            await offloading.run(self._prepare_create, context, obj)
             await self._check_create(context, obj)
             await validating(obj, None)
             name = obj["metadata"]["name"]
@@ -212,15 +212,15 @@ class GenericRegistry(write_validation.ValidatingRegistry):
             new["kind"], new["apiVersion"] = self.resource.kind, self.api_version
             if self.lifecycle is not None:
                 finish = await self.lifecycle.begin_update(context, new, existing)
-            if await budget.run(self._prepare_and_compare, context, new, existing):
+            if await offloading.run(self._prepare_and_compare, context, new, existing):
                 await validating(new, existing)
                 return existing
             found = await self._validated(context, self._validate_update, new, existing)
             if self.strategy.validate_request is not None:
-                found += await budget.run(self.strategy.validate_request, context, new, existing)
+                found += await offloading.run(self.strategy.validate_request, context, new, existing)
             if found:
                 raise self.invalid(name, found)
-            await budget.run(self._warn, context, new, existing)
+            await offloading.run(self._warn, context, new, existing)
             await validating(new, existing)
             if self._gone_after_update(new, existing):
                 raise _Remove(new, revision)
@@ -276,7 +276,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         self._begin(new, namespace)
         finish = await self.lifecycle.begin_create(context, new) if self.lifecycle else None
         try:
-            await budget.run(self._prepare_create, context, new)
+            await offloading.run(self._prepare_create, context, new)
             await self._check_create(context, new)
             await validating(new, None)
         except BaseException:
@@ -464,7 +464,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         waiting = iter(entries)
 
         async def work() -> None:
-            pacer = budget.Pacer()
+            pacer = offloading.Pacer()
             for entry in waiting:
                 if pacer.due:
                     await pacer.pause()

@@ -12,7 +12,7 @@ from typing import Any, Final
 from control_plane.api import errors, internal_types, limits, meta, validation_names
 from control_plane.api.errors import FieldError, StatusError
 from control_plane.api.meta import GroupVersionKind, Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.authentication.interface import TokenAuthenticator
 from control_plane.apiserver.authorization import selector_requirements
 from control_plane.apiserver.authorization.interface import AuthorizationAttributes, Authorizer, RuleResolver
@@ -229,7 +229,7 @@ class AccessReviewRegistry(_Review):
     async def create(
         self, context: RequestContext, namespace: str, name: str, obj: Object, validating: Validating
     ) -> Reply:
-        found = await budget.run(self._problems, obj, namespace)
+        found = await offloading.run(self._problems, obj, namespace)
         groups = len((obj.get("spec") or {}).get("groups") or ())
         if groups > limits.REVIEW_GROUPS:
             found.append(errors.field_too_many("spec.groups", groups, limits.REVIEW_GROUPS))
@@ -246,7 +246,7 @@ class AccessReviewRegistry(_Review):
             )
         if self._authorizer is None:
             return self._response(obj, {"allowed": True})
-        attributes, unclear = await budget.run(_attributes, spec, user)
+        attributes, unclear = await offloading.run(_attributes, spec, user)
         decision = await self._authorizer.authorize(attributes)
         status: Object = {"allowed": decision.allowed}
         if decision.verdict == "deny":

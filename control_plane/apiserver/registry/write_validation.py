@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from control_plane.api import errors
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.registry import reading
 from control_plane.apiserver.registry.validation import objectmeta
 from control_plane.apiserver.request import RequestContext
@@ -33,8 +33,8 @@ class ValidatingRegistry(reading.ReadingRegistry):
             entry = self.store.peek(self.prefix, metadata.get("namespace", ""), metadata["name"])
             size = max(size, len(entry.data) if entry is not None else 0)
         if size > _INLINE_BYTES:
-            return await budget.offload(context.user.name, validate, *objects)
-        return await budget.run(validate, *objects)
+            return await offloading.offload(context.user.name, validate, *objects)
+        return await offloading.run(validate, *objects)
 
     def _validate(self, obj: Object) -> builtins.list[errors.FieldError]:
         strategy = self.strategy
@@ -46,10 +46,10 @@ class ValidatingRegistry(reading.ReadingRegistry):
         strategy = self.strategy
         found = await self._validated(context, self._validate, obj)
         if strategy.validate_request is not None:
-            found += await budget.run(strategy.validate_request, context, obj, None)
+            found += await offloading.run(strategy.validate_request, context, obj, None)
         if found:
             raise self.invalid(obj["metadata"].get("name") or "", found)
-        await budget.run(self._warn, context, obj, None)
+        await offloading.run(self._warn, context, obj, None)
 
     def _warn(self, context: RequestContext, new: Object, old: Object | None) -> None:
         if self.strategy.warnings is not None:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from control_plane.apiserver import budget, version
+from control_plane.apiserver import offloading, version
 from control_plane.apiserver.endpoints.health import HealthChecks
 from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.server.worker_metrics import Workers
@@ -155,4 +155,4 @@ class Documents:
         found = own() if self._workers is None else await self._workers.collect(name, own)
         # Collectors read the server's state, so only the formatting may leave the event loop.
         families = list(found)
-        return metrics.CONTENT_TYPE, await budget.offload("metrics", metrics.render_families, families)
+        return metrics.CONTENT_TYPE, await offloading.offload("metrics", metrics.render_families, families)

@@ -2,7 +2,7 @@
 
 Client certificates are optional and unverified here. The authenticators check them against
 ``--client-ca-file`` or ``--requestheader-client-ca-file``, so that an invalid one gets a 401 (see
-client_verification.py).
+deferred_verification.py).
 
 Source: k8s.io/component-base/cli/flag/ciphersuites_flag.go, RFC 8446.
 """
@@ -17,7 +17,7 @@ import ssl
 import msgspec
 
 from control_plane.apiserver.authentication.interface import PeerCertificate
-from control_plane.apiserver.server import client_verification, sni_certificates
+from control_plane.apiserver.server import deferred_verification, sni_certificates
 from control_plane.component_base.ciphers import openssl_ciphers
 from control_plane.component_base.flags import UsageError, read_file
 from control_plane.lib.tls import openssl as tls_openssl
@@ -107,7 +107,7 @@ def _one_context(settings: TLSSettings, certificate_file: str, key_file: str) ->
             raise UsageError(f"{path} contains no usable CA certificate: {error}") from error
     if settings.client_ca_files:
         context.verify_mode = ssl.CERT_OPTIONAL
-        client_verification.allow_unverified(context)
+        deferred_verification.allow_unverified(context)
     return context
 
 

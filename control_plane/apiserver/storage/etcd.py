@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from control_plane.api import errors
-from control_plane.apiserver.storage import etcd_quota, etcd_watch
+from control_plane.apiserver.storage import etcd_defragmentation, etcd_watch
 from control_plane.apiserver.storage.etcd_leases import REUSE_SECONDS, Leases
 from control_plane.apiserver.storage.etcd_members import BUDGET, QUORUM_READ, Members, Rejected, Response
 from control_plane.apiserver.storage.interface import (
@@ -71,7 +71,7 @@ class EtcdBackend:
         #: The revision of this server's latest write, which can be ahead of the watch.
         self._acknowledged = 0
         self._refused = False
-        self._backoff = etcd_quota.Backoff(clock)
+        self._backoff = etcd_defragmentation.Backoff(clock)
         self._leases = Leases(self._members, clock or clocks.RealClock(), reuse_seconds=lease_reuse_seconds)
 
     async def start(self) -> None:
@@ -183,7 +183,7 @@ class EtcdBackend:
         )
 
     async def relieve(self) -> str:
-        return await etcd_quota.recover_space(self._members, self._backoff)
+        return await etcd_defragmentation.recover_space(self._members, self._backoff)
 
     def refused(self) -> bool:
         refused, self._refused = self._refused, False

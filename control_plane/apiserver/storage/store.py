@@ -14,8 +14,9 @@ from collections.abc import Callable, Mapping, Sequence
 
 from control_plane.api import errors
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.storage import compaction, paging, value
+from control_plane.apiserver.storage.cache_sync import LocalChange, PendingWrite, Replica, Resource
 from control_plane.apiserver.storage.consistent_reads import Freshness
 from control_plane.apiserver.storage.interface import (
     Attributes,
@@ -37,7 +38,6 @@ from control_plane.apiserver.storage.interface import (
     Validate,
     Watch,
 )
-from control_plane.apiserver.storage.replica import LocalChange, PendingWrite, Replica, Resource
 from control_plane.apiserver.storage.watch_index import EVERYTHING
 
 log = logging.getLogger(__name__)
@@ -192,7 +192,7 @@ class CachedStore:
         try:
             async for page in paging.pages(self._backend, root, start=start, revision=revision, first=first):
                 await self._replica.prepare(page.items)
-                read = await budget.paced_map(lambda item: self._replica.read(resource, item), page.items)
+                read = await offloading.paced_map(lambda item: self._replica.read(resource, item), page.items)
                 entries += read if matches is None else filter(matches, read)
                 if limit and len(entries) > limit:
                     break
@@ -207,7 +207,7 @@ class CachedStore:
 
     async def create(self, prefix: str, namespace: str, name: str, obj: Object, *, ttl: int = 0) -> Entry:
         resource = self._resource(prefix)
-        stored = await budget.run(value.encode, obj)
+        stored = await offloading.run(value.encode, obj)
         attributes = resource.attributes_of(obj)
         key = resource.key(namespace, name)
         sealed = await self._to_storage(key, stored)
@@ -238,7 +238,8 @@ class CachedStore:
                 raise KeyError(resource.key(namespace, name))
             try:
                 obj = await transform(
-                    await budget.run(current.decode) if current else None, current.revision if current else 0
+                    await offloading.run(current.decode) if current else None,
+                    current.revision if current else 0,
                 )
             except Exception:
                 if certain:
@@ -248,12 +249,12 @@ class CachedStore:
                     raise
                 current, certain = newest, True
                 continue
-            stored = await budget.run(value.encode, obj)
+            stored = await offloading.run(value.encode, obj)
             attributes = resource.attributes_of(obj)
             if (
                 current is not None
                 and not resource.differs_at_rest(current)
-                and await budget.run(value.same, value.splice(stored, current.revision), current.data)
+                and await offloading.run(value.same, value.splice(stored, current.revision), current.data)
             ):
                 newest = current if certain else await self._newest(resource, namespace, name)
                 if newest is not current:
@@ -366,7 +367,7 @@ class CachedStore:
             raise errors.internal(str(error)) from error
 
     async def _to_storage(self, key: str, stored: bytes) -> bytes:
-        packed = await budget.run(value.to_protobuf, stored) if self._protobuf else stored
+        packed = await offloading.run(value.to_protobuf, stored) if self._protobuf else stored
         stored = value.at_rest(stored) if packed is stored else packed
         if self._transformer is None:
             return stored

@@ -28,7 +28,7 @@ from control_plane.api.resources import (
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.access import serving_certificate_sans
-from control_plane.controller_manager.access.certificates import (
+from control_plane.controller_manager.access.csr_rules import (
     CLIENT,
     KUBELET_CLIENT,
     KUBELET_SERVING,

@@ -17,7 +17,7 @@ from control_plane.api.resources import (
     CERTIFICATE_SIGNING_REQUESTS,
 )
 from control_plane.client.rest import Unavailable
-from control_plane.controller_manager.access.certificates import conditions_of
+from control_plane.controller_manager.access.csr_rules import conditions_of
 from control_plane.controller_manager.context import ControllerContext
 
 log = logging.getLogger(__name__)

@@ -19,7 +19,7 @@ from control_plane.api.resources import (
 )
 from control_plane.client.controller import Controller
 from control_plane.component_base.flags import UsageError, read_file
-from control_plane.controller_manager.access.certificates import (
+from control_plane.controller_manager.access.csr_rules import (
     CLIENT,
     KUBELET_CLIENT,
     KUBELET_SERVING,

@@ -20,7 +20,6 @@ from control_plane.api.meta import (
     get_condition,
     is_deleting,
     key_of,
-    labels_of,
     metadata,
     name_of,
 )
@@ -28,15 +27,14 @@ from control_plane.api.resources import LEASES, NODES, PODS
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.client.rest import STRATEGIC, Unavailable
-from control_plane.controller_manager.context import ControllerContext, Options
+from control_plane.controller_manager.context import ControllerContext
+from control_plane.controller_manager.node.zone_eviction_rate import eviction_rate, zone_of
 from control_plane.controller_manager.pods import index_by_node, is_pod_ready
 
 log = logging.getLogger(__name__)
 
 NOT_READY = "node.kubernetes.io/not-ready"
 UNREACHABLE = "node.kubernetes.io/unreachable"
-ZONE = "topology.kubernetes.io/zone"
-REGION = "topology.kubernetes.io/region"
 LEASE_NAMESPACE = "kube-node-lease"
 #: The index key that covers all zones.
 _ALL = "*"
@@ -320,21 +318,3 @@ class NodeLifecycleController:
     def _is_fully_disrupted(self) -> bool:
         """Returns whether no node in the cluster is ready."""
         return 0 < self._nodes.lister.count("unready", _ALL) == len(self._nodes.lister)
-
-
-def eviction_rate(members: int, unready: int, options: Options) -> float:
-    """Returns a zone's eviction rate in nodes per second, which drops during a partial disruption.
-
-    Source: node_lifecycle_controller.go (ComputeZoneState, setLimiterInZone).
-    """
-    if unready == members:
-        return options.node_eviction_rate
-    if unready > 2 and unready / members >= options.unhealthy_zone_threshold:
-        large = members > options.large_cluster_size_threshold
-        return options.secondary_node_eviction_rate if large else 0.0
-    return options.node_eviction_rate
-
-
-def zone_of(node: v1.Node) -> str:
-    labels = labels_of(node)
-    return f"{labels.get(REGION, '')}:{labels.get(ZONE, '')}"

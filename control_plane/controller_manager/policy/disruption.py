@@ -46,7 +46,7 @@ from control_plane.client.rest import STRATEGIC
 from control_plane.controller_manager import discovery
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import is_pod_ready, is_pod_terminated
-from control_plane.controller_manager.workload.rolling_update import scaled
+from control_plane.controller_manager.workload.deployment_rolling_update import scaled
 
 log = logging.getLogger(__name__)
 

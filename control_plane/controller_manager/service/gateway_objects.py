@@ -24,8 +24,8 @@ from control_plane.api.meta import (
 from control_plane.controller_manager.service import gateway_nodes
 from control_plane.node.gateway import gateway_api, kinds
 from control_plane.node.gateway.backend_tls import PolicyVerdict
+from control_plane.node.gateway.conditions_and_precedence import State, States
 from control_plane.node.gateway.listeners import Listener
-from control_plane.node.gateway.route_conditions import State, States
 
 FEATURES: Final = (
     "BackendTLSPolicy",

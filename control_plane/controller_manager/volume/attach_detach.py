@@ -37,7 +37,7 @@ from control_plane.api.resources import (
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
-from control_plane.controller_manager.volume import attachments
+from control_plane.controller_manager.volume import attach_detach_rules
 from control_plane.controller_manager.volume.protection import CLAIM_INDEX, claims_of, index_by_claim
 
 log = logging.getLogger(__name__)
@@ -130,7 +130,7 @@ class AttachDetachController:
                 status.get("volumesInUse"),
                 status.get("volumesAttached"),
                 (node.get("spec") or {}).get("taints"),
-                attachments.is_managed(node),
+                attach_detach_rules.is_managed(node),
             )
 
         if relevant(old) != relevant(new):
@@ -147,7 +147,7 @@ class AttachDetachController:
         ):
             await informer.wait_for_sync()
         self._announced.update(
-            uid_of(one) for one in self._attachments.lister.list() if attachments.is_attached(one)
+            uid_of(one) for one in self._attachments.lister.list() if attach_detach_rules.is_attached(one)
         )
         for volume in self._volumes.lister.list():
             self._enqueue(name_of(volume))
@@ -157,13 +157,17 @@ class AttachDetachController:
     async def reconcile(self, name: str) -> float | None:
         volume = self._volumes.lister.get(name)
         present = [
-            one for one in self._attachments.lister.by_index(_BY_VOLUME, name) if attachments.is_ours(one)
+            one
+            for one in self._attachments.lister.by_index(_BY_VOLUME, name)
+            if attach_detach_rules.is_ours(one)
         ]
         wanted: dict[str, list[v1.Pod]] = {}
         if volume is not None and self._needs_attaching(volume):
             pods = self._pods_of(volume)
             nodes = {str(pod["spec"].get("nodeName")) for pod in pods}
-            wanted = attachments.pods_by_node(pods, {node: self._nodes.lister.get(node) for node in nodes})
+            wanted = attach_detach_rules.pods_by_node(
+                pods, {node: self._nodes.lister.get(node) for node in nodes}
+            )
         again = False
         for one in present:
             if one["spec"]["nodeName"] not in wanted:
@@ -173,17 +177,17 @@ class AttachDetachController:
             assert volume is not None
             if node in here:
                 await self._attached(volume, here[node], pods)
-            elif attachments.is_managed(self._nodes.lister.get(node)):
+            elif attach_detach_rules.is_managed(self._nodes.lister.get(node)):
                 await self._attach(volume, node, pods, present)
         if volume is not None and volume["spec"].get("csi"):
-            for stale in self._nodes.lister.by_index(_BY_VOLUME, attachments.unique_name(volume)):
+            for stale in self._nodes.lister.by_index(_BY_VOLUME, attach_detach_rules.unique_name(volume)):
                 if name_of(stale) not in here:
                     await self._report(name_of(stale))
         return _RECHECK_SECONDS if again else None
 
     def _needs_attaching(self, volume: Object) -> bool:
         driver = (volume["spec"].get("csi") or {}).get("driver") or ""
-        return attachments.needs_attaching(volume, self._drivers.lister.get(driver))
+        return attach_detach_rules.needs_attaching(volume, self._drivers.lister.get(driver))
 
     def _pods_of(self, volume: Object) -> list[v1.Pod]:
         reference = volume["spec"].get("claimRef") or {}
@@ -200,14 +204,14 @@ class AttachDetachController:
         """Creates a VolumeAttachment and appends it to ``present``, for the next node's
         multi-attach check.
         """
-        if present and not attachments.allows_multi_attach(volume):
+        if present and not attach_detach_rules.allows_multi_attach(volume):
             others = {one["spec"]["nodeName"] for one in present}
             holders = [pod for pod in self._pods_of(volume) if pod["spec"].get("nodeName") in others]
             for pod in self._unnotified_pods(volume, pods):
-                message = attachments.multi_attach_message(name_of(volume), pod, holders)
+                message = attach_detach_rules.multi_attach_message(name_of(volume), pod, holders)
                 self._record_events((pod,), "Warning", "FailedAttachVolume", message)
             return
-        body = attachments.new_attachment(volume, node)
+        body = attach_detach_rules.new_attachment(volume, node)
         present.append(body)
         try:
             made = await self._client.create(VOLUME_ATTACHMENTS, body)
@@ -233,7 +237,7 @@ class AttachDetachController:
             return
         self._leaving.discard(name_of(attachment))
         status = attachment.get("status") or {}
-        if attachments.is_attached(attachment):
+        if attach_detach_rules.is_attached(attachment):
             self._told.pop(name_of(volume), None)
             await self._report(attachment["spec"]["nodeName"])
             if uid_of(attachment) not in self._announced:
@@ -258,15 +262,19 @@ class AttachDetachController:
         now = self._clock.monotonic()
         waited = now - self._unneeded_since.setdefault(name, now)
         volume = self._volumes.lister.get(_volume_of(attachment))
-        unique = attachments.unique_name(volume) if volume is not None and volume["spec"].get("csi") else ""
+        unique = (
+            attach_detach_rules.unique_name(volume)
+            if volume is not None and volume["spec"].get("csi")
+            else ""
+        )
         present = self._nodes.lister.get(node_name)
-        in_use = attachments.is_in_use(present or self._gone.get(node_name), unique)
-        reason = attachments.force_detach_reason(present, waited, after_timeout=self._after_timeout)
+        in_use = attach_detach_rules.is_in_use(present or self._gone.get(node_name), unique)
+        reason = attach_detach_rules.force_detach_reason(present, waited, after_timeout=self._after_timeout)
         if in_use and not reason:
             return False
         self._leaving.add(name)
         await self._report(node_name)
-        if not reason and attachments.is_in_use(await self._live_node(node_name), unique):
+        if not reason and attach_detach_rules.is_in_use(await self._live_node(node_name), unique):
             # The kubelet started to use the volume again before it saw the status update.
             self._leaving.discard(name)
             await self._report(node_name)
@@ -319,10 +327,10 @@ class AttachDetachController:
             if (
                 volume is not None
                 and volume["spec"].get("csi")
-                and attachments.is_ours(one)
-                and attachments.is_attached(one)
+                and attach_detach_rules.is_ours(one)
+                and attach_detach_rules.is_attached(one)
                 and not is_deleting(one)
                 and name_of(one) not in self._leaving
             ):
-                found.add(attachments.unique_name(volume))
+                found.add(attach_detach_rules.unique_name(volume))
         return sorted(found)

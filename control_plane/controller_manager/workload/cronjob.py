@@ -6,10 +6,7 @@ Source: k8s.io/kubernetes/pkg/controller/cronjob (cronjob_controllerv2.go, utils
 from __future__ import annotations
 
 import contextlib
-import logging
-from datetime import UTC, datetime, timedelta, tzinfo
-
-import msgspec
+from datetime import datetime, timedelta, tzinfo
 
 from control_plane.api import v1
 from control_plane.api.errors import StatusError, is_already_exists, is_not_found
@@ -26,7 +23,6 @@ from control_plane.api.meta import (
     name_of,
     namespace_of,
     new_controller_reference,
-    parse_time,
     resource_version_of,
     uid_of,
 )
@@ -38,80 +34,12 @@ from control_plane.controller_manager.pods import (
     index_by_controller,
     is_namespace_terminating,
 )
+from control_plane.controller_manager.workload.cronjob_schedule import due, seconds_to_next, zone_of
 from control_plane.lib import cron
-
-log = logging.getLogger(__name__)
 
 KIND = GroupVersionKind("batch", "v1", "CronJob")
 SCHEDULED_ANNOTATION = "batch.kubernetes.io/cronjob-scheduled-timestamp"
-#: Upstream's padding in seconds. Waking slightly too early would delay a Job until the next sync.
-_EARLY = 0.1
 _TOO_MANY = 100
-
-
-class Due(msgspec.Struct, frozen=True):
-    """The most recent scheduled time that has no Job, and the number of such times."""
-
-    at: datetime | None
-    missed: int = 0
-
-
-def _last_schedule_time(cron_job: Object) -> datetime:
-    last = (cron_job.get("status") or {}).get("lastScheduleTime")
-    return parse_time(str(last or metadata(cron_job)["creationTimestamp"]))
-
-
-def seconds_to_next(cron_job: Object, schedule: cron.Schedule, zone: tzinfo, now: datetime) -> float | None:
-    """Returns the seconds until the next scheduled time, or None if there is none.
-
-    Source: nextScheduleTimeDuration.
-    """
-    after = now
-    if schedule.every:
-        # An @every interval counts from the last scheduled time, not from now.
-        passed = (now - _last_schedule_time(cron_job)).total_seconds()
-        after -= timedelta(seconds=passed % schedule.every)
-    upcoming = schedule.next(after, zone)
-    return None if upcoming is None else (upcoming - now).total_seconds() + _EARLY
-
-
-def due(cron_job: Object, schedule: cron.Schedule, zone: tzinfo, now: datetime) -> Due:
-    """Finds the most recent missed schedule time within the starting deadline.
-
-    Source: mostRecentScheduleTime.
-    """
-    earliest = _last_schedule_time(cron_job)
-    deadline = cron_job["spec"].get("startingDeadlineSeconds")
-    if deadline is not None:
-        earliest = max(earliest, now - timedelta(seconds=float(deadline)))
-    found, missed = None, 0
-    moment = schedule.next(earliest, zone)
-    while moment is not None and moment <= now:
-        found, missed = moment, missed + 1
-        if missed > 10_000:
-            # Only the latest time matters, so skip ahead instead of iterating over years of them.
-            moment = schedule.next(now - timedelta(days=8), zone)
-            while moment is not None and moment <= now:
-                found, moment = moment, schedule.next(moment, zone)
-            break
-        moment = schedule.next(moment, zone)
-    return Due(found, missed)
-
-
-def zone_of(cron_job: Object) -> tzinfo:
-    """Returns the CronJob's time zone, which defaults to UTC.
-
-    Raises: ValueError for a zone that this machine does not know.
-    """
-    name = cron_job["spec"].get("timeZone")
-    if not name:
-        return UTC
-    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError  # Imported late because it uses 0.8 MiB.
-
-    try:
-        return ZoneInfo(str(name))
-    except (ZoneInfoNotFoundError, ValueError, OSError) as error:
-        raise ValueError(f"unknown time zone {name}") from error
 
 
 def job_for(cron_job: Object, at: datetime, zone: tzinfo) -> Object:

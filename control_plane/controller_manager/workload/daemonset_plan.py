@@ -21,7 +21,7 @@ from control_plane.controller_manager.pods import (
     phase_of,
 )
 from control_plane.controller_manager.workload.controller_revisions import HASH_LABEL
-from control_plane.controller_manager.workload.rolling_update import scaled
+from control_plane.controller_manager.workload.deployment_rolling_update import scaled
 
 TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"
 GENERATION_LABEL = "pod-template-generation"

@@ -2,7 +2,7 @@
 
 ``reconcile`` is a list of steps on a ``Rollout`` (deployment, its ReplicaSets): pause and scale first, then
 the strategy, then status and history. ``deployment_rollout`` and ``deployment_status`` compute the updates,
-and ``rolling_update`` the replica counts. A rollback is an ordinary template change.
+and ``deployment_rolling_update`` the replica counts. A rollback is an ordinary template change.
 
 Source: k8s.io/kubernetes/pkg/controller/deployment (deployment_controller.go, sync.go, rolling.go,
 recreate.go, progress.go).
@@ -40,10 +40,10 @@ from control_plane.controller_manager.pods import (
     is_namespace_terminating,
     is_pod_terminated,
 )
+from control_plane.controller_manager.workload import deployment_rolling_update as rolling
 from control_plane.controller_manager.workload import deployment_rollout as rollouts
 from control_plane.controller_manager.workload import deployment_status as statuses
 from control_plane.controller_manager.workload import pod_template_hash
-from control_plane.controller_manager.workload import rolling_update as rolling
 from control_plane.controller_manager.workload.deployment_rollout import KIND, Rollout
 
 log = logging.getLogger(__name__)

@@ -16,8 +16,8 @@ from control_plane.api.meta import (
     new_controller_reference,
     uid_of,
 )
+from control_plane.controller_manager.workload import deployment_rolling_update as rolling
 from control_plane.controller_manager.workload import pod_template_hash
-from control_plane.controller_manager.workload import rolling_update as rolling
 
 KIND = GroupVersionKind("apps", "v1", "Deployment")
 _MAX_HISTORY_LENGTH = 2000

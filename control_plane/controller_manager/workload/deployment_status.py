@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from datetime import datetime
 
 from control_plane.api.meta import Object, format_time, get_condition, metadata, name_of, parse_time
-from control_plane.controller_manager.workload import rolling_update as rolling
+from control_plane.controller_manager.workload import deployment_rolling_update as rolling
 from control_plane.controller_manager.workload.deployment_rollout import Rollout
 
 #: The API's value for "no deadline".

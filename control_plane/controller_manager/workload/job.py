@@ -37,7 +37,7 @@ from control_plane.controller_manager.expectations import Expectations
 from control_plane.controller_manager.ownership import Ownership
 from control_plane.controller_manager.pod_events import PodEvents
 from control_plane.controller_manager.pods import OWNER_INDEX, PodControl, pod_from_template
-from control_plane.controller_manager.workload import job_backoff, job_pods, job_progress
+from control_plane.controller_manager.workload import job_backoff, job_completion, job_pods, job_progress
 from control_plane.controller_manager.workload.pod_batches import PodBatches
 from control_plane.controller_manager.workload.scale_down_order import deletion_rank
 
@@ -127,7 +127,7 @@ class JobController:
             status["startTime"] = format_time(now)
         job = {**job, "status": status}
         counted = job_progress.account(job, status, pods, ended="")
-        end = job_progress.terminal_condition(job, counted, pods, now)
+        end = job_completion.terminal_condition(job, counted, pods, now)
         wait: float | None = None
         failure: BaseException | None = None
         if end is not None:
@@ -142,7 +142,7 @@ class JobController:
         await self._write(key, job, counted, pods, end)
         if failure is not None:
             raise failure
-        past = job_progress.seconds_past_deadline(job, now)
+        past = job_completion.seconds_past_deadline(job, now)
         if past is not None and past < 0:
             wait = min(-past, wait if wait is not None else -past)
         return wait
@@ -237,7 +237,7 @@ class JobController:
         job: Object,
         counted: job_progress.JobCounts,
         pods: list[v1.Pod],
-        end: job_progress.TerminalCondition | None,
+        end: job_completion.TerminalCondition | None,
     ) -> None:
         """Writes the status and then removes finalizers. This order keeps the counts exact."""
         original = self._jobs.lister.by_key(key)
@@ -261,7 +261,7 @@ class JobController:
         job: Object,
         counted: job_progress.JobCounts,
         pods: list[v1.Pod],
-        end: job_progress.TerminalCondition | None,
+        end: job_completion.TerminalCondition | None,
     ) -> Object:
         now = self._clock.now()
         active, ready, terminating = job_pods.count_pods(pods)

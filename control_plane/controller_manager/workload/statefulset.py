@@ -46,7 +46,7 @@ from control_plane.controller_manager.pods import (
     phase_of,
     slow_start,
 )
-from control_plane.controller_manager.workload import statefulset_plan
+from control_plane.controller_manager.workload import statefulset_plan, statefulset_pvc_retention
 from control_plane.controller_manager.workload.controller_revisions import Collision, RevisionHistory
 
 log = logging.getLogger(__name__)
@@ -281,7 +281,8 @@ class StatefulSetController:
             for claim in statefulset_plan.claims_for(owner, name_of(pod))
         )
         return any(
-            claim is not None and statefulset_plan.is_stale(owner, claim, name_of(pod)) for claim in present
+            claim is not None and statefulset_pvc_retention.is_stale(owner, claim, name_of(pod))
+            for claim in present
         )
 
     async def _create_claims(self, owner: Object, pod: v1.Pod) -> bool:
@@ -293,7 +294,7 @@ class StatefulSetController:
                     self._controller.queue.add_after(key_of(owner), 1.0)
                     return False
                 continue
-            owners = statefulset_plan.claim_owners(owner, claim, pod, condemned=False)
+            owners = statefulset_pvc_retention.claim_owners(owner, claim, pod, condemned=False)
             if owners:
                 claim["metadata"]["ownerReferences"] = owners
             what = f"create Claim {name_of(claim)} Pod {name_of(pod)} in StatefulSet {name_of(owner)}"
@@ -316,7 +317,9 @@ class StatefulSetController:
             present = self._claims.lister.by_key(key_of(claim))
             if present is None:
                 continue
-            if phase_of(pod) == "Pending" and statefulset_plan.has_other_controller(owner, present, pod):
+            if phase_of(pod) == "Pending" and statefulset_pvc_retention.has_other_controller(
+                owner, present, pod
+            ):
                 self._recorder.event(
                     owner,
                     "Warning",
@@ -325,7 +328,7 @@ class StatefulSetController:
                     "a manging controller, "  # codespell:ignore
                     "the retention policy is ignored for this claim",
                 )
-            owners = statefulset_plan.claim_owners(owner, present, pod, condemned=condemned)
+            owners = statefulset_pvc_retention.claim_owners(owner, present, pod, condemned=condemned)
             if _owner_keys(owners) == _owner_keys(owner_references(present)):
                 continue
             meta = {**metadata(present), "ownerReferences": owners}

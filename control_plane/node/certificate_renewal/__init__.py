@@ -1,6 +1,6 @@
 """Renews a machine's certificates before they expire, so that an unattended cluster keeps working.
 
-A timer from the role `renewal` starts it. ``renew`` reissues the certificates that are due, and ``units``
-restarts the services that use them. A control-plane machine signs with its CA keys. A worker submits a CSR
-with its kubelet's credentials. Kubelets rotate their own certificates.
+A timer from the role `renewal` starts it. ``renew`` reissues the certificates that are due, and
+``service_restarts`` restarts the services that use them. A control-plane machine signs with its CA keys. A
+worker submits a CSR with its kubelet's credentials. Kubelets rotate their own certificates.
 """

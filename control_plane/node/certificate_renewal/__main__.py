@@ -19,7 +19,7 @@ from control_plane.client.leaderelection import LeaderElectionConfig, LeaderElec
 from control_plane.client.rest import Client, Unavailable
 from control_plane.component_base import logs
 from control_plane.lib.tls import certificates
-from control_plane.node.certificate_renewal import renew, units
+from control_plane.node.certificate_renewal import renew, service_restarts
 from control_plane.node.kubelet.certificates import requests
 
 log = logging.getLogger("control_plane.node.certificate_renewal")
@@ -57,9 +57,11 @@ async def _restart_outdated(tree: Path) -> None:
     async def restart() -> None:
         for unit in outdated:
             log.info("restarting %s to load the renewed files", unit)
-            await asyncio.to_thread(units.restart, unit)
+            await asyncio.to_thread(service_restarts.restart, unit)
 
-    outdated = units.outdated(tree, {unit: units.started_at(unit) for unit in units.READS})
+    outdated = service_restarts.outdated(
+        tree, {unit: service_restarts.started_at(unit) for unit in service_restarts.READS}
+    )
     if "kube-apiserver" not in outdated:
         await restart()
         return

@@ -17,7 +17,7 @@ from control_plane.api.errors import StatusError
 from control_plane.client.config import ConfigError, load_kubeconfig
 from control_plane.client.rest import Client, Unavailable
 from control_plane.lib.tls import certificates
-from control_plane.node.kubelet.certificates import manager, requests, store
+from control_plane.node.kubelet.certificates import requests, store, tls_bootstrap
 
 KUBECONFIG = "/etc/kubernetes/kubelet.conf"
 _SIGNING_TIMEOUT = 60.0
@@ -35,8 +35,8 @@ async def renew(kubeconfig: str) -> None:
         Client(config, f"kubeforge-renewal/{GIT_VERSION}") as client,
         asyncio.timeout(_SIGNING_TIMEOUT),
     ):
-        await _renew(client, manager.client_store(folder), requests.CLIENT_SIGNER)
-        await _renew(client, manager.server_store(folder), requests.SERVING_SIGNER)
+        await _renew(client, tls_bootstrap.client_store(folder), requests.CLIENT_SIGNER)
+        await _renew(client, tls_bootstrap.server_store(folder), requests.SERVING_SIGNER)
 
 
 async def _renew(client: Client, held: store.CertificateStore, signer: str) -> None:

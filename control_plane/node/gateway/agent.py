@@ -36,11 +36,11 @@ from control_plane.node.gateway import (
     used_ports,
 )
 from control_plane.node.gateway.certificate_watches import ObjectWatches
+from control_plane.node.gateway.conditions_and_precedence import sort_key
 from control_plane.node.gateway.haproxy_process import ConfigRejected, HAProxyError, Process
 from control_plane.node.gateway.kinds import GATEWAYS, LISTENER_SETS, ROUTES, Kinds
 from control_plane.node.gateway.model import Plan, digest, merged
 from control_plane.node.gateway.nginx.password_server import PasswordServer
-from control_plane.node.gateway.route_conditions import sort_key
 
 log = logging.getLogger(__name__)
 

@@ -15,8 +15,8 @@ import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, key_of, namespace_of
 from control_plane.node.gateway import certificate_validation
+from control_plane.node.gateway.conditions_and_precedence import State, States, sort_key
 from control_plane.node.gateway.model import CABundle, Tls, authorities
-from control_plane.node.gateway.route_conditions import State, States, sort_key
 
 _HOST = re.compile(r"[a-z0-9.-]+")
 

@@ -12,7 +12,6 @@ import msgspec
 from control_plane.api.meta import Object, ObjectKey, key_of, labels_of, name_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.node.gateway import (
-    attachment,
     backend_tls,
     client_certificates,
     gateway_conditions,
@@ -20,8 +19,11 @@ from control_plane.node.gateway import (
     kinds,
     listener_sets,
     listeners,
+    route_attachment,
     route_rules,
 )
+from control_plane.node.gateway.conditions_and_precedence import State, States, sort_key
+from control_plane.node.gateway.endpoint_selection import SlicesOf
 from control_plane.node.gateway.listeners import Listener
 from control_plane.node.gateway.model import (
     ANY,
@@ -37,8 +39,6 @@ from control_plane.node.gateway.model import (
     digest,
 )
 from control_plane.node.gateway.references import Grants, Owner, Problem, References, secret_key
-from control_plane.node.gateway.route_conditions import State, States, sort_key
-from control_plane.node.gateway.services import SlicesOf
 
 log = logging.getLogger(__name__)
 
@@ -243,7 +243,7 @@ class _Planner:
             for resource in kinds.ROUTES
             for one in sorted(self._cluster.objects.get(resource, ()), key=sort_key)
             if (route := {**one, "kind": resource.kind})
-            and (parents := attachment.parents(route, found, labels))
+            and (parents := route_attachment.parents(route, found, labels))
         ]
         authorities = self._policies.authorities | self._validations.authorities
         programmed = [one for each in found.values() for one in each if one.is_programmed]
@@ -279,7 +279,7 @@ class _Planner:
                 reason = problem.reason if is_forbidden else "InvalidClientCertificateRef"
                 self._unresolved[key] = Problem(reason, problem.message)
 
-    def _add(self, route: Object, parents: list[attachment.Parent]) -> Iterable[tuple[Object, States]]:
+    def _add(self, route: Object, parents: list[route_attachment.Parent]) -> Iterable[tuple[Object, States]]:
         by_policy = route["kind"] not in _OPAQUE
         made = self._build_rules(route, by_policy=by_policy)
         further = {(by_policy, ""): made}

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 
 from control_plane.api.meta import Object
 from control_plane.node.gateway import client_certificates, listeners
+from control_plane.node.gateway.conditions_and_precedence import State, States
 from control_plane.node.gateway.listeners import Listener
 from control_plane.node.gateway.references import Problem
-from control_plane.node.gateway.route_conditions import State, States
 
 
 def states(gateway: Object, mine: Sequence[Listener], unresolved: Problem | None) -> States:

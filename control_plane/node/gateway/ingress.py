@@ -20,10 +20,10 @@ import msgspec
 from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, name_of, namespace_of
 from control_plane.node.gateway import hosts as host_names
 from control_plane.node.gateway import ingress_backends, ingress_tls, limits
+from control_plane.node.gateway.endpoint_selection import SlicesOf
 from control_plane.node.gateway.ingress_backends import RESTRICTED
 from control_plane.node.gateway.model import ANY, FORBIDDEN, Fault, Plan, Route, Site
 from control_plane.node.gateway.nginx import directives, options, paths
-from control_plane.node.gateway.services import SlicesOf
 
 log = logging.getLogger(__name__)
 

@@ -10,10 +10,10 @@ from collections.abc import Iterable, Mapping
 from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, namespace_of
 from control_plane.node.gateway import limits
 from control_plane.node.gateway.annotations import Effect, classify
+from control_plane.node.gateway.endpoint_selection import SlicesOf, backend, port_of
 from control_plane.node.gateway.model import FORBIDDEN, Backend, Fault
 from control_plane.node.gateway.nginx import directives, htpasswd, options
 from control_plane.node.gateway.nginx.output import Output, password_key
-from control_plane.node.gateway.services import SlicesOf, backend, port_of
 
 NOWHERE = "_nowhere"
 """The backend of routes whose Service cannot be found: it has no pods."""

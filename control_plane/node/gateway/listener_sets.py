@@ -11,10 +11,10 @@ import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, key_of, namespace_of
 from control_plane.node.gateway import listeners
+from control_plane.node.gateway.conditions_and_precedence import State, States, sort_key
 from control_plane.node.gateway.kinds import GROUP
 from control_plane.node.gateway.listeners import Listener
 from control_plane.node.gateway.references import Owner
-from control_plane.node.gateway.route_conditions import State, States, sort_key
 
 
 class Attached(msgspec.Struct, frozen=True):

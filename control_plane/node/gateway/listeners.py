@@ -14,10 +14,10 @@ import msgspec
 from control_plane.api import selectors
 from control_plane.api.meta import Object, ObjectKey, key_of
 from control_plane.node.gateway.client_certificates import PortValidation, Validations
+from control_plane.node.gateway.conditions_and_precedence import State, States
 from control_plane.node.gateway.kinds import GROUP
 from control_plane.node.gateway.model import ANY, ClientValidation
 from control_plane.node.gateway.references import Owner, Problem, References
-from control_plane.node.gateway.route_conditions import State, States
 
 Protocol = Literal["http", "https", "passthrough", "terminate", "tcp"]
 _PROTOCOLS: dict[tuple[str, str], tuple[Protocol, tuple[str, ...]]] = {

@@ -13,9 +13,9 @@ import msgspec
 from control_plane.api.meta import Object, ObjectKey, namespace_of
 from control_plane.node.gateway import certificate_validation
 from control_plane.node.gateway.backend_tls import Policies
+from control_plane.node.gateway.endpoint_selection import SlicesOf, backend, port_of
 from control_plane.node.gateway.kinds import GROUP
 from control_plane.node.gateway.model import Backend, digest
-from control_plane.node.gateway.services import SlicesOf, backend, port_of
 
 
 class Problem(Exception):

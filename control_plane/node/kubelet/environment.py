@@ -18,6 +18,7 @@ import msgspec
 
 from control_plane.api import meta, quantity, v1, validation_names
 from control_plane.node.kubelet import limits, pod_util, resource_conversion, variable_expansion
+from control_plane.node.kubelet.service_links import service_environment
 
 _SUBSCRIPT: Final = re.compile(r"^(metadata\.(?:labels|annotations))\['(.*)'\]$")
 
@@ -89,51 +90,6 @@ def make(
     for name, value in service_values.items():
         values.setdefault(name, value)
     return Environment(values, tuple(skipped))
-
-
-def service_environment(services: Iterable[v1.Service], namespace: str, links: bool) -> dict[str, str]:
-    """Returns the variables for default/kubernetes and, with ``links``, for the namespace's Services."""
-    chosen: dict[str, v1.Service] = {}
-    for service in services:
-        name, home = meta.name_of(service), meta.namespace_of(service)
-        master = home == "default" and name == "kubernetes"
-        address = (service.get("spec") or {}).get("clusterIP")
-        if not address or address == "None" or not (master or (links and home == namespace)):
-            continue
-        if master and name in chosen:
-            continue
-        chosen[name] = service
-    values: dict[str, str] = {}
-    for service in chosen.values():
-        values.update(_variables_of(service))
-    return values
-
-
-def _variables_of(service: v1.Service) -> dict[str, str]:
-    spec = service["spec"]
-    address, ports = spec["clusterIP"], spec.get("ports") or []
-    if not ports:
-        return {}
-    stem = _variable(meta.name_of(service))
-    host = f"[{address}]" if ":" in address else address
-    first = ports[0]
-    values = {f"{stem}_SERVICE_HOST": address, f"{stem}_SERVICE_PORT": str(first["port"])}
-    for port in ports:
-        if port.get("name"):
-            values[f"{stem}_SERVICE_PORT_{_variable(port['name'])}"] = str(port["port"])
-    values[f"{stem}_PORT"] = f"{(first.get('protocol') or 'TCP').lower()}://{host}:{first['port']}"
-    for port in ports:
-        protocol = port.get("protocol") or "TCP"
-        prefix = f"{stem}_PORT_{port['port']}_{protocol.upper()}"
-        values[prefix] = f"{protocol.lower()}://{host}:{port['port']}"
-        values[f"{prefix}_PROTO"] = protocol.lower()
-        values[f"{prefix}_PORT"] = str(port["port"])
-        values[f"{prefix}_ADDR"] = address
-    return values
-
-
-def _variable(name: str) -> str:
-    return name.replace("-", "_").upper()
 
 
 def _from_source(pod: v1.Pod, source: v1.EnvFromSource, lookup: Lookup, values: dict[str, str]) -> list[str]:

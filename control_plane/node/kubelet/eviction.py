@@ -26,10 +26,10 @@ from control_plane.node.kubelet import (
     machine,
     metrics,
     pod_util,
-    resource_conversion,
 )
 from control_plane.node.kubelet.cri import client as cri_client
 from control_plane.node.kubelet.cri import state
+from control_plane.node.kubelet.ephemeral_storage_limits import has_storage_limit, storage_violation
 from control_plane.node.kubelet.runtime import cgroups
 
 log = logging.getLogger(__name__)
@@ -257,47 +257,10 @@ class EvictionManager:
             return []
         evicted = []
         for pod in self._effects.active():
-            if meta.is_deleting(pod) or pod_util.is_critical(pod) or not _has_storage_limit(pod):
+            if meta.is_deleting(pod) or pod_util.is_critical(pod) or not has_storage_limit(pod):
                 continue
             violation = storage_violation(pod, self._effects.disk_usage(pod))
             if violation is not None:
                 signal, text = violation
                 evicted.append(self._evict(pod, text, _IMMEDIATE, signal))
         return evicted
-
-
-def _has_storage_limit(pod: v1.Pod) -> bool:
-    if any(
-        (volume.get("emptyDir") or {}).get("sizeLimit")
-        for volume in pod_util.spec_of(pod).get("volumes") or ()
-    ):
-        return True
-    return any(
-        "ephemeral-storage" in resource_conversion.container_limits(one)
-        for one in pod_util.all_containers(pod)
-    )
-
-
-def storage_violation(pod: v1.Pod, usage: Mapping[str, local_storage.DiskUsage]) -> tuple[str, str] | None:
-    """Returns the signal and message for an exceeded storage limit. ``usage`` comes from ``LocalStorage``."""
-
-    def used(part: str) -> int:
-        return usage[part].size if part in usage else 0
-
-    for volume in pod_util.spec_of(pod).get("volumes") or ():
-        limit = (volume.get("emptyDir") or {}).get("sizeLimit")
-        name = volume["name"]
-        if limit and 0 < quantity.value(limit) < used(f"volume/{name}"):
-            return "emptydirfs.limit", f'Usage of EmptyDir volume "{name}" exceeds the limit "{limit}". '
-    limits = resource_conversion.pod_limits(pod).get("ephemeral-storage")
-    if limits is not None and sum(one.size for one in usage.values()) > limits:
-        most = quantity.render(limits, quantity.Format.BINARY_SI)
-        text = f"Pod ephemeral local storage usage exceeds the total limit of containers {most}. "
-        return "ephemeralpodfs.limit", text
-    for container in pod_util.containers(pod):
-        own = resource_conversion.container_limits(container).get("ephemeral-storage")
-        if own is not None and used(f"container/{container['name']}") > own:
-            most = container["resources"]["limits"]["ephemeral-storage"]
-            text = f'Container {container["name"]} exceeded its local ephemeral storage limit "{most}". '
-            return "ephemeralcontainerfs.limit", text
-    return None

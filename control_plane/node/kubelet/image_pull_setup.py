@@ -8,7 +8,7 @@ from control_plane.node.kubelet.options import Options
 from control_plane.node.kubelet.runtime import (
     credential_providers,
     credential_verification,
-    images,
+    image_pulls,
     pull_records,
 )
 
@@ -18,7 +18,7 @@ def build(
     runtime: cri_client.RuntimeClient,
     clock: Clock,
     accounts: credential_providers.Accounts | None,
-) -> tuple[images.ImageManager, pull_records.PullRecords]:
+) -> tuple[image_pulls.ImageManager, pull_records.PullRecords]:
     config = options.config
     verifier = credential_verification.verifier(
         config.image_pull_credentials_verification_policy, config.preloaded_images_verification_allowlist
@@ -27,7 +27,7 @@ def build(
     keyring = credential_providers.keyring_of(
         options.root_dir, options.credential_providers, options.credential_provider_dir, clock, accounts
     )
-    manager = images.ImageManager(
+    manager = image_pulls.ImageManager(
         runtime,
         clock,
         keyring,

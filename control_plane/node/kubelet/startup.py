@@ -19,7 +19,7 @@ import msgspec
 from control_plane.client import config as client_config
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import Clock
-from control_plane.node.kubelet.certificates import manager as certificates
+from control_plane.node.kubelet.certificates import tls_bootstrap as certificates
 from control_plane.node.kubelet.cri import client as cri_client
 from control_plane.node.kubelet.options import Options
 

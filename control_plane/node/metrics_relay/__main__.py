@@ -12,7 +12,8 @@ from control_plane import GIT_VERSION
 from control_plane.component_base import app, logs, secure_port, serving
 from control_plane.component_base.delegated_auth import DelegatedAuth
 from control_plane.component_base.flags import Flag, FlagSet, UsageError, Values
-from control_plane.node.metrics_relay.relay import NAME, Certificates, Relay
+from control_plane.node.metrics_relay.certificate_expiry import Certificates
+from control_plane.node.metrics_relay.relay import NAME, Relay
 
 FLAG_SET = FlagSet(
     NAME,

@@ -1,21 +1,12 @@
-"""Relays ``/metrics?component=NAME`` from a port on loopback, and reports when certificates expire."""
+"""Relays ``/metrics?component=NAME`` from a port on loopback."""
 
 from __future__ import annotations
 
 import asyncio
-import logging
-from collections.abc import Iterator, Mapping
-from pathlib import Path
-
-from cryptography import x509
-from prometheus_client.core import GaugeMetricFamily, Metric
-from prometheus_client.registry import Collector
+from collections.abc import Mapping
 
 from control_plane.lib.http import server as http
 from control_plane.lib.http.client import Pool
-from control_plane.lib.tls import certificate_files
-
-log = logging.getLogger(__name__)
 
 NAME = "metrics-relay"
 _TIMEOUT = 30
@@ -45,31 +36,3 @@ class Relay:
                 return http.Response(await reply.body(), content_type=reply.headers.get("content-type", ""))
         except OSError as error:
             return http.text(f"{name} is unavailable: {str(error) or 'timed out'}\n", 502)
-
-
-class Certificates(Collector):
-    """Collects the expiry times of the certificates in a directory and in the relay's kubeconfig.
-
-    That kubeconfig is renewed together with those that the relay cannot read.
-    """
-
-    def __init__(self, directory: Path, kubeconfig: Path) -> None:
-        self._directory, self._kubeconfig = directory, kubeconfig
-
-    def collect(self) -> Iterator[Metric]:
-        gauge = GaugeMetricFamily(
-            "kubeforge_certificate_expiration_timestamp_seconds",
-            "Time at which a certificate on the node expires.",
-            labels=("path",),
-        )
-        for path in (*sorted(self._directory.glob("**/*.crt")), self._kubeconfig):
-            try:
-                pem = path.read_bytes()
-                if path == self._kubeconfig and (pair := certificate_files.client_pair(pem.decode())):
-                    pem = pair.certificate
-                gauge.add_metric(
-                    (str(path),), x509.load_pem_x509_certificate(pem).not_valid_after_utc.timestamp()
-                )
-            except (OSError, ValueError) as error:
-                log.warning("cannot read a certificate from %s: %s", path, error)
-        yield gauge

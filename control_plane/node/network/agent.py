@@ -22,7 +22,15 @@ from control_plane.component_base import subprocesses
 from control_plane.component_base.nft_watch import TableWatch
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
-from control_plane.node.network import ipsec, node_informer, plan, vxlan, wireguard
+from control_plane.node.network import (
+    cni_configuration,
+    ipsec,
+    masquerade,
+    node_informer,
+    pod_routes,
+    vxlan,
+    wireguard,
+)
 from control_plane.node.network.mtu import pod_mtu
 from control_plane.node.network.policy import pods as policy_table
 
@@ -66,7 +74,7 @@ class NetworkAgent:
         self._controller: Controller[str] = Controller("network", self.reconcile, workers=1, clock=clock)
         self._nodes.add_handler(on_add=self._trigger, on_update=self._on_update, on_delete=self._trigger)
         self._applied_rules = ""
-        self._watch = TableWatch(plan.TABLE, lambda: self._controller.enqueue("sync"))
+        self._watch = TableWatch(masquerade.TABLE, lambda: self._controller.enqueue("sync"))
         self.problem = "not synced yet"
 
     async def run(self) -> None:
@@ -95,7 +103,7 @@ class NetworkAgent:
         settings = self._settings
         own = self._nodes.lister.get(settings.node_name)
         cidrs = node_addresses.pod_cidrs(own) if own is not None else ()
-        address = plan.internal_ip(own) if own is not None else ""
+        address = pod_routes.internal_ip(own) if own is not None else ""
         if not cidrs or not address:
             self.problem = f"node {settings.node_name} has no pod CIDR yet"
             log.info("%s: waiting", self.problem)
@@ -108,20 +116,22 @@ class NetworkAgent:
                 await _enable_forwarding(ipv6=ipv6)
             if True in families:
                 await _prepare_bridge(mtu)
-            sources = plan.snat_sources(links, node_addresses.internal_ips(own or {}))
-            await self._apply_rules(plan.ruleset(cidrs, settings.cluster_cidrs, settings.routed, sources))
+            sources = masquerade.snat_sources(links, node_addresses.internal_ips(own or {}))
+            await self._apply_rules(
+                masquerade.ruleset(cidrs, settings.cluster_cidrs, settings.routed, sources)
+            )
             ways: dict[str, tuple[str, str]] = {}
             if self._encrypted is not None:
                 ways = await self._encrypted.ensure(cidrs, mtu, self._nodes.lister.list())
-            await self._configure_pods(plan.cni_config(cidrs, mtu))
+            await self._configure_pods(cni_configuration.cni_config(cidrs, mtu))
             # Last, since a peer that cannot be reached must not keep this node's own pods from starting.
-            targets = plan.peers(self._nodes.lister.list(), settings.node_name, settings.mode)
+            targets = pod_routes.peers(self._nodes.lister.list(), settings.node_name, settings.mode)
             if settings.mode == "vxlan":
                 await vxlan.ensure(address, cidrs, mtu, targets)
             for ipv6 in families:
                 reached = [peer for peer in targets if (":" in peer.pod_cidr) == ipv6]
                 through = {cidr: way for cidr, way in ways.items() if (":" in cidr) == ipv6}
-                await _sync_routes(plan.wanted_routes(reached, settings.mode) | through, ipv6=ipv6)
+                await _sync_routes(pod_routes.wanted_routes(reached, settings.mode) | through, ipv6=ipv6)
         except (subprocesses.CommandError, OSError) as error:
             self.problem = str(error)
             raise TimeoutError(f"the network is not set up: {error}") from error
@@ -151,11 +161,13 @@ async def clean_up(cni_conf_dir: str) -> None:
     (Path(cni_conf_dir) / CONFIG_NAME).unlink(missing_ok=True)
     for ipv6 in (False, True):
         await _sync_routes({}, ipv6=ipv6)
-    if any(link["ifname"] == plan.VXLAN_DEVICE for link in await vxlan.ip_json("link", "show")):
-        await subprocesses.run("ip", "link", "del", plan.VXLAN_DEVICE)
+    if any(link["ifname"] == pod_routes.VXLAN_DEVICE for link in await vxlan.ip_json("link", "show")):
+        await subprocesses.run("ip", "link", "del", pod_routes.VXLAN_DEVICE)
     await wireguard.remove_device()
     await ipsec.remove()
-    script = f"add table inet {plan.TABLE}\ndelete table inet {plan.TABLE}\n{policy_table.REMOVAL}"
+    script = (
+        f"add table inet {masquerade.TABLE}\ndelete table inet {masquerade.TABLE}\n{policy_table.REMOVAL}"
+    )
     await subprocesses.run("nft", "-f", "-", stdin=script.encode())
 
 
@@ -173,9 +185,11 @@ async def _prepare_bridge(mtu: int) -> None:
 
     Detection would leave the node's first pods without connectivity for two seconds.
     """
-    path = Path("/proc/sys/net/ipv6/conf", plan.BRIDGE, "accept_dad")
+    path = Path("/proc/sys/net/ipv6/conf", cni_configuration.BRIDGE, "accept_dad")
     if not path.exists():
-        await subprocesses.run("ip", "link", "add", plan.BRIDGE, "mtu", str(mtu), "type", "bridge")
+        await subprocesses.run(
+            "ip", "link", "add", cni_configuration.BRIDGE, "mtu", str(mtu), "type", "bridge"
+        )
     if path.read_text().strip() != "0":
         path.write_text("0")
 
@@ -195,9 +209,9 @@ async def _sync_routes(wanted: dict[str, tuple[str, str]], *, ipv6: bool = False
             str(route.get("gateway", "")),
             str(route["dev"]) if "onlink" in (route.get("flags") or ()) else "",
         )
-        for route in await vxlan.ip_json(family, "route", "show", "proto", str(plan.PROTOCOL))
+        for route in await vxlan.ip_json(family, "route", "show", "proto", str(pod_routes.PROTOCOL))
     }
-    commands = plan.route_commands(present, wanted)
+    commands = pod_routes.route_commands(present, wanted)
     if commands:
         log.info("changing %d routes", len(commands))
         # -force: one peer that is not on this link must not keep the routes to the others from being set.
@@ -206,7 +220,7 @@ async def _sync_routes(wanted: dict[str, tuple[str, str]], *, ipv6: bool = False
 
 async def _table_exists() -> bool:
     try:
-        await subprocesses.run("nft", "list", "table", "inet", plan.TABLE)
+        await subprocesses.run("nft", "list", "table", "inet", masquerade.TABLE)
     except subprocesses.CommandError:
         return False
     return True

@@ -22,7 +22,7 @@ from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
 from control_plane.node.network import bgp, load_balancer_services, node_informer, unit, vrrp
-from control_plane.node.network.plan import internal_ip
+from control_plane.node.network.pod_routes import internal_ip
 
 log = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ import msgspec
 
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
-from control_plane.node.network.plan import BRIDGE
+from control_plane.node.network.cni_configuration import BRIDGE
 
 log = logging.getLogger(__name__)
 

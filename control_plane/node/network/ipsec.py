@@ -22,7 +22,7 @@ from control_plane.client.config import ClientConfig, ConfigError
 from control_plane.client.rest import Client
 from control_plane.component_base import subprocesses
 from control_plane.lib.files import atomic_write
-from control_plane.node.network import plan, unit, wireguard
+from control_plane.node.network import pod_routes, unit, wireguard
 
 ANNOTATION = node_addresses.IPSEC
 TABLE = "kubeforge-ipsec"
@@ -58,7 +58,7 @@ def peers(nodes: Iterable[Object], own_name: str) -> tuple[Peer, ...]:
         for node in sorted(nodes, key=name_of)
         if name_of(node) != own_name
         and is_enabled(node)
-        and (address := plan.internal_ip(node))
+        and (address := pod_routes.internal_ip(node))
         and (cidrs := node_addresses.pod_cidrs(node))
     )
 
@@ -190,7 +190,7 @@ class Ipsec:
         """
         own = next(node for node in nodes if name_of(node) == self._node_name)
         targets = peers(nodes, self._node_name)
-        me = Peer(self._node_name, plan.internal_ip(own), tuple(cidrs))
+        me = Peer(self._node_name, pod_routes.internal_ip(own), tuple(cidrs))
         try:
             wanted = files(me, targets, self._credentials())
         except ConfigError as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from control_plane.api.meta import Object
-from control_plane.node.network import plan, wireguard
+from control_plane.node.network import pod_routes, wireguard
 
 
 def pod_mtu(links: Iterable[Object], address: str, mode: str, encrypted: wireguard.Encryption | None) -> int:
@@ -13,7 +13,7 @@ def pod_mtu(links: Iterable[Object], address: str, mode: str, encrypted: wiregua
     mtu = _interface_mtu(links, address)
     if encrypted is not None:
         return mtu - encrypted.overhead(address)
-    return mtu - plan.vxlan_overhead(address) if mode == "vxlan" else mtu
+    return mtu - pod_routes.vxlan_overhead(address) if mode == "vxlan" else mtu
 
 
 def _interface_mtu(links: Iterable[Object], address: str) -> int:

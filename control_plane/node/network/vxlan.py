@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from control_plane.component_base import subprocesses
-from control_plane.node.network import plan
+from control_plane.node.network import pod_routes
 
 
 async def ip_json(*arguments: str) -> list[dict[str, Any]]:
@@ -16,14 +16,14 @@ async def ip_json(*arguments: str) -> list[dict[str, Any]]:
     return list(msgspec.json.decode(output or b"[]"))
 
 
-async def ensure(address: str, cidrs: Sequence[str], mtu: int, targets: tuple[plan.Peer, ...]) -> None:
+async def ensure(address: str, cidrs: Sequence[str], mtu: int, targets: tuple[pod_routes.Peer, ...]) -> None:
     """Sets up the device, with the first address of each local pod CIDR, and syncs its peers.
 
     Raises: ``CommandError``.
     """
     links = {link["ifname"]: link for link in await ip_json("-d", "address", "show")}
-    present = links.get(plan.VXLAN_DEVICE)
-    mac = plan.tunnel_mac(address)
+    present = links.get(pod_routes.VXLAN_DEVICE)
+    mac = pod_routes.tunnel_mac(address)
     info = ((present or {}).get("linkinfo") or {}).get("info_data") or {}
     lines: list[str] = []
     if present is not None and (
@@ -31,37 +31,37 @@ async def ensure(address: str, cidrs: Sequence[str], mtu: int, targets: tuple[pl
         or present.get("address") != mac
         or present.get("mtu") != mtu
     ):
-        await subprocesses.run("ip", "link", "del", plan.VXLAN_DEVICE)
+        await subprocesses.run("ip", "link", "del", pod_routes.VXLAN_DEVICE)
         present = None
     if present is None:
         lines = [
-            f"link add {plan.VXLAN_DEVICE} type vxlan id {plan.VXLAN_VNI} local {address} "
-            f"dstport {plan.VXLAN_PORT} nolearning",
-            f"link set {plan.VXLAN_DEVICE} address {mac} mtu {mtu} up",
+            f"link add {pod_routes.VXLAN_DEVICE} type vxlan id {pod_routes.VXLAN_VNI} local {address} "
+            f"dstport {pod_routes.VXLAN_PORT} nolearning",
+            f"link set {pod_routes.VXLAN_DEVICE} address {mac} mtu {mtu} up",
         ]
     known = {item.get("local") for item in (present or {}).get("addr_info") or ()}
-    for own in (plan.Peer(cidr, address).tunnel_address for cidr in cidrs):
+    for own in (pod_routes.Peer(cidr, address).tunnel_address for cidr in cidrs):
         if own not in known:
             length = "128 nodad" if ":" in own else "32"
-            lines.append(f"address replace {own}/{length} dev {plan.VXLAN_DEVICE}")
+            lines.append(f"address replace {own}/{length} dev {pod_routes.VXLAN_DEVICE}")
     if lines:
         await subprocesses.run("ip", "-batch", "-", stdin="\n".join(lines).encode())
     await _sync_peers(targets)
 
 
-async def _sync_peers(targets: tuple[plan.Peer, ...]) -> None:
+async def _sync_peers(targets: tuple[pod_routes.Peer, ...]) -> None:
     neighbours = {
         str(item["dst"]): str(item.get("lladdr", ""))
-        for item in await ip_json("neigh", "show", "dev", plan.VXLAN_DEVICE, "nud", "permanent")
+        for item in await ip_json("neigh", "show", "dev", pod_routes.VXLAN_DEVICE, "nud", "permanent")
     }
     entries = {
         (str(item["mac"]), str(item["dst"]))
         for item in msgspec.json.decode(
-            await subprocesses.run("bridge", "-j", "fdb", "show", "dev", plan.VXLAN_DEVICE) or b"[]"
+            await subprocesses.run("bridge", "-j", "fdb", "show", "dev", pod_routes.VXLAN_DEVICE) or b"[]"
         )
         if item.get("dst")
     }
-    ip_lines, bridge_lines = plan.tunnel_commands(targets, neighbours, entries)
+    ip_lines, bridge_lines = pod_routes.tunnel_commands(targets, neighbours, entries)
     if ip_lines:
         await subprocesses.run("ip", "-batch", "-", stdin="\n".join(ip_lines).encode())
     if bridge_lines:

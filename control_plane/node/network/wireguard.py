@@ -22,7 +22,7 @@ from control_plane.api.meta import Object, annotations_of, name_of
 from control_plane.api.resources import NODES
 from control_plane.client.rest import Client, Unavailable
 from control_plane.component_base import subprocesses
-from control_plane.node.network import plan, vxlan
+from control_plane.node.network import pod_routes, vxlan
 
 log = logging.getLogger(__name__)
 
@@ -40,7 +40,7 @@ class Encryption(Protocol):
     async def ensure(
         self, cidrs: Sequence[str], mtu: int, nodes: Sequence[Object]
     ) -> dict[str, tuple[str, str]]:
-        """Encrypts traffic to all participating nodes, and returns the routes needed in ``plan``'s format.
+        """Encrypts traffic to all participating nodes, and returns routes in ``pod_routes``'s format.
 
         Raises: ``CommandError`` and ``OSError``.
         """
@@ -78,7 +78,7 @@ def peers(nodes: Iterable[Object], own_name: str) -> tuple[Peer, ...]:
     """Returns the other nodes with a key, sorted by name. A node with a duplicate key is skipped."""
     found: dict[str, Peer] = {}
     for node in sorted(nodes, key=name_of):
-        key, address, cidrs = public_key(node), plan.internal_ip(node), node_addresses.pod_cidrs(node)
+        key, address, cidrs = public_key(node), pod_routes.internal_ip(node), node_addresses.pod_cidrs(node)
         if name_of(node) != own_name and key and address and cidrs:
             found.setdefault(key, Peer(key, address, cidrs))
     return tuple(found.values())
@@ -95,9 +95,9 @@ def configuration(targets: Iterable[Peer]) -> str:
 
 
 def routes(targets: Iterable[Peer]) -> dict[str, tuple[str, str]]:
-    """Route per pod range, as ``plan.wanted_routes`` has them."""
+    """Route per pod range, as ``pod_routes.wanted_routes`` has them."""
     return {
-        cidr: (plan.Peer(cidr, peer.address).tunnel_address, DEVICE)
+        cidr: (pod_routes.Peer(cidr, peer.address).tunnel_address, DEVICE)
         for peer in targets
         for cidr in peer.pod_cidrs
     }
@@ -185,7 +185,7 @@ async def _device(cidrs: Sequence[str], mtu: int) -> str:
     if present is None:
         await subprocesses.run("ip", "link", "add", DEVICE, "type", "wireguard")
     known = {str(item.get("local")) for item in (present or {}).get("addr_info") or ()}
-    wanted = [plan.Peer(cidr, "").tunnel_address for cidr in cidrs]
+    wanted = [pod_routes.Peer(cidr, "").tunnel_address for cidr in cidrs]
     lines = [
         f"address replace {own}/{'128 nodad' if ':' in own else '32'} dev {DEVICE}"
         for own in wanted

@@ -19,7 +19,7 @@ from control_plane.client import events, informer, rest
 from control_plane.client.controller import Controller
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
-from control_plane.node.storage import copies, directories, volumes
+from control_plane.node.storage import copies, directories, provisioning_rules
 from control_plane.node.storage import data_sources as storage_data_sources
 
 log = logging.getLogger(__name__)
@@ -58,7 +58,7 @@ class Provisioner:
         self._promised: dict[str, int] = {}
         self._waits: dict[str, float] = {}
         self._claims = informers.informer(
-            PERSISTENT_VOLUME_CLAIMS, transform=lambda claim: volumes.slim(node, claim)
+            PERSISTENT_VOLUME_CLAIMS, transform=lambda claim: provisioning_rules.slim(node, claim)
         )
         self._volumes = informers.informer(
             PERSISTENT_VOLUMES, label_selector=f"{node_storage.NODE_LABEL}={node}"
@@ -68,7 +68,10 @@ class Provisioner:
         # Copies are slow, so they have their own queue.
         self._copier: Controller[str] = Controller("copies", self.copy, workers=2, clock=clock)
         self._claims.add_index(
-            _BY_VOLUME, lambda claim: [volumes.name_for(claim)] if volumes.selected_node(claim) else ()
+            _BY_VOLUME,
+            lambda claim: (
+                [provisioning_rules.name_for(claim)] if provisioning_rules.selected_node(claim) else ()
+            ),
         )
         self._claims.add_handler(
             on_add=self._enqueue_claim,
@@ -86,8 +89,8 @@ class Provisioner:
         }
 
     def _enqueue_claim(self, *states: meta.Object) -> None:
-        if any(volumes.selected_node(claim) for claim in states):
-            self._controller.enqueue(volumes.name_for(states[-1]))
+        if any(provisioning_rules.selected_node(claim) for claim in states):
+            self._controller.enqueue(provisioning_rules.name_for(states[-1]))
 
     async def wait_for_sync(self) -> None:
         for one in (self._claims, self._volumes, self._classes):
@@ -105,7 +108,9 @@ class Provisioner:
 
     def sizes(self) -> dict[str, int]:
         """Returns the sizes of all volumes, including pending ones, and the disk usage of snapshots."""
-        found = {meta.name_of(volume): volumes.size_of(volume) for volume in self._volumes.lister.list()}
+        found = {
+            meta.name_of(volume): provisioning_rules.size_of(volume) for volume in self._volumes.lister.list()
+        }
         found |= {name: snapshot.used for name, snapshot in self._copied.snapshots.items()}
         return found | self._promised
 
@@ -125,10 +130,10 @@ class Provisioner:
 
     async def reconcile(self, name: str) -> float | None:
         claim, volume = self._claim(name), self._volumes.lister.get(name)
-        step = volumes.next_step(self._node, claim, volume, has_folder=self._disk.has(name))
+        step = provisioning_rules.next_step(self._node, claim, volume, has_folder=self._disk.has(name))
         if step == "make":
             assert claim is not None
-            if reason := volumes.unsupported_reason(claim):
+            if reason := provisioning_rules.unsupported_reason(claim):
                 self._recorder.event(claim, "Warning", "ProvisioningFailed", reason)
             elif data_sources.source_of(claim):
                 self._copier.enqueue(name)
@@ -151,7 +156,12 @@ class Provisioner:
         """Provisions the volume for a PVC whose data source is on this node."""
         claim, volume = self._claim(name), self._volumes.lister.get(name)
         source = data_sources.source_of(claim) if claim else None
-        if claim is None or source is None or volume or not volumes.should_provision(claim, self._node):
+        if (
+            claim is None
+            or source is None
+            or volume
+            or not provisioning_rules.should_provision(claim, self._node)
+        ):
             # The process may have exited between creating the PersistentVolume and renaming the directory.
             if volume or await self._is_known(name):
                 self._copied.finish_volume(name)
@@ -206,7 +216,7 @@ class Provisioner:
                 raise TimeoutError(f"{name} cannot be created: {error}") from error
             try:
                 made = await self._client.create(
-                    PERSISTENT_VOLUMES, volumes.volume_for(claim, storage_class, self._node)
+                    PERSISTENT_VOLUMES, provisioning_rules.volume_for(claim, storage_class, self._node)
                 )
             except errors.StatusError as error:
                 if not errors.is_already_exists(error):
@@ -252,7 +262,7 @@ class Provisioner:
     async def _grow(self, name: str, volume: meta.Object, claim: meta.Object) -> float | None:
         wanted = pvc_matching.requested(claim)
         size = quantity.value(wanted)
-        more = size - volumes.size_of(volume)
+        more = size - provisioning_rules.size_of(volume)
         if (room := self._disk.available(self.sizes())) < more:
             text = f"the additional {more} bytes exceed the {room} that {self._node} has left for volumes"
             self._recorder.event(claim, "Warning", "VolumeResizeFailed", text)
@@ -298,7 +308,7 @@ class Provisioner:
     async def _remove(self, name: str, volume: meta.Object, claim: meta.Object) -> float | None:
         # The volume may have been bound to another PVC in the meantime.
         volume = await self._client.get(PERSISTENT_VOLUMES, name)
-        if volumes.next_step(self._node, None, volume, has_folder=True) != "remove":
+        if provisioning_rules.next_step(self._node, None, volume, has_folder=True) != "remove":
             return None
         try:
             await self._disk.remove(name)

@@ -17,7 +17,7 @@ from control_plane.client import rest
 from kubeforge import resources
 from kubeforge.inventory import model
 from kubeforge.operations.adoption import objects
-from kubeforge.stages.builtin_objects import manifests
+from kubeforge.stages.builtin_objects import admin_client, manifests
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 
 LABEL = "kubeforge.io/adopted"
@@ -63,13 +63,13 @@ async def begin(api: rest.Client, inventory: model.Inventory, proxy: dict[str, A
 
 async def label(api: rest.Client, names: Sequence[str], value: str | None) -> None:
     """Set the label on nodes, or remove it with None."""
-    await builtin_objects.wait_ready(api, builtin_objects.API_DEADLINE)
+    await admin_client.wait_ready(api, builtin_objects.API_DEADLINE)
     for name in names:
         await api.patch(NODES, name, {"metadata": {"labels": {LABEL: value}}})
 
 
 async def undo(api: rest.Client, inventory: model.Inventory, proxy: dict[str, Any]) -> None:
-    await builtin_objects.wait_ready(api, builtin_objects.API_DEADLINE)
+    await admin_client.wait_ready(api, builtin_objects.API_DEADLINE)
     if proxy:
         await _set_proxy(api, **proxy)
     for one in _needed(inventory):

@@ -17,7 +17,7 @@ from control_plane.lib.tls import certificate_files
 from kubeforge import errors
 from kubeforge.config import families
 from kubeforge.operations.adoption import machines
-from kubeforge.stages.builtin_objects import stage as builtin_objects
+from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.pki import kubeconfig
 from kubeforge.state import local as states
 
@@ -48,7 +48,7 @@ def call(state: states.ClusterState, work: Callable[[rest.Client], Awaitable[Res
     """
 
     async def run() -> Result:
-        async with builtin_objects.client(state) as api:
+        async with admin_client.client(state) as api:
             return await work(api)
 
     try:

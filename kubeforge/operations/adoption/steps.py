@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from kubeforge import errors
 from kubeforge.inventory import members, model
-from kubeforge.operations.adoption import handover, inspection, objects, record, storage
+from kubeforge.operations.adoption import handover, inspection, objects, record, storage_version_migration
 from kubeforge.operations.backup import restore_preparation
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.upgrade import config_rollout, rollout
@@ -163,9 +163,9 @@ class Adoption:
                 "etcd-prefix", "/registry"
             )
             with restore_preparation.opened(backup) as saved:
-                outdated = list(storage.outdated(saved.found, prefix))
+                outdated = list(storage_version_migration.outdated(saved.found, prefix))
             self._step("", f"rewriting {len(outdated)} objects that are stored in old API versions")
-            objects.call(state, lambda api: storage.rewrite(api, outdated))
+            objects.call(state, lambda api: storage_version_migration.rewrite(api, outdated))
             objects.call(state, lambda api: handover.begin(api, inventory, found.proxy))
 
     def _roll(self, pending: Sequence[Wave], change: rollout.Change, revert: rollout.Change | None) -> None:

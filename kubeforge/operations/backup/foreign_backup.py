@@ -17,7 +17,7 @@ import msgspec
 from control_plane.api.meta import Object
 from control_plane.lib.datastore_files import ciphers, entries, keys
 from kubeforge.config import families
-from kubeforge.operations.backup import nodes
+from kubeforge.operations.backup import restored_nodes as nodes
 
 Entry = tuple[str, bytes]
 _ROOT_CA: Final = "kube-root-ca.crt"

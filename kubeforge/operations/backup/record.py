@@ -11,7 +11,7 @@ from control_plane.api import errors as api_errors
 from control_plane.api import resources as api_resources
 from control_plane.client import rest
 from control_plane.lib.datastore_files import record
-from kubeforge.stages.builtin_objects import manifests, stage
+from kubeforge.stages.builtin_objects import admin_client, manifests, stage
 from kubeforge.state import identity
 from kubeforge.state import local as states
 
@@ -37,7 +37,7 @@ def note(state: states.ClusterState, file: str, now: datetime.datetime) -> None:
     }
 
     async def write() -> None:
-        async with stage.client(state) as api:
+        async with admin_client.client(state) as api:
             await stage.apply_object(api, config_map)
 
     try:

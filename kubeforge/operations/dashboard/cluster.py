@@ -24,7 +24,7 @@ from kubeforge.operations import machine_status, users
 from kubeforge.operations.backup import record
 from kubeforge.operations.dashboard import alerts, pending, rows
 from kubeforge.operations.membership import removal_plan
-from kubeforge.stages.builtin_objects import stage as builtin_objects
+from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.plan import stage as plan
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
@@ -73,7 +73,7 @@ class Cluster:
         """Runs until cancelled."""
         filters = pending.Reasons(self._state.super_kubeconfig)
         try:
-            async with builtin_objects.client(self._state) as api:
+            async with admin_client.client(self._state) as api:
                 informers = SharedInformerFactory(api)
                 for name, resource in (("nodes", NODES), ("pods", PODS), ("events", EVENTS)):
                     informer = informers.informer(resource)
@@ -118,7 +118,7 @@ class Cluster:
             ]
             self._backup = {"known": True} | (msgspec.to_builtins(last) if last else {})
         except rest.Unavailable as error:
-            problem = f"The API is unavailable: {builtin_objects.reason(error)}"
+            problem = f"The API is unavailable: {admin_client.reason(error)}"
         except api_errors.StatusError as error:
             problem = f"The API returns an error: {error.message}"
         if problem != self._problem:

@@ -24,7 +24,7 @@ from control_plane.client import rest
 from kubeforge.inventory import model
 from kubeforge.operations.support import redaction
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.builtin_objects import stage as builtin_objects
+from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.bundle import release
 from kubeforge.stages.pki import encryption
 from kubeforge.state import encryption as state_encryption
@@ -110,7 +110,7 @@ def cluster(state: states.ClusterState) -> list[File]:
     files: list[File] = []
 
     async def ask() -> None:
-        async with asyncio.timeout(_API_SECONDS), builtin_objects.client(state) as api:
+        async with asyncio.timeout(_API_SECONDS), admin_client.client(state) as api:
             try:
                 checks = (await api.raw("GET", "/readyz?verbose")).decode(errors="replace")
             except api_errors.StatusError as error:
@@ -128,9 +128,7 @@ def cluster(state: states.ClusterState) -> list[File]:
     try:
         asyncio.run(ask())
     except (TimeoutError, rest.Unavailable, api_errors.StatusError) as error:
-        files.append(
-            ("cluster/unavailable.txt", f"{builtin_objects.reason(error) or 'no response in time'}\n")
-        )
+        files.append(("cluster/unavailable.txt", f"{admin_client.reason(error) or 'no response in time'}\n"))
     return files
 
 

@@ -12,8 +12,7 @@ from control_plane.api.resources import NODES
 from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.inventory import model
-from kubeforge.stages.builtin_objects import drain
-from kubeforge.stages.builtin_objects import stage as builtin_objects
+from kubeforge.stages.builtin_objects import admin_client, drain
 from kubeforge.state import local as states
 
 EMPTIED = "kubeforge.io/emptied"
@@ -44,7 +43,7 @@ def uncordon_drained(state: states.ClusterState) -> tuple[str, ...]:
     """
 
     async def change() -> tuple[str, ...]:
-        async with builtin_objects.client(state) as api:
+        async with admin_client.client(state) as api:
             nodes = (await api.list(NODES)).items
         names = tuple(meta.name_of(node) for node in nodes if EMPTIED in meta.annotations_of(node))
         await uncordon(state, names)
@@ -59,7 +58,7 @@ async def uncordon(state: states.ClusterState, names: Collection[str]) -> None:
 
     Raises: rest.Unavailable, api_errors.StatusError.
     """
-    async with builtin_objects.client(state) as api:
+    async with admin_client.client(state) as api:
         for name in names:
             change = {"metadata": {"annotations": {EMPTIED: None}}, "spec": {"unschedulable": None}}
             await api.patch(NODES, name, change)
@@ -67,7 +66,7 @@ async def uncordon(state: states.ClusterState, names: Collection[str]) -> None:
 
 async def _annotate_schedulable(state: states.ClusterState, names: Collection[str]) -> list[str]:
     """Annotate those of the nodes that are schedulable, and return their names."""
-    async with builtin_objects.client(state) as api:
+    async with admin_client.client(state) as api:
         nodes = (await api.list(NODES)).items
         open_ones = [meta.name_of(node) for node in nodes if not node["spec"].get("unschedulable")]
         chosen = [name for name in open_ones if name in names]
@@ -82,6 +81,6 @@ def _api_errors() -> Iterator[None]:
     try:
         yield
     except rest.Unavailable as error:
-        raise errors.VerifyError(f"the API is unavailable: {builtin_objects.reason(error)}") from error
+        raise errors.VerifyError(f"the API is unavailable: {admin_client.reason(error)}") from error
     except api_errors.StatusError as error:
         raise errors.VerifyError(f"the API rejected a request: {error.message}") from error

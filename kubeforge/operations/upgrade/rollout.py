@@ -12,7 +12,7 @@ from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.operations.upgrade import health_gate
 from kubeforge.operations.upgrade.waves import Wave
-from kubeforge.stages.builtin_objects import stage as builtin_objects
+from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
 
@@ -93,11 +93,11 @@ def health(state: states.ClusterState) -> health_gate.Health:
 
 
 async def _health(state: states.ClusterState) -> health_gate.Health:
-    async with builtin_objects.client(state) as api:
+    async with admin_client.client(state) as api:
         try:
             found = (await api.list(NODES)).items
         except rest.Unavailable as error:
-            return health_gate.Health(silent=builtin_objects.reason(error))
+            return health_gate.Health(silent=admin_client.reason(error))
         except api_errors.StatusError as error:
             return health_gate.Health(silent=error.message)
     return health_gate.Health(

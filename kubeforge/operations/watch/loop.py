@@ -19,10 +19,17 @@ from control_plane.services.cluster_autoscaler import messages
 from kubeforge import errors, progress
 from kubeforge.config.watch import WatchSettings
 from kubeforge.inventory import clouds, hybrid, members, model, pool_sizes
-from kubeforge.operations import replacement
+from kubeforge.operations import control_plane_replacement
 from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.membership import stage as membership
-from kubeforge.operations.watch import autoscaler, git_checkout, observations, pools, repair_policy
+from kubeforge.operations.watch import (
+    autoscaler,
+    certificate_expiry,
+    git_checkout,
+    observations,
+    pools,
+    repair_policy,
+)
 from kubeforge.operations.watch.backoff import Backoff, MessageDeduplicator
 from kubeforge.stages import pipeline
 from kubeforge.stages.addons import sources
@@ -238,7 +245,7 @@ class Watch:
         if not interval or not self._is_time("drift", interval):
             return None
         now = datetime.datetime.now(datetime.UTC)
-        due, authorities = observations.expiring(inventory, state, now)
+        due, authorities = certificate_expiry.expiring(inventory, state, now)
         for line in authorities:
             self._tell(line, f"{line}: see kubeforge rotate")
         if due and self._may("certificates"):
@@ -334,7 +341,7 @@ class Watch:
             # A failing add-on must not make a machine change count as failed.
             bears = action.notes is None and not action.dead
             stages = pipeline.STAGES if bears else pipeline.up_to("retire")
-            replacement.run(context, wanted, self._load, stages)
+            control_plane_replacement.run(context, wanted, self._load, stages)
         except errors.KubeforgeError:
             if action.notes is not None:
                 self._undo(action, before, inventory, context)

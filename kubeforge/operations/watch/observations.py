@@ -1,17 +1,14 @@
-"""Observes machines, nodes, drift and certificate expiry for `kubeforge watch`."""
+"""Observes machines, nodes and drift for `kubeforge watch`."""
 
 from __future__ import annotations
 
 import asyncio
 import datetime
-from collections.abc import Iterable, Iterator
-from concurrent import futures
 
 from control_plane.api import errors as api_errors
 from control_plane.api import meta
 from control_plane.api.resources import NODES
 from control_plane.client import rest
-from control_plane.lib.tls import certificate_files
 from kubeforge import errors
 from kubeforge.config import schema
 from kubeforge.inventory import clouds, hybrid, members, model
@@ -20,20 +17,14 @@ from kubeforge.operations.upgrade import draining as emptied
 from kubeforge.operations.watch import repair_policy
 from kubeforge.progress import Silent
 from kubeforge.ssh import client as ssh
-from kubeforge.stages.builtin_objects import stage as builtin_objects
-from kubeforge.stages.pki import expiry_report
+from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.plan import stage as plans
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.verify import external_cni
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
-from kubeforge.state.remote import machines
 
 _SECONDS = 10.0
-AUTHORITY = datetime.timedelta(days=180)
-"""How early an expiring CA is reported, because rotating it takes planning."""
-_MARGIN = datetime.timedelta(days=2)
-"""Machines renew their own certificates. One that is due for longer than this has failed to renew."""
 
 
 def is_healthy(settings: schema.ClusterSettings, node: meta.Object) -> bool:
@@ -49,7 +40,7 @@ def ready(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[
     """
 
     async def ask() -> dict[str, bool]:
-        async with builtin_objects.client(state) as api, asyncio.timeout(_SECONDS):
+        async with admin_client.client(state) as api, asyncio.timeout(_SECONDS):
             nodes = (await api.list(NODES)).items
             return {meta.name_of(node): is_healthy(settings, node) for node in nodes}
 
@@ -58,7 +49,7 @@ def ready(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[
     except TimeoutError as error:
         raise errors.VerifyError(f"the API did not respond within {_SECONDS:.0f} s") from error
     except rest.Unavailable as error:
-        raise errors.VerifyError(f"the API is unavailable: {builtin_objects.reason(error)}") from error
+        raise errors.VerifyError(f"the API is unavailable: {admin_client.reason(error)}") from error
     except api_errors.StatusError as error:
         raise errors.VerifyError(f"the API returns an error: {error.message}") from error
 
@@ -139,42 +130,3 @@ def drift(inventory: model.Inventory, state: states.ClusterState, now: datetime.
     found = plans.run(inventory, state, now, Silent().step)
     lines = [f"{machine.name}: {item.text}" for machine in found.machines for item in machine.items]
     return lines + [item.text for item in found.cluster]
-
-
-def expiring(
-    inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
-) -> tuple[list[str], list[str]]:
-    """Return the certificates that need renewal, and the CAs that expire soon."""
-    before = inventory.settings.pki.renew_before
-    due = [one.path for one in certificate_files.find_certificates(state.root) if one.is_due(now, before)]
-    reached = provisioning.with_connections(inventory, state)
-    with futures.ThreadPoolExecutor(max_workers=min(64, len(reached.machines))) as pool:
-        found = [
-            one for some in pool.map(lambda one: _expiries(one, state), reached.machines) for one in some
-        ]
-    late, authorities = overdue(found, now, before)
-    return due + late, authorities
-
-
-def overdue(
-    found: Iterable[expiry_report.Expiry], now: datetime.datetime, renew_before: datetime.timedelta
-) -> tuple[list[str], list[str]]:
-    """Return the certificates that machines failed to renew, and the CAs that expire soon."""
-    late = now + renew_before - min(_MARGIN, renew_before / 4)
-    every = sorted(found)
-    due = [one.what for one in every if not one.authority and not one.renewed and one.when < late]
-    authorities = [
-        f"{one.what} expires on {one.when:%Y-%m-%d}"
-        for one in every
-        if one.authority and one.when < now + AUTHORITY
-    ]
-    return due, authorities
-
-
-def _expiries(machine: model.Machine, state: states.ClusterState) -> Iterator[expiry_report.Expiry]:
-    try:
-        with ssh.connect(machine, state.known_hosts) as client:
-            lines = machines.as_root(client, machine, expiry_report.SCRIPT).splitlines()
-    except ssh.Unreachable:
-        return iter(())  # the health check handles unreachable machines
-    return expiry_report.read(machine.name, lines)

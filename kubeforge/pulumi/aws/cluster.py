@@ -20,7 +20,7 @@ import pulumi_aws as aws
 
 from kubeforge.config import cloud, cloud_layout
 from kubeforge.pulumi import firewall
-from kubeforge.pulumi.aws import tables
+from kubeforge.pulumi.aws import permissions, tables
 
 #: Debian's own account; images are named debian-<release>-<arch>-<date>.
 DEBIAN_OWNER = "136693071363"
@@ -249,11 +249,13 @@ class AwsCluster(pulumi.ComponentResource):
 
     def _control_plane_profile(self, backup_target: str) -> aws.iam.InstanceProfile:
         name = f"{self.name}-control-plane"
-        role = aws.iam.Role(name, assume_role_policy=tables.MAY_ASSUME, tags=self._tags, opts=self._below())
+        role = aws.iam.Role(
+            name, assume_role_policy=permissions.MAY_ASSUME, tags=self._tags, opts=self._below()
+        )
         aws.iam.RolePolicy(
             name,
             role=role.id,
-            policy=tables.control_plane_policy(self.name, backup_target),
+            policy=permissions.control_plane_policy(self.name, backup_target),
             opts=self._below(),
         )
         if self._settings.access.mode == "ssm":
@@ -263,12 +265,14 @@ class AwsCluster(pulumi.ComponentResource):
     def _role_for_sessions(self) -> aws.iam.InstanceProfile:
         """Create the instance profile for machines that need only Session Manager access."""
         name = f"{self.name}-machines"
-        role = aws.iam.Role(name, assume_role_policy=tables.MAY_ASSUME, tags=self._tags, opts=self._below())
+        role = aws.iam.Role(
+            name, assume_role_policy=permissions.MAY_ASSUME, tags=self._tags, opts=self._below()
+        )
         self._allow_sessions(name, role)
         return aws.iam.InstanceProfile(name, role=role.name, tags=self._tags, opts=self._below())
 
     def _allow_sessions(self, name: str, role: aws.iam.Role) -> None:
-        aws.iam.RolePolicy(name, role=role.id, policy=tables.SESSIONS_POLICY, opts=self._below())
+        aws.iam.RolePolicy(name, role=role.id, policy=permissions.SESSIONS_POLICY, opts=self._below())
 
     # -- machines
 

@@ -9,7 +9,7 @@ import pulumi
 import pulumi_azure_native as azure
 
 from kubeforge.pulumi import firewall
-from kubeforge.pulumi.azure import tables
+from kubeforge.pulumi.azure import permissions, tables
 from kubeforge.pulumi.azure.network import Network
 from kubeforge.pulumi.azure.site import Site
 
@@ -129,12 +129,12 @@ def grant_permissions(
     A new role takes a moment to propagate in Azure, so its assignment waits for the slow resource `after`.
     """
     group, existing = site.group.id, site.settings.existing.given
-    _role(site, identity, "control-plane", group, group, tables.CONTROL_PLANE_ACTIONS, after)
+    _role(site, identity, "control-plane", group, group, permissions.CONTROL_PLANE_ACTIONS, after)
     if existing:
         # A custom role is defined in a resource group, and can be assigned for a resource in it.
         place = pulumi.Output.from_input(existing.partition("/providers/")[0])
         scope = pulumi.Output.from_input(existing)
-        _role(site, identity, "network", place, scope, tables.NETWORK_ACTIONS, after)
+        _role(site, identity, "network", place, scope, permissions.NETWORK_ACTIONS, after)
 
 
 def _role(

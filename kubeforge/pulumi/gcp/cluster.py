@@ -24,7 +24,7 @@ import pulumi_gcp as gcp
 from kubeforge.config import cloud, cloud_layout
 from kubeforge.config.providers import gcp as known
 from kubeforge.pulumi import bastion, firewall
-from kubeforge.pulumi.gcp import network, tables
+from kubeforge.pulumi.gcp import network, permissions, tables
 
 #: Debian's own project; its families are named like debian-13 and debian-13-arm64.
 DEBIAN_PROJECT = "debian-cloud"
@@ -175,9 +175,9 @@ class GcpCluster(pulumi.ComponentResource):
         )
         role = gcp.projects.IAMCustomRole(
             name,
-            role_id=account.unique_id.apply(lambda number: tables.role_id(self.name, number)),
+            role_id=account.unique_id.apply(lambda number: permissions.role_id(self.name, number)),
             title=f"Cloud controller manager of {self.name}",
-            permissions=list(tables.CONTROL_PLANE_PERMISSIONS),
+            permissions=list(permissions.CONTROL_PLANE_PERMISSIONS),
             project=self._project,
             # The role IDs of older clusters lack the account's number.
             opts=self._below(ignore_changes=["roleId"]),
@@ -203,9 +203,9 @@ class GcpCluster(pulumi.ComponentResource):
         name = f"{self.name}-network"
         role = gcp.projects.IAMCustomRole(
             name,
-            role_id=account.unique_id.apply(lambda number: tables.role_id(self.name, number)),
+            role_id=account.unique_id.apply(lambda number: permissions.role_id(self.name, number)),
             title=f"Load balancers of {self.name}",
-            permissions=list(tables.NETWORK_PERMISSIONS),
+            permissions=list(permissions.NETWORK_PERMISSIONS),
             project=self._network.project,
             opts=self._below(),
         )
@@ -264,7 +264,7 @@ class GcpCluster(pulumi.ComponentResource):
                 **({"startup-script": bastion.BOOT_SCRIPT} if one.group == "bastion" else {}),
             },
             service_account=gcp.compute.InstanceServiceAccountArgs(
-                email=self._account.email, scopes=[tables.SCOPE]
+                email=self._account.email, scopes=[permissions.SCOPE]
             )
             if one.group == "control_plane"
             else None,

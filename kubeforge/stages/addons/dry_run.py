@@ -6,7 +6,6 @@ import contextlib
 from collections.abc import Sequence
 
 from control_plane.api import errors as api_errors
-from control_plane.api.meta import Object
 from control_plane.api.resources import NAMESPACES
 from control_plane.client import rest
 from kubeforge.dev.check import documents
@@ -23,67 +22,7 @@ from kubeforge.stages.addons import (
     sources,
     waiting,
 )
-
-
-def needs_reinstall(addon: sources.Addon, note: applied_records.AppliedRecord) -> bool:
-    """Return whether to uninstall first, because Helm neither adopts objects nor moves a release."""
-    if bool(addon.chart) != bool(note.chart):
-        return True
-    return bool(addon.chart) and note.namespace != addon.settings.namespace
-
-
-async def upgrade_reason(
-    api: rest.Client,
-    served: kinds.Kinds,
-    addon: sources.Addon,
-    note: applied_records.AppliedRecord,
-    found: Sequence[releases.Release],
-) -> str:
-    """Return why Helm must install or upgrade, or an empty string if the release is up to date."""
-    if not found:
-        return "the release is new"
-    now = releases.deployed(found)
-    if now is None:
-        return f"revision {found[0].revision} is {found[0].status}"
-    if note.unfinished:
-        return "the last run did not finish"
-    if note.digest != addon.digest:
-        return "the chart or its values changed"
-    if note.revision != now.revision:
-        return f"revision {now.revision} was not installed by KubeForge"
-    drift = await preview_changes(api, served, now.manifests, note.namespace, settled=True)
-    return f"{drift[0].key} was {'deleted' if drift[0].action == 'create' else 'changed'}" if drift else ""
-
-
-async def preview_changes(
-    api: rest.Client,
-    served: kinds.Kinds,
-    wanted: Sequence[Object],
-    namespace: str,
-    *,
-    settled: bool = False,
-) -> list[applying.Change]:
-    """Return what applying a release's objects would change.
-
-    An object whose dry run is rejected counts as unchanged, because some webhooks reject dry runs and Helm is
-    less strict than server-side apply.
-    """
-
-    async def one(obj: Object) -> applying.Change | None:
-        try:
-            resource = await served.of(obj)
-        except kinds.UnknownKind:
-            return applying.Change(action="create", key=objects.key(obj))
-        part = objects.complete(obj, resource, namespace)
-        try:
-            change = await applying.apply(api, resource, part, settled=settled, dry_run=True)
-        except api_errors.StatusError as error:
-            missing = api_errors.is_not_found(error)  # its namespace does not exist
-            return applying.Change(action="create", key=objects.key(part)) if missing else None
-        gone = change is not None and change.action == "create" and deploying.removes_itself(obj)
-        return None if gone else change
-
-    return [change for change in await applying.each(wanted, one) if change]
+from kubeforge.stages.addons.upgrade_policy import needs_reinstall, preview_changes, upgrade_reason
 
 
 async def watched(served: kinds.Kinds, release: releases.Release, namespace: str) -> list[waiting.Watched]:

@@ -29,9 +29,10 @@ from kubeforge.stages.addons import (
     pruning,
     releases,
     sources,
+    upgrade_policy,
     waiting,
 )
-from kubeforge.stages.builtin_objects import stage as own
+from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
@@ -51,7 +52,7 @@ def has_records(state: states.ClusterState) -> bool:
     """Return whether the cluster has records of applied add-ons. Raises: errors.VerifyError."""
 
     async def look() -> bool:
-        async with own.client(state) as api:
+        async with admin_client.client(state) as api:
             return bool(await notes.read(api))
 
     with translate_api_errors():
@@ -65,7 +66,7 @@ def plan(addons: Sequence[sources.Addon], state: states.ClusterState) -> list[tu
     """
 
     async def work() -> list[tuple[str, applying.Change]]:
-        async with own.client(state) as api:
+        async with admin_client.client(state) as api:
             return await dry_run.changes(api, charts.Helm(state.super_kubeconfig), addons)
 
     with translate_api_errors():
@@ -79,7 +80,7 @@ def run(addons: Sequence[sources.Addon], state: states.ClusterState, progress: P
     """
 
     async def work() -> Result:
-        async with own.client(state) as api:
+        async with admin_client.client(state) as api:
             return await _Run(api, charts.Helm(state.super_kubeconfig), addons, progress).all()
 
     with translate_api_errors():
@@ -93,7 +94,7 @@ def translate_api_errors() -> Iterator[None]:
         yield
     except rest.Unavailable as error:
         raise errors.VerifyError(
-            f"add-ons: the API is unavailable: {own.reason(error)}", hint="see: kubeforge status"
+            f"add-ons: the API is unavailable: {admin_client.reason(error)}", hint="see: kubeforge status"
         ) from error
     except api_errors.StatusError as error:
         raise errors.VerifyError(
@@ -145,7 +146,7 @@ class _Run:
         namespace = addon.settings.namespace
         space = objects.Key(*objects.NAMESPACE, "", namespace)
         note = before or notes.AppliedRecord(name=addon.name, source=addon.settings.source)
-        if dry_run.needs_reinstall(addon, note) and before is not None:
+        if upgrade_policy.needs_reinstall(addon, note) and before is not None:
             await self._remove(note, [space])
             stays = tuple(key for key in note.objects if key == space)
             note = notes.AppliedRecord(name=addon.name, source=addon.settings.source, objects=stays)
@@ -198,7 +199,7 @@ class _Run:
                     hint=(f"wait for it; if it was interrupted, run: helm {way} {addon.name} -n {namespace}"),
                 )
             await releases.unlock(self._api, found[0])
-        why = await dry_run.upgrade_reason(self._api, self._served, addon, note, found)
+        why = await upgrade_policy.upgrade_reason(self._api, self._served, addon, note, found)
         if not why:
             return note
         tell(f"helm {'upgrade' if found else 'install'}: {why}")

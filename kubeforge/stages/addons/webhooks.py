@@ -19,7 +19,7 @@ from control_plane.api.meta import Object, annotations_of, labels_of, name_of
 from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.stages.addons import applied_records, objects, sources, stage
-from kubeforge.stages.builtin_objects import stage as own
+from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.state import local as states
 
 _GROUP = "admissionregistration.k8s.io"
@@ -66,7 +66,7 @@ def find(addons: Sequence[sources.Addon], state: states.ClusterState) -> tuple[W
     """Return the webhooks of changed or removed add-ons, or none if the API is unavailable."""
 
     async def work() -> tuple[Webhook, ...]:
-        async with own.client(state) as api, asyncio.timeout(_RESPONSE):
+        async with admin_client.client(state) as api, asyncio.timeout(_RESPONSE):
             return await _find(api, {addon.name: addon for addon in addons})
 
     if not state.super_kubeconfig.exists() or state.unborn.exists():
@@ -109,7 +109,7 @@ def clear(found: Sequence[Webhook], state: states.ClusterState) -> list[str]:
     """
 
     async def work() -> list[str]:
-        async with own.client(state) as api:
+        async with admin_client.client(state) as api:
             return await _clear(api, found)
 
     with stage.translate_api_errors():

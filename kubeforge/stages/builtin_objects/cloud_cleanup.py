@@ -9,7 +9,7 @@ from control_plane.api import errors as api_errors
 from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.config import providers
-from kubeforge.stages.builtin_objects import disk_cleanup, load_balancer_cleanup, stage
+from kubeforge.stages.builtin_objects import admin_client, disk_cleanup, load_balancer_cleanup
 from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
@@ -37,7 +37,7 @@ def release(
     except (rest.Unavailable, api_errors.StatusError) as error:
         fault = errors.VerifyError(
             (
-                f"the API of cluster {name} is unavailable ({stage.reason(error)}), and only the "
+                f"the API of cluster {name} is unavailable ({admin_client.reason(error)}), and only the "
                 "cluster knows its load balancers and disks, which cost money"
             ),
             hint=f"repair it with kubeforge up; {_FORCE.format(where=where(provider, name))}",
@@ -55,6 +55,6 @@ def release(
 
 
 async def _release(state: states.ClusterState, progress: Progress) -> dict[str, int]:
-    async with stage.client(state) as api:
+    async with admin_client.client(state) as api:
         await load_balancer_cleanup.delete_all(api, progress)
         return await disk_cleanup.delete_all(api, progress)

@@ -19,7 +19,7 @@ from control_plane.api.resources import NODES, PODS
 from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.inventory import hybrid, members, model
-from kubeforge.stages.builtin_objects import stage
+from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.state import local as states
 
 Progress = Callable[[str, str], None]
@@ -64,7 +64,7 @@ async def _guarded(
     timeout: float,
 ) -> None:
     try:
-        async with stage.client(state) as api, asyncio.timeout(timeout):
+        async with admin_client.client(state) as api, asyncio.timeout(timeout):
             await work.drain(api, names)
     except TimeoutError as error:
         blocked = [f"{pod}: {why}" for pods in work.blocked.values() for pod, why in sorted(pods.items())]
@@ -84,7 +84,7 @@ async def _guarded(
         raise errors.VerifyError(
             (
                 f"{inventory.api_url} is unavailable, so {', '.join(names)} cannot be drained: "
-                f"{stage.reason(error)}"
+                f"{admin_client.reason(error)}"
             ),
             hint="repair the cluster before you remove machines; see: kubeforge status",
         ) from error
@@ -199,7 +199,7 @@ def nodes(state: states.ClusterState) -> dict[str, members.Member]:
     """Return all Nodes as members, including unrecorded ones, or none if the API is unavailable."""
 
     async def ask() -> list[Object]:
-        async with stage.client(state) as api:
+        async with admin_client.client(state) as api:
             return (await api.list(NODES)).items
 
     try:
@@ -227,7 +227,7 @@ def nodes(state: states.ClusterState) -> dict[str, members.Member]:
 async def _delete_nodes(state: states.ClusterState, names: Sequence[str]) -> None:
     # Errors are ignored. In a cloud, the cloud-controller-manager deletes the Nodes a little later.
     with contextlib.suppress(rest.Unavailable, api_errors.StatusError):
-        async with stage.client(state) as api:
+        async with admin_client.client(state) as api:
             for name in names:
                 with contextlib.suppress(api_errors.StatusError):
                     await api.delete(NODES, name)

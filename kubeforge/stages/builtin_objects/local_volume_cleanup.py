@@ -11,7 +11,7 @@ from control_plane.api.data_sources import CONTENT_BOUND, CONTENTS, MANAGED_BY
 from control_plane.api.meta import Object, name_of
 from control_plane.api.resources import PERSISTENT_VOLUMES, GroupVersionResource
 from control_plane.client import rest
-from kubeforge.stages.builtin_objects import stage
+from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.state import local as states
 
 
@@ -22,7 +22,7 @@ def release(state: states.ClusterState, names: Sequence[str]) -> tuple[str, ...]
     try:
         return tuple(asyncio.run(_release(state, names)))
     except (rest.Unavailable, api_errors.StatusError) as error:
-        reason = stage.reason(error)
+        reason = admin_client.reason(error)
         return (
             (
                 f"the PersistentVolumes on the disks of {', '.join(names)} could not be removed from the "
@@ -32,7 +32,7 @@ def release(state: states.ClusterState, names: Sequence[str]) -> tuple[str, ...]
 
 
 async def _release(state: states.ClusterState, names: Sequence[str]) -> list[str]:
-    async with stage.client(state) as api:
+    async with admin_client.client(state) as api:
         return [note for name in names if (note := await release_node(api, name))]
 
 

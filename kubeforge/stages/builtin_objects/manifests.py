@@ -22,9 +22,6 @@ from kubeforge.stages.builtin_objects import csi, scrape_targets, snapshot_crds
 from kubeforge.stages.bundle import images
 from kubeforge.stages.pki import apiserver_sans
 
-CONTROL_PLANE_LABELS = {"node-role.kubernetes.io/control-plane": ""}
-DEDICATED_LABELS = {"node.kubernetes.io/exclude-from-external-load-balancers": ""}
-"""Excludes control-plane nodes from load balancers, in clusters that have workers."""
 MARK = ("app.kubernetes.io/managed-by", "kubeforge")
 MANAGED_BY = dict([MARK])
 """The label on every object that KubeForge manages."""
@@ -185,14 +182,6 @@ def has_default_class(classes: Iterable[Object]) -> bool:
         if one["metadata"]["name"] != node_storage.CLASS
         for key in _DEFAULT_CLASS
     )
-
-
-def node_labels(inventory: model.Inventory, machine: model.Machine) -> dict[str, str]:
-    """Return a node's labels, including those that its kubelet may not set."""
-    own = dict(machine.labels)
-    if machine not in inventory.control_plane:
-        return own
-    return CONTROL_PLANE_LABELS | (DEDICATED_LABELS if inventory.workers else {}) | own
 
 
 def merge_patch(wanted: Any, actual: Any) -> Any:

@@ -18,11 +18,12 @@ from control_plane.api import errors as api_errors
 from control_plane.api import resources as api_resources
 from control_plane.api.meta import Object, labels_of
 from control_plane.api.node_storage import DRIVER
-from control_plane.client import config, rest
+from control_plane.client import rest
 from kubeforge import errors, resources
 from kubeforge.config import node_storage
 from kubeforge.inventory import model
-from kubeforge.stages.builtin_objects import manifests, snapshot_crds
+from kubeforge.stages.builtin_objects import manifests, node_labeling, snapshot_crds
+from kubeforge.stages.builtin_objects.admin_client import FIELD_MANAGER, client, reason, wait_ready
 from kubeforge.stages.builtin_objects.gateway_api import crds as gateway_api
 from kubeforge.state import local as states
 from kubeforge.waiting import Wait
@@ -33,7 +34,6 @@ TOKEN_LIFE = datetime.timedelta(hours=2)
 API_DEADLINE = 90.0
 NODES_DEADLINE = 120.0
 POLL = 0.25
-FIELD_MANAGER = "kubeforge"
 _OF_CLASSES = ("parameters", "provisioner", "reclaimPolicy", "volumeBindingMode")
 """The immutable fields of a StorageClass."""
 
@@ -78,42 +78,6 @@ def differences(inventory: model.Inventory, state: states.ClusterState) -> tuple
     Raises: errors.VerifyError when the API does not answer.
     """
     return asyncio.run(_guarded(_differences(inventory, state), inventory))
-
-
-def client(state: states.ClusterState) -> rest.Client:
-    """Return a client of group system:masters.
-
-    Raises: errors.StateError.
-    """
-    try:
-        return rest.Client(config.load_kubeconfig(str(state.super_kubeconfig)), user_agent=FIELD_MANAGER)
-    except config.ConfigError as error:
-        raise errors.StateError(str(error), hint="run: kubeforge up") from error
-
-
-def reason(error: Exception) -> str:
-    """Return a short reason why an API request failed."""
-    cause = error.__cause__
-    inner = getattr(cause, "os_error", None) or cause
-    return str(getattr(inner, "strerror", None) or inner or error)
-
-
-async def wait_ready(api: rest.Client, seconds: float) -> None:
-    """Wait until the API says that it is ready.
-
-    Raises: TimeoutError with the last answer chained.
-    """
-    limit = Wait(seconds)
-    while True:
-        try:
-            await api.raw("GET", "/readyz", timeout=5)
-            return
-        except (rest.Unavailable, api_errors.StatusError) as error:
-            # The response lists the checks that fail, so each one that passes is progress.
-            limit.observe(error.message if isinstance(error, api_errors.StatusError) else "")
-            if limit.expired:
-                raise TimeoutError(reason(error)) from error
-        await asyncio.sleep(limit.pause)
 
 
 async def _guarded(work: Awaitable[tuple[Change, ...]], inventory: model.Inventory) -> tuple[Change, ...]:
@@ -334,7 +298,7 @@ def _addon(obj: Object) -> str:
 
 
 def _label_patch(inventory: model.Inventory, machine: model.Machine, node: Object) -> Object:
-    wanted = {"metadata": {"labels": manifests.node_labels(inventory, machine)}}
+    wanted = {"metadata": {"labels": node_labeling.node_labels(inventory, machine)}}
     return manifests.merge_patch(wanted, {"metadata": {"labels": node["metadata"].get("labels") or {}}}) or {}
 
 

@@ -12,7 +12,7 @@ from control_plane.api import node_storage
 from control_plane.api.meta import Object, annotations_of, labels_of, name_of
 from control_plane.api.resources import PERSISTENT_VOLUMES
 from control_plane.client import rest
-from kubeforge.stages.builtin_objects import stage
+from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.state import local as states
 
 TIMEOUT = 10.0
@@ -54,7 +54,7 @@ def find(state: states.ClusterState, nodes: Collection[str] | None, *, cloud: bo
     """List the cluster's volumes and filter them with `doomed`. Raises: Unknown."""
 
     async def ask() -> list[Object]:
-        async with asyncio.timeout(TIMEOUT), stage.client(state) as api:
+        async with asyncio.timeout(TIMEOUT), admin_client.client(state) as api:
             return (await api.list(PERSISTENT_VOLUMES)).items
 
     if not state.super_kubeconfig.exists() or (nodes is not None and not nodes):
@@ -62,7 +62,7 @@ def find(state: states.ClusterState, nodes: Collection[str] | None, *, cloud: bo
     try:
         return doomed(asyncio.run(ask()), nodes, cloud=cloud)
     except (TimeoutError, rest.Unavailable, api_errors.StatusError) as error:
-        raise Unknown(stage.reason(error) or f"no response within {TIMEOUT:.0f} s") from error
+        raise Unknown(admin_client.reason(error) or f"no response within {TIMEOUT:.0f} s") from error
 
 
 def warnings(

@@ -16,7 +16,7 @@ from pathlib import Path
 import msgspec
 
 from kubeforge import errors
-from kubeforge.stages.bundle import cache, oci, wheels
+from kubeforge.stages.bundle import cache, oci, python_dependencies
 
 PAUSE = "localhost/kubeforge/pause:1"
 BUSYBOX = "localhost/kubeforge/busybox:1"
@@ -76,7 +76,7 @@ def _build_busybox(target: Path, arch: str) -> None:
         *(oci.File(path=f"bin/{name}", link="nettool", mode=0o777) for name in _NETWORK_NAMES),
     ]
     command = ["hostname-server"]
-    busybox = _busybox() if arch == wheels.own_arch() else None
+    busybox = _busybox() if arch == python_dependencies.own_arch() else None
     if busybox is not None:
         program, names = busybox
         files.append(oci.File(path="bin/busybox", data=program))
@@ -112,7 +112,7 @@ def _compile(program: str, arch: str) -> bytes:
 
 
 def _compiler(arch: str) -> str:
-    native = arch == wheels.own_arch()
+    native = arch == python_dependencies.own_arch()
     package = _COMPILERS[arch][0 if native else 1]
     program = "musl-gcc" if native else f"{arch}-linux-gnu-gcc"
     if shutil.which(program) is None:

@@ -24,7 +24,7 @@ from packaging.utils import canonicalize_name
 
 from kubeforge import errors
 from kubeforge.config import scheduler
-from kubeforge.stages.bundle import cache, wheel, wheels
+from kubeforge.stages.bundle import cache, python_dependencies, wheel
 from kubeforge.state import local as states
 
 GROUP: Final = "kubeforge.scheduler"
@@ -66,13 +66,13 @@ def _wheel(path: Path, progress: Progress) -> Path:
         and not any(
             fnmatch.fnmatch(part, pattern)
             for part in file.relative_to(path).parts
-            for pattern in wheels.NOT_SOURCES
+            for pattern in python_dependencies.NOT_SOURCES
         )
     }
 
     def make(folder: Path) -> None:
         progress(f"building the wheel of {path.name}")
-        wheels.build(path, folder)
+        python_dependencies.build(path, folder)
 
     found = sorted(cache.Cache(cache.default_root()).entry("scheduler-plugins", sources, make).glob("*.whl"))
     if len(found) != 1:

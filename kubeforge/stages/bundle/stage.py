@@ -16,7 +16,7 @@ import msgspec
 
 from kubeforge import resources
 from kubeforge.config.images import ImageSettings
-from kubeforge.stages.bundle import cache, images, wheel, wheels
+from kubeforge.stages.bundle import cache, images, python_dependencies, wheel
 from kubeforge.state import local as states
 
 Progress = Callable[[str], None]
@@ -25,7 +25,7 @@ Progress = Callable[[str], None]
 class Bundle(msgspec.Struct, frozen=True, kw_only=True):
     """A target's directory and checksums. `images` has the name and tar file of each image."""
 
-    target: wheels.Target
+    target: python_dependencies.Target
     folder: Path
     checksum: str
     runtime: str
@@ -33,14 +33,14 @@ class Bundle(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def run(
-    targets: Sequence[wheels.Target],
+    targets: Sequence[python_dependencies.Target],
     settings: ImageSettings,
     state: states.ClusterState,
     progress: Progress,
     *,
     extras: Sequence[str] = (),
     store: cache.Cache | None = None,
-) -> dict[wheels.Target, Bundle]:
+) -> dict[python_dependencies.Target, Bundle]:
     """Return a bundle for each target, with the dependencies of the `node` extra and of `extras`.
 
     Raises: errors.BundleError.
@@ -53,7 +53,7 @@ def run(
 
 
 def _bundle(
-    target: wheels.Target,
+    target: python_dependencies.Target,
     package: wheel.NodePackage,
     settings: ImageSettings,
     state: states.ClusterState,
@@ -64,7 +64,9 @@ def _bundle(
 
     def lock(folder: Path) -> None:
         progress(f"resolving packages for {target.name}")
-        (folder / "requirements.txt").write_text(wheels.resolve(package.requirements, target, versions))
+        (folder / "requirements.txt").write_text(
+            python_dependencies.resolve(package.requirements, target, versions)
+        )
 
     lock_key = {
         "requirements": package.requirements,
@@ -75,7 +77,7 @@ def _bundle(
 
     def fetch(folder: Path) -> None:
         progress(f"fetching wheels for {target.name}")
-        wheels.download(locked, folder, target)
+        python_dependencies.download(locked, folder, target)
 
     fetched = store.entry("wheels", {"lock": cache.file_digest(locked), "target": target.name}, fetch)
     own = store.entry("node-wheel", {"version": package.version}, lambda folder: _pack(folder, package))
@@ -105,7 +107,7 @@ def _requirements(locked: str, own: Path, package: wheel.NodePackage) -> str:
 
 
 def _assemble(
-    target: wheels.Target,
+    target: python_dependencies.Target,
     files: dict[str, Path],
     requirements: str,
     carried: tuple[tuple[str, str], ...],

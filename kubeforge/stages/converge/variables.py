@@ -29,7 +29,7 @@ from kubeforge.inventory import clouds as inventory_clouds
 from kubeforge.inventory import connection, hybrid, members, model, upstream
 from kubeforge.stages.bundle import images, release
 from kubeforge.stages.bundle import stage as bundles
-from kubeforge.stages.converge import backups, clouds, proxy
+from kubeforge.stages.converge import backups, clouds, http_proxy
 from kubeforge.stages.software import packages
 from kubeforge.stages.software import stage as software
 from kubeforge.state import identity
@@ -125,7 +125,6 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
     is_dual = settings.pod_cidr.second is not None
     # In a single-stack cluster, the controller manager accepts only one mask size.
     only_ipv6 = settings.pod_cidr.versions == (6,)
-    driver = settings.cgroup_driver or ("cgroupfs" if settings.provider == "local" else "systemd")
     return {
         "kubeforge_cluster_name": settings.name,
         "kubeforge_cluster_domain": settings.cluster_domain,
@@ -155,7 +154,7 @@ def cluster_variables(inventory: model.Inventory, state: states.ClusterState) ->
         "kubeforge_network_mode": settings.network.mode,
         "kubeforge_network_mtu": settings.network.mtu,
         "kubeforge_network_encryption": settings.network.encryption,
-        "kubeforge_cgroup_driver": driver,
+        "kubeforge_cgroup_driver": settings.effective_cgroup_driver,
         "kubeforge_proxy_mode": settings.proxy_mode,
         "kubeforge_proxy_config": settings.proxy_config,
         "kubeforge_adopted_files": [f"pki/{name}" for name in state.adopted_files()],
@@ -331,7 +330,7 @@ def host_variables(
             else {}
         ),
         "kubeforge_node_name": machine.name,
-        **proxy.variables(inventory, machine),
+        **http_proxy.variables(inventory, machine),
     }
     if inventory.settings.network.bgp.peers and machine in inventory.cluster:
         result["kubeforge_bgp"] = bgp.of_node(inventory.settings.network.bgp, machine.labels)

@@ -23,7 +23,7 @@ from kubeforge.operations.upgrade import software, upgrade
 from kubeforge.stages.addons import sources
 from kubeforge.stages.addons import stage as addons
 from kubeforge.stages.builtin_objects import stage as builtin_objects
-from kubeforge.stages.bundle import scheduler_plugins, wheels
+from kubeforge.stages.bundle import python_dependencies, scheduler_plugins
 from kubeforge.stages.bundle import stage as bundle
 from kubeforge.stages.converge import ansible, events
 from kubeforge.stages.converge import stage as converge
@@ -219,7 +219,10 @@ def _check(
     if versions := ", then ".join(step.version for step in pending.etcd_steps):
         text = f"back up etcd, and upgrade one member at a time to {versions}; this cannot be rolled back"
         cluster.append(model.Item(kind="other", text=text))
-    targets = {m.name: wheels.Target(facts[m.name].python, facts[m.name].arch) for m in inventory.cluster}
+    targets = {
+        m.name: python_dependencies.Target(facts[m.name].python, facts[m.name].arch)
+        for m in inventory.cluster
+    }
     made = bundle.run(
         list(targets.values()),
         inventory.settings.images,

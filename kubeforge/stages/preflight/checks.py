@@ -9,7 +9,7 @@ import msgspec
 from kubeforge.config import kubelets, network_plugins
 from kubeforge.inventory import model
 from kubeforge.stages.preflight import facts, immutable_settings, ownership, port_conflicts, supported_systems
-from kubeforge.stages.software import installed
+from kubeforge.stages.software import downgrades
 from kubeforge.state import identity
 
 MIB = 1024 * 1024
@@ -107,7 +107,7 @@ def _machine(inventory: model.Inventory, machine: model.Machine, fact: facts.Fac
     runs_containerd = machine in inventory.cluster and not inventory.settings.container_runtime.endpoint
     for name, is_used in (("etcd", "etcd" in roles and fact.has_etcd_data), ("containerd", runs_containerd)):
         if is_used and name in fact.programs:
-            yield from installed.downgrade(inventory.settings.software, name, fact.programs[name])
+            yield from downgrades.downgrade(inventory.settings.software, name, fact.programs[name])
     yield from _dual_stack_problems(inventory, machine, fact)
     yield from dict.fromkeys(
         port_conflicts.conflicts(port_conflicts.bindings(inventory, machine), fact.listeners)

@@ -1,13 +1,13 @@
-"""Finds out which packages a machine's units run, and rejects downgrades that would make data unreadable."""
+"""Finds out which packages a machine's units run."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from kubeforge.config import software, upstream
+from kubeforge.config import upstream
 from kubeforge.stages.software import packages
 
 # After an interrupted run, the running process can differ from the unit file. The process counts.
@@ -51,19 +51,3 @@ def upstream_versions(programs: Mapping[str, Program]) -> dict[str, str]:
     return {
         name: one.version for name, one in programs.items() if name in upstream.COMPONENTS and one.version
     }
-
-
-def downgrade(settings: software.SoftwareSettings, name: str, program: Program) -> Iterator[str]:
-    """Yield the reason why etcd or containerd cannot go to the version that the settings ask for."""
-    wanted = getattr(settings.versions, name)
-    if settings.source == "distribution":
-        if program.from_archive:
-            yield (
-                f"it runs {name} {program.version} from a release archive, and the distribution's older "
-                "version may not read its data; set software.source: upstream again"
-            )
-    elif software.numbers(program.version)[:2] > software.numbers(wanted)[:2]:
-        yield (
-            f"it runs {name} {program.version}, and {wanted} may not read its data; "
-            f"set software.versions.{name} to {program.version} or newer"
-        )

@@ -20,7 +20,7 @@ from control_plane.client import rest
 from kubeforge import errors, resources, waiting
 from kubeforge.config import families
 from kubeforge.inventory import model
-from kubeforge.stages.builtin_objects import manifests
+from kubeforge.stages.builtin_objects import admin_client, manifests
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.verify import external_cni
 from kubeforge.state import local as states
@@ -74,7 +74,7 @@ def run(inventory: model.Inventory, state: states.ClusterState, progress: Progre
         return asyncio.run(_run(inventory, state, progress))
     except rest.Unavailable as error:
         raise errors.VerifyError(
-            f"the API at {inventory.api_url} became unavailable: {builtin_objects.reason(error)}",
+            f"the API at {inventory.api_url} became unavailable: {admin_client.reason(error)}",
             hint="see: kubeforge logs -u kube-apiserver",
         ) from error
     except api_errors.StatusError as error:
@@ -84,7 +84,7 @@ def run(inventory: model.Inventory, state: states.ClusterState, progress: Progre
 
 
 async def _run(inventory: model.Inventory, state: states.ClusterState, progress: Progress) -> Result:
-    async with builtin_objects.client(state) as api:
+    async with admin_client.client(state) as api:
         nodes = await _nodes_ready(api, inventory, progress)
         await _kubelets_reached(api, nodes)
         if pending := [node.name for node in nodes if not node.ready]:

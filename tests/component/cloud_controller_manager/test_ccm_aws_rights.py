@@ -14,7 +14,7 @@ from botocore import exceptions
 from control_plane.cloud_controller_manager.providers.aws import config
 from control_plane.cloud_controller_manager.providers.aws.api import Api
 from control_plane.cloud_controller_manager.providers.aws.load_balancers import AwsLoadBalancers
-from kubeforge.pulumi.aws import tables
+from kubeforge.pulumi.aws import permissions, tables
 from tests.component.cloud_controller_manager.aws_world import CLUSTER, ENVIRONMENT, AwsServer, World
 
 #: What a call changes, by the parameter that names it; the first that is there counts.
@@ -22,11 +22,11 @@ _CHANGED = ("ListenerArn", "LoadBalancerArn", "TargetGroupArn", "GroupId")
 
 
 class Role:
-    """Refuses calls as IAM does by `tables.control_plane_policy`."""
+    """Refuses calls as IAM does by `permissions.control_plane_policy`."""
 
     def __init__(self, world: World) -> None:
         self._world = world
-        self._statements = json.loads(tables.control_plane_policy(CLUSTER))["Statement"]
+        self._statements = json.loads(permissions.control_plane_policy(CLUSTER))["Statement"]
 
     def check(self, params: Mapping[str, Any], model: Any, **more: Any) -> None:
         action = f"{model.service_model.endpoint_prefix}:{model.name}"

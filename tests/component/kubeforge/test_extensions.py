@@ -21,7 +21,7 @@ from kubeforge.dev import launch
 from kubeforge.inventory import load, model
 from kubeforge.stages.addons import applied_records as notes
 from kubeforge.stages.addons import report, sources, stage, webhooks
-from kubeforge.stages.builtin_objects import stage as own
+from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.state import local as states
 
 _ROOT = Path(__file__).parents[3]
@@ -237,7 +237,7 @@ def test_all_add_ons_are_told_with_their_health(site: Site) -> None:
     site.up(ready, bad, {**ready, "name": "old", "namespace": "old"})
 
     async def ask() -> dict[str, tuple[str, bool]]:
-        async with own.client(site.state) as api:
+        async with admin_client.client(site.state) as api:
             found = await report.rows(api, site.inventory(ready, bad, new))
             return {row.name: (row.problem, row.due) for row in found}
 
@@ -364,7 +364,7 @@ def test_an_upgrade_that_was_cut_off_is_taken_up_and_one_of_others_is_not(
 
 async def _cut_off(site: Site, *, noted: bool) -> None:
     """As helm leaves its release, and we our note, when both are killed."""
-    async with own.client(site.state) as api:
+    async with admin_client.client(site.state) as api:
         (release,) = (await api.list(SECRETS, "shop", label_selector="owner=helm")).items
         release["metadata"]["labels"]["status"] = "pending-upgrade"
         await api.update(SECRETS, release)

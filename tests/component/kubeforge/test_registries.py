@@ -16,7 +16,7 @@ import yaml
 
 from control_plane.node.kubelet.cri import client
 from kubeforge.config import registries
-from kubeforge.stages.bundle import cache, images, wheels
+from kubeforge.stages.bundle import cache, images, python_dependencies
 from tests.component.apiserver.running_server import Authority
 from tests.registry import Registry
 from tests.waiting import eventually
@@ -93,7 +93,9 @@ def runtime(
 ) -> Iterator[str]:
     """The socket of a containerd that knows them all."""
     (image,) = [one for one in images.IMAGES if one.name == images.PAUSE]
-    archive = images.make(image, wheels.own_arch(), cache.Cache(ROOT / ".cache" / "bundle"), lambda _: None)
+    archive = images.make(
+        image, python_dependencies.own_arch(), cache.Cache(ROOT / ".cache" / "bundle"), lambda _: None
+    )
     origin.add("team/app", "1", archive)
     origin.logins["team/app"] = ("me", 'se"cret')
     for registry in (mirror, stranger):

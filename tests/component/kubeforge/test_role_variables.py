@@ -12,8 +12,8 @@ import pytest
 import yaml
 
 from kubeforge.inventory import load
+from kubeforge.stages.bundle import python_dependencies
 from kubeforge.stages.bundle import stage as bundles
-from kubeforge.stages.bundle import wheels
 from kubeforge.stages.converge import ansible, variables
 from kubeforge.state import local as states
 
@@ -90,7 +90,7 @@ def run(folder: Path, inventory_file: Path, plays: object = None, **extra: objec
     inventory = load.load(inventory_file)
     state = states.ClusterState(folder / "state")
     bundle = bundles.Bundle(
-        target=wheels.Target("3.11", "x86_64"),
+        target=python_dependencies.Target("3.11", "x86_64"),
         folder=folder,
         checksum="c",
         runtime="r",

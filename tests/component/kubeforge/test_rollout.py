@@ -15,7 +15,7 @@ from kubeforge import errors
 from kubeforge.inventory import load
 from kubeforge.operations.upgrade import draining, rollout
 from kubeforge.operations.upgrade.waves import Wave
-from kubeforge.stages.builtin_objects import stage
+from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.state import local as states
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 from tests.unit.kubeforge.test_inventory import hosts, write
@@ -34,7 +34,7 @@ class Operator:
 
     def ask(self, question: Callable[[Client], Awaitable[Answer]]) -> Answer:
         async def with_api() -> Answer:
-            async with stage.client(self.state) as api:
+            async with admin_client.client(self.state) as api:
                 return await question(api)
 
         return asyncio.run(with_api())

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kubeforge import errors, resources
-from kubeforge.stages.bundle import wheel, wheels
+from kubeforge.stages.bundle import python_dependencies, wheel
 from kubeforge.stages.preflight import checks, supported_systems
 
 LOCK = resources.path("requirements/node.txt")
@@ -19,18 +19,18 @@ EXTRAS = ("tracing", "node-aws", "node-azure", "node-gcp")
 @pytest.mark.parametrize("python", sorted(set(supported_systems.PYTHONS.values())))
 def test_every_requirement_has_a_wheel(python: str, arch: str) -> None:
     wanted = wheel.inspect(EXTRAS).requirements
-    locked = wheels.resolve(wanted, wheels.Target(python, arch), LOCK)
+    locked = python_dependencies.resolve(wanted, python_dependencies.Target(python, arch), LOCK)
     assert {line.partition(" ")[0] for line in locked.splitlines()} >= set(wanted)
 
 
 def test_a_wheel_that_is_not_the_locked_one_is_refused(tmp_path: Path) -> None:
-    target = wheels.Target("3.11", wheels.own_arch())
-    locked = wheels.resolve(["tzdata"], target, LOCK)
-    wheels.download(_file(tmp_path / "good.txt", locked), tmp_path / "good", target)
+    target = python_dependencies.Target("3.11", python_dependencies.own_arch())
+    locked = python_dependencies.resolve(["tzdata"], target, LOCK)
+    python_dependencies.download(_file(tmp_path / "good.txt", locked), tmp_path / "good", target)
     assert [path.name[:7] for path in (tmp_path / "good").iterdir()] == ["tzdata-"]
     other = re.sub(r"sha256:\w{64}", f"sha256:{'0' * 64}", locked)
     with pytest.raises(errors.BundleError, match="downloading the nodes' packages"):
-        wheels.download(_file(tmp_path / "other.txt", other), tmp_path / "other", target)
+        python_dependencies.download(_file(tmp_path / "other.txt", other), tmp_path / "other", target)
 
 
 def _file(path: Path, text: str) -> Path:

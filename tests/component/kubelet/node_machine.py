@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from kubeforge.stages.bundle import cache, images, wheels
+from kubeforge.stages.bundle import cache, images, python_dependencies
 from tests.component.live_apiserver import RunningServer
 from tests.ports import free_port
 from tests.waiting import eventually
@@ -84,7 +84,7 @@ class Containerd:
         self.start()
         store = cache.Cache(_ROOT / ".cache" / "bundle")
         for image in images.IMAGES:
-            tar = images.make(image, wheels.own_arch(), store, lambda _: None)
+            tar = images.make(image, python_dependencies.own_arch(), store, lambda _: None)
             self.ctr("images", "import", str(tar))
 
     def start(self) -> None:

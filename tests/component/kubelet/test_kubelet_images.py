@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from kubeforge.stages.bundle import cache, images, wheels
+from kubeforge.stages.bundle import cache, images, python_dependencies
 from tests.component.kubelet.node_machine import Containerd, Node
 from tests.component.kubelet.test_kubelet_pods import SLEEP, states
 from tests.registry import Registry
@@ -26,7 +26,7 @@ def registry(node: Node, containerd: Containerd) -> Iterator[Registry]:
     (hosts / "hosts.toml").write_text(f'server = "http://{made.host}"\n')
     (image,) = [one for one in images.IMAGES if one.name == images.BUSYBOX]
     store = cache.Cache(_ROOT / ".cache" / "bundle")
-    archive = images.make(image, wheels.own_arch(), store, lambda _: None)
+    archive = images.make(image, python_dependencies.own_arch(), store, lambda _: None)
     for repository, login in (("team/app", ("me", "secret")), ("provided/app", ("robot", "pw"))):
         made.add(repository, "1", archive)
         made.logins[repository] = login

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from control_plane.lib.clock import FakeClock
-from control_plane.node.network import plan
+from control_plane.node.network import cni_configuration
 from control_plane.node.network.host_ports import HostPorts
 from tests.component.netns import Namespace, Namespaces, ask
 from tests.waiting import eventually
@@ -30,7 +30,7 @@ def spaces() -> Iterator[Namespaces]:
 
 def create_sandbox(node: Namespace, pod: Namespace, directory: Path) -> Path:
     """Calls the plugins and caches the result, as containerd does."""
-    config = plan.cni_config(["10.245.1.0/24", "fd00:245::/64"], 1500)
+    config = cni_configuration.cni_config(["10.245.1.0/24", "fd00:245::/64"], 1500)
     network = json.loads(config)
     network["plugins"][0]["ipam"]["dataDir"] = str(directory / "ipam")
     environment = (

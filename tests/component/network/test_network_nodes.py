@@ -16,7 +16,7 @@ from control_plane.api.resources import NODES
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
 from control_plane.lib.clock import RealClock
-from control_plane.node.network import plan
+from control_plane.node.network import masquerade, pod_routes
 from control_plane.node.network.agent import CONFIG_NAME, NetworkAgent, Settings
 from tests.component.netns import Namespace, Namespaces, ask
 from tests.waiting import eventually
@@ -198,9 +198,9 @@ def test_a_deleted_node_leaves_no_route_and_foreign_routes_stay(machines: Any, m
     assert "10.245.3.0/24" not in routes(machine)
     assert {"10.245.2.0/24", "10.245.9.0/24"} <= set(routes(machine))
     if mode == "vxlan":
-        gone = plan.Peer("10.245.3.0/24", "10.232.0.3")
-        shown = machine.space.exec("bridge", "fdb", "show", "dev", plan.VXLAN_DEVICE)
-        assert gone.tunnel_mac not in shown and plan.tunnel_mac("10.232.0.2") in shown
+        gone = pod_routes.Peer("10.245.3.0/24", "10.232.0.3")
+        shown = machine.space.exec("bridge", "fdb", "show", "dev", pod_routes.VXLAN_DEVICE)
+        assert gone.tunnel_mac not in shown and pod_routes.tunnel_mac("10.232.0.2") in shown
         assert gone.tunnel_address not in machine.space.exec("ip", "neigh", "show")
 
 
@@ -219,8 +219,8 @@ def test_cleaning_up_leaves_nothing(machines: Any, mode: str) -> None:
     machine.space.exec(*command)
     assert not (machine.folder / CONFIG_NAME).exists()
     assert set(routes(machine)) == {"default", "10.232.0.0/24"}
-    assert plan.TABLE not in machine.space.exec("nft", "list", "tables")
-    assert plan.VXLAN_DEVICE not in machine.space.exec("ip", "link")
+    assert masquerade.TABLE not in machine.space.exec("nft", "list", "tables")
+    assert pod_routes.VXLAN_DEVICE not in machine.space.exec("ip", "link")
     machine.space.exec(*command)
 
 

@@ -18,7 +18,7 @@ from control_plane.api.node_storage import DRIVER, NODE_LABEL
 from control_plane.api.resources import NODES, PERSISTENT_VOLUME_CLAIMS, STORAGE_CLASSES
 from control_plane.client.rest import Client
 from control_plane.node.kubelet.volumes import mounts
-from control_plane.node.storage import volumes
+from control_plane.node.storage import provisioning_rules
 from kubeforge import resources
 from kubeforge.inventory import load
 from kubeforge.stages.builtin_objects import manifests, stage
@@ -105,4 +105,4 @@ async def claim(client: Client, name: str, size: str = "1Mi", *, node: str = NOD
     }
     metadata = {"name": name, "annotations": {SELECTED: node} if node else {}}
     made = await client.create(PERSISTENT_VOLUME_CLAIMS, {"metadata": metadata, "spec": wanted}, "default")
-    return volumes.name_for(made)
+    return provisioning_rules.name_for(made)

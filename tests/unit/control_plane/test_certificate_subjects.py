@@ -29,7 +29,7 @@ from control_plane.controller_manager.access import (
     csr_signer,
     serving_certificate_sans,
 )
-from control_plane.controller_manager.access.certificates import CLIENT, KUBELET_CLIENT, KUBELET_SERVING
+from control_plane.controller_manager.access.csr_rules import CLIENT, KUBELET_CLIENT, KUBELET_SERVING
 from control_plane.lib.tls import certificates
 from tests.unit.control_plane.apiserver.admission.chain_server import Server
 from tests.unit.control_plane.controller_manager.world import World

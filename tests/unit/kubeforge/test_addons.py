@@ -14,7 +14,7 @@ from kubeforge import resources
 from kubeforge.config import cloud, monitoring, node_storage, providers, schema
 from kubeforge.config.images import CsiImages, ImageSettings
 from kubeforge.inventory import load
-from kubeforge.stages.builtin_objects import csi, manifests
+from kubeforge.stages.builtin_objects import csi, manifests, node_labeling
 
 INVENTORY = load.load(Path(__file__).parents[3] / "inventories" / "local.yml")
 FOLDER = resources.path("templates/addons")
@@ -197,10 +197,10 @@ def test_a_patch_holds_only_what_differs(wanted: Any, actual: Any, patch: Any) -
 
 
 def test_control_plane_nodes_get_the_labels_a_kubelet_may_not_give_itself() -> None:
-    assert "node-role.kubernetes.io/control-plane" in manifests.node_labels(
+    assert "node-role.kubernetes.io/control-plane" in node_labeling.node_labels(
         INVENTORY, INVENTORY.control_plane[0]
     )
-    assert manifests.node_labels(INVENTORY, INVENTORY.workers[0]) == {}
+    assert node_labeling.node_labels(INVENTORY, INVENTORY.workers[0]) == {}
 
 
 def _storage(provider: str = "local", *classes: str, **given: Any) -> dict[str, Any]:

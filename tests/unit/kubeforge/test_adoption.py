@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from control_plane.lib.tls import certificates
 from kubeforge.inventory import load, model
-from kubeforge.operations.adoption import assessment, machines, objects, storage
+from kubeforge.operations.adoption import assessment, machines, objects, storage_version_migration
 from kubeforge.stages.pki import encryption
 
 ADDRESS = "192.0.2.11"
@@ -189,5 +189,8 @@ def test_objects_in_old_storage_versions_are_found():
         "/registry/secrets/shop/encrypted": b"k8s:enc:aescbc:v1:key:...",
         "/registry/example.com/things/shop/custom": b'{"apiVersion":"example.com/v1beta1"}',
     }
-    found = [(one.resource, *rest) for one, *rest in storage.outdated(entries.items(), "/registry")]
+    found = [
+        (one.resource, *rest)
+        for one, *rest in storage_version_migration.outdated(entries.items(), "/registry")
+    ]
     assert found == [("ingresses", "shop", "old"), ("csidrivers", "", "encrypted")]

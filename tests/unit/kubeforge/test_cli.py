@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from kubeforge import progress
-from kubeforge.cli import main, outcome
+from kubeforge.cli import error_reporting, main
 from kubeforge.ssh import client as ssh
 from kubeforge.stages import pipeline
 from kubeforge.state import local as states
@@ -238,5 +238,5 @@ def test_credentials_that_nobody_can_have_are_refused(
 
 
 def test_a_part_of_an_ipv6_address_is_no_emoji(capsys: pytest.CaptureFixture[str]) -> None:
-    outcome.stderr.print("cp1: no answer at [fd00:95::b]:22", markup=False)
+    error_reporting.stderr.print("cp1: no answer at [fd00:95::b]:22", markup=False)
     assert "[fd00:95::b]:22" in capsys.readouterr().err

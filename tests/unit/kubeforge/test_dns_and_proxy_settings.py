@@ -11,7 +11,7 @@ import yaml
 from kubeforge import errors, resources
 from kubeforge.inventory import load, model
 from kubeforge.stages.builtin_objects import manifests
-from kubeforge.stages.converge import proxy
+from kubeforge.stages.converge import http_proxy
 from kubeforge.stages.preflight import facts, immutable_settings
 
 SERVICE, DEPLOYMENT, ROLE = (
@@ -95,7 +95,7 @@ def test_the_proxy_is_bypassed_for_the_clusters_networks(tmp_path: Path) -> None
         "no_proxy": ["apt.example"],
     }
     inventory = inventory_with(tmp_path, http_proxy=settings)
-    found = proxy.variables(inventory, inventory.control_plane[0])
+    found = http_proxy.variables(inventory, inventory.control_plane[0])
     environment = found["kubeforge_proxy_environment"]
     assert environment["HTTPS_PROXY"] == "http://me:a%22%0A%24%40@proxy:3128"
     direct = set(environment["NO_PROXY"].split(","))

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.apiserver.apiextensions import crd_validation, rules
+from control_plane.apiserver.apiextensions import cel_rules, crd_validation
 from control_plane.node.gateway import kinds
 from kubeforge.stages.builtin_objects.gateway_api import crds, parts
 
@@ -29,7 +29,8 @@ def test_kinds_have_the_names_by_which_gateways_ask_for_them() -> None:
 def refused(kind: str, spec: Any) -> list[str]:
     (schema, *_) = [one["schema"]["openAPIV3Schema"] for one in DEFINITIONS[kind]["spec"]["versions"]]
     return [
-        str(error).partition(": ")[0] for error in rules.compile_root(schema).validate({"spec": spec}, None)
+        str(error).partition(": ")[0]
+        for error in cel_rules.compile_root(schema).validate({"spec": spec}, None)
     ]
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kubeforge.cli import common
+from kubeforge.cli import signals
 
 
 @pytest.fixture(autouse=True)
@@ -25,7 +25,7 @@ def _not_under_nohup() -> Iterator[None]:
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
 def test_signals_are_interrupts_for_as_long_as_the_run_lasts(number: signal.Signals) -> None:
     before = signal.getsignal(number)
-    with pytest.raises(KeyboardInterrupt), common.stoppable():
+    with pytest.raises(KeyboardInterrupt), signals.stoppable():
         os.kill(os.getpid(), number)
         signal.pause()
     assert signal.getsignal(number) is before
@@ -36,7 +36,7 @@ def test_a_run_whose_terminal_was_closed_puts_its_files_right() -> None:
 import signal, sys
 from kubeforge.cli import common
 try:
-    with common.stoppable():
+    with signals.stoppable():
         print("ready", flush=True)
         signal.pause()
 except KeyboardInterrupt:

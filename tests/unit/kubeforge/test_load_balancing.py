@@ -15,7 +15,7 @@ from control_plane.cloud_controller_manager.providers.metal import config as pro
 from kubeforge import errors
 from kubeforge.config import cloud, metal, schema
 from kubeforge.inventory import load, model
-from kubeforge.stages.builtin_objects import manifests
+from kubeforge.stages.builtin_objects import manifests, node_labeling
 from kubeforge.stages.bundle import wheel
 from kubeforge.stages.converge import clouds, variables
 from kubeforge.stages.converge import stage as converge
@@ -168,9 +168,9 @@ def test_further_pools_are_announced_and_given_out_too(tmp_path: Path) -> None:
 def test_control_plane_machines_announce_where_there_are_no_workers(tmp_path: Path) -> None:
     excluded = "node.kubernetes.io/exclude-from-external-load-balancers"
     found = inventory(tmp_path, "{addresses: [192.0.2.64]}")
-    assert excluded in manifests.node_labels(found, found.control_plane[0])
+    assert excluded in node_labeling.node_labels(found, found.control_plane[0])
     alone = inventory(tmp_path, "{addresses: [192.0.2.64]}", workers=False)
-    assert excluded not in manifests.node_labels(alone, alone.control_plane[0])
+    assert excluded not in node_labeling.node_labels(alone, alone.control_plane[0])
 
 
 def rendered(found: model.Inventory) -> list[Object]:

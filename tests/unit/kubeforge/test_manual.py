@@ -18,7 +18,7 @@ import typer
 import yaml
 
 from kubeforge import errors
-from kubeforge.cli import main, outcome
+from kubeforge.cli import error_reporting, main
 from kubeforge.config import schema
 from kubeforge.inventory import load
 from kubeforge.stages import pipeline
@@ -150,7 +150,7 @@ def test_the_command_line_takes_every_command_of_the_manual(capsys: pytest.Captu
     for command, whole in dict.fromkeys(_commands()):
         words = shlex.split(command)[1:]
         # Who mentions a verb may leave out what it is about.
-        codes = [outcome.run(program, given) for given in (words, [*words, "x"])[: 1 if whole else 2]]
+        codes = [error_reporting.run(program, given) for given in (words, [*words, "x"])[: 1 if whole else 2]]
         assert 0 in codes, f"{command}: {capsys.readouterr().err}"
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from kubeforge import errors, progress
 from kubeforge.inventory import clouds, load, members, model
-from kubeforge.operations import replacement
+from kubeforge.operations import control_plane_replacement
 from kubeforge.operations.membership import removal_plan
 from kubeforge.stages import pipeline
 from kubeforge.stages.provision import stage as provisioning
@@ -72,7 +72,7 @@ class Pipeline:
     def up(self) -> pipeline.Outcome:
         self.rounds.clear()
         context = pipeline.Context(state=self.state, reporter=progress.Silent(), now=None)  # type: ignore[arg-type]
-        return replacement.run(context, load.load(self.path), lambda: load.load(self.path))
+        return control_plane_replacement.run(context, load.load(self.path), lambda: load.load(self.path))
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from kubeforge.config import software
 from kubeforge.inventory import load
 from kubeforge.inventory import upstream as selection
 from kubeforge.operations.upgrade import config_rollout, etcd
-from kubeforge.stages.software import downloads, installed, stage, switching
+from kubeforge.stages.software import downgrades, downloads, installed, stage, switching
 from tests import releases
 
 RELEASE = software.Release("etcd", "3.6.14", releases.ARCH)
@@ -140,7 +140,7 @@ def test_etcd_skips_no_minor_version_and_no_member_goes_back(a, b, steps):
     ],
 )
 def test_a_downgrade_is_refused(source, program, refused):
-    assert any(installed.downgrade(software.SoftwareSettings(source=source), "etcd", program)) == refused
+    assert any(downgrades.downgrade(software.SoftwareSettings(source=source), "etcd", program)) == refused
 
 
 def switch(cluster, running=""):

@@ -10,7 +10,7 @@ from typing import Any
 
 from control_plane.api import meta, quantity
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.admission import objects, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes
 from control_plane.apiserver.admission.quota import usage
@@ -49,7 +49,7 @@ class LimitRanger(plugin.Plugin):
             requests.update(limit.get("defaultRequest") or {})
         if not requests and not limits:
             return
-        notes = await budget.run(_apply_to_containers, pod.get("spec") or {}, requests, limits)
+        notes = await offloading.run(_apply_to_containers, pod.get("spec") or {}, requests, limits)
         if notes:
             annotations = pod["metadata"].setdefault("annotations", {})
             annotations[ANNOTATION] = "LimitRanger plugin set: " + "; ".join(notes)
@@ -66,7 +66,7 @@ class LimitRanger(plugin.Plugin):
                 problems += claim_problems(asked, limit)
         else:
             for limit in list(self._limits(attributes.namespace, ("Container", "Pod"))):
-                problems += await budget.run(pod_problems, obj, limit)
+                problems += await offloading.run(pod_problems, obj, limit)
         if problems:
             raise plugin.forbidden(attributes, plugin.joined(problems))
 

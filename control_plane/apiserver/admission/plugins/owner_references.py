@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 
 from control_plane.api import meta, scheme, v1
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.admission import plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
 from control_plane.apiserver.authorization import interface
@@ -38,7 +38,7 @@ class OwnerReferencesPermissionEnforcement(plugin.Plugin):
             return
         if attributes.operation != "CREATE":
             await self._check_deletion(attributes)
-        pacer = budget.Pacer()
+        pacer = offloading.Pacer()
         for reference in _newly_blocking(new, old):
             if pacer.due:
                 await pacer.pause()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from control_plane.api import errors, meta
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.admission import objects, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes
 from control_plane.apiserver.admission.pod_security import policy
@@ -85,7 +85,7 @@ class PodSecurity(plugin.Plugin):
             attributes.context.audit_annotations[policy.PREFIX + "error"] = (
                 f"Failed to parse policy: {plugin.joined(map(str, problems))}"
             )
-        await budget.run(self._evaluate_pod, attributes, template, found, enforce=is_pod)
+        await offloading.run(self._evaluate_pod, attributes, template, found, enforce=is_pod)
 
     def _exempt(self, attributes: AdmissionAttributes) -> str:
         """Returns the reason why the request is exempt, or an empty string."""

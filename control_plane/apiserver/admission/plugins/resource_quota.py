@@ -15,10 +15,11 @@ import msgspec
 
 from control_plane.api import quantity
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.admission import objects, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
 from control_plane.apiserver.admission.quota import status, usage
+from control_plane.apiserver.admission.quota.scopes import matches_scopes, scope_matches, scopes_of
 from control_plane.apiserver.storage.interface import Store
 from control_plane.component_base import configfile
 
@@ -120,10 +121,10 @@ class ResourceQuota(plugin.Plugin):
             quota = self._objects.peek(status.PREFIX, namespace, entry.name)
             if quota is None:
                 continue
-            for scope in usage.scopes_of(quota):
-                if scopes_needed and usage.scope_matches(scope, group, resource, obj):
+            for scope in scopes_of(quota):
+                if scopes_needed and scope_matches(scope, group, resource, obj):
                     scopes_needed = [item for item in scopes_needed if item.scope_name != scope["scopeName"]]
-            if not usage.matches_scopes(quota, group, resource, obj):
+            if not matches_scopes(quota, group, resource, obj):
                 continue
             names = usage.limited_names(quota, group, resource)
             if names:
@@ -138,11 +139,11 @@ class ResourceQuota(plugin.Plugin):
         for entry, quota, names in fitting:
             old = self._counted_before(attributes, quota)
             if (group, resource) == ("", "pods") and old is None:
-                missing = await budget.run(_unspecified, obj, names)
+                missing = await offloading.run(_unspecified, obj, names)
                 if missing:
                     raise plugin.forbidden(attributes, f"failed quota: {entry.name}: must specify {missing}")
             if resource == "pods":  # Other kinds read the store, which a worker must not do.
-                delta = await budget.run(_growth, group, resource, obj, old, store)
+                delta = await offloading.run(_growth, group, resource, obj, old, store)
             else:
                 delta = _growth(group, resource, obj, old, store)
             delta = {name: amount for name, amount in delta.items() if name in names}
@@ -170,14 +171,14 @@ class ResourceQuota(plugin.Plugin):
             scope
             for item in self._limited
             for scope in item.match_scopes
-            if usage.scope_matches(scope.selector, group, resource, obj)
+            if scope_matches(scope.selector, group, resource, obj)
         ]
         return names, scopes
 
     def _counted_before(self, attributes: AdmissionAttributes, quota: Object) -> Object | None:
         """Returns the old object if this quota already counts it, otherwise None."""
         old = attributes.old_object if attributes.operation == "UPDATE" else None
-        if old is None or not usage.matches_scopes(quota, attributes.group, attributes.resource, old):
+        if old is None or not matches_scopes(quota, attributes.group, attributes.resource, old):
             return None
         return old
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from control_plane.api import validation_names
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.admission import objects, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes
 from control_plane.apiserver.authorization import node_graph
@@ -53,7 +53,7 @@ class ServiceAccount(plugin.Plugin):
         spec["serviceAccount"] = spec["serviceAccountName"]
         account = await self._account(attributes, spec["serviceAccountName"])
         if _mounts_token(spec, account):
-            await budget.run(self._mount_token, spec)
+            await offloading.run(self._mount_token, spec)
         if not spec.get("imagePullSecrets") and account.get("imagePullSecrets"):
             spec["imagePullSecrets"] = [dict(reference) for reference in account["imagePullSecrets"]]
 
@@ -66,7 +66,7 @@ class ServiceAccount(plugin.Plugin):
             return
         account = await self._account(attributes, spec.get("serviceAccountName") or DEFAULT)
         if (account["metadata"].get("annotations") or {}).get(ENFORCE_MOUNTABLE) == "true":
-            await budget.run(_check_mountable, attributes, spec, account)
+            await offloading.run(_check_mountable, attributes, spec, account)
 
     async def _account(self, attributes: AdmissionAttributes, name: str) -> Object:
         namespace = attributes.namespace

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from control_plane.api import errors, patch
 from control_plane.api.meta import Object
 from control_plane.api.structured import types as structured
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.admission import matching
 from control_plane.apiserver.admission.interface import AdmissionAttributes
 from control_plane.apiserver.admission.policy.selection import Kinds
@@ -29,17 +29,17 @@ async def apply(
     """Replaces the request's object. Raises: NotApplicable, StatusError."""
     assert inputs.obj is not None
     if wanted.operations is not None:
-        changed = await budget.run(_json_patched, inputs.obj, wanted.operations)
+        changed = await offloading.run(_json_patched, inputs.obj, wanted.operations)
     else:
-        changed = await budget.run(_merged, inputs, wanted.configuration or {}, kinds)
+        changed = await offloading.run(_merged, inputs, wanted.configuration or {}, kinds)
     if changed is None:
         return
     matched = inputs.matched
     try:
-        result = await budget.run(kinds.check, changed, matched)
+        result = await offloading.run(kinds.check, changed, matched)
     except errors.StatusError as error:
         raise errors.internal(error.message) from error
-    await budget.run(kinds.default, result, matched)
+    await offloading.run(kinds.default, result, matched)
     own = matching.requested_resource(attributes)
     if matched.kind != own.kind:
         result = await kinds.convert(result, matched, own)

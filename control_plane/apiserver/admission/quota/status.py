@@ -17,7 +17,7 @@ from datetime import datetime
 
 from control_plane.api import quantity
 from control_plane.api.meta import Object
-from control_plane.apiserver.admission.quota import usage
+from control_plane.apiserver.admission.quota import scopes, usage
 from control_plane.apiserver.storage.interface import BackendUnavailable, Event, Store
 from control_plane.lib.clock import Clock
 
@@ -50,14 +50,14 @@ def count(
             continue
         plain = usage.count_name(group, resource)
         entries = store.scan(prefix, namespace)
-        scoped = bool(usage.scopes_of(quota))
+        scoped = bool(scopes.scopes_of(quota))
         mine = {name for name in wanted if (group, resource) in usage.counted_resources((name,))}
         if not scoped and mine <= {plain}:
             used[plain] = str(len(entries))
             continue
         for entry in entries:
             obj = entry.decode()
-            if usage.matches_scopes(quota, group, resource, obj):
+            if scopes.matches_scopes(quota, group, resource, obj):
                 for name, amount in usage.of_object(group, resource, obj, now, store).items():
                     if name in mine:
                         used[name] = quantity.add(used[name], amount)

@@ -14,7 +14,7 @@ import msgspec
 
 from control_plane.api import errors, patch
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.admission import matching, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation, Reinvocation
 from control_plane.apiserver.admission.webhook import call, invocation, review
@@ -140,9 +140,9 @@ class MutatingAdmissionWebhook(plugin.Plugin):
             )
         if verdict.patch_type != review.JSON_PATCH:
             raise call.CallingFailed(name, f'unsupported patch type "{verdict.patch_type}"', 400)
-        patched = await budget.run(_applied, new, operations)
+        patched = await offloading.run(_applied, new, operations)
         try:
-            result = await budget.run(versions.check, patched, matched)
+            result = await offloading.run(versions.check, patched, matched)
         except errors.StatusError as error:
             raise errors.internal(error.message) from error
         changed = result != new
@@ -150,7 +150,7 @@ class MutatingAdmissionWebhook(plugin.Plugin):
             # A patch can contain secrets, so it is only logged at audit levels that log objects.
             told = _patch_annotation(chosen.webhook, operations, verdict.patch_type)
             call.annotate(attributes, PATCH_PREFIX + place, told)
-        await budget.run(versions.default, result, matched)
+        await offloading.run(versions.default, result, matched)
         if matched.kind != own.kind:
             result = await versions.convert(result, matched, own)
         attributes.object = result

@@ -13,7 +13,7 @@ from control_plane.api import errors
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver import http
-from control_plane.apiserver.endpoints import options, responses
+from control_plane.apiserver.endpoints import options, warning_headers
 from control_plane.apiserver.endpoints.connect import kubelet, pods, relay, upstream, websocket
 from control_plane.apiserver.request import RequestContext
 
@@ -87,7 +87,7 @@ async def serve(
         if websocket.is_upgrade(request):
             await _send_over_websocket(request, source)
             return None
-        responses.add_warnings(request, context)
+        warning_headers.add_warnings(request, context)
         out = request.start(200, "text/plain")
         while data := await source.read():
             await out.write(data)

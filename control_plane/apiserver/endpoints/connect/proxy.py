@@ -17,7 +17,7 @@ import msgspec
 
 from control_plane.api import errors
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget, http
+from control_plane.apiserver import http, offloading
 from control_plane.apiserver.endpoints.connect import kubelet, links, streams, upstream
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Store
@@ -311,7 +311,7 @@ async def _answer(request: http.Request, root: str, source: upstream.Upstream) -
     if source.status in (204, 304) or request.method == "HEAD":
         return http.Response(source.status, b"", "", kept)
     out = request.start(source.status, "", kept)
-    pacer = budget.Pacer()
+    pacer = offloading.Pacer()
     while data := await source.read():
         for piece in page.pieces(data) if page else (data,):
             await out.write(piece)

@@ -16,7 +16,7 @@ import msgspec
 
 from control_plane.api import errors, nesting, protobuf, yamltext
 from control_plane.api.meta import GroupVersionKind, Object
-from control_plane.apiserver import budget, http
+from control_plane.apiserver import http, offloading
 from control_plane.apiserver.filters.audit import event as events
 from control_plane.apiserver.filters.audit import policy
 from control_plane.apiserver.filters.audit.backend import Backend, Counters
@@ -280,8 +280,8 @@ async def _parsed(exchange: Exchange, size: int, parse: Callable[[], Any]) -> An
     """Calls ``parse`` for a body of ``size`` bytes, in a worker if that can take long."""
     headers = exchange.request.headers
     slow = _YAML in headers.get("accept", "") or _YAML in headers.get("content-type", "")
-    if size > (_INLINE_YAML if slow else _INLINE) or budget.is_heavy():
-        return await budget.offload(exchange.user.name, parse)
+    if size > (_INLINE_YAML if slow else _INLINE) or offloading.is_heavy():
+        return await offloading.offload(exchange.user.name, parse)
     return parse()
 
 

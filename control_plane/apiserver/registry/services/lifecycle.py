@@ -11,11 +11,11 @@ import ipaddress
 
 from control_plane.api import errors, meta, validation_names
 from control_plane.api.meta import Object
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.registry.generic import Finish
 from control_plane.apiserver.registry.services import families
-from control_plane.apiserver.registry.services.addresses import AddressAllocator, AllocationError
-from control_plane.apiserver.registry.services.ports import PortAllocator, PortError
+from control_plane.apiserver.registry.services.cluster_ips import AddressAllocator, AllocationError
+from control_plane.apiserver.registry.services.node_ports import PortAllocator, PortError
 from control_plane.apiserver.registry.validation import service_addresses
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Store
@@ -118,9 +118,9 @@ class ServiceLifecycle:
         namespace, name = meta.key_of(obj)
         problems: list[errors.FieldError] = []
         if spec != old_spec:
-            await budget.run(service_addresses.cluster_addresses, spec, problems)
+            await offloading.run(service_addresses.cluster_addresses, spec, problems)
         # Defaulting on top of invalid addresses or families would add confusing errors.
-        problems = problems or await budget.run(families.fill, spec, old_spec, self._configured)
+        problems = problems or await offloading.run(families.fill, spec, old_spec, self._configured)
         if problems:
             raise errors.invalid("Service", name, problems)
         taken = _Allocations()

@@ -15,10 +15,10 @@ from collections.abc import Iterable
 
 from control_plane.api import meta, validation_names
 from control_plane.api.meta import Object, ObjectKey
-from control_plane.apiserver.registry.services import addresses, lifecycle, ports
+from control_plane.apiserver.registry.services import cluster_ips, lifecycle, node_ports
 from control_plane.apiserver.storage.interface import KeyExists
 
-RANGES_PREFIX = ports.PREFIX
+RANGES_PREFIX = node_ports.PREFIX
 DEFAULT_CIDR = "kubernetes"
 
 
@@ -41,7 +41,7 @@ class Repairer:
 
     async def _ensure_default_cidr(self) -> None:
         cidrs = [str(allocator.default) for allocator in self._services.addresses.values()]
-        present = self._store.peek(addresses.CIDR_PREFIX, "", DEFAULT_CIDR)
+        present = self._store.peek(cluster_ips.CIDR_PREFIX, "", DEFAULT_CIDR)
         if present is not None:
             if cidrs[:-1] == present.decode()["spec"].get("cidrs"):
                 await self._add_family(cidrs)
@@ -65,7 +65,7 @@ class Repairer:
             },
         }
         with contextlib.suppress(KeyExists):  # Another API server was faster.
-            await self._store.create(addresses.CIDR_PREFIX, "", DEFAULT_CIDR, obj)
+            await self._store.create(cluster_ips.CIDR_PREFIX, "", DEFAULT_CIDR, obj)
 
     async def _add_family(self, cidrs: list[str]) -> None:
         """Adds the second CIDR after the cluster becomes dual-stack."""
@@ -76,7 +76,7 @@ class Repairer:
             return {**current, "spec": {**current["spec"], "cidrs": cidrs}}
 
         with contextlib.suppress(KeyError):  # It was deleted. The next run recreates it.
-            await self._store.update(addresses.CIDR_PREFIX, "", DEFAULT_CIDR, transform)
+            await self._store.update(cluster_ips.CIDR_PREFIX, "", DEFAULT_CIDR, transform)
 
     async def _repair_ports(self, held: Iterable[Object]) -> None:
         allocator = self._services.ports
@@ -89,7 +89,7 @@ class Repairer:
         leaked = bits & ~wanted
         again = leaked & self._suspect_ports
         self._suspect_ports = leaked
-        entry = self._store.peek(ports.PREFIX, "", ports.NAME)
+        entry = self._store.peek(node_ports.PREFIX, "", node_ports.NAME)
         if entry is None or bits & wanted != wanted or again:
             await allocator.update(lambda current: (current | wanted) & ~(again & ~wanted))
 
@@ -101,20 +101,20 @@ class Repairer:
         for text, owner in owners.items():
             address = validation_names.parse_ip(text)
             allocator = self._services.addresses.get(f"IPv{address.version}") if address else None
-            if address is None or allocator is None or self._store.peek(addresses.PREFIX, "", text):
+            if address is None or allocator is None or self._store.peek(cluster_ips.PREFIX, "", text):
                 continue
             obj = allocator.object_for(address, owner.namespace, owner.name)
             with contextlib.suppress(KeyExists):  # Another API server repaired it.
-                await self._store.create(addresses.PREFIX, "", text, obj)
+                await self._store.create(cluster_ips.PREFIX, "", text, obj)
         await self._drop_leaked(owners)
 
     async def _drop_leaked(self, owners: dict[str, ObjectKey]) -> None:
         leaked = set()
-        for entry in self._store.scan(addresses.PREFIX):
-            managed = entry.labels.get(addresses.MANAGED_BY) == addresses.CONTROLLER
+        for entry in self._store.scan(cluster_ips.PREFIX):
+            managed = entry.labels.get(cluster_ips.MANAGED_BY) == cluster_ips.CONTROLLER
             if managed and entry.name not in owners:
                 leaked.add(entry.name)
         for name in leaked & self._suspect_addresses:
             with contextlib.suppress(KeyError):  # It is already deleted.
-                await self._store.delete(addresses.PREFIX, "", name)
+                await self._store.delete(cluster_ips.PREFIX, "", name)
         self._suspect_addresses = frozenset(leaked)

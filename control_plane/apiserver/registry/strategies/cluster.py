@@ -9,7 +9,7 @@ from __future__ import annotations
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.defaults import others as defaults
 from control_plane.apiserver.registry.strategy import ALL_METADATA, Strategy, any_path_segment
-from control_plane.apiserver.registry.validation import networking, policy
+from control_plane.apiserver.registry.validation import policy, priority_classes, service_cidrs
 from control_plane.apiserver.request import RequestContext
 
 _MANAGED_BY = "endpointslice.kubernetes.io/managed-by"
@@ -47,39 +47,39 @@ _RBAC = "rbac.authorization.k8s.io"
 STRATEGIES = {
     (_NETWORKING, "ingresses"): Strategy(
         prepare_create=(create_ingress,),
-        validate=networking.ingress_create,
-        validate_update=lambda new, old: networking.ingress(new),
+        validate=service_cidrs.ingress_create,
+        validate_update=lambda new, old: service_cidrs.ingress(new),
         generation=True,
     ),
     (_NETWORKING, "ingressclasses"): Strategy(
         default=defaults.ingress_class,
-        validate=networking.ingress_class,
-        validate_update=networking.ingress_class_update,
+        validate=service_cidrs.ingress_class,
+        validate_update=service_cidrs.ingress_class_update,
         generation=True,
     ),
     (_NETWORKING, "networkpolicies"): Strategy(
         default=defaults.network_policy,
-        validate=networking.network_policy,
-        validate_update=lambda new, old: networking.network_policy(new),
+        validate=service_cidrs.network_policy,
+        validate_update=lambda new, old: service_cidrs.network_policy(new),
         generation=True,
     ),
     (_NETWORKING, "ipaddresses"): Strategy(
-        validate=networking.ip_address,
-        validate_update=networking.ip_address_update,
-        check_name=networking.ip_name,
+        validate=service_cidrs.ip_address,
+        validate_update=service_cidrs.ip_address_update,
+        check_name=service_cidrs.ip_name,
         fields=ip_address_fields,
     ),
     (_NETWORKING, "servicecidrs"): Strategy(
-        validate=networking.service_cidr,
-        validate_update=networking.service_cidr_update,
+        validate=service_cidrs.service_cidr,
+        validate_update=service_cidrs.service_cidr_update,
         status_keeps=ALL_METADATA,
     ),
     ("discovery.k8s.io", "endpointslices"): Strategy(
         default=defaults.endpoint_slice,
         prepare_create=(clean_slice,),
         prepare_update=(clean_slice,),
-        validate=networking.endpoint_slice,
-        validate_update=networking.endpoint_slice_update,
+        validate=service_cidrs.endpoint_slice,
+        validate_update=service_cidrs.endpoint_slice_update,
         generation=True,
         generation_of=_slice_generation,
     ),
@@ -113,8 +113,8 @@ STRATEGIES = {
     ),
     ("scheduling.k8s.io", "priorityclasses"): Strategy(
         default=defaults.priority_class,
-        validate=policy.priority_class,
-        validate_update=policy.priority_class_update,
+        validate=priority_classes.priority_class,
+        validate_update=priority_classes.priority_class_update,
         generation=True,
         generation_of=lambda obj: None,
     ),

@@ -14,8 +14,15 @@ from control_plane.api import meta, validation_names
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.defaults import core as defaults
 from control_plane.apiserver.registry.strategy import Strategy
+from control_plane.apiserver.registry.validation import (
+    config_maps_and_secrets,
+    events,
+    nodes,
+    persistent_volumes,
+    quotas,
+    workloads,
+)
 from control_plane.apiserver.registry.validation import core as validation
-from control_plane.apiserver.registry.validation import events, persistent_volumes, quotas, workloads
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage import watch_index
 
@@ -233,13 +240,13 @@ def secret_fields(obj: Object) -> dict[str, str]:
 
 STRATEGIES = {
     ("", "configmaps"): Strategy(
-        validate=validation.config_map,
-        validate_update=validation.config_map_update,
+        validate=config_maps_and_secrets.config_map,
+        validate_update=config_maps_and_secrets.config_map_update,
     ),
     ("", "secrets"): Strategy(
         default=defaults.secret,
-        validate=validation.secret,
-        validate_update=validation.secret_update,
+        validate=config_maps_and_secrets.secret,
+        validate_update=config_maps_and_secrets.secret_update,
         fields=secret_fields,
         fields_read=("type",),
         field_names=frozenset(("type",)),
@@ -262,9 +269,9 @@ STRATEGIES = {
         prepare_create=(create_node,),
         prepare_update=(update_node,),
         prepare_status=(node_status,),
-        validate=validation.node,
-        validate_update=validation.node_update,
-        validate_status=validation.node_status_update,
+        validate=nodes.node,
+        validate_update=nodes.node_update,
+        validate_status=nodes.node_status_update,
         keeps_status_on_create=True,
         fields=node_fields,
         field_names=frozenset(("spec.unschedulable",)),

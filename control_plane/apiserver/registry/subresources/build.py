@@ -7,11 +7,17 @@ from collections.abc import Mapping
 from control_plane.api import scheme
 from control_plane.apiserver.registry.generic import GenericRegistry
 from control_plane.apiserver.registry.interface import Registry
-from control_plane.apiserver.registry.subresources import cluster, eviction, pods, scale
+from control_plane.apiserver.registry.subresources import (
+    csr_approval,
+    eviction,
+    namespace_deletion,
+    pods,
+    scale,
+)
 from control_plane.apiserver.registry.subresources.token import TokenIssuer, TokenRegistry
 
 _CLASSES: dict[tuple[str, str], type[GenericRegistry]] = {
-    ("", "namespaces"): cluster.NamespaceRegistry,
+    ("", "namespaces"): namespace_deletion.NamespaceRegistry,
 }
 
 
@@ -33,11 +39,14 @@ def build(
         ),
         ("", "v1", "pods", "ephemeralcontainers"): pods.EphemeralContainersRegistry(pod),
         ("", "v1", "pods", "resize"): pods.ResizeRegistry(pod),
-        ("", "v1", "namespaces", "finalize"): cluster.FinalizeRegistry(namespace),
+        ("", "v1", "namespaces", "finalize"): namespace_deletion.FinalizeRegistry(namespace),
         ("", "v1", "serviceaccounts", "token"): TokenRegistry(token_issuer),
-        ("certificates.k8s.io", "v1", "certificatesigningrequests", "approval"): cluster.ApprovalRegistry(
-            requests
-        ),
+        (
+            "certificates.k8s.io",
+            "v1",
+            "certificatesigningrequests",
+            "approval",
+        ): csr_approval.ApprovalRegistry(requests),
     }
     for (group, plural), registry in main.items():
         if registry.resource.subresource("scale") is not None:

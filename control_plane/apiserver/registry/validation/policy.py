@@ -1,4 +1,4 @@
-"""Validation of PodDisruptionBudgets, PriorityClasses, Leases and RuntimeClasses.
+"""Validation of PodDisruptionBudgets, Leases and RuntimeClasses.
 
 Source: kubernetes/kubernetes pkg/apis/{policy,scheduling,coordination,node}/validation/validation.go.
 """
@@ -24,10 +24,7 @@ role_binding = rbac.role_binding
 role_binding_update = rbac.role_binding_update
 cluster_role_binding = rbac.cluster_role_binding
 cluster_role_binding_update = rbac.cluster_role_binding_update
-
-HIGHEST_USER_PRIORITY = 1_000_000_000
 _LEASE_STRATEGY = "OldestEmulationVersion"
-SYSTEM_PRIORITIES = {"system-cluster-critical": 2_000_000_000, "system-node-critical": 2_000_001_000}
 
 
 def disruption_budget(obj: Object) -> list[FieldError]:
@@ -54,44 +51,6 @@ def disruption_budget_status_update(new: Object, old: Object) -> list[FieldError
     conditions.conditions(status.get("conditions"), "status.conditions", found)
     counts = ("disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods")
     common.not_negative_fields(status, counts, "status", found)
-    return found
-
-
-# ---- scheduling, coordination, node
-
-
-def _system_priority_problem(name: str, value: int, is_default: bool) -> str:
-    known = SYSTEM_PRIORITIES.get(name)
-    if known is None:
-        return f"{name} is not a known system priority class"
-    if value != known:
-        return f"value of {name} PriorityClass must be {known}"
-    return f"globalDefault of {name} PriorityClass must be false" if is_default else ""
-
-
-def priority_class(obj: Object) -> list[FieldError]:
-    found: Found = []
-    name, value = (obj.get("metadata") or {}).get("name") or "", obj.get("value") or 0
-    if name.startswith("system-"):
-        problem = _system_priority_problem(name, value, bool(obj.get("globalDefault")))
-        if problem:
-            text = "priority class names with 'system-' prefix are reserved for system use only. error: "
-            found.append(errors.field_forbidden("metadata.name", text + problem))
-    elif value > HIGHEST_USER_PRIORITY:
-        text = f"maximum allowed value of a user defined priority is {HIGHEST_USER_PRIORITY}"
-        found.append(errors.field_forbidden("value", text))
-    if obj.get("preemptionPolicy") is not None:
-        choices = ("PreemptLowerPriority", "Never")
-        common.one_of(obj["preemptionPolicy"], choices, "preemptionPolicy", found)
-    return found
-
-
-def priority_class_update(new: Object, old: Object) -> list[FieldError]:
-    found: Found = []
-    if (new.get("value") or 0) != (old.get("value") or 0):
-        found.append(errors.field_forbidden("value", "may not be changed in an update."))
-    if new.get("preemptionPolicy") != old.get("preemptionPolicy"):
-        found.append(errors.field_invalid("preemptionPolicy", new.get("preemptionPolicy"), common.IMMUTABLE))
     return found
 
 

@@ -7,7 +7,7 @@ import msgspec
 from control_plane.api import meta, v1
 from control_plane.node.kubelet.assembly.base import ApiServer, Base
 from control_plane.node.kubelet.assembly.node import Node
-from control_plane.node.kubelet.certificates.manager import Rotation
+from control_plane.node.kubelet.certificates.rotation import Rotation
 from control_plane.node.kubelet.node.lease import LeaseController
 from control_plane.node.kubelet.node.status_updater import NodeStatusUpdater
 from control_plane.node.kubelet.server.listener import Listener

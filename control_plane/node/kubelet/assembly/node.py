@@ -15,7 +15,7 @@ from control_plane.node.kubelet.assembly.base import Base
 from control_plane.node.kubelet.assembly.plugins import Plugins
 from control_plane.node.kubelet.assembly.storage import Storage
 from control_plane.node.kubelet.devices.default_placement import Placement
-from control_plane.node.kubelet.node import admission, preemption
+from control_plane.node.kubelet.node import admission, preemption, resize_admission
 from control_plane.node.kubelet.node.facts import NodeFacts
 
 _LOOK_SECONDS: Final = 0.1
@@ -91,7 +91,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
         """Returns why a resized pod does not fit, or None."""
         others = [other for other in self.base.workers.active() if meta.uid_of(other) != meta.uid_of(pod)]
         problem = self.placement.resize_problem(pod)
-        return admission.resize(pod, others, self.facts.allocatable(), problem)
+        return resize_admission.resize(pod, others, self.facts.allocatable(), problem)
 
 
 def build(base: Base, plugins: Plugins, storage: Storage) -> Node:

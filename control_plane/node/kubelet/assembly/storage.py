@@ -9,7 +9,8 @@ from control_plane.node.kubelet import image_gc as gc
 from control_plane.node.kubelet.assembly.base import ApiServer, Base
 from control_plane.node.kubelet.assembly.plugins import Plugins
 from control_plane.node.kubelet.pods.references import References
-from control_plane.node.kubelet.runtime import credential_providers, images, log_rotation, pull_records
+from control_plane.node.kubelet.runtime import credential_providers, log_rotation, pull_records
+from control_plane.node.kubelet.runtime import image_pulls as images
 from control_plane.node.kubelet.server.volume_stats import VolumeStats
 from control_plane.node.kubelet.volumes.csi import expansion
 from control_plane.node.kubelet.volumes.csi.plugin import CsiPlugin

@@ -52,7 +52,7 @@ def check(
         _pressure(pod, pressure)
         or _sysctls(pod, unsafe_sysctls)
         or _system(pod)
-        or (None if critical else _fits(pod, others, allocatable))
+        or (None if critical else check_resources(pod, others, allocatable))
         or (affinity(pod, chosen_by) if chosen_by else None)
         or _ports(pod, others)
         or (_taints(pod, chosen_by) if chosen_by else None)
@@ -70,28 +70,6 @@ def check_security_support(pod: v1.Pod, *, strict_groups: bool, apparmor: bool) 
         if (own or context.get("appArmorProfile") or {}).get("type", "Unconfined") != "Unconfined":
             return "AppArmor", "Cannot enforce AppArmor: AppArmor is not enabled on the host"
     return None
-
-
-def resize(
-    pod: v1.Pod, others: Sequence[v1.Pod], allocatable: Mapping[str, str], problem: str = ""
-) -> Rejection | None:
-    """Returns why a resize is deferred or infeasible, or None. A ``problem`` makes it infeasible.
-
-    Source: allocation/handlers.go.
-    """
-    if pod_util.is_static(pod):
-        return "Infeasible", "In-place resize of static-pods is not supported"
-    if problem:
-        return "Infeasible", problem
-    room = {name: quantity.parse(text) for name, text in allocatable.items()}
-    wanted = resource_conversion.pod_requests(pod)
-    for name in ("memory", "cpu"):
-        scale = 1000 if name == "cpu" else 1
-        if wanted.get(name, Fraction(0)) > room.get(name, Fraction(0)):
-            numbers = f"requested: {int(wanted[name] * scale)}, capacity: {int(room[name] * scale)}"
-            return "Infeasible", f"Node didn't have enough capacity: {name}, {numbers}"
-    short = _fits(pod, others, allocatable)
-    return ("Deferred", short[1]) if short is not None else None
 
 
 def _pressure(pod: v1.Pod, pressure: Mapping[str, bool]) -> Rejection | None:
@@ -152,7 +130,9 @@ def _taints(pod: v1.Pod, node: v1.Node) -> Rejection | None:
     return None
 
 
-def _fits(pod: v1.Pod, others: Sequence[v1.Pod], allocatable: Mapping[str, str]) -> Rejection | None:
+def check_resources(
+    pod: v1.Pod, others: Sequence[v1.Pod], allocatable: Mapping[str, str]
+) -> Rejection | None:
     room = {name: quantity.parse(text) for name, text in allocatable.items()}
     if len(others) + 1 > room.get("pods", Fraction(110)):
         return _out_of("pods", Fraction(1), Fraction(len(others)), room.get("pods", Fraction(110)))

@@ -28,8 +28,8 @@ from control_plane.node.kubelet.resource_claims import manager as claims
 from control_plane.node.kubelet.runtime import (
     cri_translation,
     dns,
+    image_pulls,
     image_volumes,
-    images,
     log_files,
     pleg,
     probe_and_hook_actions,
@@ -82,7 +82,7 @@ class ContainerRunner:
         self,
         runtime: client.RuntimeClient,
         status: pleg.RuntimeCache,
-        image_manager: images.ImageManager,
+        image_manager: image_pulls.ImageManager,
         actions: probe_and_hook_actions.ActionRunner,
         node: cri_translation.Node,
         clock: Clock,
@@ -135,7 +135,7 @@ class ContainerRunner:
                 self._images, pod, spec, context.volumes, pulls, sandbox, context.runtime_handler, record
             )
             image = await self._images.ensure(pod, spec, pulls, sandbox, record)
-        except images.ImageError as error:
+        except image_pulls.ImageError as error:
             if error.reason != "ImagePullBackOff":
                 record("Warning", "Failed", f"Error: {error.reason}")
             else:
@@ -169,7 +169,7 @@ class ContainerRunner:
         sandbox_id: str,
         config: cri.ContainerConfig,
         sandbox: cri.PodSandboxConfig,
-        record: images.Record,
+        record: image_pulls.Record,
     ) -> str:
         try:
             container_id = await self._runtime.create_container(sandbox_id, config, sandbox)
@@ -314,7 +314,7 @@ class ContainerRunner:
         container_id: str,
         sandbox_id: str,
         context: PodContext,
-        record: images.Record,
+        record: image_pulls.Record,
     ) -> None:
         hook = (spec.get("lifecycle") or {}).get("postStart")
         if not hook:

@@ -24,7 +24,7 @@ from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
 from control_plane.lib.duration import parse_duration
 from control_plane.node.kubelet import metrics, pod_util, tokens
-from control_plane.node.kubelet.runtime import keyring
+from control_plane.node.kubelet.runtime import registry_credentials
 from control_plane.node.kubelet.runtime.provider_config import Provider, TokenAttributes
 
 log = logging.getLogger(__name__)
@@ -78,7 +78,7 @@ class _Identity(msgspec.Struct, frozen=True):
 
     token: str = ""
     annotations: Mapping[str, str] = {}
-    origin: keyring.Origin | None = None
+    origin: registry_credentials.Origin | None = None
     key: tuple[object, ...] = ()
 
 
@@ -92,10 +92,10 @@ class _ProviderFailed(Exception):
 
 def keyring_of(
     root_dir: str, providers: Sequence[Provider], folder: str, clock: Clock, accounts: Accounts | None
-) -> keyring.Keyring:
+) -> registry_credentials.Keyring:
     """Builds a keyring from the node's credentials and the providers."""
     asked = CredentialProviders(providers, folder, clock, accounts)
-    return keyring.Keyring(lambda: keyring.of_node(root_dir), asked.logins)
+    return registry_credentials.Keyring(lambda: registry_credentials.of_node(root_dir), asked.logins)
 
 
 class CredentialProviders:
@@ -106,9 +106,9 @@ class CredentialProviders:
     ) -> None:
         self._plugins = [_Plugin(provider, folder, clock, accounts) for provider in providers]
 
-    async def logins(self, pod: v1.Pod, image: str) -> Sequence[keyring.RegistryCredentials]:
+    async def logins(self, pod: v1.Pod, image: str) -> Sequence[registry_credentials.RegistryCredentials]:
         """Returns the credentials for a fully qualified image name."""
-        found: list[keyring.RegistryCredentials] = []
+        found: list[registry_credentials.RegistryCredentials] = []
         for plugin in self._plugins:
             found += await plugin.logins(pod, image)
         return found
@@ -125,8 +125,8 @@ class _Plugin:
             weakref.WeakValueDictionary()
         )
 
-    async def logins(self, pod: v1.Pod, image: str) -> Sequence[keyring.RegistryCredentials]:
-        if not any(keyring.covers(pattern, image) for pattern in self._provider.match_images):
+    async def logins(self, pod: v1.Pod, image: str) -> Sequence[registry_credentials.RegistryCredentials]:
+        if not any(registry_credentials.covers(pattern, image) for pattern in self._provider.match_images):
             return ()
         try:
             identity = await self._identity(pod)
@@ -144,7 +144,7 @@ class _Plugin:
             )
             return ()
         entries = {place: {"username": one.username, "password": one.password} for place, one in auth.items()}
-        return keyring.read(entries, identity.origin)
+        return registry_credentials.read(entries, identity.origin)
 
     # ---- the pod
     async def _identity(self, pod: v1.Pod) -> _Identity:
@@ -160,7 +160,7 @@ class _Plugin:
         account = await self._accounts.get(namespace, name)
         annotations = _annotations(account, wanted)
         token = await self._accounts.token(pod, wanted.service_account_token_audience)
-        origin = keyring.Origin("ServiceAccount", meta.uid_of(account), namespace, name)
+        origin = registry_credentials.Origin("ServiceAccount", meta.uid_of(account), namespace, name)
         key: tuple[object, ...] = (origin, *sorted(annotations.items()))
         if wanted.cache_type == "Token":
             key = (*key, hashlib.sha256(token.encode()).digest())

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from control_plane.component_base.kubelet_configuration import PullPolicy
-from control_plane.node.kubelet.runtime import keyring
+from control_plane.node.kubelet.runtime import registry_credentials
 
 Verify = Callable[[str, bool], bool]
 """Takes an image and whether the kubelet pulled it. Returns whether credentials must be verified."""
@@ -22,7 +22,7 @@ def verifier(policy: PullPolicy, allowed: Sequence[str]) -> Verify:
 
     def verify(image: str, pulled: bool) -> bool:
         if policy == "NeverVerifyAllowlistedImages":
-            name = keyring.repository(image)
+            name = registry_credentials.repository(image)
             return name not in allowed and not name.startswith(folders)
         return policy == "AlwaysVerify" or (policy == "NeverVerifyPreloadedImages" and pulled)
 
@@ -37,6 +37,6 @@ def problem(pattern: str) -> str:
         return "only patterns ending with '/*' are allowed"
     if pattern.endswith("/*"):
         return "" if len(pattern) > 2 else "at least the registry's host is required"
-    if not pattern or pattern.endswith("/") or keyring.repository(pattern) != pattern:
+    if not pattern or pattern.endswith("/") or registry_credentials.repository(pattern) != pattern:
         return "expected an image's full name without tag and digest, such as docker.io/library/busybox"
     return ""

@@ -19,7 +19,7 @@ from control_plane.api import meta, v1
 from control_plane.node.kubelet import oom_score, pod_util, resource_conversion, swap, variable_expansion
 from control_plane.node.kubelet.cri import labels
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.runtime import dns
+from control_plane.node.kubelet.runtime import dns, hostname_and_hosts
 
 MASKED_PATHS: Final = (
     "/proc/asound",
@@ -113,7 +113,7 @@ def sandbox(
     Raises: ContainerConfigError.
     """
     spec = pod_util.spec_of(pod)
-    hostname, _ = dns.hostname_and_domain(pod, node.name, node.cluster_domain)
+    hostname, _ = hostname_and_hosts.hostname_and_domain(pod, node.name, node.cluster_domain)
     if not spec.get("hostNetwork") and len(hostname) > _MAX_HOSTNAME:
         raise ContainerConfigError(
             f"failed to construct FQDN from pod hostname and cluster domain, FQDN {hostname} is too long "

@@ -1,6 +1,6 @@
-"""Computes a pod's /etc/resolv.conf, /etc/hosts and hostname.
+"""Computes a pod's /etc/resolv.conf.
 
-Source: kubernetes pkg/kubelet/network/dns/dns.go, pkg/kubelet/kubelet_pods.go (ensureHostsFile).
+Source: kubernetes pkg/kubelet/network/dns/dns.go.
 """
 
 from __future__ import annotations
@@ -79,46 +79,3 @@ def _fit(searches: tuple[str, ...]) -> tuple[str, ...]:
     while sum(map(len, fitting)) + len(fitting) > _MAX_SEARCH_CHARS:
         fitting = fitting[:-1]
     return fitting
-
-
-def hosts_file(pod: v1.Pod, ips: tuple[str, ...], hostname: str, domain: str, node_hosts: str) -> str:
-    """Renders the pod's /etc/hosts. A hostNetwork pod gets the node's file plus its hostAliases."""
-    aliases = [
-        f"{alias['ip']}\t" + "\t".join(alias.get("hostnames") or ())
-        for alias in pod_util.spec_of(pod).get("hostAliases") or ()
-    ]
-    tail = "\n# Entries added by HostAliases.\n" + "\n".join(aliases) + "\n" if aliases else ""
-    if pod_util.is_host_network(pod):
-        return f"# Kubernetes-managed hosts file (host network).\n{node_hosts}{tail}"
-    lines = [
-        "# Kubernetes-managed hosts file.",
-        "127.0.0.1\tlocalhost",
-        "::1\tlocalhost ip6-localhost ip6-loopback",
-        "fe00::0\tip6-localnet",
-        "fe00::0\tip6-mcastprefix",
-        "fe00::1\tip6-allnodes",
-        "fe00::2\tip6-allrouters",
-    ]
-    for address in ips:
-        names = f"{hostname}.{domain}\t{hostname}" if domain else hostname
-        lines.append(f"{address}\t{names}")
-    return "\n".join(lines) + "\n" + tail
-
-
-def hostname_and_domain(pod: v1.Pod, node_name: str, cluster_domain: str) -> tuple[str, str]:
-    """The pod's host name and, with a subdomain, its domain.
-
-    Source: pkg/kubelet/kubelet_pods.go (GeneratePodHostNameAndDomain).
-    """
-    spec = pod_util.spec_of(pod)
-    if spec.get("hostnameOverride") and not spec.get("hostNetwork"):
-        return str(spec["hostnameOverride"]), ""
-    if spec.get("hostNetwork"):
-        return node_name, ""
-    hostname = str(spec.get("hostname") or meta.name_of(pod))[:63].rstrip("-.")
-    domain = ""
-    if spec.get("subdomain"):
-        domain = f"{spec['subdomain']}.{meta.namespace_of(pod)}.svc.{cluster_domain}"
-        if spec.get("setHostnameAsFQDN"):
-            return f"{hostname}.{domain}", domain
-    return hostname, domain

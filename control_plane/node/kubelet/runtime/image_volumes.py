@@ -10,7 +10,7 @@ from typing import Final
 
 from control_plane.api import meta, v1
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.runtime import cri_translation, images
+from control_plane.node.kubelet.runtime import cri_translation, image_pulls
 from control_plane.node.kubelet.volumes.manager import Mounted
 
 _SINCE: Final = ({"containerd": (2, 1), "cri-o": (1, 31)}, {"containerd": (2, 2), "cri-o": (1, 33)})
@@ -18,14 +18,14 @@ _SINCE: Final = ({"containerd": (2, 1), "cri-o": (1, 31)}, {"containerd": (2, 2)
 
 
 async def pull(
-    manager: images.ImageManager,
+    manager: image_pulls.ImageManager,
     pod: v1.Pod,
     container: v1.Container,
     volumes: Mapping[str, Mounted],
     secrets: Iterable[meta.Object],
     sandbox: cri.PodSandboxConfig,
     handler: str,
-    record: images.Record,
+    record: image_pulls.Record,
 ) -> dict[str, cri.ImageSpec]:
     """Pulls a container's image volumes and returns their images by volume name.
 

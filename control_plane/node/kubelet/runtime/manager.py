@@ -21,7 +21,14 @@ from control_plane.component_base import tasks
 from control_plane.node.kubelet import pod_actions, pod_util
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.runtime import cgroups, cni_cache, containers, cri_translation, dns, pleg
+from control_plane.node.kubelet.runtime import (
+    cgroups,
+    cni_cache,
+    containers,
+    cri_translation,
+    hostname_and_hosts,
+    pleg,
+)
 from control_plane.node.kubelet.volumes import untrusted
 
 log = logging.getLogger(__name__)
@@ -161,14 +168,16 @@ class RuntimeManager:
         return sandbox_id
 
     def _write_hosts(self, pod: v1.Pod, context: containers.PodContext) -> None:
-        hostname, domain = dns.hostname_and_domain(pod, self._node.name, self._node.cluster_domain)
+        hostname, domain = hostname_and_hosts.hostname_and_domain(
+            pod, self._node.name, self._node.cluster_domain
+        )
         node_hosts = ""
         if pod_util.is_host_network(pod):
             with open(self._node_hosts, encoding="utf-8", errors="replace") as stream:
                 node_hosts = stream.read()
         # With setHostnameAsFQDN the host name already ends in the domain.
         short = hostname.removesuffix(f".{domain}") if domain else hostname
-        text = dns.hosts_file(pod, context.facts.pod_ips, short, domain, node_hosts)
+        text = hostname_and_hosts.hosts_file(pod, context.facts.pod_ips, short, domain, node_hosts)
         try:
             _update_in_place(os.path.join(context.pod_dir, "etc-hosts"), text.encode())
         except OSError as error:

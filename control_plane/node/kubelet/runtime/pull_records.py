@@ -25,7 +25,7 @@ from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
 from control_plane.node.kubelet.cri import client
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.runtime import credential_verification, keyring
+from control_plane.node.kubelet.runtime import credential_verification, registry_credentials
 
 log = logging.getLogger(__name__)
 
@@ -86,7 +86,7 @@ class ImagePulledRecord(
 _Record = TypeVar("_Record", ImagePullIntent, ImagePulledRecord)
 
 
-def access_of(login: keyring.RegistryCredentials | None) -> Access:
+def access_of(login: registry_credentials.RegistryCredentials | None) -> Access:
     """Returns the access that a successful pull with these credentials proves."""
     if login is None or login.origin is None:
         return Access(node_pods_accessible=True)
@@ -137,7 +137,9 @@ class PullRecords:
         _write(_path(self._pulling, image), ImagePullIntent("ImagePullIntent", _VERSION, image))
         self._intents[image] += 1
 
-    def end(self, image: str, reference: str = "", login: keyring.RegistryCredentials | None = None) -> None:
+    def end(
+        self, image: str, reference: str = "", login: registry_credentials.RegistryCredentials | None = None
+    ) -> None:
         """Records a pull's result. ``reference`` is the image ID, or empty after a failure."""
         if reference:
             try:
@@ -153,7 +155,10 @@ class PullRecords:
 
     async def recover(self, list_images: Callable[[], Awaitable[Sequence[cri.Image]]]) -> None:
         """Converts leftover intents of successful pulls into records without credentials."""
-        begun = {keyring.full_name(one.image): one.image for one in _read_all(self._pulling, ImagePullIntent)}
+        begun = {
+            registry_credentials.full_name(one.image): one.image
+            for one in _read_all(self._pulling, ImagePullIntent)
+        }
         if not begun:
             return
         try:
@@ -177,7 +182,7 @@ class PullRecords:
             known = None
         mapping = dict(known.credential_mapping) if known is not None else {}
         if access is not None:
-            repository = keyring.repository(image)
+            repository = registry_credentials.repository(image)
             mapping[repository] = merge(mapping.get(repository, Access()), access)
         if known is None or mapping != known.credential_mapping:
             now = self._clock.now().replace(microsecond=0)
@@ -189,7 +194,7 @@ class PullRecords:
         self,
         image: str,
         reference: str,
-        logins: Callable[[], Awaitable[Sequence[keyring.RegistryCredentials]]],
+        logins: Callable[[], Awaitable[Sequence[registry_credentials.RegistryCredentials]]],
     ) -> bool:
         """Whether a pod may use a present image. ``logins`` fetches the pod's credentials only if needed."""
         try:
@@ -201,7 +206,11 @@ class PullRecords:
             return False
         if not self._verify(image, ours):
             return True
-        known = record.credential_mapping.get(keyring.repository(image)) if record is not None else None
+        known = (
+            record.credential_mapping.get(registry_credentials.repository(image))
+            if record is not None
+            else None
+        )
         if known is None or known == Access():
             return False
         if known.node_pods_accessible:

@@ -27,7 +27,15 @@ from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.options import Options
 from control_plane.node.kubelet.runtime import cri_translation
 from control_plane.node.kubelet.runtime import pleg as cache
-from control_plane.node.kubelet.server import access, cadvisor, logs, stats, system_logs, tls, tunnel
+from control_plane.node.kubelet.server import (
+    authorization_attributes,
+    cadvisor,
+    logs,
+    stats,
+    system_logs,
+    tls,
+    tunnel,
+)
 
 log = logging.getLogger(__name__)
 
@@ -169,7 +177,7 @@ class Listener:
         if self._config.authorization.mode == "AlwaysAllow":
             return
         refused: list[str] = []
-        for wanted in access.attributes(method, path, self._node_name):
+        for wanted in authorization_attributes.attributes(method, path, self._node_name):
             try:
                 await self._auth.authorize(caller, wanted)
             except delegated_auth.AuthorizationError as error:
@@ -182,7 +190,9 @@ class Listener:
                 refused.append(wanted["resourceAttributes"]["subresource"])
             else:
                 return
-        verb = access.attributes(method, path, self._node_name)[0]["resourceAttributes"]["verb"]
+        verb = authorization_attributes.attributes(method, path, self._node_name)[0]["resourceAttributes"][
+            "verb"
+        ]
         raise StatusError(
             403,
             "Forbidden",

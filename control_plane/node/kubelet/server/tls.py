@@ -13,7 +13,7 @@ from control_plane.component_base import serving
 from control_plane.component_base.ciphers import openssl_ciphers
 from control_plane.lib.files import atomic_write
 from control_plane.node.kubelet.certificates import keys
-from control_plane.node.kubelet.certificates import manager as certificates
+from control_plane.node.kubelet.certificates import tls_bootstrap as certificates
 from control_plane.node.kubelet.options import Options
 
 

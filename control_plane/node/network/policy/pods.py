@@ -22,7 +22,7 @@ from typing import Any
 
 from control_plane.api.meta import Object, labels_of, namespace_of
 from control_plane.component_base.nftables import Ruleset
-from control_plane.node.network.plan import BRIDGE
+from control_plane.node.network.cni_configuration import BRIDGE
 from control_plane.node.network.policy import families
 from control_plane.node.network.policy.families import Family
 from control_plane.node.network.policy.policies import (

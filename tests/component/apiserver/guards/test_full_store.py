@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from control_plane.apiserver.storage import etcd_quota, factory
+from control_plane.apiserver.storage import etcd_defragmentation, factory
 from control_plane.apiserver.storage.interface import Backend
 from tests.component.apiserver.running_server import Answer, Client, Launcher
 from tests.component.conftest import Etcd, EtcdMember, Pki
@@ -122,7 +122,7 @@ async def test_the_alarm_lasts_while_etcd_is_full_and_ends_with_a_higher_quota(s
                 for key in keys:
                     await backend.create(key, bytes(900_000))
             problem = await backend.relieve()
-        assert problem == etcd_quota.PROBLEM
+        assert problem == etcd_defragmentation.PROBLEM
     small_etcd.kill()
     member.flags["quota-backend-bytes"] = str(64 << 20)
     small_etcd.start()

@@ -10,7 +10,7 @@ import pytest
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry import registries
-from control_plane.apiserver.registry.services import ports
+from control_plane.apiserver.registry.services import node_ports
 from tests.component.apiserver.registry.registry_api import Api
 
 
@@ -21,7 +21,7 @@ def service(name: str, **spec: Any) -> Object:
 async def taken_ports(api: Api) -> set[int]:
     entry = await api.store.get("ranges", "", "servicenodeports")
     assert entry is not None
-    bits = ports.decode_bits(entry.decode().get("data"))
+    bits = node_ports.decode_bits(entry.decode().get("data"))
     return {30000 + number for number in range(64) if bits >> number & 1}
 
 
@@ -196,7 +196,7 @@ async def test_repair_takes_back_what_got_lost_and_gives_back_what_leaked(api: A
     made = await api.create("services", service("s", type="NodePort"))
     address, port = made["spec"]["clusterIP"], made["spec"]["ports"][0]["nodePort"]
     await api.store.delete("ipaddresses", "", address)
-    allocator = ports.PortAllocator(api.store, 30000, 30063)
+    allocator = node_ports.PortAllocator(api.store, 30000, 30063)
     await allocator.update(lambda bits: 1 << 63)
     await api.registries.start()
     assert await addresses(api) == [address]

@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 from control_plane.api import limits
-from control_plane.apiserver import budget
+from control_plane.apiserver import offloading
 from control_plane.apiserver.admission import expressions
 from control_plane.apiserver.apiextensions import formats
 from control_plane.apiserver.authorization import rules
@@ -30,11 +30,11 @@ from tests import dataset
 
 async def test_only_heavy_requests_use_a_worker() -> None:
     interval = sys.getswitchinterval()
-    assert await budget.run(threading.get_ident) == threading.get_ident()
-    budget.mark_heavy("a")
-    assert await budget.run(threading.get_ident) != threading.get_ident()
-    budget.begin_request()
-    assert await budget.run(threading.get_ident) == threading.get_ident()
+    assert await offloading.run(threading.get_ident) == threading.get_ident()
+    offloading.mark_heavy("a")
+    assert await offloading.run(threading.get_ident) != threading.get_ident()
+    offloading.begin_request()
+    assert await offloading.run(threading.get_ident) == threading.get_ident()
     assert sys.getswitchinterval() == pytest.approx(interval, rel=0.01)
 
 
@@ -45,12 +45,12 @@ async def test_a_user_occupies_one_worker_even_after_cancelling() -> None:
         started.append(None)
         release.wait(20)
 
-    steps = [asyncio.create_task(budget.offload("noisy", block)) for _ in range(2 * budget.WORKERS)]
+    steps = [asyncio.create_task(offloading.offload("noisy", block)) for _ in range(2 * offloading.WORKERS)]
     await asyncio.sleep(0)
     for step in steps[:-1]:
         await asyncio.sleep(0)
         step.cancel()
-    assert await budget.offload("other", lambda: "served") == "served"
+    assert await offloading.offload("other", lambda: "served") == "served"
     assert len(started) <= 1
     release.set()
     await steps[-1]
@@ -61,7 +61,7 @@ async def test_large_bodies_of_one_user_wait_for_each_other() -> None:
     admitted, finish = [], asyncio.Event()
 
     async def request(user: str) -> None:
-        await budget.admit_large_body(user, limits.BODY_BYTES)
+        await offloading.admit_large_body(user, limits.BODY_BYTES)
         admitted.append(user)
         await finish.wait()
 
@@ -81,12 +81,12 @@ async def test_a_coroutine_in_a_worker_waits_on_the_loop() -> None:
 
     async def work() -> tuple[int, str]:
         with pytest.raises(KeyError):
-            await budget.on_loop(fail())
-        return threading.get_ident(), await budget.on_loop(asyncio.sleep(0, "slept"))
+            await offloading.on_loop(fail())
+        return threading.get_ident(), await offloading.on_loop(asyncio.sleep(0, "slept"))
 
-    assert await budget.drive(work()) == (threading.get_ident(), "slept")
-    budget.mark_heavy("a")
-    thread, result = await budget.drive(work())
+    assert await offloading.drive(work()) == (threading.get_ident(), "slept")
+    offloading.mark_heavy("a")
+    thread, result = await offloading.drive(work())
     assert (thread != threading.get_ident(), result) == (True, "slept")
 
 
@@ -94,7 +94,7 @@ async def test_paced_loops_get_one_slice_between_them_for_each_turn_of_the_loop(
     order: list[str] = []
 
     async def paced() -> None:
-        await budget.Pacer().pause()
+        await offloading.Pacer().pause()
         order.append("slice")
 
     tasks = [asyncio.create_task(paced()) for _ in range(20)]

@@ -10,7 +10,7 @@ from typing import Any, cast
 
 import pytest
 
-from control_plane.apiserver import budget, http
+from control_plane.apiserver import http, offloading
 from control_plane.apiserver.endpoints import responses
 from control_plane.apiserver.request import RequestContext, RequestInfo, UserInfo
 from control_plane.apiserver.server import server
@@ -263,7 +263,7 @@ async def test_long_header_names_are_not_kept() -> None:
 
 
 async def test_other_requests_run_while_a_list_is_sent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(budget, "SLICE", 0)
+    monkeypatch.setattr(offloading, "SLICE", 0)
     context = RequestContext(
         info=RequestInfo(is_resource_request=False, path="/", verb="get"), user=UserInfo("u")
     )

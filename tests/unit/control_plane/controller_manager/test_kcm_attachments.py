@@ -14,7 +14,7 @@ from control_plane.api.resources import (
     PODS,
     VOLUME_ATTACHMENTS,
 )
-from control_plane.controller_manager.volume import attachments, binder_updates
+from control_plane.controller_manager.volume import attach_detach_rules, binder_updates
 from control_plane.controller_manager.volume.attach_detach import AttachDetachController
 from tests.unit.control_plane.controller_manager.world import World
 
@@ -45,7 +45,7 @@ def node(ready: bool, *taints: Object) -> Object:
     ],
 )
 def test_only_pods_that_still_run_need_their_volumes(one: Object, wanted: bool) -> None:
-    assert bool(attachments.pods_by_node([one], {"n": None})) is wanted
+    assert bool(attach_detach_rules.pods_by_node([one], {"n": None})) is wanted
 
 
 @pytest.mark.parametrize(
@@ -62,8 +62,8 @@ def test_only_pods_that_still_run_need_their_volumes(one: Object, wanted: bool) 
 def test_a_volume_in_use_is_taken_only_from_dead_nodes(
     where: Object | None, waited: float, reason: str
 ) -> None:
-    assert attachments.force_detach_reason(where, waited) == reason
-    assert attachments.force_detach_reason(where, waited, after_timeout=False) == (
+    assert attach_detach_rules.force_detach_reason(where, waited) == reason
+    assert attach_detach_rules.force_detach_reason(where, waited, after_timeout=False) == (
         reason if reason != "timeout" else ""
     )
 
@@ -71,9 +71,11 @@ def test_a_volume_in_use_is_taken_only_from_dead_nodes(
 def test_a_waiting_pod_hears_who_has_its_volume() -> None:
     start = 'Waiting for detach for volume "v" Volume is already '
     holders = [pod("near"), pod("far", namespace="other")]
-    message = attachments.multi_attach_message("v", pod("p"), holders)
+    message = attach_detach_rules.multi_attach_message("v", pod("p"), holders)
     assert message == f"{start}used by pod(s) near and 1 pod(s) in different namespaces"
-    assert attachments.multi_attach_message("v", pod("p"), []).startswith(f"{start}exclusively attached")
+    assert attach_detach_rules.multi_attach_message("v", pod("p"), []).startswith(
+        f"{start}exclusively attached"
+    )
 
 
 def test_a_bound_claim_keeps_its_size_until_the_file_system_has_grown() -> None:

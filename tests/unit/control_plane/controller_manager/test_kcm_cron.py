@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.api.resources import CRON_JOBS, JOBS
-from control_plane.controller_manager.workload import cron, cronjob
+from control_plane.controller_manager.workload import cron, cronjob, cronjob_schedule
 from tests.unit.control_plane.controller_manager.world import World
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -95,21 +95,21 @@ NOON = datetime(2026, 1, 1, 12, 0, 5, tzinfo=UTC)
 
 
 def test_only_the_latest_of_the_missed_times_is_due() -> None:
-    found = cronjob.due(cron_job(), cron.parse("* * * * *"), UTC, NOON)
+    found = cronjob_schedule.due(cron_job(), cron.parse("* * * * *"), UTC, NOON)
     assert found.at == datetime(2026, 1, 1, 12, tzinfo=UTC)
     assert found.missed == 720
 
 
 def test_nothing_is_due_twice_or_before_the_job_existed() -> None:
     served = {**cron_job(), "status": {"lastScheduleTime": "2026-01-01T12:00:00Z"}}
-    assert cronjob.due(served, cron.parse("* * * * *"), UTC, NOON).at is None
-    assert cronjob.due(cron_job(), cron.parse("0 0 * * *"), UTC, NOON).at is None
+    assert cronjob_schedule.due(served, cron.parse("* * * * *"), UTC, NOON).at is None
+    assert cronjob_schedule.due(cron_job(), cron.parse("0 0 * * *"), UTC, NOON).at is None
 
 
 def test_the_starting_deadline_bounds_what_counts_as_missed() -> None:
     late = cron_job(startingDeadlineSeconds=60)
-    assert cronjob.due(late, cron.parse("* * * * *"), UTC, NOON).missed == 1
-    assert cronjob.due(late, cron.parse("0 11 * * *"), UTC, NOON).at is None
+    assert cronjob_schedule.due(late, cron.parse("* * * * *"), UTC, NOON).missed == 1
+    assert cronjob_schedule.due(late, cron.parse("0 11 * * *"), UTC, NOON).at is None
 
 
 def test_the_job_of_a_time_has_a_name_of_its_own_and_tells_the_time_in_the_zone() -> None:

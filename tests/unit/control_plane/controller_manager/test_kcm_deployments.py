@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 import pytest
 
 from control_plane.api.meta import Object
+from control_plane.controller_manager.workload import deployment_rolling_update as rolling
 from control_plane.controller_manager.workload import deployment_rollout, deployment_status, pod_template_hash
-from control_plane.controller_manager.workload import rolling_update as rolling
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
 

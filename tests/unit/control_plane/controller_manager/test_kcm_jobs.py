@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from control_plane.api.meta import Object, format_time
 from control_plane.controller_manager.lifecycle import ttl_after_finished
-from control_plane.controller_manager.workload import job_backoff, job_pods, job_progress
+from control_plane.controller_manager.workload import job_backoff, job_completion, job_pods, job_progress
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
@@ -124,8 +124,8 @@ def test_an_index_counts_once_however_many_pods_succeeded_for_it() -> None:
     assert (stranger.succeeded, len(stranger.release)) == (0, 1)
 
 
-def _end(owner: Object, pods: list[Object]) -> job_progress.TerminalCondition | None:
-    return job_progress.terminal_condition(owner, counted(owner, pods), pods, NOW)
+def _end(owner: Object, pods: list[Object]) -> job_completion.TerminalCondition | None:
+    return job_completion.terminal_condition(owner, counted(owner, pods), pods, NOW)
 
 
 @pytest.mark.parametrize(

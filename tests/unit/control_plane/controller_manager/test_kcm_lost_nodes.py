@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from control_plane.api.resources import LEASES, NODES
-from control_plane.controller_manager.node import lifecycle
+from control_plane.controller_manager.node import lifecycle, zone_eviction_rate
 from tests.unit.control_plane.controller_manager.world import World
 
 
@@ -13,7 +13,7 @@ def cluster(**zones: tuple[int, int]) -> World:
     for zone, (count, lost) in zones.items():
         for number in range(count):
             ready = {"type": "Ready", "status": "Unknown" if number < lost else "True"}
-            metadata = {"name": f"{zone}-{number}", "labels": {lifecycle.ZONE: zone}}
+            metadata = {"name": f"{zone}-{number}", "labels": {zone_eviction_rate.ZONE: zone}}
             world.store(NODES, {"metadata": metadata, "spec": {}, "status": {"conditions": [ready]}})
     return world
 
@@ -21,7 +21,7 @@ def cluster(**zones: tuple[int, int]) -> World:
 def evicted(world: World) -> list[str]:
     """The zone of each node whose pods have to go."""
     return sorted(
-        node["metadata"]["labels"][lifecycle.ZONE]
+        node["metadata"]["labels"][zone_eviction_rate.ZONE]
         for node in world.all(NODES)
         if any(taint["effect"] == "NoExecute" for taint in lifecycle.taints_of(node))
     )

@@ -14,7 +14,7 @@ from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client, Unavailable
 from control_plane.component_base.flags import UsageError
 from control_plane.controller_manager.context import ControllerContext, Options
-from control_plane.controller_manager.node import lifecycle, taint_eviction, ttl
+from control_plane.controller_manager.node import lifecycle, taint_eviction, ttl, zone_eviction_rate
 from control_plane.controller_manager.node.ipam import CidrSet, NodeIpamController, ranges_of
 from control_plane.lib.clock import FakeClock
 
@@ -201,7 +201,7 @@ def test_pods_leave_a_tainted_node_after_their_toleration(
     ],
 )
 def test_evictions_slow_down_with_a_zones_health(members: int, unready: int, expected: float) -> None:
-    assert lifecycle.eviction_rate(members, unready, Options()) == expected
+    assert zone_eviction_rate.eviction_rate(members, unready, Options()) == expected
 
 
 def test_kubelets_cache_time_grows_with_the_cluster_and_does_not_swing_at_a_border() -> None:

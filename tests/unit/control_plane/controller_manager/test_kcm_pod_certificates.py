@@ -16,7 +16,11 @@ from control_plane.api.resources import (
     POD_CERTIFICATE_REQUESTS,
 )
 from control_plane.client.informer import SharedInformerFactory
-from control_plane.controller_manager.access import csr_cleaner, pod_certificates
+from control_plane.controller_manager.access import (
+    csr_cleaner,
+    pod_certificate_cleaner,
+    trust_bundle_publisher,
+)
 from control_plane.controller_manager.context import ControllerContext, Options
 from control_plane.lib.clock import FakeClock
 from tests.unit.control_plane.client.fake_server import FakeServer, unreachable
@@ -43,7 +47,7 @@ async def test_requests_older_than_a_quarter_of_an_hour_are_deleted() -> None:
         metadata = {"name": name, "namespace": "ns", "uid": name, "creationTimestamp": stamp}
         server.store(POD_CERTIFICATE_REQUESTS, {"metadata": metadata})
     made = context(server, clock)
-    cleaner = pod_certificates.PodCertificateRequestCleaner(made)
+    cleaner = pod_certificate_cleaner.PodCertificateRequestCleaner(made)
     tasks = [asyncio.create_task(work) for work in (made.informers.run(), cleaner.run())]
     await clock.advance(0)
     assert server.names(POD_CERTIFICATE_REQUESTS) == ["young"]
@@ -57,10 +61,10 @@ async def test_the_serving_authority_has_one_bundle_named_by_its_content(tmp_pat
     file = tmp_path / "ca.crt"
     file.write_text("PEM")
     server, clock = Server(), FakeClock()
-    spec = {"signerName": pod_certificates.SERVING, "trustBundle": "before"}
+    spec = {"signerName": trust_bundle_publisher.SERVING, "trustBundle": "before"}
     server.store(CLUSTER_TRUST_BUNDLES, {"metadata": {"name": "kubernetes.io:x:old"}, "spec": spec})
     made = context(server, clock, root_ca_file=str(file))
-    publisher = pod_certificates.ServingBundlePublisher(made)
+    publisher = trust_bundle_publisher.ServingBundlePublisher(made)
     tasks = [asyncio.create_task(work) for work in (made.informers.run(), publisher.run())]
     await clock.advance(1)
     (name,) = server.names(CLUSTER_TRUST_BUNDLES)
@@ -74,7 +78,7 @@ async def test_the_serving_authority_has_one_bundle_named_by_its_content(tmp_pat
     ("cleaner", "resource"),
     [
         (csr_cleaner.CsrCleaner, CERTIFICATE_SIGNING_REQUESTS),
-        (pod_certificates.PodCertificateRequestCleaner, POD_CERTIFICATE_REQUESTS),
+        (pod_certificate_cleaner.PodCertificateRequestCleaner, POD_CERTIFICATE_REQUESTS),
     ],
 )
 async def test_a_cleaner_survives_an_unreachable_api_server(cleaner: Any, resource: Any) -> None:

@@ -23,7 +23,7 @@ from control_plane.api.resources import (
     PODS,
     STATEFUL_SETS,
 )
-from control_plane.controller_manager.access import bootstrap_tokens, tokens
+from control_plane.controller_manager.access import bootstrap_tokens, token_secrets
 from control_plane.controller_manager.policy import disruption
 from control_plane.controller_manager.volume import binder_updates, ephemeral, protection
 from control_plane.controller_manager.volume.binder import VolumeBinder
@@ -135,17 +135,17 @@ def test_token_secrets_are_filled_once_and_belong_to_one_account(key: Any, algor
     pem = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    signer = tokens.Signer(pem)
+    signer = token_secrets.Signer(pem)
     account: Object = {"metadata": {"name": "sa", "namespace": "ns", "uid": "u1"}}
     secret: Object = {
-        "metadata": {"name": "s", "namespace": "ns", "annotations": {tokens.NAME_ANNOTATION: "sa"}}
+        "metadata": {"name": "s", "namespace": "ns", "annotations": {token_secrets.NAME_ANNOTATION: "sa"}}
     }
-    made = tokens.filled(secret, account, b"CA", signer)
+    made = token_secrets.filled(secret, account, b"CA", signer)
     claims = jwt.decode(base64.b64decode(made["data"]["token"]), key.public_key(), algorithms=[algorithm])
     assert claims["sub"] == "system:serviceaccount:ns:sa"
-    assert tokens.filled(made, account, b"CA", signer) is made
-    assert tokens.belongs_to(made, account)
-    assert not tokens.belongs_to(made, {"metadata": {"name": "sa", "uid": "u2"}})
+    assert token_secrets.filled(made, account, b"CA", signer) is made
+    assert token_secrets.belongs_to(made, account)
+    assert not token_secrets.belongs_to(made, {"metadata": {"name": "sa", "uid": "u2"}})
 
 
 # --- volumes

@@ -9,7 +9,12 @@ from typing import Any
 import pytest
 
 from control_plane.api.meta import Object
-from control_plane.controller_manager.workload import controller_revisions, daemonset_plan, statefulset_plan
+from control_plane.controller_manager.workload import (
+    controller_revisions,
+    daemonset_plan,
+    statefulset_plan,
+    statefulset_pvc_retention,
+)
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
@@ -354,7 +359,7 @@ def test_claims_are_owned_by_what_takes_them_along(
 ) -> None:
     owner = stateful_set(persistentVolumeClaimRetentionPolicy=policy)
     claim = statefulset_plan.claims_for(owner, "db-0")[0]
-    found = statefulset_plan.claim_owners(owner, claim, pod("db-0"), condemned=condemned)
+    found = statefulset_pvc_retention.claim_owners(owner, claim, pod("db-0"), condemned=condemned)
     assert [item["kind"] for item in found] == owners
 
 
@@ -392,7 +397,7 @@ def test_claims_keep_the_owners_that_others_gave_them(
     """Source: TestIsClaimOwnerUpToDateEdgeCases, TestUpdateClaimOwnerRefForSetAndPod."""
     owner = stateful_set(persistentVolumeClaimRetentionPolicy=policy)
     claim = {"metadata": {"name": "data-db-0", "ownerReferences": before}}
-    found = statefulset_plan.claim_owners(owner, claim, pod("db-0"), condemned=False)
+    found = statefulset_pvc_retention.claim_owners(owner, claim, pod("db-0"), condemned=False)
     assert [item["uid"] for item in found] == after
 
 
@@ -410,7 +415,7 @@ def test_a_claim_that_goes_with_the_pod_before_is_not_for_a_new_one(
 ) -> None:
     owner = stateful_set(persistentVolumeClaimRetentionPolicy=policy)
     claim = {"metadata": {"name": "data-db-0", "ownerReferences": owners}}
-    assert statefulset_plan.is_stale(owner, claim, "db-0") is stale
+    assert statefulset_pvc_retention.is_stale(owner, claim, "db-0") is stale
 
 
 @pytest.mark.parametrize("strategy", ["RollingUpdate", "OnDelete"])

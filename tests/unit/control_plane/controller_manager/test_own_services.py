@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from cryptography import x509
 
-from control_plane.controller_manager.access.certificates import is_node_service_request
+from control_plane.controller_manager.access.csr_rules import is_node_service_request
 from control_plane.lib.tls import certificates
 
 

@@ -12,7 +12,7 @@ import pytest
 
 import kubeforge.pulumi
 from kubeforge.config import backups, cloud
-from kubeforge.pulumi.aws import cluster, tables
+from kubeforge.pulumi.aws import cluster, permissions
 from tests.unit.kubeforge.pulumi import graph
 
 REGION = "eu-central-1"
@@ -345,7 +345,7 @@ def test_the_control_plane_changes_only_what_bears_the_clusters_tag(usual: graph
 
 
 def test_the_control_plane_can_create_the_accounts_first_load_balancer() -> None:
-    statements = json.loads(tables.control_plane_policy("prod"))["Statement"]
+    statements = json.loads(permissions.control_plane_policy("prod"))["Statement"]
     assert {action for one in statements for action in one["Action"]} >= {
         "iam:CreateServiceLinkedRole",
         "ec2:DescribeAccountAttributes",
@@ -355,7 +355,7 @@ def test_the_control_plane_can_create_the_accounts_first_load_balancer() -> None
 
 @pytest.mark.parametrize(("target", "prefix"), [("s3://a.b/x/y", "x/y/"), ("s3://a.b", "")])
 def test_the_control_plane_reaches_only_its_backup_prefix(target: str, prefix: str) -> None:
-    statements = json.loads(tables.control_plane_policy("prod", target))["Statement"]
+    statements = json.loads(permissions.control_plane_policy("prod", target))["Statement"]
     listing, objects = (one for one in statements if one["Action"][0].startswith("s3:"))
     assert (listing["Action"], listing["Resource"]) == (["s3:ListBucket"], "arn:*:s3:::a.b")
     assert objects["Resource"] == f"arn:*:s3:::a.b/{prefix}*"

@@ -14,7 +14,7 @@ import pytest
 import kubeforge.pulumi
 from kubeforge.config import cloud
 from kubeforge.pulumi import firewall
-from kubeforge.pulumi.azure import tables
+from kubeforge.pulumi.azure import permissions, tables
 from tests.unit.kubeforge.pulumi import graph
 
 REGION = "westeurope"
@@ -442,10 +442,12 @@ def test_outputs_are_what_the_inventory_is_made_of(pools: graph.Graph) -> None:
 def test_the_control_plane_may_do_only_its_controllers_work_in_its_own_group(usual: graph.Graph) -> None:
     (role,) = usual.of("RoleDefinition").values()
     assert (role["scope"], role["assignableScopes"]) == (GROUP, [GROUP])
-    assert role["permissions"] == [{"actions": list(tables.CONTROL_PLANE_ACTIONS)}]
+    assert role["permissions"] == [{"actions": list(permissions.CONTROL_PLANE_ACTIONS)}]
     assert role["roleName"] == f"Cloud controller manager of {GROUP_NAME} in 1234"
-    assert not any("*" in action for action in tables.CONTROL_PLANE_ACTIONS)
-    compute = {action for action in tables.CONTROL_PLANE_ACTIONS if action.startswith("Microsoft.Compute/")}
+    assert not any("*" in action for action in permissions.CONTROL_PLANE_ACTIONS)
+    compute = {
+        action for action in permissions.CONTROL_PLANE_ACTIONS if action.startswith("Microsoft.Compute/")
+    }
     changing = {action for action in compute if not action.endswith("/read")}
     # Disks are made, attached and deleted; machines are not.
     assert changing == {

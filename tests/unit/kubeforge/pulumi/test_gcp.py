@@ -11,7 +11,7 @@ import pytest
 
 import kubeforge.pulumi
 from kubeforge.config import cloud
-from kubeforge.pulumi.gcp import cluster, network, tables
+from kubeforge.pulumi.gcp import cluster, network, permissions
 from tests.unit.kubeforge.pulumi import graph
 
 REGION = "europe-west3"
@@ -367,7 +367,7 @@ def test_outputs_are_what_the_inventory_is_made_of(pools: graph.Graph) -> None:
 
 def test_the_control_plane_has_a_role_of_its_own_and_may_make_no_machines(usual: graph.Graph) -> None:
     role = usual.of("IAMCustomRole")["prod-control-plane"]
-    assert role["permissions"] == list(tables.CONTROL_PLANE_PERMISSIONS)
+    assert role["permissions"] == list(permissions.CONTROL_PLANE_PERMISSIONS)
     assert not any("*" in permission for permission in role["permissions"])
     # Another cluster of this name has another account, and so another identifier.
     assert role["roleId"] == "kubeforge_prod_45678901"

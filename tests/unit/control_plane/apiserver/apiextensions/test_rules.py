@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
-from control_plane.apiserver.apiextensions import evaluation, rules
+from control_plane.apiserver.apiextensions import cel_rules, evaluation
 
 
 def rule(text: str, **more: Any) -> list[dict[str, Any]]:
     return [{"rule": text, **more}]
 
 
-def root(spec: dict[str, Any]) -> rules.RuleSet:
-    return rules.compile_root({"type": "object", "properties": {"spec": spec}})
+def root(spec: dict[str, Any]) -> cel_rules.RuleSet:
+    return cel_rules.compile_root({"type": "object", "properties": {"spec": spec}})
 
 
 def problems(spec: dict[str, Any], new: Any, old: Any = None) -> list[str]:
@@ -131,8 +131,8 @@ def test_rules_apply_while_another_request_compiles_them(monkeypatch: pytest.Mon
     def interrupt(*arguments: Any) -> Any:
         monkeypatch.undo()
         concurrent.extend(ruled.validate({"spec": 6}, None))
-        return rules.compile_rule(*arguments)
+        return cel_rules.compile_rule(*arguments)
 
-    monkeypatch.setattr(rules, "compile_rule", interrupt)
+    monkeypatch.setattr(cel_rules, "compile_rule", interrupt)
     (problem,) = ruled.validate({"spec": 6}, None)
     assert concurrent == [problem]

@@ -22,7 +22,7 @@ from control_plane.api import (
     schema,
     scheme,
 )
-from control_plane.apiserver import compression
+from control_plane.apiserver import gzip_codec
 from control_plane.apiserver.apiextensions import columns
 from control_plane.apiserver.endpoints import encoded_cache, negotiation, representations, table, yaml_writer
 from control_plane.apiserver.registry import registries, strategies
@@ -236,9 +236,9 @@ def test_yaml_equals_that_of_libyaml():
         assert yaml_writer.dump(obj).decode() == yaml.dump(obj, Dumper=yaml.CSafeDumper)
 
 
-@pytest.mark.parametrize("library", [compression._library, zlib], ids=["default", "zlib"])
+@pytest.mark.parametrize("library", [gzip_codec._library, zlib], ids=["default", "zlib"])
 def test_both_compression_libraries_write_gzip(library, monkeypatch):
-    monkeypatch.setattr(compression, "_library", library)
-    data, stream = msgspec.json.encode(list(Dataset(scale=0.01).pods())), compression.compressor()
+    monkeypatch.setattr(gzip_codec, "_library", library)
+    data, stream = msgspec.json.encode(list(Dataset(scale=0.01).pods())), gzip_codec.compressor()
     assert gzip.decompress(stream.compress(data[:999]) + stream.compress(data[999:]) + stream.flush()) == data
-    assert gzip.decompress(compression.compress(data)) == compression.decompress(gzip.compress(data)) == data
+    assert gzip.decompress(gzip_codec.compress(data)) == gzip_codec.decompress(gzip.compress(data)) == data

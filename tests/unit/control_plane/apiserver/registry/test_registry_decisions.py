@@ -14,7 +14,7 @@ from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry import continue_tokens, deletion, selection
 from control_plane.apiserver.registry.interface import DeleteOptions, ListOptions, WatchOptions
-from control_plane.apiserver.registry.services import addresses, ports
+from control_plane.apiserver.registry.services import cluster_ips, node_ports
 from control_plane.apiserver.registry.strategies.core import STRATEGIES as CORE
 from control_plane.apiserver.registry.strategies.pods import STRATEGIES as PODS
 from control_plane.apiserver.registry.strategies.workloads import STRATEGIES as WORKLOADS
@@ -178,8 +178,8 @@ def test_qos_class_follows_requests_and_limits(resources: list[Object], wanted: 
 
 def test_addresses_come_from_the_upper_band_first() -> None:
     network = ipaddress.ip_network("10.0.0.0/27")
-    order = [str(ipaddress.ip_address(number)) for number in addresses.candidates(network)]
-    assert addresses.static_band(network) == 16
+    order = [str(ipaddress.ip_address(number)) for number in cluster_ips.candidates(network)]
+    assert cluster_ips.static_band(network) == 16
     assert len(order) == len(set(order)) == 30
     assert all(int(text.rpartition(".")[2]) > 16 for text in order[:14])
     assert "10.0.0.0" not in order
@@ -187,6 +187,6 @@ def test_addresses_come_from_the_upper_band_first() -> None:
 
 
 def test_port_bitmaps_are_upstreams() -> None:
-    assert ports.decode_bits(ports.encode_bits(0b101)) == 0b101
-    assert ports.encode_bits(1 << 8) == base64.b64encode(b"\x01\x00").decode()
-    assert ports.static_band(2768) == 86
+    assert node_ports.decode_bits(node_ports.encode_bits(0b101)) == 0b101
+    assert node_ports.encode_bits(1 << 8) == base64.b64encode(b"\x01\x00").decode()
+    assert node_ports.static_band(2768) == 86

@@ -14,13 +14,14 @@ from control_plane.apiserver.registry.defaults import core as core_defaults
 from control_plane.apiserver.registry.defaults import pods as pod_defaults
 from control_plane.apiserver.registry.defaults import workloads as workload_defaults
 from control_plane.apiserver.registry.validation import (
-    core,
+    config_maps_and_secrets,
     cron,
-    networking,
     objectmeta,
     pod_updates,
     pods,
     policy,
+    priority_classes,
+    service_cidrs,
     services,
     workloads,
 )
@@ -484,7 +485,7 @@ def test_a_bad_service_is_told_what_and_where(changes: Object, wanted: list[str]
 SIMPLE: list[tuple[str, Callable[[Object], list[FieldError]], Object, list[str]]] = [
     (
         "config-map-key",
-        core.config_map,
+        config_maps_and_secrets.config_map,
         {"data": {"a/b": "x"}},
         [
             'data[a/b]: Invalid value: "a/b": a valid config key must consist of alphanumeric characters, '
@@ -495,7 +496,7 @@ SIMPLE: list[tuple[str, Callable[[Object], list[FieldError]], Object, list[str]]
     ),
     (
         "tls-secret",
-        core.secret,
+        config_maps_and_secrets.secret,
         {"type": "kubernetes.io/tls", "data": {"tls.crt": ""}},
         ["data[tls.key]: Required value"],
     ),
@@ -516,13 +517,13 @@ SIMPLE: list[tuple[str, Callable[[Object], list[FieldError]], Object, list[str]]
     ),
     (
         "priority-too-high",
-        policy.priority_class,
+        priority_classes.priority_class,
         {"metadata": {"name": "x"}, "value": 1_000_000_001},
         ["value: Forbidden: maximum allowed value of a user defined priority is 1000000000"],
     ),
     (
         "ingress-without-path-type",
-        networking.ingress,
+        service_cidrs.ingress,
         {
             "spec": {
                 "rules": [
@@ -540,7 +541,7 @@ SIMPLE: list[tuple[str, Callable[[Object], list[FieldError]], Object, list[str]]
     ),
     (
         "network-policy-except-outside",
-        networking.network_policy,
+        service_cidrs.network_policy,
         {
             "spec": {
                 "ingress": [{"from": [{"ipBlock": {"cidr": "10.0.0.0/8", "except": ["11.0.0.0/16"]}}]}],
@@ -554,7 +555,7 @@ SIMPLE: list[tuple[str, Callable[[Object], list[FieldError]], Object, list[str]]
     ),
     (
         "endpoint-on-loopback",
-        networking.endpoint_slice,
+        service_cidrs.endpoint_slice,
         {"addressType": "IPv4", "endpoints": [{"addresses": ["127.0.0.1"]}]},
         [
             'endpoints[0].addresses[0]: Invalid value: "127.0.0.1": may not be in the loopback range '

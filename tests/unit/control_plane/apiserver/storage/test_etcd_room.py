@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from control_plane.apiserver.storage import etcd_quota
+from control_plane.apiserver.storage import etcd_defragmentation
 from control_plane.apiserver.storage.etcd_members import Response
 from control_plane.apiserver.storage.proto import etcd_pb2 as pb
 from control_plane.lib.clock import FakeClock
@@ -36,9 +36,9 @@ class OldEtcd:
 async def checks(etcd: Any, seconds: int, *, deleting: bool = False) -> str:
     """Check every ten seconds, as the API server does; return the last result."""
     clock = FakeClock()
-    backoff = etcd_quota.Backoff(clock)
+    backoff = etcd_defragmentation.Backoff(clock)
     for _ in range(seconds // 10):
-        problem = await etcd_quota.recover_space(etcd, backoff)
+        problem = await etcd_defragmentation.recover_space(etcd, backoff)
         etcd.revision += deleting
         await clock.advance(10)
     return problem
@@ -46,7 +46,7 @@ async def checks(etcd: Any, seconds: int, *, deleting: bool = False) -> str:
 
 async def test_without_deletions_it_is_defragmented_once() -> None:
     etcd = OldEtcd()
-    assert await checks(etcd, 3600) == etcd_quota.PROBLEM
+    assert await checks(etcd, 3600) == etcd_defragmentation.PROBLEM
     assert etcd.defragmented == 1
 
 
@@ -65,6 +65,6 @@ async def test_it_recovers_once_enough_is_deleted() -> None:
 async def test_a_newer_etcd_without_free_pages_recovers_by_a_higher_quota() -> None:
     etcd = OldEtcd()
     etcd.reports_use = True
-    assert await checks(etcd, 60) == etcd_quota.PROBLEM
+    assert await checks(etcd, 60) == etcd_defragmentation.PROBLEM
     etcd.quota = 200
     assert (await checks(etcd, 10), etcd.defragmented) == ("", 0)

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from control_plane.apiserver.storage import quota
+from control_plane.apiserver.storage import space_monitor
 from control_plane.apiserver.storage.interface import BackendUnavailable
 from control_plane.lib.clock import FakeClock
 
@@ -31,7 +31,7 @@ class Backend:
 
 async def test_readiness_tells_of_a_full_store_until_it_has_room() -> None:
     backend, clock = Backend(), FakeClock()
-    keeper = quota.QuotaMonitor(backend, clock)  # type: ignore[arg-type]
+    keeper = space_monitor.QuotaMonitor(backend, clock)  # type: ignore[arg-type]
     running = asyncio.create_task(keeper.run())
     await clock.advance(0)
     await keeper.check()
@@ -50,7 +50,7 @@ async def test_a_refused_write_or_an_unknown_store_is_looked_after_soon(first: s
     backend, clock = Backend(), FakeClock()
     backend.answers = [first, ""]
     backend.is_full = not first
-    keeper = quota.QuotaMonitor(backend, clock)  # type: ignore[arg-type]
+    keeper = space_monitor.QuotaMonitor(backend, clock)  # type: ignore[arg-type]
     running = asyncio.create_task(keeper.run())
     await clock.advance(15)
     assert backend.asked == 2

@@ -12,7 +12,7 @@ import pytest
 from cryptography import x509
 
 from control_plane.lib.tls import certificate_files, certificates
-from control_plane.node.certificate_renewal import renew, units
+from control_plane.node.certificate_renewal import renew, service_restarts
 from kubeforge.inventory import load, model
 from kubeforge.stages.pki import stage
 from kubeforge.state import local as states
@@ -99,5 +99,8 @@ def test_services_older_than_their_files_are_restarted(state: states.ClusterStat
         os.utime(path, (1000, 1000))
     os.utime(tree / "pki/apiserver-etcd-client.crt", (2000, 2000))
     os.utime(tree / "scheduler.conf", (2000, 2000))
-    began = dict.fromkeys(units.READS, 1500.0) | {"kube-scheduler": 2500.0, "cloud-controller-manager": None}
-    assert units.outdated(tree, began) == ["kube-apiserver"]
+    began = dict.fromkeys(service_restarts.READS, 1500.0) | {
+        "kube-scheduler": 2500.0,
+        "cloud-controller-manager": None,
+    }
+    assert service_restarts.outdated(tree, began) == ["kube-apiserver"]

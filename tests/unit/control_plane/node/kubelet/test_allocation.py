@@ -9,7 +9,7 @@ import pytest
 
 from control_plane.api.meta import Object
 from control_plane.node.kubelet.cri.state import ContainerStatus, PodRuntimeStatus, State
-from control_plane.node.kubelet.node import admission
+from control_plane.node.kubelet.node import resize_admission
 from control_plane.node.kubelet.pods.resize import Allocation
 from control_plane.scheduler.pod_info import parse, slim_pod
 
@@ -90,7 +90,7 @@ def test_a_container_without_a_limit_follows_its_pods(
 )
 def test_a_node_gives_what_it_has(cpu: str, reason: str | None) -> None:
     room = {"cpu": "4", "memory": "1Gi", "pods": "10"}
-    refused = admission.resize(pod(cpu), [pod("2")], room)
+    refused = resize_admission.resize(pod(cpu), [pod("2")], room)
     assert (refused and refused[0]) == reason
 
 

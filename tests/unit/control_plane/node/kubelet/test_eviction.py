@@ -9,7 +9,13 @@ import pytest
 
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import FakeClock
-from control_plane.node.kubelet import config, eviction, eviction_order, eviction_thresholds
+from control_plane.node.kubelet import (
+    config,
+    ephemeral_storage_limits,
+    eviction,
+    eviction_order,
+    eviction_thresholds,
+)
 from control_plane.node.kubelet.local_storage import DiskUsage
 
 GIB = 2**30
@@ -82,7 +88,7 @@ def test_pods_over_their_local_storage_are_told_why(
     spec: dict[str, Any], usage: dict[str, int], message: tuple[str, str] | None
 ) -> None:
     used = {part: DiskUsage(size) for part, size in usage.items()}
-    assert eviction.storage_violation({"metadata": {}, "spec": spec}, used) == message
+    assert ephemeral_storage_limits.storage_violation({"metadata": {}, "spec": spec}, used) == message
 
 
 class Node:

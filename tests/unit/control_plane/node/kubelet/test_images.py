@@ -18,14 +18,14 @@ from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import (
     credential_verification,
     cri_translation,
+    image_pulls,
     image_volumes,
-    images,
-    keyring,
     pull_records,
+    registry_credentials,
 )
 from control_plane.node.kubelet.volumes.manager import Mounted
 
-Make = Callable[..., images.ImageManager]
+Make = Callable[..., image_pulls.ImageManager]
 POD = {"metadata": {"name": "p", "namespace": "n", "uid": "u"}}
 
 
@@ -38,8 +38,8 @@ class Registry:
         self.logins: list[str] = []
         self.node_logins: dict[str, Any] = {}
 
-    async def provided(self, pod: object, image: str) -> list[keyring.RegistryCredentials]:
-        return keyring.read({"provided.example": {"username": "program"}})
+    async def provided(self, pod: object, image: str) -> list[registry_credentials.RegistryCredentials]:
+        return registry_credentials.read({"provided.example": {"username": "program"}})
 
     async def image_status(self, image: str) -> cri.Image | None:
         return cri.Image(id="sha256:1", size=5) if image in self.present else None
@@ -58,15 +58,17 @@ def make(tmp_path: Path) -> Make:
 
     def manager(
         registry: Registry, clock: FakeClock, policy: PullPolicy = "NeverVerifyPreloadedImages"
-    ) -> images.ImageManager:
+    ) -> image_pulls.ImageManager:
         records = pull_records.PullRecords(str(tmp_path), clock, credential_verification.verifier(policy, ()))
-        logins = keyring.Keyring(lambda: keyring.read(registry.node_logins), registry.provided)
-        return images.ImageManager(registry, clock, logins, records)  # type: ignore[arg-type]
+        logins = registry_credentials.Keyring(
+            lambda: registry_credentials.read(registry.node_logins), registry.provided
+        )
+        return image_pulls.ImageManager(registry, clock, logins, records)  # type: ignore[arg-type]
 
     return manager
 
 
-async def ensure(manager: images.ImageManager, container: dict[str, Any], *secrets: Any) -> list[str]:
+async def ensure(manager: image_pulls.ImageManager, container: dict[str, Any], *secrets: Any) -> list[str]:
     """Reasons of the recorded events."""
     reasons: list[str] = []
     await manager.ensure(POD, container, secrets, None, lambda _, reason, __: reasons.append(reason))
@@ -83,13 +85,13 @@ async def ensure(manager: images.ImageManager, container: dict[str, Any], *secre
     ],
 )
 def test_the_policy_follows_the_tag(image: str, tagged: str, policy: str) -> None:
-    assert images.with_default_tag(image) == tagged
-    assert images.default_policy({"image": image}) == policy
+    assert image_pulls.with_default_tag(image) == tagged
+    assert image_pulls.default_policy({"image": image}) == policy
 
 
 def test_a_name_that_is_none_is_told() -> None:
-    with pytest.raises(images.ImageError) as caught:
-        images.with_default_tag("no spaces:here")
+    with pytest.raises(image_pulls.ImageError) as caught:
+        image_pulls.with_default_tag("no spaces:here")
     assert caught.value.reason == "InvalidImageName"
 
 
@@ -106,7 +108,7 @@ async def test_always_pulls_what_is_there(make: Make) -> None:
 
 async def test_never_does_not_pull(make: Make) -> None:
     manager = make(Registry(set(), {"a:1"}), FakeClock())
-    with pytest.raises(images.ImageError) as caught:
+    with pytest.raises(image_pulls.ImageError) as caught:
         await ensure(manager, {"image": "a:1", "imagePullPolicy": "Never"})
     assert caught.value.reason == "ErrImageNeverPull"
 
@@ -116,7 +118,7 @@ async def test_a_failed_pull_backs_off_and_is_tried_again_later(make: Make) -> N
     manager = make(registry, clock)
     reasons = []
     for _ in range(2):
-        with pytest.raises(images.ImageError) as caught:
+        with pytest.raises(image_pulls.ImageError) as caught:
             await ensure(manager, {"image": "a:1"})
         reasons.append(caught.value.reason)
     assert reasons == ["ErrImagePull", "ImagePullBackOff"]
@@ -169,7 +171,7 @@ async def test_a_private_image_is_for_pods_that_have_a_login_for_it(
 async def test_a_private_image_is_not_there_for_others_that_never_pull(make: Make) -> None:
     manager = make(Registry(set(), {PRIVATE}), FakeClock())
     await ensure(manager, {"image": PRIVATE}, secret("first", "me:pw"))
-    with pytest.raises(images.ImageError, match="is not present with pull policy of Never"):
+    with pytest.raises(image_pulls.ImageError, match="is not present with pull policy of Never"):
         await ensure(manager, {"image": PRIVATE, "imagePullPolicy": "Never"})
 
 

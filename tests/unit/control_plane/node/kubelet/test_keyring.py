@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.node.kubelet.runtime import keyring
+from control_plane.node.kubelet.runtime import registry_credentials
 
 
 def secret(document: object, key: str = ".dockerconfigjson") -> dict[str, Any]:
@@ -20,7 +20,12 @@ def secret(document: object, key: str = ".dockerconfigjson") -> dict[str, Any]:
 def found(image: str, *places: str) -> list[str]:
     """The places whose logins would be used for an image, which are their users' names."""
     entries = {place: {"username": place, "password": "pw"} for place in places}
-    return [login.username for login in keyring.find(keyring.read(entries), keyring.repository(image))]
+    return [
+        login.username
+        for login in registry_credentials.find(
+            registry_credentials.read(entries), registry_credentials.repository(image)
+        )
+    ]
 
 
 @pytest.mark.parametrize(
@@ -37,7 +42,7 @@ def found(image: str, *places: str) -> list[str]:
     ],
 )
 def test_an_image_has_one_full_name(image: str, name: str) -> None:
-    assert keyring.repository(image) == name
+    assert registry_credentials.repository(image) == name
 
 
 @pytest.mark.parametrize(
@@ -97,12 +102,12 @@ def test_both_kinds_of_secrets_give_logins_and_unreadable_ones_none() -> None:
         {"data": {".dockercfg": "e30"}},
         {"data": {"other": ""}},
     ]
-    logins = keyring.of_secrets([*broken, old, new])
+    logins = registry_credentials.of_secrets([*broken, old, new])
     assert [(one.place, one.username, one.password) for one in logins] == [
         ("a.example", "me", "a:b"),
         ("b.example", "me", "a:b"),
     ]
-    assert logins[0].origin == keyring.Origin("Secret", "1", "n", "s")
+    assert logins[0].origin == registry_credentials.Origin("Secret", "1", "n", "s")
 
 
 def test_the_nodes_own_logins_are_read_from_the_kubelets_folder(
@@ -111,15 +116,15 @@ def test_the_nodes_own_logins_are_read_from_the_kubelets_folder(
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.chdir(tmp_path)
     (tmp_path / "root").mkdir()
-    assert keyring.of_node(str(tmp_path / "root")) == []
+    assert registry_credentials.of_node(str(tmp_path / "root")) == []
     (tmp_path / "root" / ".dockercfg").write_text('{"old.example": {"username": "a"}}')
-    assert [one.place for one in keyring.of_node(str(tmp_path / "root"))] == ["old.example"]
+    assert [one.place for one in registry_credentials.of_node(str(tmp_path / "root"))] == ["old.example"]
     (tmp_path / "root" / "config.json").write_text('{"auths": {"new.example": {"username": "a"}}}')
-    (login,) = keyring.of_node(str(tmp_path / "root"))
+    (login,) = registry_credentials.of_node(str(tmp_path / "root"))
     assert (login.place, login.origin) == ("new.example", None)
 
 
 def test_a_login_has_upstreams_digest() -> None:
     """SHA-256 of ``{"username":"a","password":"\\u003cb\\u003e"}``."""
-    login = keyring.RegistryCredentials(place="x", username="a", password="<b>")
+    login = registry_credentials.RegistryCredentials(place="x", username="a", password="<b>")
     assert login.digest == "d11b780fc694edd01fe9383f0f929ee3aa4fe7e67ef7a1df5beda82dc314dc5e"

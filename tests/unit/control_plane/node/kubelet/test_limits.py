@@ -18,7 +18,7 @@ from control_plane.lib.clock import FakeClock
 from control_plane.lib.grpc import frames
 from control_plane.node.kubelet import environment, variable_expansion
 from control_plane.node.kubelet.certificates import pem
-from control_plane.node.kubelet.runtime import images, keyring, probe_and_hook_actions
+from control_plane.node.kubelet.runtime import image_pulls, probe_and_hook_actions, registry_credentials
 
 FACTS = environment.Facts(node_name="n", host_ips=(), pod_ips=(), allocatable={})
 
@@ -29,10 +29,10 @@ def texts(pieces: list[str], most: int) -> list[str]:
 
 
 def test_registry_pattern_of_a_pull_secret_does_not_backtrack() -> None:
-    assert not keyring.covers("*a" * 30 + "*b.io", "a" * 60 + ".io/image")
+    assert not registry_credentials.covers("*a" * 30 + "*b.io", "a" * 60 + ".io/image")
     for pattern, host in zip(texts(list("ab*."), 5), reversed(texts(list("ab."), 4)), strict=True):
         expected = re.fullmatch("[^.]*".join(map(re.escape, pattern.split("*"))), host)
-        assert keyring.covers(pattern, f"{host}/image") == bool(expected), (pattern, host)
+        assert registry_credentials.covers(pattern, f"{host}/image") == bool(expected), (pattern, host)
 
 
 def test_iscsi_name_is_checked_in_linear_time_with_upstreams_result() -> None:
@@ -49,8 +49,8 @@ def test_unclosed_pem_blocks_and_references_are_read_once() -> None:
 
 
 def test_overlong_image_reference_is_invalid() -> None:
-    with pytest.raises(images.ImageError, match="invalid reference format"):
-        images.with_default_tag("a/" * 100_000 + "a")
+    with pytest.raises(image_pulls.ImageError, match="invalid reference format"):
+        image_pulls.with_default_tag("a/" * 100_000 + "a")
 
 
 def test_variables_cannot_multiply_without_bound() -> None:

@@ -20,7 +20,8 @@ from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import FakeClock, RealClock
 from control_plane.node.kubelet import host_checks, machine, pod_util, startup, watchdog
 from control_plane.node.kubelet.backoff import Backoff
-from control_plane.node.kubelet.certificates import der_parser, keys, manager, requests, store
+from control_plane.node.kubelet.certificates import der_parser, keys, requests, store, tls_bootstrap
+from control_plane.node.kubelet.certificates.rotation import Rotation
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.node import (
     admission,
@@ -288,7 +289,7 @@ async def test_a_kubelet_whose_address_changed_asks_for_a_new_serving_certificat
     address: str, asks: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pair = await keys.self_signed("node-1", ("node-1",), ("192.0.2.1",))
-    manager.server_store(str(tmp_path)).save(pair.document, pair.key)
+    tls_bootstrap.server_store(str(tmp_path)).save(pair.document, pair.key)
     asked: list[str] = []
 
     async def obtain(client: object, signer: str, request: str) -> str:
@@ -300,7 +301,7 @@ async def test_a_kubelet_whose_address_changed_asks_for_a_new_serving_certificat
             raise _Waiting
 
     monkeypatch.setattr(requests, "obtain", obtain)
-    rotation = manager.Rotation(
+    rotation = Rotation(
         rest.Client(ClientConfig(server="https://127.0.0.1")),
         Clock(),
         node_name="node-1",

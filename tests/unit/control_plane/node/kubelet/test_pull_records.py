@@ -11,13 +11,15 @@ import pytest
 
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.runtime import credential_verification, keyring, pull_records
+from control_plane.node.kubelet.runtime import credential_verification, pull_records, registry_credentials
 
 IMAGE, ID = "registry.example/a:1", "sha256:1"
-LOGIN = keyring.RegistryCredentials(place="x", username="me", origin=keyring.Origin("Secret", "1", "n", "s"))
+LOGIN = registry_credentials.RegistryCredentials(
+    place="x", username="me", origin=registry_credentials.Origin("Secret", "1", "n", "s")
+)
 
 
-async def nothing() -> Sequence[keyring.RegistryCredentials]:
+async def nothing() -> Sequence[registry_credentials.RegistryCredentials]:
     return ()
 
 

@@ -22,7 +22,7 @@ from control_plane.node.kubelet import config, options
 from control_plane.node.kubelet.assembly import server
 from control_plane.node.kubelet.certificates import keys
 from control_plane.node.kubelet.cri import state
-from control_plane.node.kubelet.server import access, listener, logs, tunnel
+from control_plane.node.kubelet.server import authorization_attributes, listener, logs, tunnel
 from tests.ports import free_port
 
 NOW = datetime(2026, 1, 1, 0, 1, 0, tzinfo=UTC)
@@ -171,7 +171,7 @@ def test_a_terminal_has_no_error_stream_and_no_stream_is_refused() -> None:
 def test_a_path_is_a_subresource_of_the_node(
     method: str, path: str, verb: str, subresources: list[str]
 ) -> None:
-    wanted = [one["resourceAttributes"] for one in access.attributes(method, path, "n")]
+    wanted = [one["resourceAttributes"] for one in authorization_attributes.attributes(method, path, "n")]
     assert [one["subresource"] for one in wanted] == subresources
     assert {one["verb"] for one in wanted} == {verb}
 

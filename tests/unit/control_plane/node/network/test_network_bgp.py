@@ -8,7 +8,7 @@ import pytest
 
 from control_plane.api import address_ranges
 from control_plane.lib.clock import RealClock
-from control_plane.node.network import bgp, load_balancer_services, plan, vrrp
+from control_plane.node.network import bgp, load_balancer_services, masquerade, vrrp
 
 RANGES = address_ranges.parse_all(["192.0.2.100-192.0.2.109", "2001:db8::100-2001:db8::109"])
 PEER = bgp.Peer(address="198.51.100.1", asn=64513)
@@ -80,10 +80,10 @@ def test_a_node_without_an_ipv4_address_has_a_router_id_of_its_own() -> None:
 
 
 def test_what_routers_send_and_no_pod_gets_is_refused_and_not_sent_back() -> None:
-    text = plan.ruleset(["10.244.1.0/24"], ["10.244.0.0/16"], RANGES)
+    text = masquerade.ruleset(["10.244.1.0/24"], ["10.244.0.0/16"], RANGES)
     assert "ip daddr 192.0.2.100-192.0.2.109 reject" in text
     assert "ip6 daddr 2001:db8::100-2001:db8::109 reject" in text
-    assert "reject" not in plan.ruleset(["10.244.1.0/24"], ["10.244.0.0/16"])
+    assert "reject" not in masquerade.ruleset(["10.244.1.0/24"], ["10.244.0.0/16"])
 
 
 def test_a_short_restart_of_kube_proxy_moves_no_connection() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from control_plane.node.network import plan
+from control_plane.node.network import cni_configuration, masquerade, pod_routes
 
 
 def node(name: str, cidr: str, address: str) -> dict[str, Any]:
@@ -18,8 +18,8 @@ def node(name: str, cidr: str, address: str) -> dict[str, Any]:
     }
 
 
-A = plan.Peer("10.244.1.0/24", "192.0.2.1")
-B = plan.Peer("10.244.2.0/24", "192.0.2.2")
+A = pod_routes.Peer("10.244.1.0/24", "192.0.2.1")
+B = pod_routes.Peer("10.244.2.0/24", "192.0.2.2")
 
 
 def test_peers_are_other_nodes_with_range_and_address() -> None:
@@ -30,12 +30,14 @@ def test_peers_are_other_nodes_with_range_and_address() -> None:
         node("new", "", "192.0.2.3"),
         node("lost", "10.244.4.0/24", ""),
     ]
-    assert plan.peers(nodes, "self", "routes") == plan.peers(nodes, "self", "vxlan") == (A, B)
+    assert pod_routes.peers(nodes, "self", "routes") == pod_routes.peers(nodes, "self", "vxlan") == (A, B)
 
 
 def test_routes_go_to_the_machine_or_into_the_tunnel() -> None:
-    assert plan.wanted_routes([A], "routes") == {"10.244.1.0/24": ("192.0.2.1", "")}
-    assert plan.wanted_routes([A], "vxlan") == {"10.244.1.0/24": ("10.244.1.0", plan.VXLAN_DEVICE)}
+    assert pod_routes.wanted_routes([A], "routes") == {"10.244.1.0/24": ("192.0.2.1", "")}
+    assert pod_routes.wanted_routes([A], "vxlan") == {
+        "10.244.1.0/24": ("10.244.1.0", pod_routes.VXLAN_DEVICE)
+    }
 
 
 @pytest.mark.parametrize(
@@ -56,32 +58,32 @@ def test_routes_go_to_the_machine_or_into_the_tunnel() -> None:
     ],
 )
 def test_only_what_differs_is_changed(present: dict[str, tuple[str, str]], expected: list[str]) -> None:
-    assert plan.route_commands(present, plan.wanted_routes([A], "routes")) == expected
+    assert pod_routes.route_commands(present, pod_routes.wanted_routes([A], "routes")) == expected
 
 
 def test_tunnel_entries_follow_the_peers() -> None:
-    ip_lines, bridge_lines = plan.tunnel_commands([A], {}, set())
+    ip_lines, bridge_lines = pod_routes.tunnel_commands([A], {}, set())
     assert ip_lines == [
-        f"neigh replace 10.244.1.0 lladdr {A.tunnel_mac} dev {plan.VXLAN_DEVICE} nud permanent"
+        f"neigh replace 10.244.1.0 lladdr {A.tunnel_mac} dev {pod_routes.VXLAN_DEVICE} nud permanent"
     ]
     assert bridge_lines == [
-        f"fdb replace {A.tunnel_mac} dev {plan.VXLAN_DEVICE} dst 192.0.2.1 self permanent"
+        f"fdb replace {A.tunnel_mac} dev {pod_routes.VXLAN_DEVICE} dst 192.0.2.1 self permanent"
     ]
     known = {"10.244.1.0": A.tunnel_mac, "10.244.2.0": B.tunnel_mac}
     entries = {(A.tunnel_mac, A.address), (B.tunnel_mac, B.address)}
-    ip_lines, bridge_lines = plan.tunnel_commands([A], known, entries)
-    assert ip_lines == [f"neigh del 10.244.2.0 dev {plan.VXLAN_DEVICE}"]
-    assert bridge_lines == [f"fdb del {B.tunnel_mac} dev {plan.VXLAN_DEVICE} dst 192.0.2.2 self"]
+    ip_lines, bridge_lines = pod_routes.tunnel_commands([A], known, entries)
+    assert ip_lines == [f"neigh del 10.244.2.0 dev {pod_routes.VXLAN_DEVICE}"]
+    assert bridge_lines == [f"fdb del {B.tunnel_mac} dev {pod_routes.VXLAN_DEVICE} dst 192.0.2.2 self"]
 
 
 def test_tunnel_macs_are_stable_local_and_unicast() -> None:
-    assert A.tunnel_mac == plan.tunnel_mac("192.0.2.1") != B.tunnel_mac
+    assert A.tunnel_mac == pod_routes.tunnel_mac("192.0.2.1") != B.tunnel_mac
     first = int(A.tunnel_mac.split(":")[0], 16)
     assert first & 0b11 == 0b10
 
 
 def test_the_cni_configuration_has_the_nodes_range_and_the_default_route() -> None:
-    config = json.loads(plan.cni_config(["10.244.1.0/24"], 1450))
+    config = json.loads(cni_configuration.cni_config(["10.244.1.0/24"], 1450))
     bridge, portmap = config["plugins"]
     assert bridge["ipam"]["ranges"] == [[{"subnet": "10.244.1.0/24"}]]
     assert bridge["ipam"]["routes"] == [{"dst": "0.0.0.0/0"}]
@@ -89,10 +91,10 @@ def test_the_cni_configuration_has_the_nodes_range_and_the_default_route() -> No
 
 
 def test_only_traffic_that_leaves_the_cluster_is_masqueraded() -> None:
-    rules = plan.ruleset(["10.244.1.0/24"], ["10.244.0.0/16"])
+    rules = masquerade.ruleset(["10.244.1.0/24"], ["10.244.0.0/16"])
     assert "ip saddr 10.244.1.0/24 ip daddr != 10.244.0.0/16" in rules
     assert "ip6" not in rules
-    rules = plan.ruleset(["10.244.1.0/24", "fd00:0:0:1::/64"], ["10.244.0.0/16", "fd00::/48"])
+    rules = masquerade.ruleset(["10.244.1.0/24", "fd00:0:0:1::/64"], ["10.244.0.0/16", "fd00::/48"])
     assert "ip saddr 10.244.1.0/24 ip daddr != 10.244.0.0/16" in rules
     assert "ip6 saddr fd00:0:0:1::/64 ip6 daddr != fd00::/48" in rules
 
@@ -103,15 +105,20 @@ def test_pods_of_two_families_are_reached_at_addresses_of_each_or_through_the_tu
     both["status"]["addresses"].append({"type": "InternalIP", "address": "2001:db8::1"})
     ipv4_machine = node("one", "", "192.0.2.2")
     ipv4_machine["spec"]["podCIDRs"] = ["10.244.2.0/24", "fd00:0:0:2::/64"]
-    found = plan.wanted_routes(plan.peers([both, ipv4_machine], "self", "routes"), "routes")
+    found = pod_routes.wanted_routes(pod_routes.peers([both, ipv4_machine], "self", "routes"), "routes")
     assert found == {
         "10.244.1.0/24": ("192.0.2.1", ""),
         "10.244.2.0/24": ("192.0.2.2", ""),
         "fd00:0:0:1::/64": ("2001:db8::1", ""),
     }
-    peers = plan.peers([both, ipv4_machine], "self", "vxlan")
+    peers = pod_routes.peers([both, ipv4_machine], "self", "vxlan")
     assert {peer.address for peer in peers} == {"192.0.2.1", "192.0.2.2"}
-    assert plan.wanted_routes(peers, "vxlan")["fd00:0:0:2::/64"] == ("fd00:0:0:2::", plan.VXLAN_DEVICE)
-    ranges = json.loads(plan.cni_config(["10.244.1.0/24", "fd00:0:0:1::/64"], 1450))["plugins"][0]["ipam"]
+    assert pod_routes.wanted_routes(peers, "vxlan")["fd00:0:0:2::/64"] == (
+        "fd00:0:0:2::",
+        pod_routes.VXLAN_DEVICE,
+    )
+    ranges = json.loads(cni_configuration.cni_config(["10.244.1.0/24", "fd00:0:0:1::/64"], 1450))["plugins"][
+        0
+    ]["ipam"]
     assert ranges["ranges"] == [[{"subnet": "10.244.1.0/24"}], [{"subnet": "fd00:0:0:1::/64"}]]
     assert ranges["routes"] == [{"dst": "0.0.0.0/0"}, {"dst": "::/0"}]

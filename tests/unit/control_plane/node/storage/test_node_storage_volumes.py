@@ -8,7 +8,7 @@ import pytest
 
 from control_plane.api import meta
 from control_plane.api.node_storage import DRIVER, FINALIZER, NODE_LABEL
-from control_plane.node.storage import capacity, project_quota, volumes
+from control_plane.node.storage import capacity, project_quota, provisioning_rules
 
 NODE = "n1"
 UID = "6e3a4f0e-0000-4000-8000-000000000000"
@@ -36,7 +36,7 @@ def _claim(node: str = NODE, size: str = "1Gi", has: str = "", **spec: Any) -> m
 
 
 def _volume(phase: str = "Bound", size: str = "1Gi", *, held: bool = True, **fields: Any) -> meta.Object:
-    made = volumes.volume_for(_claim(size=size), CLASS, NODE)
+    made = provisioning_rules.volume_for(_claim(size=size), CLASS, NODE)
     finalizers = ["kubernetes.io/pv-protection", *([FINALIZER] if held else [])]
     made["metadata"] |= {"finalizers": finalizers, **fields.pop("metadata", {})}
     return {**made, "spec": {**made["spec"], **fields}, "status": {"phase": phase}}
@@ -75,21 +75,21 @@ _BOUND = _claim(has="1Gi", volumeName=NAME)
 def test_the_next_step_follows_from_what_there_is(
     claim: meta.Object | None, volume: meta.Object | None, has_folder: bool, step: str
 ) -> None:
-    assert volumes.next_step(NODE, claim, volume, has_folder=has_folder) == step
+    assert provisioning_rules.next_step(NODE, claim, volume, has_folder=has_folder) == step
 
 
 def test_claims_of_another_provisioner_or_for_another_node_are_not_ours() -> None:
-    assert volumes.should_provision(_claim(), NODE)
-    assert not volumes.should_provision(_claim("n2"), NODE)
-    assert not volumes.should_provision(_claim(volumeName="by-hand"), NODE)
+    assert provisioning_rules.should_provision(_claim(), NODE)
+    assert not provisioning_rules.should_provision(_claim("n2"), NODE)
+    assert not provisioning_rules.should_provision(_claim(volumeName="by-hand"), NODE)
     other = _claim()
     other["metadata"]["annotations"]["volume.kubernetes.io/storage-provisioner"] = "disk.csi.test"
-    assert not volumes.should_provision(other, NODE)
+    assert not provisioning_rules.should_provision(other, NODE)
 
 
 def test_of_other_nodes_claims_only_their_names_are_kept() -> None:
-    assert volumes.slim(NODE, _claim())["spec"] == _claim()["spec"]
-    assert volumes.slim("n2", _claim()) == {
+    assert provisioning_rules.slim(NODE, _claim())["spec"] == _claim()["spec"]
+    assert provisioning_rules.slim("n2", _claim()) == {
         "metadata": {"name": "c", "namespace": "d", "uid": UID, "resourceVersion": None}
     }
 
@@ -106,17 +106,17 @@ def test_of_other_nodes_claims_only_their_names_are_kept() -> None:
     ],
 )
 def test_what_a_folder_cannot_be_is_refused_by_name(fields: Any, told: str) -> None:
-    reason = volumes.unsupported_reason(_claim(**fields))
+    reason = provisioning_rules.unsupported_reason(_claim(**fields))
     assert reason.startswith(told) and bool(reason) == bool(told)
 
 
 def test_a_volume_is_tied_to_its_node_and_held_until_its_data_is_gone() -> None:
-    made = volumes.volume_for(_claim(), CLASS, NODE)
+    made = provisioning_rules.volume_for(_claim(), CLASS, NODE)
     assert made["metadata"]["name"] == made["spec"]["csi"]["volumeHandle"] == NAME
     assert made["metadata"]["finalizers"] == [FINALIZER]
     (term,) = made["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"]
     assert term["matchExpressions"] == [{"key": NODE_LABEL, "operator": "In", "values": [NODE]}]
-    retained = volumes.volume_for(_claim(), {**CLASS, "reclaimPolicy": "Retain"}, NODE)
+    retained = provisioning_rules.volume_for(_claim(), {**CLASS, "reclaimPolicy": "Retain"}, NODE)
     assert retained["metadata"]["finalizers"] == []
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from kubeforge import errors
 from kubeforge.inventory import load, members, pool_sizes
-from kubeforge.operations.watch import git_checkout, observations, pools, unit
+from kubeforge.operations.watch import certificate_expiry, git_checkout, observations, pools, unit
 from kubeforge.operations.watch.backoff import LONGEST, Backoff, MessageDeduplicator
 from kubeforge.stages.pki import expiry_report
 from kubeforge.state import local as states
@@ -136,7 +136,7 @@ def test_certificates_that_machines_did_not_renew_are_due_and_authorities_are_na
         expiry_report.Expiry(now + 100 * day, "ca", authority=True),
         expiry_report.Expiry(now + 3000 * day, "other ca", authority=True),
     ]
-    assert observations.overdue(found, now, 30 * day) == (["b"], ["ca expires on 2027-03-30"])
+    assert certificate_expiry.overdue(found, now, 30 * day) == (["b"], ["ca expires on 2027-03-30"])
 
 
 def test_the_answer_becomes_a_note_that_the_next_reading_keeps_to(tmp_path: Path) -> None:

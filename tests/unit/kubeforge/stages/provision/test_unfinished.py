@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from pulumi.automation import errors
 
-from kubeforge.cli import common
+from kubeforge.cli import signals
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision.stacks import automation, engine_process, interrupted_runs
 
@@ -121,7 +121,7 @@ def test_an_interrupt_while_the_engine_starts_reaches_it_too(
             signal.raise_signal(number)
 
     monkeypatch.setattr(subprocess, "Popen", Interrupted)
-    with common.stoppable(), pytest.raises(KeyboardInterrupt):
+    with signals.stoppable(), pytest.raises(KeyboardInterrupt):
         engine.run(["up"], str(tmp_path), {})
     assert ended.exists()
 

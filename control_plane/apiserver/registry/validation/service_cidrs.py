@@ -1,4 +1,4 @@
-"""Validation of ingresses, network policies, addresses and service networks.
+"""Validation of ServiceCIDRs and IPAddresses.
 
 Source: kubernetes/kubernetes pkg/apis/networking/validation/validation.go.
 """

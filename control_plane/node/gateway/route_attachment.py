@@ -11,11 +11,11 @@ import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, namespace_of
 from control_plane.node.gateway import hosts
+from control_plane.node.gateway.conditions_and_precedence import State
 from control_plane.node.gateway.kinds import GROUP
 from control_plane.node.gateway.listeners import Listener
 from control_plane.node.gateway.model import ANY
 from control_plane.node.gateway.references import Owner
-from control_plane.node.gateway.route_conditions import State
 
 
 class Parent(msgspec.Struct, frozen=True):

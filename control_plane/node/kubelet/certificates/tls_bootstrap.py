@@ -1,4 +1,4 @@
-"""Performs TLS bootstrapping, and rotates the client and serving certificates.
+"""Performs TLS bootstrapping: obtains the client certificate and writes the kubeconfig.
 
 Source: kubernetes pkg/kubelet/certificate/{bootstrap/bootstrap,kubelet}.go,
 k8s.io/client-go/util/certificate.
@@ -6,9 +6,7 @@ k8s.io/client-go/util/certificate.
 
 from __future__ import annotations
 
-import asyncio
 import logging
-import math
 import os
 import random
 from collections.abc import Awaitable, Callable
@@ -22,7 +20,6 @@ from control_plane.client import config as client_config
 from control_plane.client import rest
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
-from control_plane.node.kubelet import metrics
 from control_plane.node.kubelet.certificates import keys, requests, store
 from control_plane.node.kubelet.node import status as node_status
 
@@ -143,107 +140,3 @@ def write_kubeconfig(path: str, cluster: client_config.ClientConfig, certificate
         "current-context": "default-context",
     }
     atomic_write.write(path, yaml.safe_dump(document, sort_keys=False).encode())
-
-
-class Rotation:
-    """Renews the client and serving certificates before they expire.
-
-    ``on_serving`` receives the path of a new serving certificate. ``identity`` returns its DNS names and IP
-    addresses, or None until the node is registered.
-    """
-
-    def __init__(
-        self,
-        client: rest.Client,
-        clock: Clock,
-        *,
-        node_name: str,
-        directory: str,
-        kubeconfig: str,
-        rotate_client: bool,
-        request_serving: bool,
-        identity: Callable[[], tuple[tuple[str, ...], tuple[str, ...]] | None],
-        on_serving: Callable[[str], None],
-    ) -> None:
-        self._client = client
-        self._clock = clock
-        self._node_name = node_name
-        self._directory = directory
-        self._kubeconfig = kubeconfig
-        self._rotate_client = rotate_client
-        self._request_serving = request_serving
-        self._identity = identity
-        self._on_serving = on_serving
-
-    async def run(self) -> None:
-        client = client_store(self._directory) if self._uses_store() else None
-        metrics.CLIENT_TTL.set_function(lambda: self._left(client))
-        server = server_store(self._directory) if self._request_serving else None
-        metrics.SERVER_TTL.set_function(lambda: self._left(server))
-        async with asyncio.TaskGroup() as group:
-            if self._rotate_client and self._uses_store():
-                group.create_task(self._rotate_client_certificate(), name="rotate-client")
-            if self._request_serving:
-                group.create_task(self._keep_serving(), name="rotate-serving")
-
-    def _left(self, certificates: store.CertificateStore | None) -> float:
-        """Returns the seconds until expiry, or infinity if the kubelet does not manage the certificate."""
-        found = certificates.validity() if certificates is not None else None
-        return (found.not_after - self._clock.now()).total_seconds() if found is not None else math.inf
-
-    def _uses_store(self) -> bool:
-        return self._client.config.certificate_file == client_store(self._directory).current
-
-    async def _rotate_client_certificate(self) -> None:
-        certificates = client_store(self._directory)
-        while True:
-            await self._sleep_until_due(certificates)
-
-            async def attempt() -> None:
-                await renew_client(self._client, certificates, self._node_name)
-
-            await until_done(attempt, self._clock, "client certificate rotation", metrics.CLIENT_RENEW_ERRORS)
-            await self._client.reload(client_config.load_kubeconfig(self._kubeconfig))
-
-    async def _keep_serving(self) -> None:
-        certificates = server_store(self._directory)
-        if certificates.usable(self._clock.now()):
-            self._on_serving(certificates.current)
-            # A certificate for the node's previous address fails verification, so renew it at once.
-            if certificates.names((await self._registered())[1]):
-                await self._sleep_until_due(certificates)
-        while True:
-            asked = await self._registered()
-
-            async def attempt(wanted: tuple[tuple[str, ...], tuple[str, ...]] = asked) -> None:
-                names, addresses = wanted
-                pair = await keys.signing_request(
-                    f"system:node:{self._node_name}", "system:nodes", names, addresses
-                )
-                certificate = await requests.obtain(self._client, requests.SERVING_SIGNER, pair.document)
-                certificates.save(certificate, pair.key)
-
-            await until_done(attempt, self._clock, "serving certificate", metrics.SERVER_RENEW_ERRORS)
-            self._on_serving(certificates.current)
-            log.info("serving certificate saved in %s", certificates.current)
-            await self._sleep_until_due(certificates)
-
-    async def _registered(self) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        identity = self._identity()
-        while identity is None:
-            await self._clock.sleep(0.5)
-            identity = self._identity()
-        return identity
-
-    async def _sleep_until_due(self, certificates: store.CertificateStore) -> None:
-        """Sleeps until 70% to 90% of the certificate's lifetime has passed."""
-        found = certificates.validity()
-        if found is None:
-            return
-        due = found.fraction(random.uniform(0.7, 0.9))
-        while True:
-            left = (due - self._clock.now()).total_seconds()
-            if left <= 0:
-                return
-            # Sleep in steps, so that a clock jump cannot make the certificate expire unnoticed.
-            await self._clock.sleep(min(left, 600.0))

@@ -1,54 +1,20 @@
-"""Cleans up PodCertificateRequests and publishes the API server's CA for projected volumes.
+"""Publishes the API server's serving CA as a ClusterTrustBundle.
 
-Source: kubernetes pkg/controller/certificates/{cleaner/pcrcleaner.go,clustertrustbundlepublisher}.
+Source: kubernetes pkg/controller/certificates/clustertrustbundlepublisher.
 """
 
 from __future__ import annotations
 
 import hashlib
-import logging
 from typing import Final
 
-from control_plane.api.errors import StatusError, is_not_found
-from control_plane.api.meta import Object, metadata, name_of, namespace_of, parse_time, uid_of
-from control_plane.api.resources import CLUSTER_TRUST_BUNDLES, POD_CERTIFICATE_REQUESTS
+from control_plane.api.meta import Object, name_of
+from control_plane.api.resources import CLUSTER_TRUST_BUNDLES
 from control_plane.client.controller import Controller
-from control_plane.client.rest import Unavailable
 from control_plane.component_base.flags import read_file
 from control_plane.controller_manager.context import ControllerContext
 
-log = logging.getLogger(__name__)
-
 SERVING: Final = "kubernetes.io/kube-apiserver-serving"
-_RETENTION_SECONDS: Final = 15 * 60.0
-_EVERY_SECONDS: Final = 5 * 60.0
-
-
-class PodCertificateRequestCleaner:
-    """Deletes requests after 15 minutes, by which time the kubelet has stored any certificate."""
-
-    def __init__(self, context: ControllerContext) -> None:
-        self._client = context.client
-        self._clock = context.clock
-        self._requests = context.informers.informer(POD_CERTIFICATE_REQUESTS)
-
-    async def run(self) -> None:
-        await self._requests.wait_for_sync()
-        while True:
-            await self.clean()
-            await self._clock.sleep(_EVERY_SECONDS)
-
-    async def clean(self) -> None:
-        for request in self._requests.lister.list():
-            age = self._clock.now() - parse_time(metadata(request)["creationTimestamp"])
-            if age.total_seconds() < _RETENTION_SECONDS:
-                continue
-            name, namespace = name_of(request), namespace_of(request)
-            try:
-                await self._client.delete(POD_CERTIFICATE_REQUESTS, name, namespace, uid=uid_of(request))
-            except (StatusError, Unavailable) as error:
-                if not is_not_found(error):
-                    log.warning("request %s/%s could not be deleted: %s", namespace, name, error)
 
 
 class ServingBundlePublisher:

@@ -1,6 +1,6 @@
-"""Namespaces (their deletion takes two steps) and approval of certificate signing requests.
+"""Deletes a namespace in two steps: it stays Terminating until ``spec.finalizers`` is empty.
 
-Source: kubernetes/kubernetes pkg/registry/core/namespace/storage, pkg/registry/certificates/certificates.
+Source: kubernetes/kubernetes pkg/registry/core/namespace/storage.
 """
 
 from __future__ import annotations
@@ -11,8 +11,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver.registry import deletion
 from control_plane.apiserver.registry.generic import GenericRegistry
 from control_plane.apiserver.registry.interface import DeleteOptions, Reply, UpdateTransform, Validating
-from control_plane.apiserver.registry.strategies.certificates import fill_condition_times
-from control_plane.apiserver.registry.validation import certificates, core
+from control_plane.apiserver.registry.validation import core
 from control_plane.apiserver.request import RequestContext
 
 
@@ -77,26 +76,3 @@ class FinalizeRegistry(NamespaceRegistry):
             return await transform(old)
 
         return await super().update(context, namespace, name, existing_only, validating)
-
-
-class ApprovalRegistry(GenericRegistry):
-    """Serves a CSR's ``approval`` subresource, which sets the Approved and Denied conditions."""
-
-    def __init__(self, main: GenericRegistry) -> None:
-        super().__init__(main.resource, main.strategy, main.store, main.clock)
-        self.verbs = frozenset(("get", "update", "patch"))
-
-    def _prepare_update(self, context: RequestContext, new: Object, old: Object) -> None:
-        new["spec"] = old.get("spec") or {}
-        old_status = old.get("status") or {}
-        status = {
-            **old_status,
-            "conditions": [dict(item) for item in (new.get("status") or {}).get("conditions") or ()],
-        }
-        fill_condition_times(status, old_status)
-        if not status["conditions"]:
-            del status["conditions"]
-        new["status"] = status
-
-    def _validate_update(self, new: Object, old: Object) -> list[FieldError]:
-        return certificates.signing_request_conditions(new, old, approval=True)

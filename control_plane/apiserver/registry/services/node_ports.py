@@ -13,7 +13,7 @@ import random
 from collections.abc import Callable, Iterable
 
 from control_plane.api.meta import Object
-from control_plane.apiserver.registry.services.addresses import AllocationError
+from control_plane.apiserver.registry.services.cluster_ips import AllocationError
 from control_plane.apiserver.storage.interface import Store
 
 PREFIX = "ranges"

@@ -16,7 +16,7 @@ from control_plane.node.kubelet import limits
 from control_plane.node.kubelet.backoff import Backoff
 from control_plane.node.kubelet.cri import client
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.runtime import keyring, pull_records
+from control_plane.node.kubelet.runtime import pull_records, registry_credentials
 
 _REFERENCE: Final = re.compile(
     r"^(?:(?:[a-zA-Z0-9](?:[a-zA-Z0-9.-]*[a-zA-Z0-9])?|\[[0-9a-fA-F:]+\])(?::[0-9]+)?/)?"
@@ -67,7 +67,7 @@ class ImageManager:
         self,
         runtime: client.RuntimeClient,
         clock: Clock,
-        logins: keyring.Keyring,
+        logins: registry_credentials.Keyring,
         records: pull_records.PullRecords,
         *,
         serialize: bool = True,
@@ -104,9 +104,9 @@ class ImageManager:
             record("Warning", "InspectFailed", str(error))
             raise
         policy = default_policy(container)
-        known: list[Sequence[keyring.RegistryCredentials]] = []
+        known: list[Sequence[registry_credentials.RegistryCredentials]] = []
 
-        async def logins() -> Sequence[keyring.RegistryCredentials]:
+        async def logins() -> Sequence[registry_credentials.RegistryCredentials]:
             if not known:
                 known.append(await self._keyring.logins(pod, image, secrets))
             return known[0]
@@ -147,7 +147,7 @@ class ImageManager:
         named: str,
         image: str,
         key: str,
-        logins: Sequence[keyring.RegistryCredentials],
+        logins: Sequence[registry_credentials.RegistryCredentials],
         sandbox: cri.PodSandboxConfig | None,
         record: Record,
     ) -> cri.Image:
@@ -180,7 +180,7 @@ class ImageManager:
         self,
         named: str,
         image: str,
-        logins: Sequence[keyring.RegistryCredentials],
+        logins: Sequence[registry_credentials.RegistryCredentials],
         sandbox: cri.PodSandboxConfig | None,
     ) -> cri.Image:
         """Pulls an image and records the credentials used.
@@ -202,8 +202,11 @@ class ImageManager:
         return found
 
     async def _pull_with(
-        self, logins: Sequence[keyring.RegistryCredentials], image: str, sandbox: cri.PodSandboxConfig | None
-    ) -> keyring.RegistryCredentials | None:
+        self,
+        logins: Sequence[registry_credentials.RegistryCredentials],
+        image: str,
+        sandbox: cri.PodSandboxConfig | None,
+    ) -> registry_credentials.RegistryCredentials | None:
         """Tries each credential, or pulls anonymously. Returns the one that worked or raises the
         last error.
         """

@@ -1,6 +1,6 @@
-"""Small admission plugins for pods that are disabled by default.
+"""The AlwaysPullImages admission plugin, which is disabled by default.
 
-Source: kubernetes/plugin/pkg/admission/{alwayspullimages,antiaffinity}.
+Source: kubernetes/plugin/pkg/admission/alwayspullimages.
 """
 
 from __future__ import annotations
@@ -63,22 +63,3 @@ def _is_update_without_new_image(attributes: AdmissionAttributes) -> bool:
         for obj in (attributes.old_object, attributes.object)
     )
     return new <= old
-
-
-class LimitPodHardAntiAffinityTopology(plugin.Plugin):
-    """Rejects required pod anti-affinity with a topology key other than the hostname."""
-
-    name = "LimitPodHardAntiAffinityTopology"
-    validates = {plugin.PODS: plugin.WRITE}
-
-    async def validate(self, attributes: AdmissionAttributes) -> None:
-        assert attributes.object is not None
-        affinity = (attributes.object["spec"].get("affinity") or {}).get("podAntiAffinity") or {}
-        for term in affinity.get("requiredDuringSchedulingIgnoredDuringExecution") or ():
-            key = term.get("topologyKey")
-            if key != "kubernetes.io/hostname":
-                raise plugin.forbidden(
-                    attributes,
-                    "affinity.PodAntiAffinity.RequiredDuringScheduling has TopologyKey "
-                    f"{key} but only key kubernetes.io/hostname is allowed",
-                )

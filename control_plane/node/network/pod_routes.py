@@ -1,4 +1,4 @@
-"""What a node's network should look like: pure functions from Node objects to a CNI configuration and routes.
+"""Computes the routes and VXLAN entries that lead to other nodes' pods. No I/O.
 
 Two modes: ``routes`` (host-gw) sends a pod's packet to the other node's address directly and needs all nodes
 on one link; ``vxlan`` wraps it in UDP (port 8472, VNI 1) and works across any IP network, which may be of
@@ -11,20 +11,16 @@ from __future__ import annotations
 
 import hashlib
 import ipaddress
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Iterable, Mapping, Set
 
 import msgspec
 
 from control_plane.api import node_addresses
-from control_plane.api.address_ranges import AddressRange
 from control_plane.api.meta import Object, name_of
 
-BRIDGE = "cni0"
-TABLE = "kubeforge-network"
 VXLAN_DEVICE = "kubeforge.1"
 VXLAN_PORT = 8472
 VXLAN_VNI = 1
-CNI_VERSION = "1.0.0"
 
 
 class Peer(msgspec.Struct, frozen=True, order=True):
@@ -77,94 +73,6 @@ def peers(nodes: Iterable[Object], own_name: str, mode: str) -> tuple[Peer, ...]
             if address:
                 found.append(Peer(cidr, address))
     return tuple(sorted(found))
-
-
-def cni_config(cidrs: Sequence[str], mtu: int) -> bytes:
-    """The network configuration list that the container runtime reads: pods get an address of each range."""
-    config = {
-        "cniVersion": CNI_VERSION,
-        "name": "kubeforge",
-        "plugins": [
-            {
-                "type": "bridge",
-                "bridge": BRIDGE,
-                "isGateway": True,
-                # The bridge follows when the node gets another podCIDR, as after a restore.
-                "forceAddress": True,
-                "hairpinMode": True,
-                "mtu": mtu,
-                "ipam": {
-                    "type": "host-local",
-                    "ranges": [[{"subnet": cidr}] for cidr in cidrs],
-                    "routes": [{"dst": "::/0" if ":" in cidr else "0.0.0.0/0"} for cidr in cidrs],
-                    "dataDir": "/run/cni-ipam-state",
-                },
-            },
-            {"type": "portmap", "capabilities": {"portMappings": True}, "snat": True},
-        ],
-    }
-    return msgspec.json.format(msgspec.json.encode(config), indent=2) + b"\n"
-
-
-def snat_sources(links: Iterable[Object], internal_ips: Sequence[str]) -> tuple[tuple[str, str], ...]:
-    """Returns (network, address) for each node IP that shares its subnet and interface with another.
-
-    Masquerading could pick any of those addresses, but peers expect the node IP. ``links`` is the output of
-    ``ip -json address show``.
-    """
-    found = []
-    for link in links:
-        given = [
-            ipaddress.ip_interface(f"{one['local']}/{one['prefixlen']}")
-            for one in link.get("addr_info") or ()
-        ]
-        for own in given:
-            if str(own.ip) in internal_ips and any(one != own and one.ip in own.network for one in given):
-                found.append((str(own.network), str(own.ip)))
-    return tuple(found)
-
-
-def ruleset(
-    own_cidrs: Sequence[str],
-    cluster_cidrs: Sequence[str],
-    routed: Iterable[AddressRange] = (),
-    sources: Iterable[tuple[str, str]] = (),
-) -> str:
-    """Renders the nftables table that masquerades traffic leaving the cluster. It is replaced atomically.
-
-    Packets to ``routed`` addresses that kube-proxy did not translate are rejected, because they would loop
-    between the node and the router.
-    """
-    rules = []
-    for own in own_cidrs:
-        family, multicast = ("ip6", "ff00::/8") if ":" in own else ("ip", "224.0.0.0/4")
-        whole = node_addresses.of_family(tuple(cluster_cidrs), ipv6=":" in own) or own
-        leaves = f'{family} daddr != {whole} {family} daddr != {multicast} oifname != "{BRIDGE}"'
-        rules += [
-            f"    {family} saddr {own} {leaves} rt {family} nexthop {network} snat {family} to {address}"
-            for network, address in sources
-            if (":" in address) == (":" in own)
-        ]
-        rules.append(f"    {family} saddr {own} {leaves} masquerade")
-    lines = "\n".join(rules)
-    refusals = "".join(
-        f"\n    {'ip6' if one.is_ipv6 else 'ip'} daddr {one} reject with icmpx type host-unreachable"
-        for one in routed
-    )
-    forward = f"""
-  chain forward {{
-    type filter hook forward priority filter; policy accept;{refusals}
-  }}"""
-    return f"""table inet {TABLE}
-delete table inet {TABLE}
-table inet {TABLE} {{
-  comment "pod traffic of kube-network"
-  chain postrouting {{
-    type nat hook postrouting priority srcnat; policy accept;
-{lines}
-  }}{forward if refusals else ""}
-}}
-"""
 
 
 def wanted_routes(targets: Iterable[Peer], mode: str) -> dict[str, tuple[str, str]]:

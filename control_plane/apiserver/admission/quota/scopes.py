@@ -1,0 +1,104 @@
+"""Decides which objects the scopes of a ResourceQuota select.
+
+Source: kubernetes/pkg/quota/v1/evaluator/core, k8s.io/apiserver/pkg/quota/v1 (resources.go,
+generic/evaluator.go).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from control_plane.api import quantity
+from control_plane.api.meta import Object
+
+# -- scopes
+
+
+def scopes_of(quota: Object) -> list[Mapping[str, Any]]:
+    """A quota's scopes as ``scopedResourceSelectorRequirement``."""
+    spec = quota.get("spec") or {}
+    selectors = [{"scopeName": scope, "operator": "Exists"} for scope in spec.get("scopes") or ()]
+    return [*selectors, *((spec.get("scopeSelector") or {}).get("matchExpressions") or ())]
+
+
+def matches_scopes(quota: Object, group: str, resource: str, obj: Object) -> bool:
+    """Whether a quota's scopes select this object; a quota without scopes selects every one."""
+    return all(scope_matches(selector, group, resource, obj) for selector in scopes_of(quota))
+
+
+def scope_matches(selector: Mapping[str, Any], group: str, resource: str, obj: Object) -> bool:
+    """Whether one ``scopedResourceSelectorRequirement`` selects the object; each kind has its own scopes."""
+    if (group, resource) == ("", "pods"):
+        return _scope_matches(selector, obj)
+    if (group, resource) == ("", "persistentvolumeclaims"):
+        return selector.get("scopeName") == "VolumeAttributesClass" and any(
+            _in_values(selector, name) for name in _attributes_classes(obj)
+        )
+    return False
+
+
+def _attributes_classes(claim: Object) -> set[str]:
+    """Returns a PVC's desired, current and pending VolumeAttributesClasses."""
+    status = claim.get("status") or {}
+    found = {
+        (claim.get("spec") or {}).get("volumeAttributesClassName") or "",
+        status.get("currentVolumeAttributesClassName") or "",
+        (status.get("modifyVolumeStatus") or {}).get("targetVolumeAttributesClassName") or "",
+    }
+    return found - {""} or {""}
+
+
+def _scope_matches(selector: Mapping[str, Any], pod: Object) -> bool:
+    spec = pod.get("spec") or {}
+    match selector.get("scopeName"):
+        case "Terminating":
+            return spec.get("activeDeadlineSeconds") is not None
+        case "NotTerminating":
+            return spec.get("activeDeadlineSeconds") is None
+        case "BestEffort":
+            return _is_best_effort(spec)
+        case "NotBestEffort":
+            return not _is_best_effort(spec)
+        case "PriorityClass":
+            return _in_values(selector, spec.get("priorityClassName") or "")
+        case "CrossNamespacePodAffinity":
+            return _crosses_namespaces(spec)
+    return False
+
+
+def _in_values(selector: Mapping[str, Any], value: str) -> bool:
+    values = selector.get("values") or ()
+    match selector.get("operator"):
+        case "In":
+            return value in values
+        case "NotIn":
+            return value not in values
+        case "DoesNotExist":
+            return not value
+    return bool(value)
+
+
+def _is_best_effort(spec: Object) -> bool:
+    owners = [spec, *(spec.get("containers") or ()), *(spec.get("initContainers") or ())]
+    for owner in owners:
+        resources = owner.get("resources") or {}
+        for field in ("requests", "limits"):
+            for name in ("cpu", "memory"):
+                if quantity.parse((resources.get(field) or {}).get(name) or "0") > 0:
+                    return False
+    return True
+
+
+def _crosses_namespaces(spec: Object) -> bool:
+    affinity = spec.get("affinity") or {}
+    for kind in ("podAffinity", "podAntiAffinity"):
+        rules = affinity.get(kind) or {}
+        terms = list(rules.get("requiredDuringSchedulingIgnoredDuringExecution") or ())
+        terms += [
+            weighted.get("podAffinityTerm") or {}
+            for weighted in rules.get("preferredDuringSchedulingIgnoredDuringExecution") or ()
+        ]
+        if any(term.get("namespaces") or term.get("namespaceSelector") is not None for term in terms):
+            return True
+    return False

@@ -1,0 +1,24 @@
+"""Decides whether unknown and duplicate fields are rejected, reported as warnings or ignored.
+
+Source: k8s.io/apiserver/pkg/endpoints/handlers (create.go, update.go, delete.go).
+"""
+
+from __future__ import annotations
+
+from control_plane.api import codec, meta
+from control_plane.api.meta import Object
+from control_plane.apiserver.request import RequestContext
+
+
+def check_strictness(
+    context: RequestContext, decoded: codec.Decoded, kind: meta.GroupVersionKind, field_validation: str
+) -> Object:
+    """Returns the decoded object, and rejects, reports or ignores unknown fields as requested."""
+    context.off = decoded.off
+    fits = not (decoded.unknown_fields or decoded.duplicate_fields or decoded.repeated_keys)
+    if fits or field_validation == "Ignore":
+        return decoded.obj
+    if field_validation == "Strict":
+        raise codec.strict_error(decoded, kind)
+    context.warnings.extend(decoded.strict_errors)
+    return decoded.obj

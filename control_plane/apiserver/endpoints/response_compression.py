@@ -1,0 +1,36 @@
+"""Decides which responses are gzipped.
+
+Source: k8s.io/apiserver/pkg/endpoints/handlers/responsewriters/writers.go.
+"""
+
+from __future__ import annotations
+
+from control_plane.api import limits
+from control_plane.apiserver import gzip_codec, http
+
+GZIP_FROM = 128 * 1024
+ENCODING_HEADER = ("Content-Encoding", "gzip")
+VARY_HEADER = ("Vary", "Accept-Encoding")
+
+
+def accepts_gzip(request: http.Request) -> bool:
+    accepted = request.headers.get("accept-encoding")
+    if not accepted:
+        return False
+    return accepted == "gzip" or any(
+        token.strip() == "gzip" for token in accepted[: limits.PARSED_HEADER_BYTES].split(",")
+    )
+
+
+def compressed(request: http.Request, response: http.Response) -> http.Response:
+    """Gzips the response if it is large enough and the client accepts that."""
+    if not accepts_gzip(request):
+        return response
+    parts = [response.body] if isinstance(response.body, bytes) else response.body
+    if sum(map(len, parts)) < GZIP_FROM:
+        return response
+    squeeze = gzip_codec.compressor()
+    body = b"".join([*map(squeeze.compress, parts), squeeze.flush()])
+    return http.Response(
+        response.status, body, response.content_type, [*response.headers, ENCODING_HEADER, VARY_HEADER]
+    )

@@ -1,0 +1,42 @@
+"""Sends a request's warnings as Warning headers, without duplicates and within a size limit.
+
+Source: k8s.io/apiserver/pkg/endpoints/handlers/responsewriters/writers.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from control_plane.apiserver import http
+from control_plane.apiserver.request import RequestContext
+
+#: When all warnings together exceed the first length, each is truncated to the second.
+_WARNINGS_LIMIT = 4 * 1024
+_WARNING_LIMIT = 256
+
+
+def add_warnings(request: http.Request, context: RequestContext) -> None:
+    """Adds a Warning header for each distinct warning (RFC 7234 section 5.5)."""
+    for warning in _bounded([*dict.fromkeys(context.warnings)]):
+        clean = "".join(character if character.isprintable() else " " for character in warning)
+        quoted = clean.replace("\\", "\\\\").replace('"', '\\"')
+        # Header bytes are Latin-1; UTF-8 in them is what Go sends.
+        request.extra_headers.append(("Warning", f'299 - "{quoted}"'.encode().decode("latin-1")))
+    context.warnings.clear()
+
+
+def _bounded(warnings: list[str]) -> Iterable[str]:
+    """Yields the warnings, truncated if they exceed the total limit.
+
+    Source: k8s.io/apiserver/pkg/endpoints/filters/warning.go.
+    """
+    if sum(map(len, warnings)) <= _WARNINGS_LIMIT:
+        yield from warnings
+        return
+    written = 0
+    for warning in warnings:
+        if written >= _WARNINGS_LIMIT:
+            return
+        short = warning[:_WARNING_LIMIT]
+        written += len(short)
+        yield short

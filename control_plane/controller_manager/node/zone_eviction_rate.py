@@ -1,0 +1,33 @@
+"""Groups nodes into zones, and lowers the eviction rate in an unhealthy zone.
+
+Source: kubernetes pkg/controller/nodelifecycle.
+"""
+
+from __future__ import annotations
+
+from control_plane.api import v1
+from control_plane.api.meta import (
+    labels_of,
+)
+from control_plane.controller_manager.context import Options
+
+ZONE = "topology.kubernetes.io/zone"
+REGION = "topology.kubernetes.io/region"
+
+
+def eviction_rate(members: int, unready: int, options: Options) -> float:
+    """Returns a zone's eviction rate in nodes per second, which drops during a partial disruption.
+
+    Source: node_lifecycle_controller.go (ComputeZoneState, setLimiterInZone).
+    """
+    if unready == members:
+        return options.node_eviction_rate
+    if unready > 2 and unready / members >= options.unhealthy_zone_threshold:
+        large = members > options.large_cluster_size_threshold
+        return options.secondary_node_eviction_rate if large else 0.0
+    return options.node_eviction_rate
+
+
+def zone_of(node: v1.Node) -> str:
+    labels = labels_of(node)
+    return f"{labels.get(REGION, '')}:{labels.get(ZONE, '')}"

@@ -1,0 +1,85 @@
+"""Decides when a CronJob is due: missed schedules, the starting deadline and the time zone.
+
+Source: k8s.io/kubernetes/pkg/controller/cronjob (cronjob_controllerv2.go, utils.go).
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta, tzinfo
+
+import msgspec
+
+from control_plane.api.meta import (
+    Object,
+    metadata,
+    parse_time,
+)
+from control_plane.lib import cron
+
+#: Upstream's padding in seconds. Waking slightly too early would delay a Job until the next sync.
+_EARLY = 0.1
+
+
+class Due(msgspec.Struct, frozen=True):
+    """The most recent scheduled time that has no Job, and the number of such times."""
+
+    at: datetime | None
+    missed: int = 0
+
+
+def _last_schedule_time(cron_job: Object) -> datetime:
+    last = (cron_job.get("status") or {}).get("lastScheduleTime")
+    return parse_time(str(last or metadata(cron_job)["creationTimestamp"]))
+
+
+def seconds_to_next(cron_job: Object, schedule: cron.Schedule, zone: tzinfo, now: datetime) -> float | None:
+    """Returns the seconds until the next scheduled time, or None if there is none.
+
+    Source: nextScheduleTimeDuration.
+    """
+    after = now
+    if schedule.every:
+        # An @every interval counts from the last scheduled time, not from now.
+        passed = (now - _last_schedule_time(cron_job)).total_seconds()
+        after -= timedelta(seconds=passed % schedule.every)
+    upcoming = schedule.next(after, zone)
+    return None if upcoming is None else (upcoming - now).total_seconds() + _EARLY
+
+
+def due(cron_job: Object, schedule: cron.Schedule, zone: tzinfo, now: datetime) -> Due:
+    """Finds the most recent missed schedule time within the starting deadline.
+
+    Source: mostRecentScheduleTime.
+    """
+    earliest = _last_schedule_time(cron_job)
+    deadline = cron_job["spec"].get("startingDeadlineSeconds")
+    if deadline is not None:
+        earliest = max(earliest, now - timedelta(seconds=float(deadline)))
+    found, missed = None, 0
+    moment = schedule.next(earliest, zone)
+    while moment is not None and moment <= now:
+        found, missed = moment, missed + 1
+        if missed > 10_000:
+            # Only the latest time matters, so skip ahead instead of iterating over years of them.
+            moment = schedule.next(now - timedelta(days=8), zone)
+            while moment is not None and moment <= now:
+                found, moment = moment, schedule.next(moment, zone)
+            break
+        moment = schedule.next(moment, zone)
+    return Due(found, missed)
+
+
+def zone_of(cron_job: Object) -> tzinfo:
+    """Returns the CronJob's time zone, which defaults to UTC.
+
+    Raises: ValueError for a zone that this machine does not know.
+    """
+    name = cron_job["spec"].get("timeZone")
+    if not name:
+        return UTC
+    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError  # Imported late because it uses 0.8 MiB.
+
+    try:
+        return ZoneInfo(str(name))
+    except (ZoneInfoNotFoundError, ValueError, OSError) as error:
+        raise ValueError(f"unknown time zone {name}") from error

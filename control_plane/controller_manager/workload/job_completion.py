@@ -1,0 +1,135 @@
+"""Decides when a Job is complete or has failed: completions, success policy, backoff limit and deadline.
+
+Source: k8s.io/kubernetes/pkg/controller/job (job_controller.go, success_policy.go).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from datetime import datetime
+
+import msgspec
+
+from control_plane.api import v1
+from control_plane.api.meta import Object, parse_time, uid_of
+from control_plane.controller_manager.pods import phase_of
+from control_plane.controller_manager.workload import job_pods
+from control_plane.controller_manager.workload.job_failure_policy import match_failure_policy
+from control_plane.controller_manager.workload.job_progress import JobCounts
+
+# --- completion and failure
+
+
+class TerminalCondition(msgspec.Struct, frozen=True):
+    """A Job's terminal condition. ``kind`` is Complete or Failed."""
+
+    kind: str
+    reason: str
+    message: str
+
+
+def success_by_policy(job: Object, completed: job_pods.Indexes) -> TerminalCondition | None:
+    """Returns a Complete condition if a rule of the success policy matches.
+
+    Source: matchSuccessPolicy.
+    """
+    rules = (job["spec"].get("successPolicy") or {}).get("rules") or ()
+    for number, rule in enumerate(rules):
+        wanted = rule.get("succeededIndexes")
+        done = completed & job_pods.parse_indexes(wanted) if wanted is not None else completed
+        count = rule.get("succeededCount")
+        enough = (
+            len(done) >= int(count)
+            if count is not None
+            else wanted is not None and job_pods.parse_indexes(wanted) <= completed
+        )
+        if enough:
+            return TerminalCondition("Complete", "SuccessPolicy", f"Matched rules at index {number}")
+    return None
+
+
+def restarts_of(pods: Iterable[v1.Pod]) -> int:
+    return sum(
+        int(item.get("restartCount") or 0)
+        for pod in pods
+        if phase_of(pod) in ("Running", "Pending")
+        for item in (
+            *((pod.get("status") or {}).get("initContainerStatuses") or ()),
+            *((pod.get("status") or {}).get("containerStatuses") or ()),
+        )
+    )
+
+
+def seconds_past_deadline(job: Object, now: datetime) -> float | None:
+    """Returns the seconds past ``activeDeadlineSeconds``, negative before it, or None if inactive."""
+    limit, start = job["spec"].get("activeDeadlineSeconds"), (job.get("status") or {}).get("startTime")
+    if limit is None or not start or job["spec"].get("suspend"):
+        return None
+    return (now - parse_time(str(start))).total_seconds() - float(limit)
+
+
+def terminal_condition(
+    job: Object, counted: JobCounts, pods: Sequence[v1.Pod], now: datetime
+) -> TerminalCondition | None:
+    """Returns the Job's terminal condition, if any. As in upstream, failure takes precedence."""
+    interim = next(
+        (
+            item
+            for item in (job.get("status") or {}).get("conditions") or ()
+            if item["type"] in ("FailureTarget", "SuccessCriteriaMet") and item.get("status") == "True"
+        ),
+        None,
+    )
+    if interim is not None:
+        kind = "Failed" if interim["type"] == "FailureTarget" else "Complete"
+        return TerminalCondition(kind, str(interim.get("reason") or ""), str(interim.get("message") or ""))
+    for pod in pods:
+        if phase_of(pod) == "Failed" and job["spec"].get("podFailurePolicy"):
+            verdict = match_failure_policy(job, pod)
+            if verdict.action == "FailJob":
+                return TerminalCondition("Failed", "PodFailurePolicy", verdict.message)
+    noted = {*counted.uncounted_failed}
+    waiting = sum(
+        uid_of(pod) not in noted and match_failure_policy(job, pod).action != "Ignore"
+        for pod in counted.waiting.values()
+    )
+    failed = counted.failed + len(noted) + waiting
+    limit = job["spec"].get("backoffLimit")
+    limit = 6 if limit is None else int(limit)
+    on_failure = (job["spec"]["template"].get("spec") or {}).get("restartPolicy") == "OnFailure"
+    restarts = restarts_of(pods) if on_failure else 0
+    if failed > limit or (on_failure and restarts > 0 and (restarts >= limit if limit else True)):
+        return TerminalCondition(
+            "Failed", "BackoffLimitExceeded", "Job has reached the specified backoff limit"
+        )
+    past = seconds_past_deadline(job, now)
+    if past is not None and past >= 0:
+        return TerminalCondition(
+            "Failed", "DeadlineExceeded", "Job was active longer than specified deadline"
+        )
+    if job["spec"].get("backoffLimitPerIndex") is not None and counted.failed_indexes:
+        most = job["spec"].get("maxFailedIndexes")
+        if most is not None and len(counted.failed_indexes) > int(most):
+            return TerminalCondition(
+                "Failed",
+                "MaxFailedIndexesExceeded",
+                "Job has exceeded the specified maximal number of failed indexes",
+            )
+        if len(counted.failed_indexes | counted.completed) >= (job_pods.completions_of(job) or 0):
+            return TerminalCondition("Failed", "FailedIndexes", "Job has failed indexes")
+    by_policy = success_by_policy(job, counted.completed) if job_pods.is_indexed(job) else None
+    if by_policy is not None:
+        return by_policy
+    succeeded = (
+        counted.succeeded
+        if job_pods.is_indexed(job)
+        else counted.succeeded + len(counted.uncounted_succeeded)
+    )
+    wanted = job_pods.completions_of(job)
+    active = sum(job_pods.is_active(pod) for pod in pods)
+    done = succeeded > 0 and active == 0 if wanted is None else succeeded >= wanted
+    if done and not (wanted is None and job["spec"].get("suspend")):
+        return TerminalCondition(
+            "Complete", "CompletionsReached", "Reached expected number of succeeded pods"
+        )
+    return None

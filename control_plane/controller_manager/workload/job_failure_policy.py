@@ -1,0 +1,68 @@
+"""Matches a failed pod against its Job's ``podFailurePolicy``.
+
+Source: k8s.io/kubernetes/pkg/controller/job/pod_failure_policy.go.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from control_plane.api import v1
+from control_plane.api.meta import Object, metadata
+
+# --- pod failure policy
+
+
+class FailureAction(msgspec.Struct, frozen=True):
+    """The pod failure policy's action for a failed pod. ``message`` is used for FailJob."""
+
+    action: str = "Count"
+    message: str = ""
+
+
+def match_failure_policy(job: Object, pod: v1.Pod) -> FailureAction:
+    """Returns the action of the first pod failure policy rule that matches.
+
+    Source: matchPodFailurePolicy.
+    """
+    policy = job["spec"].get("podFailurePolicy")
+    name = f"{metadata(pod).get('namespace')}/{metadata(pod).get('name')}"
+    for number, rule in enumerate((policy or {}).get("rules") or ()):
+        action = str(rule.get("action"))
+        codes, patterns = rule.get("onExitCodes"), rule.get("onPodConditions")
+        if codes:
+            found = _matching_container(pod, codes)
+            if found is not None:
+                container, code = found
+                return FailureAction(
+                    action,
+                    f"Container {container} for pod {name} failed with exit code {code} matching {action} "
+                    f"rule at index {number}",
+                )
+        elif patterns:
+            for condition in (pod.get("status") or {}).get("conditions") or ():
+                if any(
+                    condition.get("type") == item.get("type")
+                    and condition.get("status") == (item.get("status") or "True")
+                    for item in patterns
+                ):
+                    return FailureAction(
+                        action,
+                        f"Pod {name} has condition {condition['type']} matching {action} rule at index "
+                        f"{number}",
+                    )
+    return FailureAction()
+
+
+def _matching_container(pod: v1.Pod, requirement: Object) -> tuple[str, int] | None:
+    status = pod.get("status") or {}
+    wanted = requirement.get("containerName")
+    values = requirement.get("values") or ()
+    for item in (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())):
+        ended = (item.get("state") or {}).get("terminated")
+        if ended is None or (wanted and wanted != item.get("name")) or not ended.get("exitCode"):
+            continue
+        code = int(ended["exitCode"])
+        if (code in values) == (requirement.get("operator") == "In"):
+            return str(item.get("name")), code
+    return None

@@ -1,0 +1,93 @@
+"""Decides whether a StatefulSet's PVCs are deleted with it or when it scales down.
+
+Source: k8s.io/kubernetes/pkg/controller/statefulset (stateful_set_utils.go, stateful_set_control.go).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from control_plane.api import v1
+from control_plane.api.meta import (
+    GroupVersionKind,
+    Object,
+    name_of,
+    new_controller_reference,
+    owner_references,
+    uid_of,
+)
+from control_plane.controller_manager.workload.statefulset_plan import KIND
+
+_POD_KIND = GroupVersionKind("", "v1", "Pod")
+
+
+def retention(owner: Object) -> tuple[bool, bool]:
+    """Returns whether PVCs are deleted with the StatefulSet, and whether on scale-down."""
+    policy = owner["spec"].get("persistentVolumeClaimRetentionPolicy") or {}
+    return policy.get("whenDeleted") == "Delete", policy.get("whenScaled") == "Delete"
+
+
+def refers_by_name(reference: v1.OwnerReference, owner: Mapping[str, Any], kind: GroupVersionKind) -> bool:
+    """Returns whether a reference matches an object's kind and name, regardless of its UID."""
+    return (
+        reference.get("apiVersion") == kind.api_version
+        and reference.get("kind") == kind.kind
+        and reference.get("name") == name_of(owner)
+    )
+
+
+def is_stale(owner: Object, claim: Object, pod_name: str) -> bool:
+    """Returns whether an earlier pod with this name owns the PVC, which will be deleted with it.
+
+    Source: PodClaimIsStale.
+    """
+    _, when_scaled = retention(owner)
+    return when_scaled and any(
+        refers_by_name(reference, {"metadata": {"name": pod_name}}, _POD_KIND)
+        for reference in owner_references(claim)
+    )
+
+
+def has_other_controller(owner: Object, claim: Object, pod: v1.Pod) -> bool:
+    """Returns whether another controller manages the PVC's lifetime.
+
+    Source: hasUnexpectedController.
+    """
+    if retention(owner) == (False, False):
+        return False
+    ours = {uid_of(owner), uid_of(pod)}
+    return any(
+        reference.get("uid") not in ours
+        and (
+            bool(reference.get("controller"))
+            or refers_by_name(reference, owner, KIND)
+            or refers_by_name(reference, pod, _POD_KIND)
+        )
+        for reference in owner_references(claim)
+    )
+
+
+def claim_owners(owner: Object, claim: Object, pod: v1.Pod, *, condemned: bool) -> list[v1.OwnerReference]:
+    """Returns a PVC's owner references under the retention policy, preserving unrelated owners.
+
+    Source: isClaimOwnerUpToDate, updateClaimOwnerRefForSetAndPod.
+    """
+    present = owner_references(claim)
+    both = ((owner, KIND), (pod, _POD_KIND))
+    if any(
+        reference.get("uid") != uid_of(item) and refers_by_name(reference, item, kind)
+        for reference in present
+        for item, kind in both
+    ):
+        # The PVC will be deleted with an earlier StatefulSet or pod of the same name.
+        return present
+    kept = [item for item in present if not any(refers_by_name(item, *ours) for ours in both)]
+    if has_other_controller(owner, claim, pod):
+        return kept
+    when_deleted, when_scaled = retention(owner)
+    if when_scaled and condemned:
+        kept.append(new_controller_reference(pod, _POD_KIND))
+    elif when_deleted:
+        kept.append(new_controller_reference(owner, KIND))
+    return kept

@@ -1,0 +1,40 @@
+"""Builds the CNI configuration of the pod network: the bridge, IP address allocation and hostPorts.
+
+Source: CNI specification 1.0.0.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+BRIDGE = "cni0"
+CNI_VERSION = "1.0.0"
+
+
+def cni_config(cidrs: Sequence[str], mtu: int) -> bytes:
+    """The network configuration list that the container runtime reads: pods get an address of each range."""
+    config = {
+        "cniVersion": CNI_VERSION,
+        "name": "kubeforge",
+        "plugins": [
+            {
+                "type": "bridge",
+                "bridge": BRIDGE,
+                "isGateway": True,
+                # The bridge follows when the node gets another podCIDR, as after a restore.
+                "forceAddress": True,
+                "hairpinMode": True,
+                "mtu": mtu,
+                "ipam": {
+                    "type": "host-local",
+                    "ranges": [[{"subnet": cidr}] for cidr in cidrs],
+                    "routes": [{"dst": "::/0" if ":" in cidr else "0.0.0.0/0"} for cidr in cidrs],
+                    "dataDir": "/run/cni-ipam-state",
+                },
+            },
+            {"type": "portmap", "capabilities": {"portMappings": True}, "snat": True},
+        ],
+    }
+    return msgspec.json.format(msgspec.json.encode(config), indent=2) + b"\n"

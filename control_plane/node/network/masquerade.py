@@ -1,0 +1,77 @@
+"""Decides which pod traffic is masqueraded, and with which source address.
+
+Source: flannel, for the technique.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable, Sequence
+
+from control_plane.api import node_addresses
+from control_plane.api.address_ranges import AddressRange
+from control_plane.api.meta import Object
+from control_plane.node.network.cni_configuration import BRIDGE
+
+TABLE = "kubeforge-network"
+
+
+def snat_sources(links: Iterable[Object], internal_ips: Sequence[str]) -> tuple[tuple[str, str], ...]:
+    """Returns (network, address) for each node IP that shares its subnet and interface with another.
+
+    Masquerading could pick any of those addresses, but peers expect the node IP. ``links`` is the output of
+    ``ip -json address show``.
+    """
+    found = []
+    for link in links:
+        given = [
+            ipaddress.ip_interface(f"{one['local']}/{one['prefixlen']}")
+            for one in link.get("addr_info") or ()
+        ]
+        for own in given:
+            if str(own.ip) in internal_ips and any(one != own and one.ip in own.network for one in given):
+                found.append((str(own.network), str(own.ip)))
+    return tuple(found)
+
+
+def ruleset(
+    own_cidrs: Sequence[str],
+    cluster_cidrs: Sequence[str],
+    routed: Iterable[AddressRange] = (),
+    sources: Iterable[tuple[str, str]] = (),
+) -> str:
+    """Renders the nftables table that masquerades traffic leaving the cluster. It is replaced atomically.
+
+    Packets to ``routed`` addresses that kube-proxy did not translate are rejected, because they would loop
+    between the node and the router.
+    """
+    rules = []
+    for own in own_cidrs:
+        family, multicast = ("ip6", "ff00::/8") if ":" in own else ("ip", "224.0.0.0/4")
+        whole = node_addresses.of_family(tuple(cluster_cidrs), ipv6=":" in own) or own
+        leaves = f'{family} daddr != {whole} {family} daddr != {multicast} oifname != "{BRIDGE}"'
+        rules += [
+            f"    {family} saddr {own} {leaves} rt {family} nexthop {network} snat {family} to {address}"
+            for network, address in sources
+            if (":" in address) == (":" in own)
+        ]
+        rules.append(f"    {family} saddr {own} {leaves} masquerade")
+    lines = "\n".join(rules)
+    refusals = "".join(
+        f"\n    {'ip6' if one.is_ipv6 else 'ip'} daddr {one} reject with icmpx type host-unreachable"
+        for one in routed
+    )
+    forward = f"""
+  chain forward {{
+    type filter hook forward priority filter; policy accept;{refusals}
+  }}"""
+    return f"""table inet {TABLE}
+delete table inet {TABLE}
+table inet {TABLE} {{
+  comment "pod traffic of kube-network"
+  chain postrouting {{
+    type nat hook postrouting priority srcnat; policy accept;
+{lines}
+  }}{forward if refusals else ""}
+}}
+"""

@@ -1,0 +1,31 @@
+"""The actions that the control plane's roles allow in Azure."""
+
+from __future__ import annotations
+
+#: What the cloud-controller-manager does, within the cluster's resource group.
+CONTROL_PLANE_ACTIONS = tuple(
+    f"Microsoft.{resource}/{action}"
+    for resource, actions in {
+        "Compute/disks": "delete read write",
+        "Compute/locations/DiskOperations": "read",
+        "Compute/locations/operations": "read",
+        # Attaching a disk updates the machine, which also references its network interfaces.
+        "Compute/virtualMachines": "instanceView/read read write",
+        "Network/loadBalancers": "delete read write",
+        "Network/loadBalancers/backendAddressPools": "delete join/action read write",
+        "Network/networkInterfaces": "join/action read",
+        "Network/networkSecurityGroups": "read",
+        "Network/networkSecurityGroups/securityRules": "delete read write",
+        "Network/publicIPAddresses": "delete join/action read write",
+        "Network/routeTables": "read",
+        "Network/routeTables/routes": "delete read write",
+        "Network/virtualNetworks": "joinLoadBalancer/action read",
+        "Network/virtualNetworks/subnets": "join/action read",
+    }.items()
+    for action in actions.split()
+)
+
+#: The actions that it needs on a network in another resource group.
+NETWORK_ACTIONS = tuple(
+    one for one in CONTROL_PLANE_ACTIONS if one.startswith("Microsoft.Network/virtualNetworks/")
+)

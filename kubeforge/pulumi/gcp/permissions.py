@@ -1,0 +1,46 @@
+"""The control plane's IAM permissions and custom role in Google Cloud. No I/O."""
+
+from __future__ import annotations
+
+#: Permissions for the cloud-controller-manager (pod routes, load balancers, firewall rules) and the CSI
+#: controller (disks).
+_MAY = {
+    "addresses": "create createInternal delete deleteInternal get list use useInternal",
+    "diskTypes": "get list",
+    "disks": "create delete get list resize setLabels use",
+    "firewalls": "create delete get list update",
+    "forwardingRules": "create delete get list setLabels",
+    "globalOperations": "get",
+    "instances": "attachDisk detachDisk get list use",
+    "networkEndpointGroups": "attachNetworkEndpoints create delete detachNetworkEndpoints get list use",
+    "networks": "get updatePolicy use",
+    "regionBackendServices": "create delete get list update use",
+    "regionHealthChecks": "create delete get list update use useReadOnly",
+    "regionOperations": "get",
+    "regions": "get",
+    "routes": "create delete get list",
+    "subnetworks": "get use",
+    "zoneOperations": "get",
+    "zones": "get list",
+}
+CONTROL_PLANE_PERMISSIONS = tuple(
+    f"compute.{collection}.{verb}" for collection, verbs in _MAY.items() for verb in verbs.split()
+)
+#: The network permissions, which a Shared VPC needs in its host project.
+NETWORK_PERMISSIONS = tuple(
+    one
+    for one in CONTROL_PLANE_PERMISSIONS
+    if one.split(".")[1] in ("firewalls", "globalOperations", "networks", "subnetworks")
+)
+SCOPE = "https://www.googleapis.com/auth/compute"
+
+
+def role_id(name: str, account: str) -> str:
+    """Return the ID of the control plane's custom role.
+
+    A deleted role's ID stays reserved for weeks, so it includes `account`, the service account's unique
+    number.
+
+    Source: cloud.google.com/iam/docs/creating-custom-roles#deleting-custom-role.
+    """
+    return f"kubeforge_{name.replace('-', '_')}_{account[-8:]}"

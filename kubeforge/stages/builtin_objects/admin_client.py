@@ -1,0 +1,49 @@
+"""Connects to the API server with admin credentials, and waits until it is ready."""
+
+from __future__ import annotations
+
+import asyncio
+
+from control_plane.api import errors as api_errors
+from control_plane.client import config, rest
+from kubeforge import errors
+from kubeforge.state import local as states
+from kubeforge.waiting import Wait
+
+FIELD_MANAGER = "kubeforge"
+
+
+def client(state: states.ClusterState) -> rest.Client:
+    """Return a client of group system:masters.
+
+    Raises: errors.StateError.
+    """
+    try:
+        return rest.Client(config.load_kubeconfig(str(state.super_kubeconfig)), user_agent=FIELD_MANAGER)
+    except config.ConfigError as error:
+        raise errors.StateError(str(error), hint="run: kubeforge up") from error
+
+
+def reason(error: Exception) -> str:
+    """Return a short reason why an API request failed."""
+    cause = error.__cause__
+    inner = getattr(cause, "os_error", None) or cause
+    return str(getattr(inner, "strerror", None) or inner or error)
+
+
+async def wait_ready(api: rest.Client, seconds: float) -> None:
+    """Wait until the API says that it is ready.
+
+    Raises: TimeoutError with the last answer chained.
+    """
+    limit = Wait(seconds)
+    while True:
+        try:
+            await api.raw("GET", "/readyz", timeout=5)
+            return
+        except (rest.Unavailable, api_errors.StatusError) as error:
+            # The response lists the checks that fail, so each one that passes is progress.
+            limit.observe(error.message if isinstance(error, api_errors.StatusError) else "")
+            if limit.expired:
+                raise TimeoutError(reason(error)) from error
+        await asyncio.sleep(limit.pause)

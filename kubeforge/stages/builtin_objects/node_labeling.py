@@ -1,0 +1,17 @@
+"""Decides which labels `up` sets on each Node, including the control plane's role label. No I/O."""
+
+from __future__ import annotations
+
+from kubeforge.inventory import model
+
+CONTROL_PLANE_LABELS = {"node-role.kubernetes.io/control-plane": ""}
+DEDICATED_LABELS = {"node.kubernetes.io/exclude-from-external-load-balancers": ""}
+"""Excludes control-plane nodes from load balancers, in clusters that have workers."""
+
+
+def node_labels(inventory: model.Inventory, machine: model.Machine) -> dict[str, str]:
+    """Return a node's labels, including those that its kubelet may not set."""
+    own = dict(machine.labels)
+    if machine not in inventory.control_plane:
+        return own
+    return CONTROL_PLANE_LABELS | (DEDICATED_LABELS if inventory.workers else {}) | own
