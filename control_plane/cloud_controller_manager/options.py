@@ -108,6 +108,7 @@ def selected(values: Values) -> tuple[str, ...]:
 def options_of(values: Values) -> Options:
     """Validates the flags and builds the controller options. Raises: UsageError."""
     leader_process.check(values)
+    leader_process.check_timing(values)
     if not values.string("cloud-provider"):
         raise UsageError("--cloud-provider cannot be empty")
     try:

@@ -28,6 +28,7 @@ MODULES = {
     "control_plane.apiserver.endpoints.forms_protobuf": ".representations_protobuf",
     "control_plane.apiserver.endpoints.indented": ".pretty_output",
     "control_plane.apiserver.endpoints.owners": ".duplicate_owners",
+    "control_plane.apiserver.endpoints.resources": ".verb_dispatch",
     "control_plane.apiserver.endpoints.rights": ".extra_permissions",
     "control_plane.apiserver.endpoints.versions": ".admission_conversion",
     "control_plane.apiserver.filters.accidents": ".fault_injection",
@@ -113,6 +114,7 @@ MODULES = {
     "control_plane.controller_manager.workload.deployment_util": ".deployment_rolling_update",
     "control_plane.controller_manager.workload.history": ".controller_revisions",
     "control_plane.controller_manager.workload.job_util": ".job_pods",
+    "control_plane.controller_manager.workload.rolling_update": ".deployment_rolling_update",
     "control_plane.controller_manager.workload.statefulset_util": ".statefulset_plan",
     "control_plane.dev.folder": ".data_directory",
     "control_plane.gateway": "control_plane.node.gateway",
@@ -149,7 +151,7 @@ MODULES = {
     "control_plane.kubelet.certificates.validity": ".der_parser",
     "control_plane.kubelet.claims": ".resource_claims",
     "control_plane.kubelet.csi": "control_plane.node.kubelet.volumes.csi",
-    "control_plane.kubelet.devices.book": ".allocations",
+    "control_plane.kubelet.devices.book": ".checkpoint",
     "control_plane.kubelet.devices.placement": ".default_placement",
     "control_plane.kubelet.gc": ".image_gc",
     "control_plane.kubelet.managers.assignment": ".cpu_selection",
@@ -162,7 +164,7 @@ MODULES = {
     "control_plane.kubelet.node.machine": "control_plane.node.kubelet.machine",
     "control_plane.kubelet.node.oom": ".oom_events",
     "control_plane.kubelet.node.own_cgroups": ".system_cgroups",
-    "control_plane.kubelet.objects": ".object_cache",
+    "control_plane.kubelet.objects": ".config_map_and_secret_watches",
     "control_plane.kubelet.placement": ".resource_manager_setup",
     "control_plane.kubelet.pods.allocation": ".resize",
     "control_plane.kubelet.pods.services": ".worker_dependencies",
@@ -714,7 +716,7 @@ NAMES = {
         "Rotation": "control_plane.node.kubelet.certificates.rotation.Rotation"
     },
     "control_plane.node.kubelet.certificates.requests": {"RequestRefused": "RequestDenied"},
-    "control_plane.node.kubelet.devices.allocations": {
+    "control_plane.node.kubelet.devices.checkpoint": {
         "Given": "DeviceAllocation",
         "Book": "AllocationCheckpoint",
     },

@@ -36,6 +36,15 @@ def check(values: Values) -> None:
     secure_port.check(values)
 
 
+def check_timing(values: Values) -> None:
+    """Validates the lease flags of a component without a configuration file. Raises: UsageError."""
+    if not values.boolean("leader-elect"):
+        return
+    if values.seconds("leader-elect-lease-duration") <= values.seconds("leader-elect-renew-deadline"):
+        # Otherwise two instances could be the leader at the same time.
+        raise UsageError("--leader-elect-lease-duration must be greater than --leader-elect-renew-deadline")
+
+
 class Leader:
     """Runs work while holding a Lease, or immediately if ``config`` is None. It also runs ``recorder``."""
 

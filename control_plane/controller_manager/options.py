@@ -25,9 +25,7 @@ def options_of(values: Values) -> Options:
             "--node-cidr-mask-size is for single-stack clusters; for dual-stack use "
             "--node-cidr-mask-size-ipv4 and -ipv6"
         )
-    if values.seconds("leader-elect-lease-duration") <= values.seconds("leader-elect-renew-deadline"):
-        # Otherwise two instances could be the leader at the same time.
-        raise UsageError("--leader-elect-lease-duration must be greater than --leader-elect-renew-deadline")
+    leader_process.check_timing(values)
     return Options(
         use_service_account_credentials=values.boolean("use-service-account-credentials"),
         service_account_private_key_file=values.string("service-account-private-key-file"),

@@ -1,4 +1,4 @@
-"""Generates object names from ``generateName``.
+"""Generates object names from ``generateName``, and retries when a name is already in use.
 
 Source: k8s.io/apiserver/pkg/storage/names/generate.go.
 """
@@ -6,11 +6,29 @@ Source: k8s.io/apiserver/pkg/storage/names/generate.go.
 from __future__ import annotations
 
 import random
-from typing import Final
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from control_plane.api import errors, meta
 
 _ALPHABET: Final = "bcdfghjklmnpqrstvwxz2456789"
 _MAX_BASE: Final = 58
+_ATTEMPTS: Final = 8
+_Result = TypeVar("_Result")
 
 
 def generate(base: str) -> str:
     return base[:_MAX_BASE] + "".join(random.choices(_ALPHABET, k=5))
+
+
+async def create(metadata: meta.Object, write: Callable[[], Awaitable[_Result]]) -> _Result:
+    """Sets a generated name in ``metadata`` and calls ``write``, again with another name after a conflict."""
+    base = metadata["generateName"]
+    for attempt in range(_ATTEMPTS):
+        metadata["name"] = generate(base)
+        try:
+            return await write()
+        except errors.StatusError as error:
+            if not errors.is_already_exists(error) or attempt == _ATTEMPTS - 1:
+                raise
+    raise AssertionError("unreachable")

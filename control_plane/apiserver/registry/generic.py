@@ -37,7 +37,6 @@ from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Entry, KeyExists, Store
 from control_plane.lib.clock import Clock
 
-_GENERATE_ATTEMPTS = 8
 _DELETE_WORKERS = 32
 _VERSION_DIGITS = 20  # The digits of a 64-bit integer.
 _RESOURCE_VERSION_ON_CREATE = "resourceVersion should not be set on objects to be created"
@@ -143,14 +142,9 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         base = metadata.get("generateName") or ""
         if metadata.get("name") or not base:
             return await self._create_once(context, namespace, obj, validating, bool(base))
-        for attempt in range(_GENERATE_ATTEMPTS):
-            metadata["name"] = generated_names.generate(base)
-            try:
-                return await self._create_once(context, namespace, obj, validating, True)
-            except StatusError as error:
-                if not errors.is_already_exists(error) or attempt == _GENERATE_ATTEMPTS - 1:
-                    raise
-        raise AssertionError("unreachable")
+        return await generated_names.create(
+            metadata, lambda: self._create_once(context, namespace, obj, validating, True)
+        )
 
     async def _create_once(
         self, context: RequestContext, namespace: str, obj: Object, validating: Validating, generated: bool

@@ -34,7 +34,7 @@ def test_signals_are_interrupts_for_as_long_as_the_run_lasts(number: signal.Sign
 def test_a_run_whose_terminal_was_closed_puts_its_files_right() -> None:
     program = """
 import signal, sys
-from kubeforge.cli import common
+from kubeforge.cli import signals
 try:
     with signals.stoppable():
         print("ready", flush=True)

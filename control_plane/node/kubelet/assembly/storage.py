@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
-from control_plane.node.kubelet import eviction, image_pull_setup, local_storage, object_cache, projections
+from control_plane.node.kubelet import (
+    config_map_and_secret_watches,
+    eviction,
+    image_pull_setup,
+    local_storage,
+    projections,
+)
 from control_plane.node.kubelet import image_gc as gc
 from control_plane.node.kubelet.assembly.base import ApiServer, Base
 from control_plane.node.kubelet.assembly.plugins import Plugins
@@ -110,7 +116,9 @@ def _references(base: Base) -> References:
         wake=wake,
         record=base.report.pod,
     )
-    return References(api.client, object_cache.ObjectCache(api.client, base.group, clock, wake), projected)
+    return References(
+        api.client, config_map_and_secret_watches.ObjectCache(api.client, base.group, clock, wake), projected
+    )
 
 
 def _csi(base: Base, api: ApiServer, expander: expansion.Expander, plugins: Plugins) -> CsiPlugin:

@@ -21,7 +21,7 @@ from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import metrics, pod_util, resource_conversion
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.devices import registration
-from control_plane.node.kubelet.devices.allocations import AllocationCheckpoint, DeviceAllocation
+from control_plane.node.kubelet.devices.checkpoint import AllocationCheckpoint, DeviceAllocation
 from control_plane.node.kubelet.devices.plugin import HEALTHY, Plugin, PluginFailed
 from control_plane.node.kubelet.devices.proto import device_plugin_pb2 as api
 from control_plane.node.kubelet.volumes.csi.registration import RegistrationFailed
@@ -84,11 +84,11 @@ class DeviceManager:
         self._present, self._changed, self._touched = present, changed, touched
         self._active = active
         pods = Path(root_dir, "pods")
-        self._book = AllocationCheckpoint(
+        self._checkpoint = AllocationCheckpoint(
             os.path.join(self._folder, _FILE), lambda: (one.name for one in pods.glob("*"))
         )
         now = clock.monotonic()
-        self._resources = {name: _Resource(gone=now) for name in self._book.resources}
+        self._resources = {name: _Resource(gone=now) for name in self._checkpoint.resources}
         self._lock = asyncio.Lock()
         self._newcomers: asyncio.Queue[tuple[str, Plugin]] = asyncio.Queue()
 
@@ -142,25 +142,25 @@ class DeviceManager:
                     break
                 resource.devices = {device.ID: device for device in devices}
                 self._note(name)
-                self._tell(name)
+                self._notify(name)
         except PluginFailed as error:
             log.info("the device plugin for %s has disconnected: %s", name, error)
         finally:
             await plugin.close()
             if resource.plugin is plugin:
                 resource.plugin, resource.gone = None, self._clock.monotonic()
-                self._tell(name)
+                self._notify(name)
 
     def _note(self, resource: str) -> None:
-        if resource not in self._book.resources:
+        if resource not in self._checkpoint.resources:
             try:
-                self._book.save(self._resources)
+                self._checkpoint.save(self._resources)
             except OSError as error:
                 log.warning("a restart of the kubelet will forget the resource %s: %s", resource, error)
 
-    def _tell(self, resource: str) -> None:
+    def _notify(self, resource: str) -> None:
         self._changed()
-        self._touched(self._book.holders(resource))
+        self._touched(self._checkpoint.holders(resource))
 
     def offered(self) -> dict[str, tuple[int, int]]:
         """Returns each resource's capacity and allocatable count."""
@@ -194,13 +194,13 @@ class DeviceManager:
         async with self._lock:
             present = self._present()
             if present is not None:
-                self._book.keep({*present, uid})
-            self._book.forget(uid)
+                self._checkpoint.keep({*present, uid})
+            self._checkpoint.forget(uid)
             try:
                 yield {}
-                self._book.save(self._resources)
+                self._checkpoint.save(self._resources)
             except BaseException:
-                self._book.forget(uid)
+                self._checkpoint.forget(uid)
                 raise
 
     def wanted(self, container: v1.Container) -> dict[str, int]:
@@ -226,7 +226,7 @@ class DeviceManager:
             with metrics.DEVICE_ALLOCATION.labels(name).time():
                 answer = await plugin.allocate(chosen)
             given = DeviceAllocation(tuple(sorted(chosen)), answer.SerializeToString())
-            self._book.give(meta.uid_of(pod), container["name"], name, given)
+            self._checkpoint.give(meta.uid_of(pod), container["name"], name, given)
             lasting = container in pod_util.containers(pod) or pod_util.is_sidecar(container)
             reusable[name] = before - chosen if lasting else before | chosen
 
@@ -235,13 +235,15 @@ class DeviceManager:
 
         Raises: PluginFailed.
         """
-        for pod in self._active() if self._book.unknown else ():
-            if meta.uid_of(pod) in self._book.unknown and resource_conversion.pod_requests(pod).get(name):
+        for pod in self._active() if self._checkpoint.unknown else ():
+            if meta.uid_of(pod) in self._checkpoint.unknown and resource_conversion.pod_requests(pod).get(
+                name
+            ):
                 raise PluginFailed(_LOST.format(name, meta.namespace_of(pod), meta.name_of(pod)))
 
     def free(self, name: str) -> set[str]:
         """Returns a resource's healthy, unallocated devices."""
-        return self._resources[name].healthy - self._book.in_use(name)
+        return self._resources[name].healthy - self._checkpoint.in_use(name)
 
     async def _choose(self, name: str, count: int, reusable: set[str], near: int | None) -> set[str]:
         """Selects ``count`` devices, reusable ones first.
@@ -283,7 +285,7 @@ class DeviceManager:
 
         Raises: PluginFailed.
         """
-        if meta.uid_of(pod) in self._book.unknown:
+        if meta.uid_of(pod) in self._checkpoint.unknown:
             # The list of resources was lost too, so any extended resource may be a device.
             for name in resource_conversion.container_requests(pod_util.find_container(pod, container) or {}):
                 if "/" in name:
@@ -293,7 +295,7 @@ class DeviceManager:
         mounts: list[cri.Mount] = []
         devices: list[cri.Device] = []
         names: list[str] = []
-        for name, given in self._book.of(meta.uid_of(pod)).get(container, {}).items():
+        for name, given in self._checkpoint.of(meta.uid_of(pod)).get(container, {}).items():
             plugin = self._resources[name].plugin
             if plugin is not None and plugin.options.pre_start_required:
                 await plugin.prepare(given.devices)
@@ -337,7 +339,7 @@ class DeviceManager:
                 }
                 for name, given in sorted(found.items())
             ]
-            for container, found in self._book.of(uid).items()
+            for container, found in self._checkpoint.of(uid).items()
         }
 
     def _health(self, name: str, device: str) -> str:
@@ -348,7 +350,7 @@ class DeviceManager:
         return HEALTHY if known.health == HEALTHY else "Unhealthy"
 
     def given(self, uid: str) -> Mapping[str, Mapping[str, DeviceAllocation]]:
-        return self._book.of(uid)
+        return self._checkpoint.of(uid)
 
     def all_devices(self) -> Mapping[str, Mapping[str, api.Device]]:
         return {name: resource.devices for name, resource in self._resources.items()}

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from control_plane.api import errors, meta, resources, v1
 from control_plane.client import rest
-from control_plane.node.kubelet.object_cache import ObjectCache
+from control_plane.node.kubelet.config_map_and_secret_watches import ObjectCache
 from control_plane.node.kubelet.projections import Projections
 from control_plane.node.kubelet.volumes import payload
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from control_plane.api import errors, meta, v1
 from control_plane.client import rest
-from control_plane.node.kubelet import metrics, object_cache, pod_actions, pod_util
+from control_plane.node.kubelet import config_map_and_secret_watches, metrics, pod_actions, pod_util
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.pods import resize
 from control_plane.node.kubelet.pods.worker_dependencies import PodServices, SyncFailed
@@ -201,7 +201,12 @@ class PodWorker:
                 services.record(self.pod, "Warning", error.reason, str(error), "")
             log.info("%s: %s", pod_util.display(self.pod), error)
             retry = self._next_retry()
-        except (MountFailed, cgroups.CgroupError, manager.SandboxError, object_cache.CacheTimeout) as error:
+        except (
+            MountFailed,
+            cgroups.CgroupError,
+            manager.SandboxError,
+            config_map_and_secret_watches.CacheTimeout,
+        ) as error:
             reason = "FailedMount" if isinstance(error, MountFailed) else ""
             if isinstance(error, cgroups.CgroupError):
                 reason = "FailedCreatePodContainer"
@@ -288,7 +293,12 @@ class PodWorker:
         """Returns the context for starting containers, or the error. Running containers do not need it."""
         try:
             context = await self._services.gather_context(pod, self._given.before(pod))
-        except (MountFailed, SyncFailed, object_cache.CacheTimeout, cgroups.CgroupError) as error:
+        except (
+            MountFailed,
+            SyncFailed,
+            config_map_and_secret_watches.CacheTimeout,
+            cgroups.CgroupError,
+        ) as error:
             return None, error
         await self._save_allocation()
         return context, None

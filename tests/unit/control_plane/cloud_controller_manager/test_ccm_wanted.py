@@ -143,6 +143,7 @@ def test_nodes_that_leave_or_want_no_traffic_are_no_targets() -> None:
         (["--cloud-provider=aws", "--concurrent-node-syncs=0"], "must be at least 1"),
         (["--cloud-provider=aws", "--cluster-cidr=x"], "--cluster-cidr"),
         (["--cloud-provider=aws", "--controllers=servce"], "did you mean service"),
+        (["--cloud-provider=aws", "--leader-elect-lease-duration=5s"], "must be greater"),
     ],
 )
 def test_flags_are_checked(flags: list[str], problem: str) -> None:

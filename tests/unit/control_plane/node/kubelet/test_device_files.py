@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from control_plane.lib.clock import RealClock
-from control_plane.node.kubelet.devices.allocations import AllocationCheckpoint, DeviceAllocation
+from control_plane.node.kubelet.devices.checkpoint import AllocationCheckpoint, DeviceAllocation
 from control_plane.node.kubelet.resource_claims.driver import ClaimError
 from control_plane.node.kubelet.resource_claims.manager import ClaimManager
 

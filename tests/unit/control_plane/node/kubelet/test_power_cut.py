@@ -12,7 +12,7 @@ import pytest
 from control_plane.component_base import serving
 from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.certificates import store
-from control_plane.node.kubelet.devices.allocations import AllocationCheckpoint
+from control_plane.node.kubelet.devices.checkpoint import AllocationCheckpoint
 from control_plane.node.kubelet.devices.manager import DeviceManager
 from control_plane.node.kubelet.devices.plugin import PluginFailed
 from control_plane.node.kubelet.pods.resize import Allocation
