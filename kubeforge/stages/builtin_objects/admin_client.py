@@ -27,6 +27,8 @@ def client(state: states.ClusterState) -> rest.Client:
 def reason(error: Exception) -> str:
     """Return a short reason why an API request failed."""
     cause = error.__cause__
+    if isinstance(cause, TimeoutError):
+        return "timed out"
     inner = getattr(cause, "os_error", None) or cause
     return str(getattr(inner, "strerror", None) or inner or error)
 
@@ -39,7 +41,7 @@ async def wait_ready(api: rest.Client, seconds: float) -> None:
     limit = Wait(seconds)
     while True:
         try:
-            await api.raw("GET", "/readyz", timeout=5)
+            await api.raw("GET", "/readyz")
             return
         except (rest.Unavailable, api_errors.StatusError) as error:
             # The response lists the checks that fail, so each one that passes is progress.

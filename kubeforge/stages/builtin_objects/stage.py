@@ -129,7 +129,7 @@ async def _early(
         while not stop.is_set():
             began = time.monotonic()
             try:
-                await api.raw("GET", "/readyz", timeout=5)
+                await api.raw("GET", "/readyz")
                 # Disabled add-ons keep their permissions until their services have stopped.
                 return tuple(await _apply(api, inventory, state, token, dry_run=False, removes=False))
             except (rest.Unavailable, api_errors.StatusError):
@@ -140,7 +140,7 @@ async def _early(
 
 async def _differences(inventory: model.Inventory, state: states.ClusterState) -> tuple[Change, ...]:
     async with client(state) as api:
-        await api.raw("GET", "/readyz", timeout=5)
+        await api.raw("GET", "/readyz")
         changes = await _apply(api, inventory, state, "", dry_run=True)
         changes += await _remove_all(api, manifests.RETIRED, dry_run=True)
         nodes = {node["metadata"]["name"]: node for node in (await api.list(api_resources.NODES)).items}

@@ -13,7 +13,7 @@ options:
     elements: str
     required: true
   timeout:
-    description: The number of seconds to wait without any unit becoming active.
+    description: Seconds to wait without any unit becoming active. It doubles on an overloaded machine.
     type: int
     default: 300
   release:

@@ -11,6 +11,8 @@ from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 POLL = 0.2
 LONGEST_POLL = 2.0
 OVERLOADED_POLL = 15.0
+OVERLOADED_COST = 1.0
+"""A machine is overloaded if one poll takes more seconds than this. It gets twice the timeout."""
 RESTARTS = 20
 """A service may restart while it waits for others, but one that exits this often will not come up."""
 
@@ -45,11 +47,14 @@ def wait(params: dict[str, Any]) -> None:
     progressed = time.monotonic()
     first = systemd.show_all(params["names"])
     states, cost = first, time.monotonic() - progressed
+    timeout = params["timeout"]
     while waiting := [name for name in states if states[name].get("ActiveState") != "active"]:
         if len(waiting) < len(states):
             progressed = time.monotonic()
         stalled = time.monotonic() - progressed
-        if stalled > params["timeout"] or any(hopeless(first[name], states[name]) for name in waiting):
+        if cost > OVERLOADED_COST:
+            timeout = 2 * params["timeout"]
+        if stalled > timeout or any(hopeless(first[name], states[name]) for name in waiting):
             reports = [
                 f"{name} is {states[name].get('ActiveState')} ({states[name].get('SubState')}, "
                 f"{states[name].get('NRestarts')} restarts):\n{systemd.journal(name)}"

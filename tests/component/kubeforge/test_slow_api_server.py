@@ -1,0 +1,24 @@
+"""`up` waits for an API server that is short of CPU time."""
+
+import asyncio
+
+from aiohttp import test_utils, web
+
+from control_plane.client import config, rest
+from kubeforge.stages.builtin_objects import admin_client
+
+
+async def test_a_slow_readiness_response_is_awaited():
+    requests = []
+
+    async def readyz(request):
+        requests.append(request.path)
+        await asyncio.sleep(6)
+        return web.Response(text="ok")
+
+    async with (
+        test_utils.RawTestServer(readyz) as server,
+        rest.Client(config.ClientConfig(server=f"http://127.0.0.1:{server.port}"), user_agent="test") as api,
+    ):
+        await admin_client.wait_ready(api, 1)
+    assert requests == ["/readyz"]
