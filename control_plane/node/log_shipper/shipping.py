@@ -163,10 +163,11 @@ class Shipper:
             except interface.Rejected as error:
                 refused = error.count
                 log.warning("the log backend rejected %d of %d lines: %s", refused, len(part), error)
-            if self.problem:
-                log.info("the log backend is accepting logs again")
+            if refused < len(part):
+                _success.set(self._clock.now().timestamp())
+                if self.problem:
+                    log.info("the log backend is accepting logs again")
             self.problem, pause = "", _FIRST_PAUSE
             _sent.inc(len(part) - refused)
             _refused.inc(refused)
-            _success.set(self._clock.now().timestamp())
             parts.pop(0)

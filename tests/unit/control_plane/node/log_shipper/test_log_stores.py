@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
+import types
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
@@ -292,3 +293,16 @@ async def test_a_journal_backlog_is_sent_without_pausing(
     finally:
         await store.close()
         server.close()
+
+
+@pytest.mark.parametrize(("texts", "succeeds"), [(["unfit"], False), (["unfit", "fit"], True)])
+async def test_the_success_time_advances_only_if_a_line_was_accepted(
+    tmp_path, clock, monkeypatch, texts, succeeds
+):
+    times = []
+    monkeypatch.setattr(shipping, "_success", types.SimpleNamespace(set=times.append))
+    with contextlib.closing(log_stores.Elasticsearch()) as server:
+        backend = elasticsearch.Elasticsearch(settings("elasticsearch", server.port), "w1")
+        async with shipper(backend, tmp_path, clock) as sender:
+            await sender._deliver([line(text, number) for number, text in enumerate(texts)])
+    assert bool(times) == succeeds
