@@ -182,6 +182,7 @@ MODULES = {
     "control_plane.kubelet.thresholds": ".eviction_thresholds",
     "control_plane.kubelet.volumes.local": ".local_pv",
     "control_plane.kubelet.volumes.ownership": ".fs_group",
+    "control_plane.kubelet.volumes.untrusted": ".safe_open",
     "control_plane.kubelet_configuration": "control_plane.component_base.kubelet_configuration",
     "control_plane.log_shipper": "control_plane.node.log_shipper",
     "control_plane.log_shipper.stores": ".backends",

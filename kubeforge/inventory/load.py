@@ -18,14 +18,16 @@ from typing import Any
 import msgspec
 
 from kubeforge import errors
-from kubeforge.config import decode, families, kubelets, network_plugins, schema
+from kubeforge.config import decode, kubelets, network_plugins, schema
 from kubeforge.inventory import (
     clouds,
     connection,
     fast_reader,
     hybrid,
     kubespray,
+    labels_and_taints,
     local_pools,
+    machine_addresses,
     members,
     model,
     pool_sizes,
@@ -45,9 +47,6 @@ Resolve = Callable[[str], str]
 OUR_VARIABLES = ("kubeforge_address", "kubeforge_node_labels", "kubeforge_node_taints", "kubelet")
 _LIKE_A_GROUP, _LIKE_A_VARIABLE = 0.8, 0.88
 """The similarity at which a name counts as a typo. Kubespray's `kubelet_address` must stay below it."""
-_TAINT = re.compile(
-    r"^(?P<key>[^=:]+)(?:=(?P<value>[^:]*))?:(?P<effect>NoSchedule|PreferNoSchedule|NoExecute)$"
-)
 
 
 def resolve_name(name: str, version: int) -> str:
@@ -266,7 +265,7 @@ class Reader:
     def raw_settings(self) -> Any:
         """Return the `kubeforge` variable, merged over the settings imported from kubespray."""
         shared = self._reading.variables()
-        self._refuse_misspelt(shared, ("all", "vars"))
+        self._reject_misspelled(shared, ("all", "vars"))
         raw = self._block(shared)
         if self._from_kubespray and self.machines and isinstance(raw, dict | None):
             imported = self._kubespray_settings()
@@ -334,7 +333,7 @@ class Reader:
             self._variables_of[host] = self._reading.variables(host)
         return self._variables_of[host]
 
-    def _refuse_misspelt(self, variables: Variables, keys: source_locations.Keys) -> None:
+    def _reject_misspelled(self, variables: Variables, keys: source_locations.Keys) -> None:
         known = ("kubeforge", *OUR_VARIABLES)
         for name in variables:
             if name in known or name in self._seen:
@@ -385,9 +384,9 @@ class Reader:
     def machine(self, name: str, resolve: Resolve) -> model.Machine:
         place = self.place(name)
         variables = self._of(name)
-        self._refuse_misspelt(variables, place)
+        self._reject_misspelled(variables, place)
         merged = self._variables(variables, place)
-        self._refuse_unusable(merged, place)
+        self._reject_unusable(merged, place)
         if self._from_kubespray:
             for theirs, ours in (("node_labels", OUR_VARIABLES[1]), ("node_taints", OUR_VARIABLES[2])):
                 if theirs in merged:
@@ -397,10 +396,14 @@ class Reader:
                 merged.setdefault("kubeforge_address", addresses)
             if kubespray.BASTION in self.hosts and "ansible_ssh_common_args" not in merged:
                 merged["ansible_ssh_common_args"] = self._through_bastion(merged)
-        labels = self._labels(merged.pop("kubeforge_node_labels", None), place)
-        taints = self._taints(merged.pop("kubeforge_node_taints", None), place)
+        labels = labels_and_taints.parse_labels(
+            self.problem, merged.pop("kubeforge_node_labels", None), place
+        )
+        taints = labels_and_taints.parse_taints(
+            self.problem, merged.pop("kubeforge_node_taints", None), place
+        )
         kubelet = self._kubelet(merged, place)
-        address, second = self._address(name, merged, place, resolve)
+        address, second = machine_addresses.choose(self.problem, name, merged, place, resolve)
         return model.Machine(
             name=name,
             address=address,
@@ -412,7 +415,7 @@ class Reader:
             kubelet=kubelet,
         )
 
-    def _refuse_unusable(self, merged: dict[str, Any], place: source_locations.Keys) -> None:
+    def _reject_unusable(self, merged: dict[str, Any], place: source_locations.Keys) -> None:
         """Reject connection variables that Ansible parsed differently than the user intended."""
         for name in ("ansible_host", "ansible_user", "ansible_port"):
             value = str(merged.get(name) or "")
@@ -444,46 +447,3 @@ class Reader:
             host.get("ansible_port"),
             str(machine.get("ansible_ssh_private_key_file") or ""),
         )
-
-    def _address(
-        self, name: str, merged: dict[str, Any], place: tuple[str, ...], resolve: Resolve
-    ) -> tuple[str, str]:
-        own = merged.pop("kubeforge_address", None)
-        target = str(own or merged.get("ansible_host") or name)
-        try:
-            return families.addresses(target)
-        except ValueError:
-            pass
-        if own:
-            text = f"{own!r} is not an IP address, or one of each IP family: 192.0.2.1,2001:db8::1"
-            self.problem((*place, "kubeforge_address"), text)
-            return "", ""
-        try:
-            return resolve(target), ""
-        except OSError:
-            self.problem(place, f"the name {target!r} does not resolve; set the machine's ansible_host")
-            return "", ""
-
-    def _labels(self, raw: Any, place: tuple[str, ...]) -> Mapping[str, str]:
-        if raw is None:
-            return {}
-        if not isinstance(raw, dict):
-            self.problem((*place, "kubeforge_node_labels"), "expected a mapping")
-            return {}
-        return {str(key): "" if value is None else str(value) for key, value in raw.items()}
-
-    def _taints(self, raw: Any, place: tuple[str, ...]) -> tuple[Mapping[str, str], ...] | None:
-        if raw is None:
-            return None
-        here = (*place, "kubeforge_node_taints")
-        taints = []
-        for item in raw if isinstance(raw, list) else [raw]:
-            match = _TAINT.match(item) if isinstance(item, str) else None
-            if match is None:
-                self.problem(
-                    here,
-                    (f"{item!r} is not a taint; write key=value:NoSchedule (or PreferNoSchedule, NoExecute)"),
-                )
-                continue
-            taints.append({key: value or "" for key, value in match.groupdict().items()})
-        return tuple(taints)

@@ -29,7 +29,7 @@ from control_plane.node.kubelet.runtime import (
     hostname_and_hosts,
     pleg,
 )
-from control_plane.node.kubelet.volumes import untrusted
+from control_plane.node.kubelet.volumes import safe_open
 
 log = logging.getLogger(__name__)
 
@@ -307,7 +307,7 @@ def _update_in_place(path: str, content: bytes) -> None:
     """Writes a file that running containers have bind-mounted, and may have filled with anything."""
     with contextlib.suppress(FileExistsError):
         os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o644))
-    with untrusted.pinned(path) as handle, untrusted.open_regular(handle, write=True) as stream:
+    with safe_open.pinned(path) as handle, safe_open.open_regular(handle, write=True) as stream:
         if stream.read(len(content) + 1) != content:
             stream.seek(0)
             stream.write(content)

@@ -9,7 +9,7 @@ from typing import Final
 from control_plane.node.kubelet import limits
 from control_plane.node.kubelet.cri import labels
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
-from control_plane.node.kubelet.volumes import untrusted
+from control_plane.node.kubelet.volumes import safe_open
 
 log = logging.getLogger(__name__)
 _LOG_LINES: Final = 80
@@ -34,7 +34,7 @@ def termination_message(status: cri.ContainerStatus) -> str:
 
 def _read_message(path: str) -> str:
     try:
-        with untrusted.pinned(path) as handle, untrusted.open_regular(handle) as stream:
+        with safe_open.pinned(path) as handle, safe_open.open_regular(handle) as stream:
             return stream.read(limits.TERMINATION_MESSAGE_BYTES).decode("utf-8", "replace")
     except OSError as error:
         log.info("cannot read the termination message in %s: %s", path, error)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from control_plane.node.kubelet import limits
-from control_plane.node.kubelet.volumes import untrusted
+from control_plane.node.kubelet.volumes import safe_open
 from control_plane.node.kubelet.volumes.payload import VolumeError
 
 _BLANK: Final = " \t"
@@ -56,7 +56,7 @@ def read(volume: str, path: str, key: str) -> str:
     Raises: VolumeError.
     """
     try:
-        with untrusted.beneath(volume, path) as handle, untrusted.open_regular(handle) as stream:
+        with safe_open.beneath(volume, path) as handle, safe_open.open_regular(handle) as stream:
             text = stream.read(limits.ENV_FILE_BYTES + 1)
         if len(text) > limits.ENV_FILE_BYTES:
             raise ValueError("the file is too large")

@@ -13,7 +13,7 @@ import stat
 from typing import Final
 
 from control_plane.lib.files import safe_remove
-from control_plane.node.kubelet.volumes import untrusted
+from control_plane.node.kubelet.volumes import safe_open
 
 _FILE: Final = 0o660
 _FOLDER: Final = _FILE | 0o110 | stat.S_ISGID
@@ -40,11 +40,11 @@ def apply_fs_group(path: str, group: int, *, on_root_mismatch: bool = False) -> 
 
 
 def _give(name: str, parent: int | None, group: int) -> None:
-    with contextlib.suppress(FileNotFoundError), untrusted.pinned(name, parent) as handle:
+    with contextlib.suppress(FileNotFoundError), safe_open.pinned(name, parent) as handle:
         mode = os.fstat(handle).st_mode
         if stat.S_ISLNK(mode):
             os.chown(name, -1, group, dir_fd=parent, follow_symlinks=False)
             return
-        file = untrusted.by_descriptor(handle)
+        file = safe_open.by_descriptor(handle)
         os.chown(file, -1, group)
         os.chmod(file, stat.S_IMODE(mode) | (_FOLDER if stat.S_ISDIR(mode) else _FILE))

@@ -15,7 +15,7 @@ import stat
 from control_plane.api import v1
 from control_plane.lib.files import safe_remove
 from control_plane.node.kubelet import variable_expansion
-from control_plane.node.kubelet.volumes import host_path, mounts, untrusted
+from control_plane.node.kubelet.volumes import host_path, mounts, safe_open
 from control_plane.node.kubelet.volumes.payload import VolumeError
 
 log = logging.getLogger(__name__)
@@ -58,7 +58,7 @@ def bind(volume: str, sub_path: str, target: str, user: str) -> str:
 
 
 def _bind(volume: str, sub_path: str, target: str) -> str:
-    with untrusted.beneath(volume, sub_path, create=True) as handle:
+    with safe_open.beneath(volume, sub_path, create=True) as handle:
         for point in mounts.mount_points_below(target):
             mounts.unmount(point, lazy=True)
         os.makedirs(os.path.dirname(target), mode=0o750, exist_ok=True)
@@ -68,5 +68,5 @@ def _bind(volume: str, sub_path: str, target: str) -> str:
             os.mkdir(target, 0o750)
         else:
             os.close(os.open(target, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o640))
-        mounts.mount(untrusted.by_descriptor(handle), target, "", mounts.MS_BIND)
+        mounts.mount(safe_open.by_descriptor(handle), target, "", mounts.MS_BIND)
     return target

@@ -1,0 +1,41 @@
+"""Parses the node labels and taints that an inventory gives a machine."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Any
+
+Report = Callable[[tuple[str, ...], str], None]
+"""Records a problem at a location in the inventory."""
+_TAINT = re.compile(
+    r"^(?P<key>[^=:]+)(?:=(?P<value>[^:]*))?:(?P<effect>NoSchedule|PreferNoSchedule|NoExecute)$"
+)
+
+
+def parse_labels(report: Report, raw: Any, place: tuple[str, ...]) -> Mapping[str, str]:
+    """Return `kubeforge_node_labels` as strings."""
+    if raw is None:
+        return {}
+    if not isinstance(raw, dict):
+        report((*place, "kubeforge_node_labels"), "expected a mapping")
+        return {}
+    return {str(key): "" if value is None else str(value) for key, value in raw.items()}
+
+
+def parse_taints(report: Report, raw: Any, place: tuple[str, ...]) -> tuple[Mapping[str, str], ...] | None:
+    """Return `kubeforge_node_taints`, or None if it is not set."""
+    if raw is None:
+        return None
+    here = (*place, "kubeforge_node_taints")
+    taints = []
+    for item in raw if isinstance(raw, list) else [raw]:
+        match = _TAINT.match(item) if isinstance(item, str) else None
+        if match is None:
+            report(
+                here,
+                (f"{item!r} is not a taint; write key=value:NoSchedule (or PreferNoSchedule, NoExecute)"),
+            )
+            continue
+        taints.append({key: value or "" for key, value in match.groupdict().items()})
+    return tuple(taints)

@@ -1,0 +1,35 @@
+"""Chooses a machine's address: `kubeforge_address`, then `ansible_host`, then its name.
+
+The preflight checks find the second address of a dual-stack machine that lists only one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from kubeforge.config import families
+
+Report = Callable[[tuple[str, ...], str], None]
+"""Records a problem at a location in the inventory."""
+
+
+def choose(
+    report: Report, name: str, merged: dict[str, Any], place: tuple[str, ...], resolve: Callable[[str], str]
+) -> tuple[str, str]:
+    """Return the first and second address, and remove `kubeforge_address` from `merged`."""
+    own = merged.pop("kubeforge_address", None)
+    target = str(own or merged.get("ansible_host") or name)
+    try:
+        return families.addresses(target)
+    except ValueError:
+        pass
+    if own:
+        text = f"{own!r} is not an IP address, or one of each IP family: 192.0.2.1,2001:db8::1"
+        report((*place, "kubeforge_address"), text)
+        return "", ""
+    try:
+        return resolve(target), ""
+    except OSError:
+        report(place, f"the name {target!r} does not resolve; set the machine's ansible_host")
+        return "", ""
