@@ -112,7 +112,8 @@ def _aggregate(pod: v1.Pod, of: Literal["requests", "limits"]) -> dict[str, Frac
     _maximum(total, peak)
     pod_level = (pod_util.spec_of(pod).get("resources") or {}).get(of)
     total.update(parse_quantities(pod_level))
-    _add(total, parse_quantities(pod_util.spec_of(pod).get("overhead")) if of == "requests" or total else {})
+    overhead = parse_quantities(pod_util.spec_of(pod).get("overhead"))
+    _add(total, {name: amount for name, amount in overhead.items() if of == "requests" or total.get(name)})
     return total
 
 

@@ -97,3 +97,11 @@ def test_sidecars_outlive_main_containers_and_only_the_nodes_critical_pods_are_s
     wanted = pod({"requests": {"memory": "1Gi"}}, initContainers=inits, priority=2_000_000_000, **spec)
     order = [*wanted["spec"]["containers"], inits[1], inits[0]]
     assert [oom_score.oom_score_adj(wanted, one, 4 * 2**30) for one in order] == scores
+
+
+def test_overhead_does_not_limit_an_unlimited_resource():
+    spec = {
+        "containers": [{"resources": {"limits": {"memory": "100"}}}],
+        "overhead": {"cpu": "250m", "memory": "10"},
+    }
+    assert resource_conversion.pod_limits({"spec": spec}) == {"memory": 110}
