@@ -46,6 +46,10 @@ You can set these on a machine, in addition to Ansible's variables such as `ansi
 | `kubelet` | [Kubelet settings](#a-machines-kubelet): `{max_pods: 200}`. |
 
 Control-plane nodes are tainted if the cluster has workers.
+
+As with kubeadm, taints apply only when a node registers; use `kubectl taint` to change an existing node.
+`up` adds and updates labels, but does not remove them. Remove a label from the inventory, run `up`, and then
+run `kubectl label node NAME KEY-`.
 """
 
 

@@ -61,7 +61,9 @@ MODULES = {
     "control_plane.apiserver.server.observation": ".server_metrics",
     "control_plane.apiserver.server.profile": "control_plane.component_base.profile",
     "control_plane.apiserver.server.turns": ".handshake_queue",
-    "control_plane.apiserver.storage.encryption.ciphers": "control_plane.lib.datastore_files.ciphers",
+    "control_plane.apiserver.storage.encryption.ciphers": (
+        "control_plane.lib.datastore_files.encryption_at_rest"
+    ),
     "control_plane.apiserver.storage.encryption.sealed_object": ".encrypted_object",
     "control_plane.apiserver.storage.etcd_room": ".etcd_defragmentation",
     "control_plane.apiserver.storage.freshness": ".consistent_reads",

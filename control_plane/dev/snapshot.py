@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from control_plane.apiserver.storage import sqlite_table, value
 from control_plane.component_base.flags import UsageError
-from control_plane.lib.datastore_files import archive, ciphers, entries
+from control_plane.lib.datastore_files import archive, encryption_at_rest, entries
 from control_plane.lib.files import atomic_write
 
 log = logging.getLogger(__name__)
@@ -97,7 +97,7 @@ def _skip_reason(key: str, content: bytes, reached: Set[tuple[str, str]], *, kee
     """Returns why an object is skipped, or an empty string if it is restored."""
     if key.startswith(_TRANSIENT_PREFIXES):
         return "Events and API server Leases"
-    if content.startswith(ciphers.ENCRYPTED_PREFIX):
+    if content.startswith(encryption_at_rest.ENCRYPTED_PREFIX):
         return "" if keeps_sealed else "objects that are encrypted with an unavailable key"
     if (
         key.startswith(_SECRETS)

@@ -15,12 +15,12 @@ from typing import Any, Final
 import yaml
 
 from control_plane.api import protobuf
-from control_plane.lib.datastore_files import ciphers
+from control_plane.lib.datastore_files import encryption_at_rest
 
-_CIPHERS: Final[dict[str, Callable[[bytes], ciphers.Cipher]]] = {
-    "aescbc": ciphers.AesCbc,
-    "aesgcm": ciphers.AesGcm,
-    "secretbox": ciphers.SecretBox,
+_CIPHERS: Final[dict[str, Callable[[bytes], encryption_at_rest.Cipher]]] = {
+    "aescbc": encryption_at_rest.AesCbc,
+    "aesgcm": encryption_at_rest.AesGcm,
+    "secretbox": encryption_at_rest.SecretBox,
 }
 
 
@@ -31,7 +31,7 @@ class Keys:
     """
 
     def __init__(self, text: str) -> None:
-        self._links: list[tuple[bytes, ciphers.Cipher]] = []
+        self._links: list[tuple[bytes, encryption_at_rest.Cipher]] = []
         self._first: dict[str, int | None] = {}
         """The index of each configured resource's write key, or None if it is not encrypted."""
         try:
@@ -55,7 +55,7 @@ class Keys:
 
     def open(self, key: str, value: bytes) -> bytes | None:
         """Decrypts a value, or returns None. All matching keys are tried, as clusters reuse key names."""
-        if not value.startswith(ciphers.ENCRYPTED_PREFIX):
+        if not value.startswith(encryption_at_rest.ENCRYPTED_PREFIX):
             return value
         for prefix, cipher in self._links:
             if value.startswith(prefix):

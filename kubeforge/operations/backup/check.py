@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import yaml
 
-from control_plane.lib.datastore_files import archive, ciphers, entries
+from control_plane.lib.datastore_files import archive, encryption_at_rest, entries
 from kubeforge.operations.backup import restore_preparation
 from kubeforge.state import encryption
 
@@ -29,7 +29,7 @@ def describe(found: restore_preparation.Contents) -> Iterator[str]:
     count = sealed = 0
     for _, value in found.found:
         count += 1
-        sealed += value.startswith(ciphers.ENCRYPTED_PREFIX)
+        sealed += value.startswith(encryption_at_rest.ENCRYPTED_PREFIX)
     yield f"{count} objects from the datastore {entries.kind(found.backup.data)}"
     yield _secrets(found, sealed)
 

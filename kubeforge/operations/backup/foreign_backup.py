@@ -15,14 +15,14 @@ from typing import Any, Final
 import msgspec
 
 from control_plane.api.meta import Object
-from control_plane.lib.datastore_files import ciphers, entries, keys
+from control_plane.lib.datastore_files import encryption_at_rest, entries, keys
 from kubeforge.config import families
 from kubeforge.operations.backup import restored_nodes as nodes
 
 Entry = tuple[str, bytes]
 _ROOT_CA: Final = "kube-root-ca.crt"
 _CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
-_KMS: Final = ciphers.ENCRYPTED_PREFIX + b"kms:"
+_KMS: Final = encryption_at_rest.ENCRYPTED_PREFIX + b"kms:"
 _API_SERVERS: Final = ("/registry/masterleases/", "/registry/leases/kube-system/apiserver-")
 _STRANGE: Final = (
     "/registry/leases/kube-node-lease/",

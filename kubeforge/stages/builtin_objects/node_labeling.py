@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from control_plane.api.meta import Object
 from kubeforge.inventory import model
+from kubeforge.stages.builtin_objects import manifests
 
 CONTROL_PLANE_LABELS = {"node-role.kubernetes.io/control-plane": ""}
 DEDICATED_LABELS = {"node.kubernetes.io/exclude-from-external-load-balancers": ""}
@@ -15,3 +17,9 @@ def node_labels(inventory: model.Inventory, machine: model.Machine) -> dict[str,
     if machine not in inventory.control_plane:
         return own
     return CONTROL_PLANE_LABELS | (DEDICATED_LABELS if inventory.workers else {}) | own
+
+
+def patch(inventory: model.Inventory, machine: model.Machine, node: Object) -> Object:
+    """Return the patch that adds and updates labels. It removes none, because others may have set them."""
+    wanted = {"metadata": {"labels": node_labels(inventory, machine)}}
+    return manifests.merge_patch(wanted, {"metadata": {"labels": node["metadata"].get("labels") or {}}}) or {}

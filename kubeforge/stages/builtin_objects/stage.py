@@ -148,7 +148,7 @@ async def _differences(inventory: model.Inventory, state: states.ClusterState) -
             node = nodes.get(machine.name)
             if node is None:
                 changes.append(Change(name=f"Node {machine.name}", action="join"))
-            elif patch := _label_patch(inventory, machine, node):
+            elif patch := node_labeling.patch(inventory, machine, node):
                 changes.append(Change(name=f"Node {machine.name}", action="label", patch=patch))
     return tuple(changes)
 
@@ -297,11 +297,6 @@ def _addon(obj: Object) -> str:
     return str(labels_of(obj).get(manifests.ADDON_LABEL, ""))
 
 
-def _label_patch(inventory: model.Inventory, machine: model.Machine, node: Object) -> Object:
-    wanted = {"metadata": {"labels": node_labeling.node_labels(inventory, machine)}}
-    return manifests.merge_patch(wanted, {"metadata": {"labels": node["metadata"].get("labels") or {}}}) or {}
-
-
 async def _label(api: rest.Client, inventory: model.Inventory, progress: Progress) -> list[Change]:
     changes: list[Change] = []
     waiting = {machine.name: machine for machine in inventory.cluster}
@@ -311,7 +306,7 @@ async def _label(api: rest.Client, inventory: model.Inventory, progress: Progres
         for name in [name for name in waiting if name in nodes]:
             machine = waiting.pop(name)
             progress(name, "joined")
-            if patch := _label_patch(inventory, machine, nodes[name]):
+            if patch := node_labeling.patch(inventory, machine, nodes[name]):
                 await api.patch(api_resources.NODES, name, patch, field_manager=FIELD_MANAGER)
                 changes.append(Change(name=f"Node {name}", action="label", patch=patch))
         if not waiting:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from google.protobuf.message import DecodeError
 
 from control_plane.apiserver.storage.encryption.proto import kms_pb2 as pb
-from control_plane.lib.datastore_files import ciphers
+from control_plane.lib.datastore_files import encryption_at_rest
 
 _MAX_KEY_ID = 1024
 _MAX_SOURCE = 1024
@@ -67,10 +67,10 @@ def read(value: bytes) -> pb.EncryptedObject:
     try:
         found = pb.EncryptedObject.FromString(value)
     except DecodeError as error:
-        raise ciphers.CipherError(f"proto: {error}") from error
+        raise encryption_at_rest.CipherError(f"proto: {error}") from error
     if not found.encryptedData:
-        raise ciphers.CipherError("encrypted data is empty")
+        raise encryption_at_rest.CipherError("encrypted data is empty")
     problem = header_problem(found)
     if problem:
-        raise ciphers.CipherError(problem)
+        raise encryption_at_rest.CipherError(problem)
     return found

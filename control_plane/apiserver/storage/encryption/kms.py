@@ -27,7 +27,7 @@ import msgspec
 from control_plane.apiserver.storage.encryption import encrypted_object, metrics
 from control_plane.apiserver.storage.encryption.proto import kms_pb2 as pb
 from control_plane.component_base import config_reload_metrics
-from control_plane.lib.datastore_files import ciphers
+from control_plane.lib.datastore_files import encryption_at_rest
 from control_plane.lib.grpc import messages
 from control_plane.lib.grpc.channel import Channel
 from control_plane.lib.grpc.status import RpcError
@@ -58,7 +58,7 @@ class PluginError(Exception):
 class Seed(msgspec.Struct, frozen=True):
     """A seed for data keys. ``header`` holds its encrypted form."""
 
-    cipher: ciphers.DerivedKeyGcm
+    cipher: encryption_at_rest.DerivedKeyGcm
     header: pb.EncryptedObject
     fingerprint: bytes
 
@@ -174,7 +174,7 @@ class Plugin:
             self.expires = expires
             return
         with metrics.KEY_GENERATION.time():
-            raw = os.urandom(ciphers.SEED_SIZE)
+            raw = os.urandom(encryption_at_rest.SEED_SIZE)
         identifier = str(uuid.uuid4())
         problem, header = "", pb.EncryptedObject()
         try:
@@ -196,7 +196,7 @@ class Plugin:
                 f'encryptKeyIDHash="{metrics.digest(header.keyID)}", '
                 f'stateKeyIDHash="{metrics.digest(before)}"'
             )
-        self.seed = Seed(ciphers.DerivedKeyGcm(raw), header, encrypted_object.fingerprint(header))
+        self.seed = Seed(encryption_at_rest.DerivedKeyGcm(raw), header, encrypted_object.fingerprint(header))
         self.expires = expires
         log.info("kms plugin %s: new seed, key ID hash %s", self.name, metrics.digest(key_id))
 
@@ -226,10 +226,10 @@ class Plugin:
         Raises: CipherError.
         """
         if self.seed is None:
-            raise ciphers.CipherError("got unexpected nil transformer")
+            raise encryption_at_rest.CipherError("got unexpected nil transformer")
         now = self._now()
         if now > self.expires:
-            raise ciphers.CipherError(
+            raise encryption_at_rest.CipherError(
                 f'encryptedDEKSource with keyID hash "{metrics.digest(self.seed.header.keyID)}" expired at '
                 f"{_show(self.expires)} (current time is {_show(now)})"
             )
@@ -241,7 +241,7 @@ class Envelope:
 
     def __init__(self, plugin: Plugin) -> None:
         self._plugin = plugin
-        self._known: dict[bytes, tuple[ciphers.Cipher, float]] = {}
+        self._known: dict[bytes, tuple[encryption_at_rest.Cipher, float]] = {}
         self._learning: dict[bytes, asyncio.Future[None]] = {}
         #: The retry times for seeds that the plugin failed to decrypt.
         self._refused: dict[bytes, float] = {}
@@ -262,12 +262,12 @@ class Envelope:
         seed = self._plugin.seed
         mark = encrypted_object.fingerprint(found)
         if seed is not None and seed.fingerprint == mark:
-            cipher: ciphers.Cipher = seed.cipher
+            cipher: encryption_at_rest.Cipher = seed.cipher
         elif mark in self._known:
             cipher = self._known[mark][0]
         else:
             self._plugin.missed = True
-            raise ciphers.CipherError(
+            raise encryption_at_rest.CipherError(
                 f"failed to decrypt DEK, error: KMS provider {self._plugin.name} has not decrypted it"
             )
         self._count(metrics.FROM_STORAGE, found.keyID)
@@ -279,7 +279,7 @@ class Envelope:
         """Has the plugin decrypt a value's seed unless it is cached. ``open`` reports any failure."""
         try:
             found = encrypted_object.read(value)
-        except ciphers.CipherError:
+        except encryption_at_rest.CipherError:
             return
         mark = encrypted_object.fingerprint(found)
         seed = self._plugin.seed
@@ -315,9 +315,11 @@ class Envelope:
         answer = await self._plugin.call("Decrypt", request, pb.DecryptResponse)
         raw: bytes = answer.plaintext
         derived = found.encryptedDEKSourceType == _SEED
-        self._remember(mark, ciphers.DerivedKeyGcm(raw) if derived else ciphers.AesGcm(raw))
+        self._remember(
+            mark, encryption_at_rest.DerivedKeyGcm(raw) if derived else encryption_at_rest.AesGcm(raw)
+        )
 
-    def _remember(self, mark: bytes, cipher: ciphers.Cipher) -> None:
+    def _remember(self, mark: bytes, cipher: encryption_at_rest.Cipher) -> None:
         now = time.monotonic()
         for old in [key for key, (_, until) in self._known.items() if until < now]:
             del self._known[old]

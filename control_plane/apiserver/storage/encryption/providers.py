@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 
 from control_plane.apiserver.storage.encryption import configuration, kms, metrics
-from control_plane.lib.datastore_files import ciphers
+from control_plane.lib.datastore_files import encryption_at_rest
 
 
 class Decrypted:
@@ -26,7 +26,7 @@ class Decrypted:
 class Link:
     """One element of a chain: a cipher, a plugin, or the keys of one provider as a chain of their own."""
 
-    def __init__(self, prefix: bytes, inner: ciphers.Cipher | Chain | kms.Envelope) -> None:
+    def __init__(self, prefix: bytes, inner: encryption_at_rest.Cipher | Chain | kms.Envelope) -> None:
         self.prefix = prefix
         self.shown = prefix.decode() or "identity"
         self._inner = inner
@@ -98,9 +98,11 @@ class Chain:
             opened.stale = opened.stale or position > 0
             return opened
         if failures:
-            raise ciphers.CipherError(failures[0] if len(failures) == 1 else f"[{', '.join(failures)}]")
+            raise encryption_at_rest.CipherError(
+                failures[0] if len(failures) == 1 else f"[{', '.join(failures)}]"
+            )
         metrics.OPERATIONS.labels(resource, metrics.FROM_STORAGE, "unknown", "Unknown").inc()
-        raise ciphers.CipherError(self._unmatched)
+        raise encryption_at_rest.CipherError(self._unmatched)
 
 
 class Rules:
@@ -139,19 +141,21 @@ def build(config: configuration.EncryptionConfiguration, digest: str) -> Rules:
 
 def _link(provider: configuration.Provider, plugins: list[kms.Plugin]) -> Link:
     if provider.aesgcm is not None:
-        return Link(b"k8s:enc:aesgcm:v1:", _by_key(provider.aesgcm.keys, ciphers.AesGcm, "AES"))
+        return Link(b"k8s:enc:aesgcm:v1:", _by_key(provider.aesgcm.keys, encryption_at_rest.AesGcm, "AES"))
     if provider.aescbc is not None:
-        return Link(b"k8s:enc:aescbc:v1:", _by_key(provider.aescbc.keys, ciphers.AesCbc, "AES"))
+        return Link(b"k8s:enc:aescbc:v1:", _by_key(provider.aescbc.keys, encryption_at_rest.AesCbc, "AES"))
     if provider.secretbox is not None:
         keys = provider.secretbox.keys
-        return Link(b"k8s:enc:secretbox:v1:", _by_key(keys, ciphers.SecretBox, "Secretbox"))
+        return Link(b"k8s:enc:secretbox:v1:", _by_key(keys, encryption_at_rest.SecretBox, "Secretbox"))
     if provider.kms is not None:
         plugin = kms.Plugin(provider.kms.name, provider.kms.endpoint, provider.kms.seconds)
         plugins.append(plugin)
         return Link(f"k8s:enc:kms:v2:{plugin.name}:".encode(), kms.Envelope(plugin))
-    return Link(b"", ciphers.Identity())
+    return Link(b"", encryption_at_rest.Identity())
 
 
-def _by_key(keys: Iterable[configuration.Key], cipher: Callable[[bytes], ciphers.Cipher], name: str) -> Chain:
+def _by_key(
+    keys: Iterable[configuration.Key], cipher: Callable[[bytes], encryption_at_rest.Cipher], name: str
+) -> Chain:
     links = [Link(f"{key.name}:".encode(), cipher(key.raw)) for key in keys]
     return Chain(links, f"no matching key was found for the provided {name} transformer")

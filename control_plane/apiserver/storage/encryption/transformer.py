@@ -15,7 +15,7 @@ from control_plane.api import scheme
 from control_plane.apiserver.storage.encryption import configuration, kms, providers
 from control_plane.component_base import config_reload, config_reload_metrics
 from control_plane.component_base.flags import UsageError, read_file
-from control_plane.lib.datastore_files import ciphers
+from control_plane.lib.datastore_files import encryption_at_rest
 
 log = logging.getLogger(__name__)
 
@@ -83,8 +83,8 @@ class EncryptionTransformer:
         found = self._chain(key)
         if found is not None:
             return found[1].open(found[0], key.encode(), value).value
-        if value.startswith(ciphers.ENCRYPTED_PREFIX):
-            raise ciphers.CipherError("identity transformer tried to read encrypted data")
+        if value.startswith(encryption_at_rest.ENCRYPTED_PREFIX):
+            raise encryption_at_rest.CipherError("identity transformer tried to read encrypted data")
         return value
 
     def stale(self, key: str, value: bytes) -> bool:

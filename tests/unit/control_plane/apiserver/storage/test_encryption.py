@@ -15,35 +15,35 @@ from control_plane.apiserver.storage.encryption import configuration, kms, provi
 from control_plane.apiserver.storage.encryption.proto import kms_pb2 as pb
 from control_plane.component_base import configfile
 from control_plane.component_base.flags import UsageError
-from control_plane.lib.datastore_files import ciphers
+from control_plane.lib.datastore_files import encryption_at_rest
 from control_plane.lib.grpc.channel import Channel
 
 KEY = bytes(range(32))
 PATH = b"/registry/secrets/default/a"
 CIPHERS = [
-    pytest.param(ciphers.AesGcm(KEY), True, id="aesgcm"),
-    pytest.param(ciphers.AesCbc(KEY), False, id="aescbc"),
-    pytest.param(ciphers.SecretBox(KEY), False, id="secretbox"),
-    pytest.param(ciphers.DerivedKeyGcm(KEY), True, id="derived"),
+    pytest.param(encryption_at_rest.AesGcm(KEY), True, id="aesgcm"),
+    pytest.param(encryption_at_rest.AesCbc(KEY), False, id="aescbc"),
+    pytest.param(encryption_at_rest.SecretBox(KEY), False, id="secretbox"),
+    pytest.param(encryption_at_rest.DerivedKeyGcm(KEY), True, id="derived"),
 ]
 
 
 @pytest.mark.parametrize(("cipher", "bound"), CIPHERS)
-def test_what_is_sealed_opens_at_its_key_only(cipher: ciphers.Cipher, bound: bool) -> None:
+def test_what_is_sealed_opens_at_its_key_only(cipher: encryption_at_rest.Cipher, bound: bool) -> None:
     sealed = cipher.seal(PATH, b"value")
     assert b"value" not in sealed and sealed != cipher.seal(PATH, b"value")
     assert cipher.open(PATH, sealed) == b"value"
     if bound:
-        with pytest.raises(ciphers.CipherError):
+        with pytest.raises(encryption_at_rest.CipherError):
             cipher.open(PATH + b"2", sealed)
 
 
 @pytest.mark.parametrize(("cipher", "bound"), CIPHERS)
 @given(value=st.binary(max_size=120))
-def test_garbage_is_refused_in_one_way(cipher: ciphers.Cipher, bound: bool, value: bytes) -> None:
+def test_garbage_is_refused_in_one_way(cipher: encryption_at_rest.Cipher, bound: bool, value: bytes) -> None:
     try:
         cipher.open(PATH, value)
-    except ciphers.CipherError:
+    except encryption_at_rest.CipherError:
         return
     assert not bound, "an authenticated cipher opened garbage"
 
@@ -96,7 +96,7 @@ def test_only_the_first_provider_and_key_are_not_stale() -> None:
 )
 def test_what_no_provider_can_open_is_told_of(provided: dict[str, Any], said: str) -> None:
     old = seal(chain({"aescbc": keys("a")}))
-    with pytest.raises(ciphers.CipherError, match=said):
+    with pytest.raises(encryption_at_rest.CipherError, match=said):
         chain(provided).open("secrets", PATH, old)
 
 
@@ -226,7 +226,7 @@ async def test_another_key_of_the_plugin_makes_older_values_stale() -> None:
     assert envelope.open(PATH, envelope.seal(PATH, b"{}")) == (b"{}", False)
 
     other = kms.Envelope(plugin)
-    with pytest.raises(ciphers.CipherError, match="failed to decrypt DEK"):
+    with pytest.raises(encryption_at_rest.CipherError, match="failed to decrypt DEK"):
         other.open(PATH, old)
     await other.learn(old)
     assert other.open(PATH, old) == (b"{}", True)
@@ -245,14 +245,14 @@ async def test_an_answer_that_is_none_is_the_plugins_fault(monkeypatch: pytest.M
 async def test_without_an_answer_writes_end_after_three_minutes_and_reads_do_not() -> None:
     plugin = Plugin()
     envelope = kms.Envelope(plugin)
-    with pytest.raises(ciphers.CipherError, match="nil transformer"):
+    with pytest.raises(encryption_at_rest.CipherError, match="nil transformer"):
         envelope.seal(PATH, b"{}")
     await plugin.ask()
     old = envelope.seal(PATH, b"{}")
     plugin.time += 170
     assert envelope.seal(PATH, b"{}")
     plugin.time += 11
-    with pytest.raises(ciphers.CipherError, match="expired at"):
+    with pytest.raises(encryption_at_rest.CipherError, match="expired at"):
         envelope.seal(PATH, b"{}")
     assert envelope.open(PATH, old) == (b"{}", False)
     await plugin.ask()
@@ -289,7 +289,7 @@ async def test_a_plugin_that_does_not_answer_is_left_alone_until_it_is_well() ->
     recovered: list[bool] = []
     plugin.recovered = lambda: recovered.append(True)
     for value in values:
-        with pytest.raises(ciphers.CipherError):
+        with pytest.raises(encryption_at_rest.CipherError):
             reader.open(PATH, value)
     plugin.down = False
     await plugin.ask()
@@ -313,5 +313,5 @@ def test_endpoints_may_be_abstract_sockets(endpoint: str, target: str) -> None:
 
 @given(value=st.binary(max_size=200))
 def test_garbage_of_a_plugin_is_refused(value: bytes) -> None:
-    with pytest.raises(ciphers.CipherError):
+    with pytest.raises(encryption_at_rest.CipherError):
         kms.Envelope(Plugin()).open(PATH, value)
