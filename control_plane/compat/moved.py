@@ -73,6 +73,7 @@ MODULES = {
     "control_plane.apiserver.storage.room": ".space_monitor",
     "control_plane.apiserver.webhook.failure": ".error_messages",
     "control_plane.at_rest": "control_plane.lib.datastore_files",
+    "control_plane.at_rest.ciphers": ".encryption_at_rest",
     "control_plane.atomic_write": "control_plane.lib.files.atomic_write",
     "control_plane.cel": "control_plane.lib.cel",
     "control_plane.certificate_files": "control_plane.lib.tls.certificate_files",
