@@ -187,13 +187,20 @@ def test_project_quotas_enforce_the_size_of_a_pvc(vm: Vm) -> None:
 
 
 @pytest.mark.parametrize(
-    ("resource", "medium", "size"), [("memory", "Memory", "2000M"), ("ephemeral-storage", "", "25G")]
+    ("resource", "medium", "fill"),
+    [
+        ("memory", "Memory", "fallocate -l 2000M /data/file"),
+        ("ephemeral-storage", "", "fallocate -l 25G /data/file"),
+        # containerd measures writable layers periodically, so this one grows in two steps.
+        ("ephemeral-storage", "", "fallocate -l 1G /first && sleep 40 && fallocate -l 24G /second"),
+    ],
+    ids=["memory", "empty-dir", "writable-layer"],
 )
 def test_node_pressure_evicts_only_the_pod_that_causes_it(
-    vm: Vm, resource: str, medium: str, size: str
+    vm: Vm, resource: str, medium: str, fill: str
 ) -> None:
     vm.start(idle_pod("bystander"))
-    script = f"fallocate -l {size} /data/file && sleep infinity"
+    script = f"{fill} && sleep infinity"
     vm.apply(_script("hog", script, {"emptyDir": {"medium": medium}}), namespace="default")
     status = vm.finished("hog")
     assert status.get("reason") == "Evicted", status

@@ -8,6 +8,7 @@ Source: kubernetes pkg/kubelet/eviction/eviction_manager.go.
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import logging
 import os
@@ -37,6 +38,7 @@ log = logging.getLogger(__name__)
 _INTERVAL: Final = 10.0
 _AFTER_EVICTION: Final = 1.0
 _CLEANUP: Final = 30.0
+_MEASURE: Final = 10.0
 #: The grace period in seconds for a hard eviction. Source: immediateEvictionGracePeriodSeconds.
 _IMMEDIATE: Final = 1
 
@@ -56,6 +58,10 @@ class Effects(msgspec.Struct, frozen=True, kw_only=True):
     disk_usage: Callable[[v1.Pod], Mapping[str, local_storage.DiskUsage]]
     running: Callable[[str], Sequence[state.ContainerStatus]]
     on_pressure: Callable[[], None]
+    measure_disk: Callable[[], Awaitable[None]] | None = None
+    """Refreshes what ``disk_usage`` returns."""
+    released: Callable[[Sequence[str]], bool] = lambda _uids: True
+    """Whether the volumes, containers and logs of these evicted pods have been removed."""
 
 
 class EvictionManager:
@@ -133,8 +139,12 @@ class EvictionManager:
         deadline = self._clock.monotonic() + _CLEANUP
         while self._clock.monotonic() < deadline:
             await self._clock.sleep(_AFTER_EVICTION)
-            if not any(meta.uid_of(pod) in evicted for pod in self._effects.active()):
-                return
+            stopped = not any(meta.uid_of(pod) in evicted for pod in self._effects.active())
+            if stopped and self._effects.released(evicted):
+                break
+        if {eviction_thresholds.SIGNALS[one.signal][0] for one in self._due} == {"DiskPressure"}:
+            # The runtime deletes writable layers in the background.
+            await self._clock.sleep(_INTERVAL)
 
     def observe(self) -> dict[str, eviction_thresholds.Observation]:
         disks = {name: machine.disk(path) for name, path in self._paths.items()}
@@ -172,16 +182,31 @@ class EvictionManager:
         first = min(self._due, key=lambda one: eviction_thresholds.SIGNALS[one.signal][1] != "memory")
         resource = eviction_thresholds.SIGNALS[first.signal][1]
         self._effects.record_node("Warning", "EvictionThresholdMet", f"Attempting to reclaim {resource}")
-        # Removing images helps only if they are on this filesystem.
-        if resource in ("ephemeral-storage", "inodes") and self._is_about(first.signal, "imagefs"):
-            try:
-                await self._effects.reclaim_disk()
-            except cri_client.RuntimeCallError as error:
-                log.warning("cannot reclaim unused disk space: %s", error)
+        if resource in ("ephemeral-storage", "inodes"):
+            await self._remove_images(first.signal)
+            await self._measure_disk()
             seen = self.observe()
             if not eviction_thresholds.met([first], seen, [first]):
                 return []
         return self._evict_one(first, resource, seen[first.signal])
+
+    async def _remove_images(self, signal: str) -> None:
+        """Removes unused images, if they are on the filesystem that is running low."""
+        if not self._is_about(signal, "imagefs"):
+            return
+        try:
+            await self._effects.reclaim_disk()
+        except cri_client.RuntimeCallError as error:
+            log.warning("cannot reclaim unused disk space: %s", error)
+
+    async def _measure_disk(self) -> None:
+        """Measures the pods again, because one may have filled the disk since the periodic measurement."""
+        if self._effects.measure_disk is None:
+            return
+        try:
+            await asyncio.wait_for(self._effects.measure_disk(), _MEASURE)
+        except TimeoutError:
+            log.warning("measuring disk usage timed out; pods are ranked by the previous measurement")
 
     def _set_pressure(self, met: Sequence[eviction_thresholds.Threshold], now: float) -> None:
         for threshold in met:

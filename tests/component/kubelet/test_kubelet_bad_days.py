@@ -172,10 +172,12 @@ def farewell(node: Node, name: str) -> tuple[dict[str, Any], Path]:
     return {"containers": [main], "volumes": [{"name": "told", "hostPath": {"path": str(path)}}]}, path
 
 
-def test_an_evicted_pod_hears_of_its_end(node: Node) -> None:
+def test_an_evicted_pod_stops_gracefully_and_frees_its_disk_space(node: Node, containerd: Containerd) -> None:
     spec, told = farewell(node, "evicted")
     node.create("evicted", spec)
-    node.wait_ready("evicted")
+    container = states(node.wait_ready("evicted"))[0]["containerID"].removeprefix("containerd://")
+    (logs,) = Path("/var/log/pods").glob(f"*_{node.pod('evicted')['metadata']['uid']}")
+    assert container in containerd.ctr("containers", "list").stdout
     node.stop()
     before, node.config["evictionHard"] = node.config["evictionHard"], {"memory.available": "99%"}
     try:
@@ -184,10 +186,22 @@ def test_an_evicted_pod_hears_of_its_end(node: Node) -> None:
         assert (status["reason"], told.read_text().split()) == ("Evicted", ["preStop", "TERM"])
         assert status["message"].startswith("The node was low on resource: memory. ")
         assert condition(node, "MemoryPressure")["status"] == "True"
-        node.delete("evicted")
-        node.wait_gone("evicted")
+        eventually(lambda: not logs.exists(), "the logs are removed")
+        assert container not in containerd.ctr("containers", "list").stdout
+
+        # The next kubelet finishes an interrupted cleanup, and keeps the status without the containers.
         node.stop()
+        logs.mkdir()
+        node.start()
+        eventually(lambda: not logs.exists(), "the logs are removed after a restart")
+        node.create("rejected", {"containers": [{"name": "main", "command": SLEEP}]})
+        node.wait("rejected", lambda pod: pod["status"]["phase"] == "Failed", "Failed")
+        assert node.pod("evicted")["status"] == status
+        for name in ("evicted", "rejected"):
+            node.delete(name)
+            node.wait_gone(name)
     finally:
+        node.stop()
         node.config["evictionHard"] = before
         node.start()
     eventually(lambda: condition(node, "MemoryPressure")["status"] == "False", "the node has memory again")

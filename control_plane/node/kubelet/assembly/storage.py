@@ -96,6 +96,8 @@ def build(base: Base, plugins: Plugins) -> Storage:
                 disk_usage=local.of,
                 running=lambda uid: base.cache.get(uid).running,
                 on_pressure=base.node_changed.set,
+                measure_disk=local.measure,
+                released=workers.gone,
             ),
             host.container_fs,
         ),

@@ -126,6 +126,9 @@ class PodWorker:
         self.state = "terminated"
         self.stopped.set()
         await self._until_done(self._release)
+        if self._services.status.get(self.pod).get("reason") == "Evicted":
+            # Its writable layers or logs may be what filled the disk. Source: ShouldPodContentBeRemoved.
+            await self._until_done(self._remove)
         self.released = True
         self._services.status.ended(self.pod)
         while not (self.removed or meta.is_deleting(self.pod)):

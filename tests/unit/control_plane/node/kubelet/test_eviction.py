@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -108,6 +109,9 @@ class Node:
         self.disrupted: list[str] = []
         self.messages: list[str] = []
         self.reclaimed = False
+        self.unmeasured: dict[str, dict[str, DiskUsage]] = {}
+        self.measuring_seconds = 0
+        self.released = False
         self.clock = FakeClock()
         effects = eviction.Effects(
             active=lambda: pods,
@@ -118,12 +122,19 @@ class Node:
             disk_usage=lambda pod: self.used.get(pod["metadata"]["uid"], {}),
             running=lambda uid: (),
             on_pressure=lambda: None,
+            measure_disk=self._measure,
+            released=lambda uids: self.released,
         )
         chosen = config.KubeletConfiguration(**settings)
         self.manager = eviction.EvictionManager(
             chosen, str(root), image_fs or str(root), self.clock, cgroups, effects
         )
         self.manager.observe = lambda: self.seen  # type: ignore[method-assign]
+
+    async def _measure(self) -> None:
+        if self.measuring_seconds:
+            await self.clock.sleep(self.measuring_seconds)
+        self.used |= self.unmeasured
 
     async def _reclaim(self) -> None:
         self.reclaimed = True
@@ -228,3 +239,43 @@ async def test_images_on_a_disk_of_their_own_are_removed_for_that_disk_alone(
     node.seen = {signal: eviction_thresholds.Observation(GIB, 10 * GIB)}
     await node.manager.check()
     assert node.reclaimed is (signal == "imagefs.available")
+
+
+@pytest.mark.parametrize("signal", ["nodefs.available", "nodefs.inodesFree"])
+async def test_pods_are_ranked_by_their_current_disk_usage(tmp_path, signal):
+    node = Node(tmp_path, [pod("bystander"), pod("hog")], eviction_hard={signal: "2Gi"})
+    node.used = {"bystander": {"logs": DiskUsage(4096, 2)}}
+    node.unmeasured = {"hog": {"volume/data": DiskUsage(8 * GIB, 10**6)}}
+    node.seen = {signal: eviction_thresholds.Observation(GIB, 10 * GIB)}
+    assert await node.manager.check() == ["hog"]
+
+
+async def test_a_slow_measurement_does_not_prevent_eviction(tmp_path, monkeypatch):
+    monkeypatch.setattr(eviction, "_MEASURE", 0.0)
+    node = Node(tmp_path, [pod("bystander"), pod("hog")], eviction_hard={"nodefs.available": "2Gi"})
+    node.used, node.measuring_seconds = {"hog": {"logs": DiskUsage(GIB)}}, 3600
+    node.seen = {"nodefs.available": eviction_thresholds.Observation(GIB, 10 * GIB)}
+    assert await node.manager.check() == ["hog"]
+
+
+@pytest.mark.parametrize(("signal", "pause"), [("memory.available", 1), ("nodefs.available", 11)])
+async def test_the_next_eviction_waits_until_the_volumes_are_released(tmp_path, signal, pause):
+    pods = [pod("hog"), pod("bystander", priority=1)]
+    node = Node(tmp_path, pods, eviction_hard={signal: "2Gi"})
+    node.seen = {signal: eviction_thresholds.Observation(GIB, 10 * GIB)}
+
+    async def evicted_after(seconds):
+        for _ in range(seconds):
+            await node.clock.advance(1)
+        return [uid for uid, _ in node.evicted]
+
+    running = asyncio.create_task(node.manager.run())
+    try:
+        assert await evicted_after(1) == ["hog"]
+        del pods[0]
+        assert await evicted_after(20) == ["hog"]
+        node.released = True
+        assert await evicted_after(pause - 1) == ["hog"]
+        assert await evicted_after(1) == ["hog", "bystander"]
+    finally:
+        running.cancel()
