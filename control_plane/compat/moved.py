@@ -360,6 +360,9 @@ NAMES = {
         "Loaded": "LoadedManifests",
         "check_folder": "check_directory",
     },
+    "control_plane.apiserver.admission.plugins.storage": {
+        "newest": "control_plane.api.default_classes.newest"
+    },
     "control_plane.apiserver.admission.matching": {"own": "requested_resource", "Matched": "MatchedResource"},
     "control_plane.apiserver.admission.plugins.anti_affinity_topology": {
         "AlwaysPullImages": "control_plane.apiserver.admission.plugins.always_pull_images.AlwaysPullImages"
@@ -601,7 +604,10 @@ NAMES = {
         "forced": "force_detach_reason",
         "occupied_message": "multi_attach_message",
     },
-    "control_plane.controller_manager.volume.binder_updates": {"was_made_for_one": "is_deleted_with_claim"},
+    "control_plane.controller_manager.volume.binder_updates": {
+        "was_made_for_one": "is_deleted_with_claim",
+        "default_class": "control_plane.api.default_classes.default_class",
+    },
     "control_plane.controller_manager.volume.expander": {"shall_grow": "needs_expansion"},
     "control_plane.controller_manager.volume.protection": {"keeps": "blocks_deletion"},
     "control_plane.controller_manager.workload.cronjob": {

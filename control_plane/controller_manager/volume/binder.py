@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 
-from control_plane.api import pvc_matching, v1
+from control_plane.api import default_classes, pvc_matching, v1
 from control_plane.api.errors import StatusError, is_not_found
 from control_plane.api.meta import (
     Object,
@@ -114,7 +114,7 @@ class VolumeBinder:
                 return _RESYNC
             await self._bind(claim, volume)
             return None
-        default = binder_updates.default_class(self._classes.lister.list())
+        default = default_classes.default_class(self._classes.lister.list())
         if default and binder_updates.wants_default_class(claim):
             # The PVC was created before a default StorageClass existed.
             spec = {**claim["spec"], "storageClassName": default}

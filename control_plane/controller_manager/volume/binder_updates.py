@@ -5,13 +5,12 @@ Source: k8s.io/kubernetes/pkg/controller/volume/persistentvolume (pv_controller.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from control_plane.api import pvc_matching, quantity
 from control_plane.api.meta import (
     Object,
     annotations_of,
-    metadata,
     name_of,
     with_metadata,
 )
@@ -20,10 +19,6 @@ PROVISIONED_BY = "pv.kubernetes.io/provisioned-by"
 PROVISIONER = "volume.kubernetes.io/storage-provisioner"
 BETA_PROVISIONER = "volume.beta.kubernetes.io/storage-provisioner"
 _BEFORE_GROWTH = "volume.alpha.kubernetes.io/pre-resize-capacity"
-_IS_DEFAULT = (
-    "storageclass.kubernetes.io/is-default-class",
-    "storageclass.beta.kubernetes.io/is-default-class",
-)
 
 
 def bound_claim(claim: Object, volume: Object) -> Object:
@@ -73,14 +68,6 @@ def wants_default_class(claim: Object) -> bool:
     return claim["spec"].get(
         "storageClassName"
     ) is None and pvc_matching.CLASS_ANNOTATION not in annotations_of(claim)
-
-
-def default_class(classes: Iterable[Object]) -> str:
-    """The newest default class; empty where there is none."""
-    defaults = [one for one in classes if any(annotations_of(one).get(key) == "true" for key in _IS_DEFAULT)]
-    defaults.sort(key=name_of)
-    defaults.sort(key=lambda one: str(metadata(one).get("creationTimestamp") or ""), reverse=True)
-    return name_of(defaults[0]) if defaults else ""
 
 
 def waiting_event(pods: Sequence[str]) -> tuple[str, str]:

@@ -5,10 +5,9 @@ Source: kubernetes/plugin/pkg/admission/network/{defaultingressclass,denyservice
 
 from __future__ import annotations
 
-from control_plane.api import meta
+from control_plane.api import default_classes, meta
 from control_plane.apiserver.admission import objects, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes
-from control_plane.apiserver.admission.plugins import storage
 
 _INGRESSES = plugin.Target("networking.k8s.io", "ingresses")
 _SERVICES = plugin.Target("", "services")
@@ -29,7 +28,7 @@ class DefaultIngressClass(plugin.Plugin):
         annotations = meta.annotations_of(attributes.object)
         if spec.get("ingressClassName") is not None or "kubernetes.io/ingress.class" in annotations:
             return
-        default = storage.newest(
+        default = default_classes.newest(
             c
             for c in self._objects.list("ingressclasses")
             if meta.annotations_of(c).get("ingressclass.kubernetes.io/is-default-class") == "true"

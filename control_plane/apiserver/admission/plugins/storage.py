@@ -6,32 +6,18 @@ persistentvolume/resize}.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final
-
-from control_plane.api import meta, quantity
+from control_plane.api import default_classes, meta, quantity
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission import objects, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes
 
 CLASS_ANNOTATION = "volume.beta.kubernetes.io/storage-class"
-_IS_DEFAULT: Final = (
-    "storageclass.kubernetes.io/is-default-class",
-    "storageclass.beta.kubernetes.io/is-default-class",
-)
 _CLAIMS = plugin.Target("", "persistentvolumeclaims")
 _FINALIZERS = {
     _CLAIMS: "kubernetes.io/pvc-protection",
     plugin.Target("", "persistentvolumes"): "kubernetes.io/pv-protection",
     plugin.Target("storage.k8s.io", "volumeattributesclasses"): "kubernetes.io/vac-protection",
 }
-
-
-def newest(candidates: Iterable[Object]) -> Object | None:
-    """Returns the most recently created object. Ties are broken by name."""
-    ordered = sorted(candidates, key=meta.name_of)
-    ordered.sort(key=lambda obj: str(meta.metadata(obj).get("creationTimestamp") or ""), reverse=True)
-    return ordered[0] if ordered else None
 
 
 class DefaultStorageClass(plugin.Plugin):
@@ -50,14 +36,8 @@ class DefaultStorageClass(plugin.Plugin):
         # An empty name explicitly selects no class.
         if spec.get("storageClassName") is not None or CLASS_ANNOTATION in meta.annotations_of(claim):
             return
-        default = newest(c for c in self._objects.list("storageclasses") if _is_default(c))
-        if default is not None:
-            spec["storageClassName"] = meta.name_of(default)
-
-
-def _is_default(storage_class: Object) -> bool:
-    annotations = meta.annotations_of(storage_class)
-    return any(annotations.get(key) == "true" for key in _IS_DEFAULT)
+        if default := default_classes.default_class(self._objects.list("storageclasses")):
+            spec["storageClassName"] = default
 
 
 class StorageObjectInUseProtection(plugin.Plugin):

@@ -7,7 +7,6 @@ Source: k8s.io/apiserver/pkg/admission/plugin/webhook/mutating (dispatcher.go, r
 
 from __future__ import annotations
 
-import logging
 from typing import Any
 
 import msgspec
@@ -17,12 +16,9 @@ from control_plane.api.meta import Object
 from control_plane.apiserver import offloading
 from control_plane.apiserver.admission import matching, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation, Reinvocation
-from control_plane.apiserver.admission.webhook import call, invocation, review
+from control_plane.apiserver.admission.webhook import call, failure_policy, invocation, review
 from control_plane.apiserver.admission.webhook.configuration import Source, Webhook
-from control_plane.apiserver.admission.webhook.metrics import METRICS
 from control_plane.apiserver.webhook import client
-
-log = logging.getLogger(__name__)
 
 NAME = "MutatingAdmissionWebhook"
 MUTATION_PREFIX = "mutation.webhook.admission.k8s.io/"
@@ -93,26 +89,10 @@ class MutatingAdmissionWebhook(plugin.Plugin):
         """
         webhook = chosen.webhook
         place = f"round_{int(reinvocation.again)}_index_{chosen.index}"
-        outcome = call.CallMetrics(webhook, attributes.operation)
         changed = False
         try:
-            changed = await self._ask(chosen, attributes, place)
-        except call.CallingFailed as error:
-            outcome.failed(error)
-            if not webhook.fail_open:
-                log.warning("Failed calling webhook, failing closed %s: %s", webhook.name, error)
-                raise errors.internal(str(error)) from error
-            log.warning("Failed calling webhook, failing open %s: %s", webhook.name, error)
-            METRICS.fail_open(webhook.name, webhook.phase)
-            call.annotate(attributes, FAILED_OPEN_PREFIX + place, webhook.name)
-        except call.Rejected as error:
-            outcome.rejected(error)
-            raise error.status from error
-        except errors.StatusError:
-            outcome.internal()
-            raise
-        else:
-            outcome.allowed()
+            with failure_policy.apply(webhook, attributes, FAILED_OPEN_PREFIX + place):
+                changed = await self._ask(chosen, attributes, place)
         finally:
             call.annotate(attributes, MUTATION_PREFIX + place, _mutation(webhook, changed))
         return changed

@@ -13,9 +13,8 @@ from control_plane.api import errors
 from control_plane.api.meta import GroupVersionKind
 from control_plane.apiserver.admission import matching, plugin
 from control_plane.apiserver.admission.interface import AdmissionAttributes, Operation
-from control_plane.apiserver.admission.webhook import call, invocation
+from control_plane.apiserver.admission.webhook import call, failure_policy, invocation
 from control_plane.apiserver.admission.webhook.configuration import Source
-from control_plane.apiserver.admission.webhook.metrics import METRICS
 from control_plane.apiserver.webhook import client
 
 log = logging.getLogger(__name__)
@@ -88,23 +87,6 @@ class ValidatingAdmissionWebhook(plugin.Plugin):
         return forms
 
     async def _one(self, chosen: call.Invocation, attributes: AdmissionAttributes, forms: Forms) -> None:
-        webhook = chosen.webhook
-        outcome = call.CallMetrics(webhook, attributes.operation)
-        try:
+        annotation = f"{FAILED_OPEN_PREFIX}round_0_index_{chosen.index}"
+        with failure_policy.apply(chosen.webhook, attributes, annotation):
             await call.call_webhook(self._clients, chosen, attributes, *forms[chosen.matched.kind])
-        except call.CallingFailed as error:
-            outcome.failed(error)
-            if not webhook.fail_open:
-                log.warning("Failed calling webhook, failing closed %s: %s", webhook.name, error)
-                raise errors.internal(str(error)) from error
-            log.warning("Failed calling webhook, failing open %s: %s", webhook.name, error)
-            METRICS.fail_open(webhook.name, webhook.phase)
-            call.annotate(attributes, f"{FAILED_OPEN_PREFIX}round_0_index_{chosen.index}", webhook.name)
-        except call.Rejected as error:
-            outcome.rejected(error)
-            raise error.status from error
-        except errors.StatusError:
-            outcome.internal()
-            raise
-        else:
-            outcome.allowed()

@@ -3,19 +3,15 @@
 Source: kubernetes/kubernetes pkg/printers/internalversion/printers.go.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from datetime import datetime
 from typing import Final
 
-from control_plane.api import meta
+from control_plane.api import default_classes, meta
 from control_plane.apiserver.endpoints.printers import common
 from control_plane.apiserver.endpoints.printers.common import Cells, Column, Printer, part, text, wide
 
 _BETA_CLASS: Final = "volume.beta.kubernetes.io/storage-class"
-_DEFAULT_CLASS: Final = (
-    "storageclass.kubernetes.io/is-default-class",
-    "storageclass.beta.kubernetes.io/is-default-class",
-)
 _ACCESS_MODES: Final = {
     "ReadWriteOnce": "RWO",
     "ReadOnlyMany": "ROX",
@@ -59,17 +55,6 @@ def _claim_cells(obj: meta.Object, now: datetime) -> Cells:
         text(obj, "spec", "volumeAttributesClassName", default=common.UNSET), common.age(obj, now),
         text(obj, "spec", "volumeMode", default=common.UNSET),
     ]  # fmt: skip
-
-
-def _default_class(classes: Sequence[meta.Object]) -> str:
-    """Returns the newest class that is marked as default. Ties are broken by name."""
-    names = sorted(
-        meta.name_of(one)
-        for one in classes
-        if any(meta.annotations_of(one).get(key) == "true" for key in _DEFAULT_CLASS)
-    )
-    created = {meta.name_of(one): str(part(one, "metadata", "creationTimestamp") or "") for one in classes}
-    return max(names, key=created.__getitem__, default="")
 
 
 def _storage_class_cells(obj: meta.Object, now: datetime) -> Cells:
@@ -206,7 +191,7 @@ PRINTERS: Final[dict[tuple[str, str], Printer]] = {
             common.AGE,
         ),
         _storage_class_cells,
-        default=_default_class,
+        default=default_classes.default_class,
     ),
     ("storage.k8s.io", "VolumeAttributesClass"): Printer(
         (common.NAME, Column("DriverName", description="The driver it is for."), common.AGE),

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from control_plane.api import default_classes
 from control_plane.api.meta import Object
 from control_plane.api.resources import (
     NODES,
@@ -102,8 +103,8 @@ def test_the_newest_default_class_is_taken() -> None:
         storage_class("new", "2026-02-01T00:00:00Z", "true"),
         storage_class("other", "2026-03-01T00:00:00Z", "false"),
     ]
-    assert binder_updates.default_class(classes) == "new"
-    assert binder_updates.default_class(classes[2:]) == ""
+    assert default_classes.default_class(classes) == "new"
+    assert default_classes.default_class(classes[2:]) == ""
 
 
 async def test_two_nodes_do_not_get_a_volume_that_is_for_one() -> None:

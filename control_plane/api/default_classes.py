@@ -1,0 +1,35 @@
+"""Decides which StorageClass or IngressClass is the default when several are marked as such.
+
+Source: kubernetes pkg/volume/util/storageclass.go.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from control_plane.api import meta
+from control_plane.api.meta import Object
+
+_IS_DEFAULT: Final = (
+    "storageclass.kubernetes.io/is-default-class",
+    "storageclass.beta.kubernetes.io/is-default-class",
+)
+
+
+def newest(candidates: Iterable[Object]) -> Object | None:
+    """Returns the most recently created object. Ties are broken by name."""
+    ordered = sorted(candidates, key=meta.name_of)
+    ordered.sort(key=lambda obj: str(meta.metadata(obj).get("creationTimestamp") or ""), reverse=True)
+    return ordered[0] if ordered else None
+
+
+def default_class(classes: Iterable[Object]) -> str:
+    """Returns the name of the default StorageClass, or an empty string if there is none."""
+    default = newest(filter(_is_default, classes))
+    return "" if default is None else meta.name_of(default)
+
+
+def _is_default(storage_class: Object) -> bool:
+    annotations = meta.annotations_of(storage_class)
+    return any(annotations.get(key) == "true" for key in _IS_DEFAULT)

@@ -1,0 +1,45 @@
+"""Decides whether a request proceeds when an admission webhook fails or times out.
+
+Source: k8s.io/apiserver/pkg/admission/plugin/webhook/{mutating,validating}/dispatcher.go.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Iterator
+
+from control_plane.api import errors
+from control_plane.apiserver.admission.interface import AdmissionAttributes
+from control_plane.apiserver.admission.webhook import call
+from control_plane.apiserver.admission.webhook.configuration import Webhook
+from control_plane.apiserver.admission.webhook.metrics import METRICS
+
+log = logging.getLogger(__name__)
+
+
+@contextlib.contextmanager
+def apply(webhook: Webhook, attributes: AdmissionAttributes, annotation: str) -> Iterator[None]:
+    """Applies ``failurePolicy`` to the enclosed call. An ignored failure gets the audit ``annotation``.
+
+    Raises: StatusError if the webhook rejects the request or fails closed.
+    """
+    outcome = call.CallMetrics(webhook, attributes.operation)
+    try:
+        yield
+    except call.CallingFailed as error:
+        outcome.failed(error)
+        if not webhook.fail_open:
+            log.warning("Failed calling webhook, failing closed %s: %s", webhook.name, error)
+            raise errors.internal(str(error)) from error
+        log.warning("Failed calling webhook, failing open %s: %s", webhook.name, error)
+        METRICS.fail_open(webhook.name, webhook.phase)
+        call.annotate(attributes, annotation, webhook.name)
+    except call.Rejected as error:
+        outcome.rejected(error)
+        raise error.status from error
+    except errors.StatusError:
+        outcome.internal()
+        raise
+    else:
+        outcome.allowed()
