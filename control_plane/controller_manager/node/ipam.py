@@ -138,6 +138,10 @@ class NodeIpamController:
             for ranges in self._ranges:
                 ranges.release(cidr)
 
+    def _end_reservation(self, node: v1.Node) -> None:
+        """Releases the subnets that were reserved for a node and that it did not get."""
+        self._release(set(self._unsure.pop(name_of(node), ())) - set(_cidrs(node)))
+
     def _missing(self, node: v1.Node) -> list[CidrSet]:
         """Returns the allocators for the IP families in which the node has no subnet."""
         present = {cidr.version for cidr in _cidrs(node)}
@@ -156,9 +160,13 @@ class NodeIpamController:
 
     async def reconcile(self, name: str) -> float | None:
         node = self._nodes.lister.get(name)
-        missing = self._missing(node) if node is not None else []
-        if node is None or not missing:
+        if node is None:
             return None
+        missing = self._missing(node)
+        if not missing:
+            self._end_reservation(node)
+            return None
+        retry = name in self._unsure
         given = self._unsure.get(name) or self._allocate_subnets(missing)
         if given is None:
             self._recorder.event(
@@ -171,14 +179,14 @@ class NodeIpamController:
         try:
             updated: v1.Node = await self._client.patch(NODES, name, patch)
         except StatusError as error:
-            self._unsure.pop(name, None)
-            self._release(given)
+            # The subnets may be stored despite a server error, or by an earlier attempt.
+            if is_not_found(error) or (error.code < 500 and not retry):
+                self._end_reservation(node)
             if is_not_found(error):
                 return None
             raise
-        self._unsure.pop(name, None)
         self._nodes.learn(updated)
-        self._release(set(given) - set(_cidrs(updated)))
+        self._end_reservation(updated)
         log.info("node %s gets pod CIDR %s", name, ", ".join(map(str, given)))
         return None
 

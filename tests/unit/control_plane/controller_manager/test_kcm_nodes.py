@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from control_plane.api import errors
 from control_plane.api.meta import Object
 from control_plane.api.resources import NODES
 from control_plane.client.informer import SharedInformerFactory
@@ -66,6 +67,64 @@ async def test_a_range_is_not_lost_when_the_api_breaks_off() -> None:
     await controller.reconcile("n2")
     await controller.reconcile("n1")
     assert client.asked == ["10.244.0.0/24", "10.244.1.0/24", "10.244.0.0/24"]
+
+
+class FailingClient(Client):
+    def __init__(self, failures):
+        self.failures = list(failures)
+        self.stored = {}
+
+    async def patch(self, resource, name, patch, *more, **options):
+        if self.failures:
+            raise self.failures.pop(0)
+        self.stored[name] = patch["spec"]["podCIDR"]
+        return {"metadata": {"name": name}, **patch}
+
+
+async def after_failed_patches(*failures):
+    """Returns a controller that has only one subnet and has failed to assign it to the node n1."""
+    client, clock = FailingClient(failures), FakeClock()
+    informers = SharedInformerFactory(client, clock)
+    controller = NodeIpamController(
+        ControllerContext(client, informers, clock, Options(cluster_cidr="10.244.0.0/24"))
+    )
+    nodes = informers.informer(NODES).lister
+    for name in ("n1", "n2"):
+        nodes.put({"metadata": {"name": name}, "spec": {}})
+    for failure in failures:
+        with pytest.raises(type(failure)):
+            await controller.reconcile("n1")
+    return controller, client, nodes
+
+
+@pytest.mark.parametrize(
+    "failures",
+    [
+        [errors.timeout("slow")],
+        [errors.internal("etcdserver: leader changed")],
+        [Unavailable("connection reset"), errors.too_many_requests("busy")],
+    ],
+)
+async def test_a_subnet_that_may_have_been_stored_is_not_given_to_another_node(failures):
+    controller, client, _ = await after_failed_patches(*failures)
+    with pytest.raises(TimeoutError, match="exhausted"):
+        await controller.reconcile("n2")
+    await controller.reconcile("n1")
+    assert client.stored == {"n1": "10.244.0.0/24"}
+
+
+async def test_the_subnet_of_a_rejected_patch_is_released():
+    controller, client, _ = await after_failed_patches(errors.forbidden("nodes", "n1", "denied"))
+    await controller.reconcile("n2")
+    assert client.stored == {"n2": "10.244.0.0/24"}
+
+
+async def test_a_reserved_subnet_is_released_when_the_node_gets_another_one():
+    controller, client, nodes = await after_failed_patches(Unavailable("connection reset"))
+    nodes.put({"metadata": {"name": "n1"}, "spec": {"podCIDR": "10.9.0.0/24"}})
+    await controller.reconcile("n1")
+    await controller.reconcile("n2")
+    assert client.stored == {"n2": "10.244.0.0/24"}
 
 
 async def test_nodes_get_a_range_of_each_family_and_the_second_one_later_beside_the_first() -> None:
