@@ -57,20 +57,33 @@ class Keys:
         """Decrypts a value, or returns None. All matching keys are tried, as clusters reuse key names."""
         if not value.startswith(encryption_at_rest.ENCRYPTED_PREFIX):
             return value
-        for prefix, cipher in self._links:
+        found = self._decrypt(key, value)
+        return found[1] if found else None
+
+    def _decrypt(self, key: str, value: bytes) -> tuple[int, bytes] | None:
+        """Returns the index of the key that decrypts a value, and the plaintext."""
+        for link, (prefix, cipher) in enumerate(self._links):
             if value.startswith(prefix):
                 try:
                     plain = cipher.open(key.encode(), value[len(prefix) :])
                 except ValueError:
                     continue
                 if plain.startswith((b"{", protobuf.MAGIC)):
-                    return plain
+                    return link, plain
         return None
 
     def seal(self, key: str, plain: bytes) -> bytes:
         """Encrypts a core resource's value as an API server with this configuration would."""
         link = self._first.get(key.split("/")[2])
-        if link is None:
+        return plain if link is None else self._encrypt(link, key, plain)
+
+    def encrypt_like(self, example: tuple[str, bytes], key: str, plain: bytes) -> bytes | None:
+        """Encrypts a value in the same way as the entry ``example``, or returns None without that key."""
+        if not example[1].startswith(encryption_at_rest.ENCRYPTED_PREFIX):
             return plain
+        found = self._decrypt(*example)
+        return self._encrypt(found[0], key, plain) if found else None
+
+    def _encrypt(self, link: int, key: str, plain: bytes) -> bytes:
         prefix, cipher = self._links[link]
         return prefix + cipher.seal(key.encode(), plain)

@@ -36,7 +36,12 @@ def describe(found: restore_preparation.Contents) -> Iterator[str]:
 
 def _manifest(found: restore_preparation.Contents) -> archive.Manifest:
     """Derive a manifest from the objects of a bare datastore snapshot."""
-    plain = {key: value for key, value in found.found if key == _CONFIGURATION or key.startswith(_LEASES)}
+    plain = {
+        key: value
+        for key, value in found.found
+        if (key == _CONFIGURATION or key.startswith(_LEASES))
+        and not value.startswith(encryption_at_rest.ENCRYPTED_PREFIX)
+    }
     name = ""
     if configuration := plain.pop(_CONFIGURATION, b""):
         name = yaml.safe_load(entries.decode(configuration)["data"]["ClusterConfiguration"])["clusterName"]

@@ -21,10 +21,11 @@ from kubeforge.operations.backup import restored_nodes as nodes
 
 Entry = tuple[str, bytes]
 _ROOT_CA: Final = "kube-root-ca.crt"
+_ROOT_CA_KEY: Final = f"/registry/configmaps/kube-system/{_ROOT_CA}"
 _CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 _KMS: Final = encryption_at_rest.ENCRYPTED_PREFIX + b"kms:"
 _API_SERVERS: Final = ("/registry/masterleases/", "/registry/leases/kube-system/apiserver-")
-_STRANGE: Final = (
+_OLD_CLUSTER_ONLY: Final = (
     "/registry/leases/kube-node-lease/",
     "/registry/csinodes/",
     "/registry/volumeattachments/",
@@ -46,7 +47,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     """The target cluster: its CA certificates (PEM), node names and encryption keys.
 
     By node name, `live` has the Nodes before the restore, if the API could be asked, and `taints` those of
-    the inventory.
+    the inventory. `custom_encryption` means that the API servers use the user's own EncryptionConfiguration.
     """
 
     authority: str
@@ -56,6 +57,12 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     keys: keys.Keys
     live: Mapping[str, Object] = {}
     taints: Mapping[str, Sequence[Mapping[str, str]]] = {}
+    custom_encryption: bool = False
+
+    def encrypt(self, original: Entry, key: str, plain: bytes) -> bytes:
+        """Encrypt a changed object. With a custom configuration, it keeps the key of `original`."""
+        value = self.keys.encrypt_like(original, key, plain) if self.custom_encryption else None
+        return value or self.keys.seal(key, plain)
 
 
 class Adaptation(msgspec.Struct, frozen=True, kw_only=True):
@@ -76,11 +83,22 @@ def certificates(text: str) -> tuple[str, ...]:
     return tuple(_CERTIFICATE.findall(text))
 
 
-def ca_certificates(found: entries.Entries) -> tuple[str, ...]:
-    """Return the CA certificates of the backup's cluster."""
-    path = f"/registry/configmaps/kube-system/{_ROOT_CA}"
-    value = next((value for key, value in found if key == path), None)
-    return certificates(entries.decode(value)["data"]["ca.crt"]) if value else ()
+def _decrypt(entry: Entry, candidates: Sequence[keys.Keys]) -> bytes | None:
+    if not entry[1].startswith(encryption_at_rest.ENCRYPTED_PREFIX):
+        return entry[1]
+    return next((plain for one in candidates if (plain := one.open(*entry))), None)
+
+
+def _read(found: entries.Entries, key: str, candidates: Sequence[keys.Keys]) -> Object | None:
+    """Return the object at `key`, or None if it is missing or cannot be decrypted."""
+    plain = next((_decrypt(entry, candidates) for entry in found if entry[0] == key), None)
+    return entries.decode(plain) if plain else None
+
+
+def ca_certificates(found: entries.Entries, candidates: Sequence[keys.Keys] = ()) -> tuple[str, ...]:
+    """Return the CA certificates of the backup's cluster, or none if they cannot be decrypted."""
+    config_map = _read(found, _ROOT_CA_KEY, candidates)
+    return certificates(config_map["data"]["ca.crt"]) if config_map else ()
 
 
 def adapt(found: entries.Entries, here: Cluster, old: keys.Keys) -> Adaptation:
@@ -88,28 +106,37 @@ def adapt(found: entries.Entries, here: Cluster, old: keys.Keys) -> Adaptation:
 
     Raises: entries.Damaged.
     """
-    before = ca_certificates(found)
-    work = _Adapter(here, before)
+    candidates = (here.keys, old)
+    work = _Adapter(here, ca_certificates(found, candidates))
     changes: dict[str, bytes | None] = {}
-    unreadable = []
-    for key, value in found:
+    unreadable: list[str] = []
+    encrypted_by_kms: list[str] = []
+    node_entry: Entry = (_NODES, b"")
+    for entry in found:
+        key, value = entry
+        if key.startswith(_NODES):
+            node_entry = entry
+        if work.is_obsolete(key):
+            changes[key] = None
+            continue
         plain = here.keys.open(key, value)
-        sealed_anew = plain is None
+        has_old_key = plain is None
         if plain is None:
             plain = old.open(key, value)
         if plain is None:
-            if not value.startswith(_KMS):
-                unreadable.append(key)
-            continue
-        new = work.value(key, plain)
-        if new is None:
+            (encrypted_by_kms if value.startswith(_KMS) else unreadable).append(key)
+        elif (new := work.value(key, plain)) is None:
             changes[key] = None
-        elif new != plain or sealed_anew:
-            changes[key] = here.keys.seal(key, new)
+        elif new != plain or has_old_key:
+            changes[key] = here.encrypt(entry, key, new)
+    encrypted = (*unreadable, *encrypted_by_kms)
     # A node that had to register again could get a podCIDR other than the one that its machine uses.
-    for name in here.nodes & here.live.keys() - work.restored:
-        key = _NODES + name
-        changes[key] = here.keys.seal(key, entries.encode(nodes.stored(here.live[name]), b"\n"))
+    # If Nodes cannot be decrypted here, the API server may reject unencrypted ones, so none is added.
+    if not any(key.startswith(_NODES) for key in encrypted):
+        for name in here.nodes & here.live.keys() - work.restored:
+            node = entries.encode(nodes.stored(here.live[name]), b"\n")
+            changes[_NODES + name] = here.encrypt(node_entry, _NODES + name, node)
+    work.notes += _encryption_notes(encrypted)
     if work.gone:
         work.notes.append(
             f"omitted with their pods, because they are not in the inventory: {', '.join(work.gone)}"
@@ -118,15 +145,29 @@ def adapt(found: entries.Entries, here: Cluster, old: keys.Keys) -> Adaptation:
         notes=tuple(work.notes),
         changes=changes,
         unreadable=tuple(unreadable),
-        problems=tuple(_problems(found, here)),
+        problems=tuple(_problems(found, here, candidates)),
         foreign=work.foreign,
     )
 
 
-def _problems(found: entries.Entries, here: Cluster) -> Iterable[str]:
-    path = "/registry/services/specs/default/kubernetes"
-    value = next((value for key, value in found if key == path), None)
-    address = entries.decode(value)["spec"].get("clusterIP", "") if value else ""
+def _encryption_notes(encrypted: Sequence[str]) -> Iterable[str]:
+    """Yield warnings about the entries that no available key decrypts."""
+    if encrypted:
+        resources = {"nodes" if key.startswith(_NODES) else key.split("/")[2] for key in encrypted}
+        yield (
+            "these resources have objects that restore cannot decrypt, so it does not check or adapt them: "
+            + ", ".join(sorted(resources))
+        )
+    if _ROOT_CA_KEY in encrypted:
+        yield (
+            "the backup's CA certificate is encrypted, so the backup is treated as this cluster's; "
+            "for another cluster's backup, pass its encryption configuration with --keys"
+        )
+
+
+def _problems(found: entries.Entries, here: Cluster, candidates: Sequence[keys.Keys]) -> Iterable[str]:
+    service = _read(found, "/registry/services/specs/default/kubernetes", candidates)
+    address = service["spec"].get("clusterIP", "") if service else ""
     if address and ipaddress.ip_address(address) not in here.service_cidr:
         yield (
             f"its Services have addresses like {address}, but this cluster's service_cidr is "
@@ -157,12 +198,14 @@ class _Adapter:
                 "/registry/mutatingwebhookconfigurations/": self._bundles,
             }
 
+    def is_obsolete(self, key: str) -> bool:
+        """Return whether an entry is deleted whatever its value is."""
+        return key.startswith(_API_SERVERS) or (
+            self.foreign and (key.startswith(_OLD_CLUSTER_ONLY) or key in _OWN_LEASES)
+        )
+
     def value(self, key: str, plain: bytes) -> bytes | None:
         """Return an entry's value for this cluster, or None to delete it."""
-        if key.startswith(_API_SERVERS) or (
-            self.foreign and (key.startswith(_STRANGE) or key in _OWN_LEASES)
-        ):
-            return None
         rule = next((rule for prefix, rule in self._rules.items() if key.startswith(prefix)), None)
         if rule is None:
             return plain

@@ -96,12 +96,15 @@ def adapt(
             (f"{contents.file} is a backup of {store}, but this cluster's datastore is {settings.datastore}"),
             hint=f"restore it into a cluster with `datastore: {store}`",
         )
+    custom = "encryption-provider-config" in settings.component_flags.get("kube-apiserver", {})
+    managed_keys = keys.Keys(state.encryption.read_text()) if state.encryption.exists() else NO_KEYS
     here = foreign_backup.Cluster(
         authority=(state.pki / "ca.crt").read_text(),
         nodes=frozenset(machine.name for machine in inventory.cluster),
         pod_cidr=settings.pod_cidr.first,
         service_cidr=settings.service_cidr.first,
-        keys=keys.Keys(state.encryption.read_text()) if state.encryption.exists() else NO_KEYS,
+        keys=given if custom and given else managed_keys,
+        custom_encryption=custom,
         live=live or {},
         taints={machine.name: inventory.node_taints(machine) for machine in inventory.cluster},
     )
@@ -116,8 +119,17 @@ def adapt(
             f"{contents.file} cannot be restored into this cluster: {'; '.join(found.problems)}",
             hint="create the new cluster with the old one's `service_cidr`",
         )
-    own_keys = "encryption-provider-config" in settings.component_flags.get("kube-apiserver", {})
-    if not found.unreadable or own_keys:
+    if custom:
+        notes = list(found.notes)
+        if given or found.foreign:
+            notes.append(
+                "the file in the API servers' encryption-provider-config flag must contain the keys in "
+                + ("the --keys file" if given else f"the old cluster's configuration and {state.encryption}")
+            )
+        if without_unreadable:
+            notes.append("--without-unreadable has no effect with a custom encryption-provider-config")
+        return msgspec.structs.replace(found, notes=tuple(notes))
+    if not found.unreadable:
         return found
     if without_unreadable:
         left_out: dict[str, bytes | None] = dict.fromkeys(found.unreadable)
