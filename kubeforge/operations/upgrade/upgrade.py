@@ -94,7 +94,7 @@ def run(
     present = msgspec.structs.replace(inventory, machines=there)
     converge.prepare(present, state, bundle_of)
     reporter.note(f"Upgrade from {upgrade.origins} to {upgrade.to}")
-    reporter.note(f"Backup from before the upgrade: {save(present, state, reporter.step, now)}")
+    reporter.note(f"Backup from before the upgrade: {save(present, state, reporter.step, now, upgrade)}")
     try:
         # Upgraded machines authenticate with identities that need the new RBAC rules.
         builtin_objects.apply(present, state, reporter.step)
@@ -129,12 +129,25 @@ def limit(wave: Wave) -> tuple[str, str]:
 
 
 def save(
-    inventory: model.Inventory, state: states.ClusterState, step: rollout.Progress, now: datetime.datetime
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    step: rollout.Progress,
+    now: datetime.datetime,
+    upgrade: Upgrade | None = None,
 ) -> Path:
-    """Save a backup in the state directory, replacing the one from the previous upgrade."""
-    folder = states.make_dir(state.backups)
-    target = folder / f"before-upgrade-{now:%Y%m%d-%H%M%S}.db"
-    datastore.save(inventory, state, target, step)
-    for old in set(folder.glob("before-upgrade-*.db")) - {target}:
+    """Save a backup in the state directory, and return its path.
+
+    Of the older backups, only the one from this upgrade's first attempt is kept, because a retry backs up
+    a cluster that is already partly upgraded.
+    """
+    directory = states.make_dir(state.backups)
+    suffix = f"-to-{upgrade.to}.db" if upgrade else ".db"
+    first = newest = directory / f"before-upgrade-{now:%Y%m%d-%H%M%S}{suffix}"
+    datastore.save(inventory, state, newest, step)
+    backups = set(directory.glob("before-upgrade-*.db"))
+    if upgrade:
+        unfinished = len(set(upgrade.releases.values())) > 1
+        first = min((file for file in backups if unfinished or file.name.endswith(suffix)), default=newest)
+    for old in backups - {first, newest}:
         old.unlink()
-    return target
+    return newest
