@@ -33,18 +33,17 @@ from control_plane.controller_manager.pods import index_by_node
 def evict_after(pod: v1.Pod, taints: Iterable[v1.Taint]) -> float | None:
     """Returns how many seconds the pod tolerates the NoExecute taints, or None for forever."""
     tolerations = (pod.get("spec") or {}).get("tolerations") or ()
-    shortest: float | None = None
+    periods = []
     for taint in taints:
         if taint["effect"] != "NoExecute":
             continue
-        matching = [item for item in tolerations if tolerates(item, taint)]
-        if not matching:
+        # As in upstream, only the first matching toleration counts for each taint.
+        toleration = next((item for item in tolerations if tolerates(item, taint)), None)
+        if toleration is None:
             return 0.0
-        for item in matching:
-            limit = item.get("tolerationSeconds")
-            if limit is not None:
-                shortest = min(float(max(limit, 0)), float("inf") if shortest is None else shortest)
-    return shortest
+        if (seconds := toleration.get("tolerationSeconds")) is not None:
+            periods.append(float(max(seconds, 0)))
+    return min(periods, default=None)
 
 
 def toleration_start(pod: v1.Pod, taints: Iterable[v1.Taint]) -> datetime | None:

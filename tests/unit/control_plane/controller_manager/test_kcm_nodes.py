@@ -229,8 +229,13 @@ _UNREACHABLE: Object = {"key": lifecycle.UNREACHABLE, "effect": "NoExecute"}
                 {"key": lifecycle.UNREACHABLE, "operator": "Exists", "tolerationSeconds": 300},
                 {"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 20},
             ],
-            20.0,
-            id="the-shortest-counts",
+            300.0,
+            id="the-first-match-counts",
+        ),
+        pytest.param(
+            [{"operator": "Exists"}, {**_UNREACHABLE, "operator": "Exists", "tolerationSeconds": 300}],
+            None,
+            id="the-first-match-is-forever",
         ),
         pytest.param(
             [{"key": lifecycle.UNREACHABLE, "operator": "Exists", "effect": "NoSchedule"}],
