@@ -61,3 +61,32 @@ async def test_pod_below_a_symlink_is_removed_and_its_volumes_data_stays(
     await volumes.unmount_pod("u")
     assert (photos / "file").exists()
     assert volumes.pods_on_disk() == []
+
+
+def limited(memory, **fields):
+    return {"name": f"c{memory.lower()}", "resources": {"limits": {"memory": memory}}, **fields}
+
+
+@pytest.mark.parametrize(
+    ("fields", "size_limit", "mebibytes"),
+    [
+        ({}, "0", 8),
+        ({"initContainers": [limited("32Mi")]}, "1Gi", 32),
+        ({"initContainers": [limited("32Mi", restartPolicy="Always")]}, "1Gi", 40),
+        ({"initContainers": [limited("32Mi", restartPolicy="Always")]}, "16Mi", 16),
+        ({"initContainers": [{"name": "unlimited"}]}, "1Gi", 100),
+        ({"overhead": {"memory": "2Mi"}}, "1Gi", 10),
+        ({"resources": {"limits": {"memory": "50Mi"}}}, "1Gi", 50),
+    ],
+)
+async def test_a_memory_volume_is_as_large_as_the_pods_memory_limit(tmp_path, fields, size_limit, mebibytes):
+    volumes = manager.VolumeManager(str(tmp_path), None, 1 << 30, print)
+    facts = environment.Facts(node_name="n", host_ips=(), pod_ips=(), allocatable={"memory": "100Mi"})
+    spec = {
+        "containers": [limited("8Mi", volumeMounts=[{"name": "memory"}])],
+        "volumes": [{"name": "memory", "emptyDir": {"medium": "Memory", "sizeLimit": size_limit}}],
+    }
+    mounted = await volumes.mount({"metadata": {"uid": "u"}, "spec": spec | fields}, facts)
+    found = os.statvfs(mounted["memory"].path)
+    await volumes.unmount_pod("u")
+    assert found.f_blocks * found.f_frsize == mebibytes << 20

@@ -19,8 +19,8 @@ import msgspec
 
 from control_plane.api import meta, quantity, v1
 from control_plane.lib.files import safe_remove
-from control_plane.node.kubelet import environment, metrics, pod_util, resource_conversion
-from control_plane.node.kubelet.volumes import atomic_writer, host_path, local_pv, mounts, payload
+from control_plane.node.kubelet import environment, metrics, pod_util
+from control_plane.node.kubelet.volumes import atomic_writer, host_path, local_pv, mounts, payload, tmpfs_size
 from control_plane.node.kubelet.volumes.csi import expansion
 from control_plane.node.kubelet.volumes.csi import plugin as csi_plugin
 from control_plane.node.kubelet.volumes.csi.proto.csi_pb2 import VolumeUsage
@@ -247,10 +247,10 @@ class VolumeManager:
                 self.pod_dir(meta.uid_of(pod)), "volumes", f"kubernetes.io~{_PLUGINS[kind]}", name
             )
             if kind == "emptyDir":
-                self._empty_dir(pod, folder, volume.get("emptyDir") or {})
+                self._empty_dir(pod, folder, volume.get("emptyDir") or {}, facts)
                 return Mounted(path=folder)
             files = await self._files(pod, name, kind, by_kind[kind], facts)
-            self._publish(pod, folder, files, in_memory=kind != "configMap")
+            self._publish(pod, folder, files, facts, in_memory=kind != "configMap")
             return Mounted(path=folder, read_only=True)
         except (payload.VolumeError, atomic_writer.PathError, OSError) as error:
             raise MountFailed(name, error) from error
@@ -344,36 +344,30 @@ class VolumeManager:
             return payload.downward_api(source, pod, facts, mode)
         return payload.projected(source, pod, facts, lookup, own)
 
-    def _publish(self, pod: v1.Pod, folder: str, files: payload.Payload, *, in_memory: bool) -> None:
+    def _publish(
+        self, pod: v1.Pod, folder: str, files: payload.Payload, facts: environment.Facts, *, in_memory: bool
+    ) -> None:
         os.makedirs(folder, mode=0o755, exist_ok=True)
         if in_memory and not mounts.is_mount_point(folder):
             # Secrets and tokens must never reach a disk.
-            mounts.mount_memory(folder, self._tmpfs_size(pod))
+            mounts.mount_memory(folder, tmpfs_size.of(pod, self._allocatable_memory(facts)))
         group = (pod_util.spec_of(pod).get("securityContext") or {}).get("fsGroup")
         _set_directory_permissions(folder, group, in_memory=in_memory)
         atomic_writer.write(folder, files, None if group is None else int(group))
 
-    def _tmpfs_size(self, pod: v1.Pod) -> int:
-        if shared := resource_conversion.pod_level_limits(pod).get("memory"):
-            return min(quantity.value(shared), self._memory)
-        limits = []
-        for container in pod_util.containers(pod):
-            limit = ((container.get("resources") or {}).get("limits") or {}).get("memory")
-            if limit is None:
-                return self._memory
-            limits.append(quantity.value(limit))
-        return min(sum(limits), self._memory) or self._memory
+    def _allocatable_memory(self, facts: environment.Facts) -> int:
+        return quantity.value(facts.allocatable.get("memory", "0")) or self._memory
 
-    def _empty_dir(self, pod: v1.Pod, folder: str, source: v1.EmptyDirVolumeSource) -> None:
+    def _empty_dir(
+        self, pod: v1.Pod, folder: str, source: v1.EmptyDirVolumeSource, facts: environment.Facts
+    ) -> None:
         medium = source.get("medium") or ""
         if medium not in ("", "Memory") and not medium.startswith("HugePages"):
             raise payload.VolumeError(f'unknown storage medium "{medium}"')
         present = os.path.isdir(folder)
         os.makedirs(folder, mode=0o777, exist_ok=True)
         if medium == "Memory" and not mounts.is_mount_point(folder):
-            size = self._tmpfs_size(pod)
-            if source.get("sizeLimit"):
-                size = min(size, quantity.value(source["sizeLimit"])) or size
+            size = tmpfs_size.of(pod, self._allocatable_memory(facts), source.get("sizeLimit"))
             mounts.mount_memory(folder, size)
         elif medium.startswith("HugePages") and not mounts.is_mount_point(folder):
             from control_plane.node.kubelet import huge_pages
