@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 TERMINATION_MESSAGE_BYTES: Final = 4096
+POD_TERMINATION_MESSAGE_BYTES: Final = 12 << 10
 ENV_FILE_BYTES: Final = 1 << 20
 #: Applies to an HTTP response body or a command's output. The rest is discarded.
 PROBE_OUTPUT_BYTES: Final = 10 * 1024

@@ -14,6 +14,8 @@ from control_plane.node.kubelet.volumes import safe_open
 log = logging.getLogger(__name__)
 _LOG_LINES: Final = 80
 _LOG_BYTES: Final = 2048
+#: How much of the log is read. It holds several records, which containerd limits to 16 KiB by default.
+_LOG_WINDOW: Final = 64 << 10
 
 
 def termination_message(status: cri.ContainerStatus) -> str:
@@ -35,6 +37,7 @@ def termination_message(status: cri.ContainerStatus) -> str:
 def _read_message(path: str) -> str:
     try:
         with safe_open.pinned(path) as handle, safe_open.open_regular(handle) as stream:
+            stream.seek(max(0, os.fstat(stream.fileno()).st_size - limits.TERMINATION_MESSAGE_BYTES))
             return stream.read(limits.TERMINATION_MESSAGE_BYTES).decode("utf-8", "replace")
     except OSError as error:
         log.info("cannot read the termination message in %s: %s", path, error)
@@ -44,10 +47,14 @@ def _read_message(path: str) -> str:
 def _log_tail(path: str) -> str:
     try:
         with open(path, "rb") as stream:
-            size = os.fstat(stream.fileno()).st_size
-            stream.seek(max(0, size - 4 * _LOG_BYTES))
-            raw = stream.read().removesuffix(b"\n").split(b"\n")
+            if stream.seek(max(0, os.fstat(stream.fileno()).st_size - _LOG_WINDOW)):
+                stream.readline(_LOG_WINDOW)  # The window starts inside this record.
+            records = stream.read(_LOG_WINDOW).removesuffix(b"\n").split(b"\n")
     except OSError:
         return ""
-    lines = [line.split(b" ", 3)[3] for line in raw[-_LOG_LINES:] if line.count(b" ") >= 3]
-    return b"\n".join(lines)[-_LOG_BYTES:].decode("utf-8", "replace")
+    output = bytearray()
+    for record in records[-_LOG_LINES:]:
+        match record.split(b" ", 3):
+            case [_, _, tag, text]:
+                output += text if tag.startswith(b"P") else text + b"\n"
+    return output[-_LOG_BYTES:].decode("utf-8", "replace")

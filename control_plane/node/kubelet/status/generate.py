@@ -7,9 +7,10 @@ convertToAPIContainerStatuses), pkg/kubelet/status/status_manager.go.
 from __future__ import annotations
 
 from datetime import datetime
+from typing import Literal
 
 from control_plane.api import meta, v1
-from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet import limits, pod_util
 from control_plane.node.kubelet.status import conditions, pod_resources
 from control_plane.node.kubelet.status.container_statuses import (
     UNKNOWN_END,
@@ -20,6 +21,7 @@ from control_plane.node.kubelet.status.facts import Input
 from control_plane.node.kubelet.status.phase import pod_phase
 
 _LOST_AT_END = "The container could not be located when the pod was terminated"
+_STATES: tuple[Literal["state", "lastState"], ...] = ("state", "lastState")
 
 
 def rejected(pod: v1.Pod, reason: str, message: str, old: v1.PodStatus, now: datetime) -> v1.PodStatus:
@@ -49,6 +51,7 @@ def pod_status(given: Input) -> v1.PodStatus:
     ephemeral = [container_status(given, one, main=False) for one in pod_util.ephemeral_containers(pod)]
     if given.terminal:
         _settle(given, containers, inits)
+    _limit_messages([*containers, *inits, *ephemeral])
     phase = pod_phase(given, containers, inits)
     status: v1.PodStatus = {"phase": phase}
     if given.failure is not None:
@@ -80,6 +83,19 @@ def pod_status(given: Input) -> v1.PodStatus:
         if kept in old:
             status[kept] = old[kept]
     return status
+
+
+def _limit_messages(statuses: list[v1.ContainerStatus]) -> None:
+    """Cuts each termination message to an equal share of the pod's limit, so that the status can be stored.
+
+    Source: kubernetes pkg/kubelet/status/status_manager.go (normalizeStatus).
+    """
+    for status in statuses:
+        for field in _STATES:
+            ended = (status.get(field) or {}).get("terminated")
+            if ended and "message" in ended:
+                kept = ended["message"].encode()[: limits.POD_TERMINATION_MESSAGE_BYTES // len(statuses)]
+                status[field] = {"terminated": ended | {"message": kept.decode(errors="ignore")}}
 
 
 def _pod_ips(given: Input, *, over: bool) -> tuple[str, ...]:
