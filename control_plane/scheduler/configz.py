@@ -16,7 +16,7 @@ from control_plane.lib.duration import format_duration, parse_duration
 from control_plane.scheduler import config
 from control_plane.scheduler.config_schema import Plugin, PluginSet, Profile
 from control_plane.scheduler.plugin_arguments import KINDS, Arguments
-from control_plane.scheduler.plugins import GANGS
+from control_plane.scheduler.plugins import GANGS, SCORES
 
 #: The default plugins, in upstream's order.
 _DEFAULT_PLUGINS: Final = (
@@ -24,20 +24,20 @@ _DEFAULT_PLUGINS: Final = (
     Plugin("PrioritySort"),
     Plugin("NodeName"),
     Plugin("NodeUnschedulable"),
-    Plugin("TaintToleration", 3),
-    Plugin("NodeAffinity", 2),
+    Plugin("TaintToleration", SCORES["TaintToleration"]),
+    Plugin("NodeAffinity", SCORES["NodeAffinity"]),
     Plugin("NodePorts"),
-    Plugin("NodeResourcesFit", 1),
+    Plugin("NodeResourcesFit", SCORES["NodeResourcesFit"]),
     Plugin("VolumeRestrictions"),
     Plugin("NodeVolumeLimits"),
     Plugin("VolumeBinding"),
     Plugin("VolumeZone"),
-    Plugin("PodTopologySpread", 2),
-    Plugin("InterPodAffinity", 2),
-    Plugin("DynamicResources", 2),
+    Plugin("PodTopologySpread", SCORES["PodTopologySpread"]),
+    Plugin("InterPodAffinity", SCORES["InterPodAffinity"]),
+    Plugin("DynamicResources", SCORES["DynamicResources"]),
     Plugin("DefaultPreemption"),
-    Plugin("NodeResourcesBalancedAllocation", 1),
-    Plugin("ImageLocality", 1),
+    Plugin("NodeResourcesBalancedAllocation", SCORES["NodeResourcesBalancedAllocation"]),
+    Plugin("ImageLocality", SCORES["ImageLocality"]),
     Plugin("DefaultBinder"),
     Plugin("NodeDeclaredFeatures"),
 )

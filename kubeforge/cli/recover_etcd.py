@@ -10,7 +10,7 @@ import typer
 from kubeforge import errors
 from kubeforge.cli import common
 from kubeforge.operations import machine_status
-from kubeforge.operations.backup import quorum
+from kubeforge.operations.backup import etcd_health
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.stages.provision import stage as provisioning
 
@@ -42,9 +42,9 @@ def recover_etcd(
             }
         found = {name: future.result() for name, future in asked.items()}
         reports = {machine.name: found[machine.name].etcd for machine in reached.etcd}
-        survivor = quorum.survivor(reports, source)
+        survivor = etcd_health.survivor(reports, source)
         for name, report in reports.items():
-            common.console.print(f"{name}: {quorum.describe(report)}", markup=False, soft_wrap=True)
+            common.console.print(f"{name}: {etcd_health.describe(report)}", markup=False, soft_wrap=True)
         question = f"Make {survivor} the only etcd member? Writes that it has not received are lost."
         if not yes and not typer.confirm(question):
             common.declined("nothing was changed")

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import datetime
-
 import typer
 from rich import table, text
 
@@ -18,7 +16,7 @@ from kubeforge.stages.verify import stage as verify
 
 PROBLEMS = 8
 """Exit code when something does not work, the same as verify's."""
-SOON = datetime.timedelta(days=30)
+SOON = expiry_report.WARNING_PERIOD
 
 
 def status(inventory: common.InventoryOption = None, form: output.Option = output.Format.TEXT) -> None:

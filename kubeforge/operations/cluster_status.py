@@ -17,7 +17,7 @@ from kubeforge import __version__
 from kubeforge.config import hardening
 from kubeforge.inventory import members, model
 from kubeforge.operations import machine_status, users
-from kubeforge.operations.backup import locations, quorum
+from kubeforge.operations.backup import etcd_health, locations
 from kubeforge.operations.backup import record as backups
 from kubeforge.operations.membership import removal_plan
 from kubeforge.stages.addons import report
@@ -91,7 +91,9 @@ def collect(inventory: model.Inventory, state: states.ClusterState, now: datetim
         inventory=reached,
         machines=found,
         api=api,
-        etcd=tuple(quorum.problems({machine.name: found[machine.name].etcd for machine in reached.etcd})),
+        etcd=tuple(
+            etcd_health.problems({machine.name: found[machine.name].etcd for machine in reached.etcd})
+        ),
         notes=(*_backup(inventory, api), *differences, *_missing_defaults(inventory, state)),
         warnings=tuple(end_of_life.warnings(inventory, versions, now.date())),
     )

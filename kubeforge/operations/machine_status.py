@@ -9,7 +9,7 @@ import msgspec
 
 from kubeforge.config import bgp, network_plugins, node_storage
 from kubeforge.inventory import model
-from kubeforge.operations.backup import quorum
+from kubeforge.operations.backup import etcd_health
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.pki import expiry_report
 from kubeforge.stages.preflight import checks
@@ -42,7 +42,7 @@ class MachineStatus(msgspec.Struct, frozen=True):
     count: int = 0
     release: str = ""
     endings: tuple[expiry_report.Expiry, ...] = ()
-    etcd: quorum.Report | None = None
+    etcd: etcd_health.Report | None = None
     versions: dict[str, str] = {}
     upstream: dict[str, str] = {}
 
@@ -69,7 +69,7 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
     script += f"{end_of_life.SCRIPT}{installed.SCRIPT}{expiry_report.SCRIPT}"
     is_member = machine in inventory.etcd
     if is_member:
-        script += f"\n{quorum.SCRIPT}"
+        script += f"\n{etcd_health.SCRIPT}"
     try:
         with ssh.connect(machine, state.known_hosts) as client:
             lines = machines.as_root(client, machine, script).splitlines()
@@ -82,7 +82,7 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
         count=len(units) - len(down),
         release=identity.release(told),
         endings=tuple(expiry_report.read(machine.name, lines)),
-        etcd=quorum.parse(lines) if is_member else None,
+        etcd=etcd_health.parse(lines) if is_member else None,
         versions=end_of_life.parse(lines),
         upstream=installed.upstream_versions(installed.parse(lines)),
     )

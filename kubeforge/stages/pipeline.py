@@ -26,8 +26,8 @@ from kubeforge.operations.upgrade import config_rollout as rollouts
 from kubeforge.operations.upgrade import draining, etcd, os_updates, software, upgrade
 from kubeforge.stages.addons import sources as addon_sources
 from kubeforge.stages.addons import stage as addon_stage
-from kubeforge.stages.addons import webhooks
-from kubeforge.stages.addons.webhooks import Webhook
+from kubeforge.stages.addons import webhook_cleanup as webhooks
+from kubeforge.stages.addons.webhook_cleanup import Webhook
 from kubeforge.stages.builtin_objects import drain
 from kubeforge.stages.builtin_objects import stage as builtin_objects
 from kubeforge.stages.bundle import python_dependencies, scheduler_plugins

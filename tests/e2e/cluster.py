@@ -23,7 +23,7 @@ import yaml
 
 from kubeforge.config import families
 from kubeforge.stages.provision import interface, provider_for
-from kubeforge.stages.provision.local import engine
+from kubeforge.stages.provision.local import podman_containers
 from tests import egress
 from tests.waiting import pause
 
@@ -245,7 +245,7 @@ class Cluster:
 
     def process_of(self, machine: str) -> int:
         """The machine's first process, as this computer numbers it."""
-        name = engine.container_name(self.name, machine)
+        name = podman_containers.container_name(self.name, machine)
         return int(run("podman", "inspect", "--format", "{{.State.Pid}}", name).stdout)
 
     def power_off(self, machine: str) -> None:
@@ -257,7 +257,7 @@ class Cluster:
     def lose(self, machine: str) -> None:
         """The machine is gone, with its disk."""
         self.power_off(machine)
-        run("podman", "rm", "--force", "--volumes", engine.container_name(self.name, machine))
+        run("podman", "rm", "--force", "--volumes", podman_containers.container_name(self.name, machine))
 
 
 def copy_of(inventory: str, *, name: str, network: str) -> Object:

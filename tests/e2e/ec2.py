@@ -19,7 +19,15 @@ import yaml
 
 from kubeforge.pulumi.aws import cluster as component
 from kubeforge.stages.provision import interface
-from kubeforge.stages.provision.local import apt_sources, engine, host, image, keys, network, provider
+from kubeforge.stages.provision.local import (
+    apt_sources,
+    host,
+    image,
+    keys,
+    network,
+    podman_containers,
+    provider,
+)
 from tests.component.kubeforge.cloud import conftest
 from tests.component.kubeforge.cloud.aws_cloud import AwsCloud
 from tests.component.kubeforge.cloud.aws_engine import Inputs, Made
@@ -85,7 +93,7 @@ class Region:
 
     def close(self) -> None:
         """Remove all of it, also what a broken run has left."""
-        for container in engine.list_containers(CLUSTER):
+        for container in podman_containers.list_containers(CLUSTER):
             remove(container)
         nft(f"add table ip {_TABLE}\ndelete table ip {_TABLE}")
         network.remove_bridge(NETWORK)
@@ -105,17 +113,22 @@ def run_metal(key: Path) -> None:
     files = provider.machine_files("metal1", METAL, pair, keys.generate())
     files |= provider.name_servers(apt_sources.DEBIAN, provider.resolver())
     spec = interface.MachineSpec(name="metal1", address=METAL)
-    engine.create(CLUSTER, spec, port, image.specify("full", "bookworm").name, engine.Owner("", ""), files)
-    engine.start(CLUSTER, "metal1")
+    podman_containers.create(
+        CLUSTER, spec, port, image.specify("full", "bookworm").name, podman_containers.Owner("", ""), files
+    )
+    podman_containers.start(CLUSTER, "metal1")
 
 
 def on_metal(*command: str) -> None:
     """Run a command there, however it is reached."""
-    subprocess.run([*engine.PODMAN, "exec", engine.container_name(CLUSTER, "metal1"), *command], check=True)
+    subprocess.run(
+        [*podman_containers.PODMAN, "exec", podman_containers.container_name(CLUSTER, "metal1"), *command],
+        check=True,
+    )
 
 
-def remove(container: engine.Container) -> None:
-    engine.remove(container)
+def remove(container: podman_containers.Container) -> None:
+    podman_containers.remove(container)
     network.disconnect(NETWORK.port(container.machine, container.address))
 
 
@@ -162,12 +175,17 @@ class Machines(AwsCloud):
         # The control plane calls itself by the load balancer.
         network.batch([f"link set {port.interface} type bridge_slave hairpin on"])
         spec = interface.MachineSpec(name=machine, address=address)
-        engine.create(
-            CLUSTER, spec, port, image.specify("full", "bookworm").name, engine.Owner("", ""), files
+        podman_containers.create(
+            CLUSTER,
+            spec,
+            port,
+            image.specify("full", "bookworm").name,
+            podman_containers.Owner("", ""),
+            files,
         )
-        engine.start(CLUSTER, machine)
-        name = engine.container_name(CLUSTER, machine)
-        subprocess.run([*engine.PODMAN, "exec", name, "sh", "-ec", _FIRST_BOOT], check=True)
+        podman_containers.start(CLUSTER, machine)
+        name = podman_containers.container_name(CLUSTER, machine)
+        subprocess.run([*podman_containers.PODMAN, "exec", name, "sh", "-ec", _FIRST_BOOT], check=True)
 
     def _read_Instance(self, identity: str, known: Properties) -> Properties | None:
         found = super()._read_Instance(identity, known)
@@ -176,7 +194,7 @@ class Machines(AwsCloud):
     def _delete_Instance(self, identity: str) -> None:
         address = self._address(identity)
         super()._delete_Instance(identity)
-        for container in engine.list_containers(CLUSTER):
+        for container in podman_containers.list_containers(CLUSTER):
             if container.address == address:
                 remove(container)
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kubeforge.stages.provision import interface, provider_for
-from kubeforge.stages.provision.local import engine
+from kubeforge.stages.provision.local import podman_containers
 from tests import egress
 from tests.e2e.cluster import CHEAP_LOGINS, ON_THIS_DISK, Object, run
 
@@ -22,8 +22,8 @@ class Servers:
 
     def shell(self, machine: str, script: str, expect: int | None = 0) -> str:
         """Runs a script as root without SSH, as at the machine's console."""
-        container = engine.container_name(self.name, machine)
-        return run(*engine.PODMAN, "exec", container, "sh", "-ec", script, expect=expect).stdout
+        container = podman_containers.container_name(self.name, machine)
+        return run(*podman_containers.PODMAN, "exec", container, "sh", "-ec", script, expect=expect).stdout
 
     def add_sudo_user(self, user: str) -> None:
         script = f"""

@@ -15,7 +15,7 @@ import pytest
 import yaml
 
 from control_plane.api import quantity
-from kubeforge.stages.provision.local import engine
+from kubeforge.stages.provision.local import podman_containers
 from tests.cloud import leftovers
 from tests.component.cloud_controller_manager.aws_world import ENVIRONMENT, REGION
 from tests.component.kubeforge.cloud import conftest, plugin
@@ -157,7 +157,7 @@ def test_another_up_changes_only_what_shall_be_otherwise_and_in_order(cluster: C
         places = [told.find(step) for step in steps]
         assert -1 not in places and places == sorted(places), told
     assert set(machines(cluster)) == {"cp2", "spare-2", "spare-3", "metal1"}
-    assert len(engine.list_containers(ec2.CLUSTER)) == 5
+    assert len(podman_containers.list_containers(ec2.CLUSTER)) == 5
     assert cluster.get("deployment", "web", namespace="default")["status"]["readyReplicas"] == 2
     assert "Nothing to do" in cluster.kubeforge("plan", seconds=300).stdout
 
@@ -222,6 +222,6 @@ def test_down_forgets_only_what_is_deleted(cluster: Cluster, cloud: plugin.Plugi
     assert not cluster.state.exists()
     # A machine of one's own stays, without what was put there.
     ec2.on_metal("test", "!", "-e", "/etc/kubernetes")
-    (metal,) = engine.list_containers(ec2.CLUSTER)
+    (metal,) = podman_containers.list_containers(ec2.CLUSTER)
     ec2.remove(metal)
     assert leftovers.in_aws(ec2.CLUSTER, *clients) == []

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kubeforge.stages.provision.local import cgroups, engine, network
+from kubeforge.stages.provision.local import cgroups, network, podman_containers
 from tests.e2e.cluster import Cluster, container, copy_of, eventually, pod, run, service, web_deployment
 
 pytestmark = pytest.mark.tier1
@@ -47,7 +47,7 @@ def test_the_machine_has_a_top_level_cgroup(cluster: Cluster) -> None:
     cpu = next(
         (path for controllers, path in paths.items() if "cpu" in controllers.split(",")), paths.get("")
     )
-    assert cpu is not None and cpu.startswith(f"/{engine.container_name(_NAME, 'node1')}/")
+    assert cpu is not None and cpu.startswith(f"/{podman_containers.container_name(_NAME, 'node1')}/")
 
 
 @contextlib.contextmanager
@@ -81,8 +81,8 @@ def test_a_pull_from_outside_this_computer_is_rejected(cluster: Cluster) -> None
 
 def test_down_leaves_nothing(cluster: Cluster) -> None:
     cluster.down()
-    assert engine.list_containers(_NAME) == ()
+    assert podman_containers.list_containers(_NAME) == ()
     assert not cluster.state.exists()
     assert not network.exists(network.Network(cluster=_NAME, subnet=""))
-    name = engine.container_name(_NAME, "node1")
+    name = podman_containers.container_name(_NAME, "node1")
     assert [*cgroups.ROOT.glob(name), *cgroups.ROOT.glob(f"*/{name}")] == []

@@ -12,7 +12,7 @@ import subprocess
 import yaml
 
 from kubeforge.stages.bundle import images
-from kubeforge.stages.provision.local import engine
+from kubeforge.stages.provision.local import podman_containers
 from tests import releases
 from tests.e2e.cluster import ON_THIS_DISK, Cluster, run
 from tests.upstream import kubeadm_images
@@ -48,10 +48,10 @@ class Kubeadm:
 
     def _exec(self, machine, script):
         return [
-            *engine.PODMAN,
+            *podman_containers.PODMAN,
             "exec",
             "-i",
-            engine.container_name(self.servers.name, machine),
+            podman_containers.container_name(self.servers.name, machine),
             "sh",
             "-ec",
             script,

@@ -51,7 +51,7 @@ from control_plane.node.kube_proxy.services import (
     slices_by_port,
     without_local,
 )
-from control_plane.node.kube_proxy.sync_health import Progress
+from control_plane.node.kube_proxy.sync_progress import Progress
 
 log = logging.getLogger(__name__)
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from kubeforge import errors
 from kubeforge.inventory import members, model
-from kubeforge.operations.adoption import handover, inspection, objects, record, storage_version_migration
+from kubeforge.operations.adoption import api_changes, inspection, objects, record, storage_version_migration
 from kubeforge.operations.backup import restore_preparation
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.upgrade import config_rollout, rollout
@@ -91,7 +91,7 @@ class Adoption:
                 f"the adoption has not converted {missing[0]} yet", hint="run: kubeforge adopt"
             )
         self._turn("finish")
-        objects.call(self._state, lambda api: handover.finish(api, self._inventory))
+        objects.call(self._state, lambda api: api_changes.finish(api, self._inventory))
         self._play("finish")
         self._state.adoption.unlink()
         self._publish()
@@ -151,7 +151,7 @@ class Adoption:
         bundles = pipeline.make_bundle(context, pipeline.Outcome(inventory=inventory, facts=facts)).bundles
         converge.prepare(inventory, state, bundles)
         if not found.touched:
-            found.proxy, found.touched = objects.call(state, handover.read_proxy), True
+            found.proxy, found.touched = objects.call(state, api_changes.read_proxy), True
             record.write(state, found)
         self._play("prepare")
         self._publish()
@@ -166,7 +166,7 @@ class Adoption:
                 outdated = list(storage_version_migration.outdated(saved.found, prefix))
             self._step("", f"rewriting {len(outdated)} objects that are stored in old API versions")
             objects.call(state, lambda api: storage_version_migration.rewrite(api, outdated))
-            objects.call(state, lambda api: handover.begin(api, inventory, found.proxy))
+            objects.call(state, lambda api: api_changes.begin(api, inventory, found.proxy))
 
     def _roll(self, pending: Sequence[Wave], change: rollout.Change, revert: rollout.Change | None) -> None:
         kubelets = [one.machines[0] for one in pending if one.kind == "node"]
@@ -179,7 +179,7 @@ class Adoption:
             self._save()
         self._play(wave.kind, wave.machines)
         if wave.kind == "node" and self._record.proxy:
-            objects.call(self._state, lambda api: handover.label(api, wave.machines, "true"))
+            objects.call(self._state, lambda api: api_changes.label(api, wave.machines, "true"))
             self._play("proxy", wave.machines)
         self._record.done.append(_name(wave))
         self._save()
@@ -189,7 +189,7 @@ class Adoption:
         self._save()
         self._play(f"undo_{wave.kind}", wave.machines)
         if wave.kind == "node" and self._record.proxy:
-            objects.call(self._state, lambda api: handover.label(api, wave.machines, None))
+            objects.call(self._state, lambda api: api_changes.label(api, wave.machines, None))
             self._play("undo_proxy", wave.machines)
         self._record.started.remove(_name(wave))
         self._save()
@@ -197,7 +197,7 @@ class Adoption:
     def _remove(self) -> None:
         state = self._state
         if self._record.touched:
-            objects.call(state, lambda api: handover.undo(api, self._inventory, self._record.proxy))
+            objects.call(state, lambda api: api_changes.undo(api, self._inventory, self._record.proxy))
             self._play("remove")
             self._record.touched = False
             self._save()

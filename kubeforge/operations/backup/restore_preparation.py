@@ -12,7 +12,7 @@ from control_plane.api.meta import Object
 from control_plane.lib.datastore_files import archive, entries, keys
 from kubeforge import errors
 from kubeforge.inventory import model
-from kubeforge.operations.backup import foreign_backup
+from kubeforge.operations.backup import restored_objects
 from kubeforge.state import encryption
 from kubeforge.state import local as states
 
@@ -82,7 +82,7 @@ def adapt(
     given: keys.Keys | None = None,
     without_unreadable: bool = False,
     live: Mapping[str, Object] | None = None,
-) -> foreign_backup.Adaptation:
+) -> restored_objects.Adaptation:
     """Return the changes that the backup's data needs for the cluster of `inventory`.
 
     `given` has the old cluster's keys, and `live` this cluster's Nodes by name.
@@ -98,7 +98,7 @@ def adapt(
         )
     custom = "encryption-provider-config" in settings.component_flags.get("kube-apiserver", {})
     managed_keys = keys.Keys(state.encryption.read_text()) if state.encryption.exists() else NO_KEYS
-    here = foreign_backup.Cluster(
+    here = restored_objects.Cluster(
         authority=(state.pki / "ca.crt").read_text(),
         nodes=frozenset(machine.name for machine in inventory.cluster),
         pod_cidr=settings.pod_cidr.first,
@@ -109,9 +109,9 @@ def adapt(
         taints={machine.name: inventory.node_taints(machine) for machine in inventory.cluster},
     )
     try:
-        found = foreign_backup.adapt(contents.found, here, given or NO_KEYS)
+        found = restored_objects.adapt(contents.found, here, given or NO_KEYS)
         if found.unreadable and not given and contents.backup.keys:
-            found = foreign_backup.adapt(contents.found, here, contents.keys())
+            found = restored_objects.adapt(contents.found, here, contents.keys())
     except entries.Damaged as error:
         raise InvalidBackup(f"{contents.file} is not a backup of a cluster: {error}") from error
     if found.problems:

@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
 from kubeforge.operations.dashboard.rows import Row
+from kubeforge.stages.pki import expiry_report
 
-SOON = 30 * 86400.0
-"""Seconds before expiry at which a certificate without automatic renewal is reported."""
+SOON = expiry_report.WARNING_PERIOD.total_seconds()
 _ORDER = ("bad", "warn", "busy")
 
 

@@ -23,7 +23,7 @@ from kubeforge.operations import control_plane_replacement
 from kubeforge.operations.membership import removal_plan
 from kubeforge.operations.membership import stage as membership
 from kubeforge.operations.watch import (
-    autoscaler,
+    autoscaler_client,
     certificate_expiry,
     git_checkout,
     observations,
@@ -83,7 +83,7 @@ class Watch:
         self._patience = Backoff()
         self._told = MessageDeduplicator()
         self._inventory: model.Inventory | None = None
-        self._autoscaler: autoscaler.Autoscaler | None = None
+        self._autoscaler: autoscaler_client.Autoscaler | None = None
         self._down: dict[str, float] = {}
         self._repaired: set[str] = set()
         self._next = {"pull": 0.0, "state": 0.0}
@@ -274,7 +274,7 @@ class Watch:
             write=not self._report,
         )
         if self._autoscaler is None:
-            self._autoscaler = autoscaler.Autoscaler(state.super_kubeconfig)
+            self._autoscaler = autoscaler_client.Autoscaler(state.super_kubeconfig)
         found = self._autoscaler.ask(request)
         self._failed = {}
         self._tell("autoscaler", found.problem)

@@ -11,21 +11,23 @@ from control_plane.client import rest
 from kubeforge.dev.check import documents
 from kubeforge.stages.addons import (
     applied_records,
-    applying,
     charts,
-    deploying,
     health,
+    helm_releases,
     kinds,
+    manifest_rollout,
     objects,
     pruning,
-    releases,
+    server_side_apply,
     sources,
     waiting,
 )
 from kubeforge.stages.addons.upgrade_policy import needs_reinstall, preview_changes, upgrade_reason
 
 
-async def watched(served: kinds.Kinds, release: releases.Release, namespace: str) -> list[waiting.Watched]:
+async def watched(
+    served: kinds.Kinds, release: helm_releases.Release, namespace: str
+) -> list[waiting.Watched]:
     """Return the release's objects that have a readiness check."""
     found = []
     for obj in release.manifests:
@@ -37,18 +39,18 @@ async def watched(served: kinds.Kinds, release: releases.Release, namespace: str
 
 async def changes(
     api: rest.Client, helm: charts.Helm, addons: Sequence[sources.Addon]
-) -> list[tuple[str, applying.Change]]:
+) -> list[tuple[str, server_side_apply.Change]]:
     """What `up` would do, by add-on."""
     served = kinds.Kinds(api)
     noted = await applied_records.read(api)
-    found: list[tuple[str, applying.Change]] = []
+    found: list[tuple[str, server_side_apply.Change]] = []
     kept: list[objects.Key] = []
     for addon in addons:
         note = noted.get(addon.name)
         if addon.settings.namespace:
             key = objects.Key(*objects.NAMESPACE, "", addon.settings.namespace)
-            if await applying.current(api, NAMESPACES, key) is None:
-                found.append((addon.name, applying.Change(action="create", key=key)))
+            if await server_side_apply.current(api, NAMESPACES, key) is None:
+                found.append((addon.name, server_side_apply.Change(action="create", key=key)))
             kept.append(key)
         if note is not None and needs_reinstall(addon, note):
             found += [(addon.name, one) for one in await _removal(api, served, note, kept)]
@@ -72,31 +74,33 @@ async def changes(
 
 async def _manifests(
     api: rest.Client, served: kinds.Kinds, addon: sources.Addon, note: applied_records.AppliedRecord | None
-) -> tuple[list[objects.Key], list[applying.Change]]:
+) -> tuple[list[objects.Key], list[server_side_apply.Change]]:
     jobs = note.jobs if note else {}
     settled = note is not None and note.settles(addon.digest)
 
-    async def one(manifest: documents.Manifest) -> tuple[objects.Key, applying.Change | None]:
+    async def one(manifest: documents.Manifest) -> tuple[objects.Key, server_side_apply.Change | None]:
         try:
-            part = await deploying.resolve(served, addon, manifest)
+            part = await manifest_rollout.resolve(served, addon, manifest)
         except kinds.UnknownKind:
             key = objects.key(manifest.object)
-            return key, applying.Change(action="create", key=key)
+            return key, server_side_apply.Change(action="create", key=key)
         try:
-            change = await applying.apply(api, part.resource, part.object, settled=settled, dry_run=True)
+            change = await server_side_apply.apply(
+                api, part.resource, part.object, settled=settled, dry_run=True
+            )
         except api_errors.StatusError as error:
             if api_errors.is_not_found(error):
-                return part.key, applying.Change(action="create", key=part.key)
+                return part.key, server_side_apply.Change(action="create", key=part.key)
             if "does not support dry run" in error.message:  # a webhook prevents the comparison
                 return part.key, None
-            told = f"! {applying.error_message(error)}"
-            return part.key, applying.Change(action="cannot be compared:", key=part.key, diff=told)
-        done = deploying.removes_itself(part.object) and jobs.get(str(part.key)) == objects.digest(
+            told = f"! {server_side_apply.error_message(error)}"
+            return part.key, server_side_apply.Change(action="cannot be compared:", key=part.key, diff=told)
+        done = manifest_rollout.removes_itself(part.object) and jobs.get(str(part.key)) == objects.digest(
             part.object
         )
         return part.key, None if done and change and change.action == "create" else change
 
-    told = await applying.each(addon.manifests, one)
+    told = await server_side_apply.each(addon.manifests, one)
     return [key for key, _ in told], [change for _, change in told if change]
 
 
@@ -106,9 +110,9 @@ async def _chart(
     helm: charts.Helm,
     addon: sources.Addon,
     note: applied_records.AppliedRecord | None,
-) -> list[applying.Change]:
+) -> list[server_side_apply.Change]:
     namespace = addon.settings.namespace or "default"
-    found = await releases.history(api, addon.name, namespace)
+    found = await helm_releases.history(api, addon.name, namespace)
     before = note or applied_records.AppliedRecord(name=addon.name, source="chart")
     why = await upgrade_reason(api, served, addon, before, found)
     if not why:
@@ -118,19 +122,19 @@ async def _chart(
     try:
         wanted = await helm.preview(addon, namespace, new=not found)
     except charts.HelmError as error:
-        return [applying.Change(action=action, key=release, diff=f"! {error}")]
+        return [server_side_apply.Change(action=action, key=release, diff=f"! {error}")]
     inner = await preview_changes(api, served, wanted, namespace)
-    return [applying.Change(action=action, key=release, diff=f"@ {why}"), *inner]
+    return [server_side_apply.Change(action=action, key=release, diff=f"@ {why}"), *inner]
 
 
 async def _removal(
     api: rest.Client, served: kinds.Kinds, note: applied_records.AppliedRecord, kept: Sequence[objects.Key]
-) -> list[applying.Change]:
+) -> list[server_side_apply.Change]:
     found, going = [], []
     namespace = note.namespace or "default"
-    if note.chart and (history := await releases.history(api, note.name, namespace)):
+    if note.chart and (history := await helm_releases.history(api, note.name, namespace)):
         key = objects.Key("helm.sh", "Release", namespace, note.name)
-        found.append(applying.Change(action="uninstall", key=key))
+        found.append(server_side_apply.Change(action="uninstall", key=key))
         for obj in history[0].manifests:
             with contextlib.suppress(kinds.UnknownKind):  # deleted along with its CRD
                 going.append(objects.key(objects.complete(obj, await served.of(obj), namespace)))
@@ -138,7 +142,7 @@ async def _removal(
     return found + [_removed(one) for one in await pruning.find(api, served, gone, going)]
 
 
-def _removed(one: pruning.Removal) -> applying.Change:
+def _removed(one: pruning.Removal) -> server_side_apply.Change:
     if one.why:
-        return applying.Change(action="leave alone", key=one.key, diff=f"@ {one.why}")
-    return applying.Change(action="delete", key=one.key)
+        return server_side_apply.Change(action="leave alone", key=one.key, diff=f"@ {one.why}")
+    return server_side_apply.Change(action="delete", key=one.key)

@@ -16,7 +16,7 @@ from control_plane.api import errors as api_errors
 from control_plane.api.meta import Object, annotations_of, is_deleting, labels_of
 from control_plane.api.resources import GroupVersionResource
 from control_plane.client import rest
-from kubeforge.stages.addons import apply_order, applying, kinds, objects
+from kubeforge.stages.addons import kinds, object_order, objects, server_side_apply
 
 _GONE_SECONDS = 60.0
 """How long to wait for finalizers. Deletion then continues in the background."""
@@ -42,12 +42,12 @@ async def find(
     api: rest.Client, served: kinds.Kinds, keys: Iterable[objects.Key], going: Iterable[objects.Key] = ()
 ) -> list[Removal]:
     """Decide which recorded objects can be pruned. `going` lists others that are deleted with them."""
-    ordered = sorted(keys, key=lambda key: -apply_order.rank(key.kind))
+    ordered = sorted(keys, key=lambda key: -object_order.rank(key.kind))
     leaving = {*ordered, *going}
     found = []
     for key in ordered:
         resource = await served.of_group(key.group, key.kind)
-        obj = await applying.current(api, resource, key) if resource else None
+        obj = await server_side_apply.current(api, resource, key) if resource else None
         if resource is None or obj is None or is_deleting(obj):
             continue
         if objects.LABEL not in labels_of(obj):
@@ -109,17 +109,17 @@ def _is_left_by_helm(obj: Object) -> bool:
 
 async def remove(
     api: rest.Client, removals: Iterable[Removal], tell: Callable[[str], None]
-) -> list[applying.Change]:
+) -> list[server_side_apply.Change]:
     """Delete the objects. Custom resources go first, while their operators can still finalize them."""
     going = [one for one in removals if not one.why]
-    custom = [one for one in going if apply_order.is_custom(one.key.kind)]
+    custom = [one for one in going if object_order.is_custom(one.key.kind)]
     rest_of = [one for one in going if one not in custom]
     for part in (custom, rest_of):
         for one in part:
             tell(f"delete {one.key}")
             await _delete(api, one)
         await _until_gone(api, part, tell)
-    return [applying.Change(action="delete", key=one.key) for one in going]
+    return [server_side_apply.Change(action="delete", key=one.key) for one in going]
 
 
 async def _delete(api: rest.Client, one: Removal) -> None:
@@ -134,7 +134,7 @@ async def _until_gone(api: rest.Client, removed: list[Removal], tell: Callable[[
     deadline = time.monotonic() + _GONE_SECONDS
     left = removed
     while left and time.monotonic() < deadline:
-        left = [one for one in left if await applying.current(api, one.resource, one.key)]
+        left = [one for one in left if await server_side_apply.current(api, one.resource, one.key)]
         if left:
             tell(f"waiting until {left[0].key} is gone")
             await asyncio.sleep(_POLL)

@@ -20,14 +20,14 @@ from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.stages.addons import applied_records as notes
 from kubeforge.stages.addons import (
-    applying,
     charts,
-    deploying,
     dry_run,
+    helm_releases,
     kinds,
+    manifest_rollout,
     objects,
     pruning,
-    releases,
+    server_side_apply,
     sources,
     upgrade_policy,
     waiting,
@@ -44,7 +44,7 @@ _NAMESPACE_SECONDS = 60.0
 class Result(msgspec.Struct, frozen=True, kw_only=True):
     """The changes that were made. `notes` warn about objects that were kept."""
 
-    changes: tuple[applying.Change, ...] = ()
+    changes: tuple[server_side_apply.Change, ...] = ()
     notes: tuple[str, ...] = ()
 
 
@@ -59,13 +59,15 @@ def has_records(state: states.ClusterState) -> bool:
         return asyncio.run(look())
 
 
-def plan(addons: Sequence[sources.Addon], state: states.ClusterState) -> list[tuple[str, applying.Change]]:
+def plan(
+    addons: Sequence[sources.Addon], state: states.ClusterState
+) -> list[tuple[str, server_side_apply.Change]]:
     """Return what `run` would change in each add-on.
 
     Raises: errors.VerifyError if the API is unavailable.
     """
 
-    async def work() -> list[tuple[str, applying.Change]]:
+    async def work() -> list[tuple[str, server_side_apply.Change]]:
         async with admin_client.client(state) as api:
             return await dry_run.changes(api, charts.Helm(state.super_kubeconfig), addons)
 
@@ -98,7 +100,7 @@ def translate_api_errors() -> Iterator[None]:
         ) from error
     except api_errors.StatusError as error:
         raise errors.VerifyError(
-            f"add-ons: the API rejected a request: {applying.error_message(error)}",
+            f"add-ons: the API rejected a request: {server_side_apply.error_message(error)}",
             hint="see: kubeforge logs -u kube-apiserver",
         ) from error
 
@@ -112,7 +114,7 @@ class _Run:
         self._addons = addons
         self._progress = progress
         self._served = kinds.Kinds(api)
-        self._changes: list[applying.Change] = []
+        self._changes: list[server_side_apply.Change] = []
         self._said: list[str] = []
         #: Objects created by any add-on. A shared namespace is deleted with the last add-on that uses it.
         self._ours: set[objects.Key] = set()
@@ -156,7 +158,7 @@ class _Run:
             note = msgspec.structs.replace(note, objects=tuple(dict.fromkeys((*note.objects, *made))))
             after = msgspec.structs.replace(await self._release(addon, note, tell), objects=made)
         else:
-            deployment = deploying.AddonDeployer(self._api, self._served, addon, note, tell)
+            deployment = manifest_rollout.AddonDeployer(self._api, self._served, addon, note, tell)
             try:
                 after = await deployment.run()
             finally:
@@ -172,13 +174,15 @@ class _Run:
     async def _make(self, namespace: objects.Key, note: notes.AppliedRecord) -> bool:
         """Create the namespace if it is missing, and return whether the add-on owns it."""
         deadline = time.monotonic() + _NAMESPACE_SECONDS
-        while found := await applying.current(self._api, NAMESPACES, namespace):
+        while found := await server_side_apply.current(self._api, NAMESPACES, namespace):
             if not is_deleting(found) or time.monotonic() > deadline:
                 return namespace in self._ours
             self._progress(note.name, f"waiting until the old {namespace} is gone")
             await asyncio.sleep(_POLL)
         wanted = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace.name}}
-        if change := await applying.apply(self._api, NAMESPACES, objects.labelled(wanted, note.name)):
+        if change := await server_side_apply.apply(
+            self._api, NAMESPACES, objects.labelled(wanted, note.name)
+        ):
             self._changes.append(change)
         self._ours.add(namespace)
         return True
@@ -187,7 +191,7 @@ class _Run:
         self, addon: sources.Addon, note: notes.AppliedRecord, tell: Callable[[str], None]
     ) -> notes.AppliedRecord:
         namespace = addon.settings.namespace or "default"
-        found = await releases.history(self._api, addon.name, namespace)
+        found = await helm_releases.history(self._api, addon.name, namespace)
         if found and found[0].pending:
             if not note.unfinished:
                 way = "rollback" if any(one.status == "deployed" for one in found) else "uninstall"
@@ -198,7 +202,7 @@ class _Run:
                     ),
                     hint=(f"wait for it; if it was interrupted, run: helm {way} {addon.name} -n {namespace}"),
                 )
-            await releases.unlock(self._api, found[0])
+            await helm_releases.unlock(self._api, found[0])
         why = await upgrade_policy.upgrade_reason(self._api, self._served, addon, note, found)
         if not why:
             return note
@@ -219,9 +223,11 @@ class _Run:
             more = f"; {waiting.summary(late)}" if late else ""
             raise charts.failure(addon, problem, more) from problem
         self._served.forget()
-        now = (await releases.history(self._api, addon.name, namespace))[0]
+        now = (await helm_releases.history(self._api, addon.name, namespace))[0]
         release = objects.Key("helm.sh", "Release", namespace, addon.name)
-        self._changes.append(applying.Change(action="update" if now.revision > 1 else "create", key=release))
+        self._changes.append(
+            server_side_apply.Change(action="update" if now.revision > 1 else "create", key=release)
+        )
         return msgspec.structs.replace(note, unfinished=False, digest=addon.digest, revision=now.revision)
 
     async def _watch(self, addon: sources.Addon, namespace: str, tell: Callable[[str], None]) -> None:
@@ -236,7 +242,7 @@ class _Run:
 
     async def _watched(self, name: str, namespace: str) -> list[waiting.Watched]:
         """Return the objects to watch in a pending or failed revision."""
-        found = await releases.history(self._api, name, namespace)
+        found = await helm_releases.history(self._api, name, namespace)
         if not found or found[0].status == "deployed":
             return []
         return await dry_run.watched(self._served, found[0], namespace)
@@ -245,7 +251,7 @@ class _Run:
         """Uninstall an add-on that is no longer listed or must be reinstalled."""
         if note.chart:
             namespace = note.namespace or "default"
-            if await releases.history(self._api, note.name, namespace):
+            if await helm_releases.history(self._api, note.name, namespace):
                 self._progress(note.name, "helm uninstall")
                 try:
                     await self._helm.uninstall(note.name, namespace, _UNINSTALL_SECONDS)
@@ -258,7 +264,7 @@ class _Run:
                         hint="put helm on the PATH, then run: kubeforge up",
                     ) from error
                 release = objects.Key("helm.sh", "Release", namespace, note.name)
-                self._changes.append(applying.Change(action="delete", key=release))
+                self._changes.append(server_side_apply.Change(action="delete", key=release))
         await self._drop(note.name, [key for key in note.objects if key not in kept])
 
     async def _drop(self, name: str, keys: Sequence[objects.Key]) -> None:

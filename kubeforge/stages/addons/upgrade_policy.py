@@ -9,11 +9,11 @@ from control_plane.api.meta import Object
 from control_plane.client import rest
 from kubeforge.stages.addons import (
     applied_records,
-    applying,
-    deploying,
+    helm_releases,
     kinds,
+    manifest_rollout,
     objects,
-    releases,
+    server_side_apply,
     sources,
 )
 
@@ -30,12 +30,12 @@ async def upgrade_reason(
     served: kinds.Kinds,
     addon: sources.Addon,
     note: applied_records.AppliedRecord,
-    found: Sequence[releases.Release],
+    found: Sequence[helm_releases.Release],
 ) -> str:
     """Return why Helm must install or upgrade, or an empty string if the release is up to date."""
     if not found:
         return "the release is new"
-    now = releases.deployed(found)
+    now = helm_releases.deployed(found)
     if now is None:
         return f"revision {found[0].revision} is {found[0].status}"
     if note.unfinished:
@@ -55,25 +55,25 @@ async def preview_changes(
     namespace: str,
     *,
     settled: bool = False,
-) -> list[applying.Change]:
+) -> list[server_side_apply.Change]:
     """Return what applying a release's objects would change.
 
     An object whose dry run is rejected counts as unchanged, because some webhooks reject dry runs and Helm is
     less strict than server-side apply.
     """
 
-    async def one(obj: Object) -> applying.Change | None:
+    async def one(obj: Object) -> server_side_apply.Change | None:
         try:
             resource = await served.of(obj)
         except kinds.UnknownKind:
-            return applying.Change(action="create", key=objects.key(obj))
+            return server_side_apply.Change(action="create", key=objects.key(obj))
         part = objects.complete(obj, resource, namespace)
         try:
-            change = await applying.apply(api, resource, part, settled=settled, dry_run=True)
+            change = await server_side_apply.apply(api, resource, part, settled=settled, dry_run=True)
         except api_errors.StatusError as error:
             missing = api_errors.is_not_found(error)  # its namespace does not exist
-            return applying.Change(action="create", key=objects.key(part)) if missing else None
-        gone = change is not None and change.action == "create" and deploying.removes_itself(obj)
+            return server_side_apply.Change(action="create", key=objects.key(part)) if missing else None
+        gone = change is not None and change.action == "create" and manifest_rollout.removes_itself(obj)
         return None if gone else change
 
-    return [change for change in await applying.each(wanted, one) if change]
+    return [change for change in await server_side_apply.each(wanted, one) if change]

@@ -13,7 +13,7 @@ from control_plane.api.meta import Object
 from control_plane.api.resources import EVENTS, PODS, GroupVersionResource
 from control_plane.client import rest
 from kubeforge import errors
-from kubeforge.stages.addons import applying, health, objects
+from kubeforge.stages.addons import health, objects, server_side_apply
 
 _POLL = 0.5
 _SHOWN = 3
@@ -36,7 +36,7 @@ async def unready(api: rest.Client, watched: Iterable[Watched]) -> list[Unready]
     """Return the objects that are not ready."""
     found = []
     for resource, key in watched:
-        obj = await applying.current(api, resource, key)
+        obj = await server_side_apply.current(api, resource, key)
         if obj is None:
             if key.kind != "Job":  # a finished Job may delete itself
                 found.append(Unready(key, "it does not exist"))
@@ -64,7 +64,7 @@ async def until_ready(
         except (api_errors.StatusError, rest.Unavailable) as error:
             if time.monotonic() > deadline:
                 raise
-            tell(f"waiting for the API: {applying.error_message(error)}")
+            tell(f"waiting for the API: {server_side_apply.error_message(error)}")
             await asyncio.sleep(_POLL)
             continue
         waiting = {one.key for one in found}

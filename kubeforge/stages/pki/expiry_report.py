@@ -1,4 +1,4 @@
-"""Reads the expiry dates of the certificates on a machine from a script's output."""
+"""Reads the expiry dates of the certificates on a machine from a script's output, and says when to warn."""
 
 from __future__ import annotations
 
@@ -8,6 +8,9 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 from cryptography import x509
+
+WARNING_PERIOD = datetime.timedelta(days=30)
+"""How long before it expires a certificate without automatic renewal is reported."""
 
 SCRIPT = r"""
 for file in $(find /etc/kubernetes/pki -name '*.crt' 2>/dev/null) \

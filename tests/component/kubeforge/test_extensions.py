@@ -20,7 +20,7 @@ from kubeforge import errors
 from kubeforge.dev import launch
 from kubeforge.inventory import load, model
 from kubeforge.stages.addons import applied_records as notes
-from kubeforge.stages.addons import report, sources, stage, webhooks
+from kubeforge.stages.addons import report, sources, stage, webhook_cleanup
 from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.state import local as states
 
@@ -402,7 +402,7 @@ def _webhook(name: str, **fields: Any) -> dict[str, Any]:
 
 
 def _cleared(site: Site, *addons: dict[str, Any]) -> list[str]:
-    return webhooks.clear(webhooks.find(site.read(*addons), site.state), site.state)
+    return webhook_cleanup.clear(webhook_cleanup.find(site.read(*addons), site.state), site.state)
 
 
 def test_a_webhook_that_left_the_inventory_is_removed_first(site: Site) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from control_plane.apiserver.storage import sqlite_table
 from control_plane.lib.datastore_files import archive, entries, keys
-from kubeforge.operations.backup import foreign_backup, locations
+from kubeforge.operations.backup import locations, restored_objects
 from kubeforge.stages.pki import encryption
 
 
@@ -20,18 +20,18 @@ def authority(name: str) -> str:
     return f"-----BEGIN CERTIFICATE-----\n{name}\n-----END CERTIFICATE-----\n"
 
 
-def at(path: str, **fields: Any) -> foreign_backup.Entry:
+def at(path: str, **fields: Any) -> restored_objects.Entry:
     """An object as the API server stores it."""
     name = path.rpartition("/")[2]
     return f"/registry/{path}", msgspec.json.encode({"metadata": {"name": name}, **fields}) + b"\n"
 
 
-def root_ca(name: str) -> foreign_backup.Entry:
+def root_ca(name: str) -> restored_objects.Entry:
     return at("configmaps/kube-system/kube-root-ca.crt", data={"ca.crt": authority(name)})
 
 
-def cluster(text: str = "", **changes: Any) -> foreign_backup.Cluster:
-    here = foreign_backup.Cluster(
+def cluster(text: str = "", **changes: Any) -> restored_objects.Cluster:
+    here = restored_objects.Cluster(
         authority=authority("new"),
         nodes=frozenset({"w1"}),
         pod_cidr=ipaddress.IPv4Network("10.244.0.0/16"),
@@ -44,7 +44,7 @@ def cluster(text: str = "", **changes: Any) -> foreign_backup.Cluster:
 NONE = keys.Keys("")
 
 
-def changed(found: foreign_backup.Adaptation, path: str) -> Any:
+def changed(found: restored_objects.Adaptation, path: str) -> Any:
     value = found.changes[f"/registry/{path}"]
     return None if value is None else entries.decode(value)
 
@@ -60,7 +60,7 @@ def test_a_backup_of_this_very_cluster_stays_as_it_is_but_for_machines_that_went
         at("leases/default/leader", spec={}),
         at("leases/kube-system/apiserver-abc", spec={}),
     ]
-    found = foreign_backup.adapt(data, cluster(), NONE)
+    found = restored_objects.adapt(data, cluster(), NONE)
     assert not found.foreign
     assert found.changes == {
         "/registry/minions/gone": None,
@@ -80,12 +80,12 @@ def test_another_authority_is_put_in_the_place_of_the_old_one_everywhere() -> No
         at(hook, webhooks=[{"clientConfig": {"caBundle": old}}, {"clientConfig": {"caBundle": other}}]),
         at("apiregistration.k8s.io/apiservices/v1.example.com", spec={"caBundle": other}),
     ]
-    found = foreign_backup.adapt(data, cluster(), NONE)
+    found = restored_objects.adapt(data, cluster(), NONE)
     assert found.foreign
     assert changed(found, "configmaps/web/kube-root-ca.crt")["data"] == {"ca.crt": authority("new")}
     first, second = (one["clientConfig"]["caBundle"] for one in changed(found, hook)["webhooks"])
-    both = foreign_backup.certificates(base64.b64decode(first).decode())
-    assert [foreign_backup.certificates(authority(name))[0] for name in ("new", "old")] == list(both)
+    both = restored_objects.certificates(base64.b64decode(first).decode())
+    assert [restored_objects.certificates(authority(name))[0] for name in ("new", "old")] == list(both)
     assert second == other
     assert len(found.changes) == 3
 
@@ -98,7 +98,7 @@ def test_what_the_old_machines_said_is_gone_and_what_people_said_of_nodes_stays(
         "status": {"conditions": [{"type": "Ready", "status": "True"}]},
     }
     data = [root_ca("old"), at("minions/w1", **node), at("leases/default/leader", spec={})]
-    found = foreign_backup.adapt(data, cluster(), NONE)
+    found = restored_objects.adapt(data, cluster(), NONE)
     assert changed(found, "minions/w1") == {
         "metadata": node["metadata"],
         "spec": {"taints": [{"key": "gpu"}]},
@@ -110,7 +110,7 @@ def test_what_the_old_machines_said_is_gone_and_what_people_said_of_nodes_stays(
 def test_only_the_leases_of_the_old_clusters_components_are_dropped() -> None:
     dropped = ("kube-node-lease/w1", "kube-system/kube-scheduler", "kube-system/apiserver-abc")
     paths = (*dropped, "shop/migration-lock", "kube-system/cert-manager-controller")
-    found = foreign_backup.adapt([root_ca("old"), *(at(f"leases/{one}") for one in paths)], cluster(), NONE)
+    found = restored_objects.adapt([root_ca("old"), *(at(f"leases/{one}") for one in paths)], cluster(), NONE)
     assert {key for key in found.changes if "leases" in key} == {f"/registry/leases/{one}" for one in dropped}
 
 
@@ -138,7 +138,7 @@ OLD_NODE: dict[str, Any] = {
 
 def test_a_new_machine_with_an_old_name_keeps_its_pod_cidr_and_taints() -> None:
     live = live_node("w1", "10.244.0.0/24")
-    found = foreign_backup.adapt(
+    found = restored_objects.adapt(
         [root_ca("old"), at("minions/w1", **OLD_NODE)], cluster(live={"w1": live}), NONE
     )
     node = changed(found, "minions/w1")
@@ -150,14 +150,14 @@ def test_a_new_machine_with_an_old_name_keeps_its_pod_cidr_and_taints() -> None:
 
 def test_without_the_api_a_new_machine_gets_the_taints_of_the_inventory() -> None:
     here = cluster(taints={"w1": [{"key": "gpu", "effect": "NoSchedule"}]})
-    found = foreign_backup.adapt([root_ca("old"), at("minions/w1", **OLD_NODE)], here, NONE)
+    found = restored_objects.adapt([root_ca("old"), at("minions/w1", **OLD_NODE)], here, NONE)
     assert changed(found, "minions/w1")["spec"]["taints"] == [{"key": "gpu", "effect": "NoSchedule"}]
 
 
 def test_machines_that_joined_after_the_backup_keep_their_pod_cidrs() -> None:
     live = {"w1": live_node("w1", "10.244.0.0/24"), "w2": live_node("w2", "10.244.3.0/24")}
     here = cluster(nodes=frozenset(live), live=live)
-    found = foreign_backup.adapt([root_ca("new"), at("minions/w1", **OLD_NODE)], here, NONE)
+    found = restored_objects.adapt([root_ca("new"), at("minions/w1", **OLD_NODE)], here, NONE)
     assert changed(found, "minions/w1")["spec"] == OLD_NODE["spec"] | live["w1"]["spec"]
     added = changed(found, "minions/w2")
     assert added["spec"] == live["w2"]["spec"] and "resourceVersion" not in added["metadata"]
@@ -176,18 +176,18 @@ def test_secrets_are_sealed_anew_with_the_new_clusters_key(provider: str) -> Non
         ]
     )
     data = [root_ca("old"), *((key, old.seal(key, value)) for key, value in plain.items())]
-    found = foreign_backup.adapt(data, cluster(new_text), old)
+    found = restored_objects.adapt(data, cluster(new_text), old)
     opened = {key: new.open(key, value or b"") for key, value in found.changes.items() if "secrets" in key}
     assert opened[f"/registry/{secret}"] == plain[f"/registry/{secret}"]
     assert entries.decode(opened[f"/registry/{token}"] or b"")["data"] == {"namespace": "y"}
-    assert foreign_backup.adapt(data, cluster(new_text), NONE).unreadable == tuple(
+    assert restored_objects.adapt(data, cluster(new_text), NONE).unreadable == tuple(
         f"/registry/{one}" for one in (secret, token)
     )
 
 
 def test_services_of_another_network_are_refused() -> None:
     data = [root_ca("old"), at("services/specs/default/kubernetes", spec={"clusterIP": "10.32.0.1"})]
-    (problem,) = foreign_backup.adapt(data, cluster(), NONE).problems
+    (problem,) = restored_objects.adapt(data, cluster(), NONE).problems
     assert "10.32.0.1" in problem and "10.96.0.0/12" in problem
 
 

@@ -5,45 +5,45 @@ from __future__ import annotations
 import pytest
 
 from kubeforge import errors
-from kubeforge.operations.backup import quorum
+from kubeforge.operations.backup import etcd_health
 
-HEALTHY = quorum.parse(["active", "etcd-data=yes", "etcd-index=70", "etcd-quorum=yes", "etcd-members=3"])
-ALONE = quorum.parse(["etcd-data=yes", "etcd-index=70"])
-BLANK = quorum.parse([])
+HEALTHY = etcd_health.parse(["active", "etcd-data=yes", "etcd-index=70", "etcd-quorum=yes", "etcd-members=3"])
+ALONE = etcd_health.parse(["etcd-data=yes", "etcd-index=70"])
+BLANK = etcd_health.parse([])
 
 
 def test_a_healthy_cluster_has_no_problems_even_with_one_machine_unreachable() -> None:
-    assert not list(quorum.problems({"cp1": HEALTHY, "cp2": HEALTHY, "cp3": None}))
+    assert not list(etcd_health.problems({"cp1": HEALTHY, "cp2": HEALTHY, "cp3": None}))
 
 
 def test_lost_quorum_is_reported_with_the_command_that_recovers() -> None:
-    [line] = quorum.problems({"cp1": ALONE, "cp2": None, "cp3": BLANK})
+    [line] = etcd_health.problems({"cp1": ALONE, "cp2": None, "cp3": BLANK})
     assert "lost quorum: 1 of 3" in line and "kubeforge recover-etcd" in line
 
 
 def test_without_any_data_only_a_backup_helps() -> None:
-    [line] = quorum.problems({"cp1": BLANK})
+    [line] = etcd_health.problems({"cp1": BLANK})
     assert "restore a backup" in line
 
 
 def test_nothing_is_claimed_about_etcd_when_no_machine_is_reachable() -> None:
-    assert not list(quorum.problems({"cp1": None}))
+    assert not list(etcd_health.problems({"cp1": None}))
 
 
 def test_a_member_that_is_cut_off_is_named() -> None:
-    [line] = quorum.problems({"cp1": HEALTHY, "cp2": HEALTHY, "cp3": ALONE})
+    [line] = etcd_health.problems({"cp1": HEALTHY, "cp2": HEALTHY, "cp3": ALONE})
     assert "without cp3" in line
 
 
 def test_an_exceeded_quota_is_reported_once() -> None:
-    full = quorum.parse(["etcd-quorum=yes", "etcd-alarm=NOSPACE ", "etcd-alarm=NOSPACE"])
-    [line] = quorum.problems({"cp1": full, "cp2": full})
+    full = etcd_health.parse(["etcd-quorum=yes", "etcd-alarm=NOSPACE ", "etcd-alarm=NOSPACE"])
+    [line] = etcd_health.problems({"cp1": full, "cp2": full})
     assert "over its quota" in line
 
 
-SILENT = quorum.parse(["etcd-data=yes"])
-AHEAD = quorum.parse(["etcd-data=yes", "etcd-index=99"])
-RECOVERED = quorum.parse(["etcd-data=yes", "etcd-quorum=yes", "etcd-members=1"])
+SILENT = etcd_health.parse(["etcd-data=yes"])
+AHEAD = etcd_health.parse(["etcd-data=yes", "etcd-index=99"])
+RECOVERED = etcd_health.parse(["etcd-data=yes", "etcd-quorum=yes", "etcd-members=1"])
 
 
 @pytest.mark.parametrize(
@@ -55,8 +55,8 @@ RECOVERED = quorum.parse(["etcd-data=yes", "etcd-quorum=yes", "etcd-members=1"])
         pytest.param({"cp1": SILENT, "cp2": RECOVERED}, "", id="interrupted"),
     ],
 )
-def test_the_survivor_is_found(reports: dict[str, quorum.Report | None], chosen: str) -> None:
-    assert quorum.survivor(reports, chosen) == "cp2"
+def test_the_survivor_is_found(reports: dict[str, etcd_health.Report | None], chosen: str) -> None:
+    assert etcd_health.survivor(reports, chosen) == "cp2"
 
 
 @pytest.mark.parametrize(
@@ -71,7 +71,7 @@ def test_the_survivor_is_found(reports: dict[str, quorum.Report | None], chosen:
     ],
 )
 def test_a_recovery_that_could_lose_data_is_refused(
-    reports: dict[str, quorum.Report | None], chosen: str, message: str
+    reports: dict[str, etcd_health.Report | None], chosen: str, message: str
 ) -> None:
     with pytest.raises(errors.KubeforgeError, match=message):
-        quorum.survivor(reports, chosen)
+        etcd_health.survivor(reports, chosen)

@@ -15,7 +15,7 @@ from control_plane.node.kubelet.assembly.base import Base
 from control_plane.node.kubelet.assembly.plugins import Plugins
 from control_plane.node.kubelet.assembly.storage import Storage
 from control_plane.node.kubelet.devices.default_placement import Placement
-from control_plane.node.kubelet.node import admission, preemption, resize_admission
+from control_plane.node.kubelet.node import admission, preemption, readiness, resize_admission
 from control_plane.node.kubelet.node.facts import NodeFacts
 
 _LOOK_SECONDS: Final = 0.1
@@ -129,11 +129,7 @@ def build(base: Base, plugins: Plugins, storage: Storage) -> Node:
             host.addresses,
             host.runtime,
             clock,
-            problems=lambda: [
-                *base.health.problems,
-                *filter(None, [base.cache.health()]),
-                *down.problems,
-            ],
+            problems=lambda: readiness.problems(base.health, base.cache, down.problems),
             eviction_manager=storage.eviction,
             volumes_in_use=storage.volumes.in_use,
             own_node=base.own_node,

@@ -1,6 +1,6 @@
 """Local machines: privileged containers with systemd and sshd, reached over SSH like bare metal.
 
 `provider` is the entry point. `host` installs prerequisites, `image` builds the machine image, `network`
-connects machines to a bridge, `engine` runs podman, and `keys` generates SSH keys. Linux and root are
-required.
+connects machines to a bridge, `podman_containers` runs them, and `keys` generates SSH keys.
+Linux and root are required.
 """

@@ -16,7 +16,15 @@ from pathlib import Path
 from typing import TypeVar
 
 from kubeforge.stages.provision import interface
-from kubeforge.stages.provision.local import apt_sources, cgroups, engine, host, image, keys, network
+from kubeforge.stages.provision.local import (
+    apt_sources,
+    cgroups,
+    host,
+    image,
+    keys,
+    network,
+    podman_containers,
+)
 
 SSH_TIMEOUT = 60.0
 """Seconds that a machine may take to accept SSH. It usually takes two."""
@@ -43,7 +51,9 @@ class LocalProvider:
         host.prepare(progress, self.settings.release)
         spec = image.specify(self.settings.image, self.settings.release)
         image_name = image.ensure(spec, progress, self.folder / "image.log")
-        present = {container.machine: container for container in engine.list_containers(self.cluster)}
+        present = {
+            container.machine: container for container in podman_containers.list_containers(self.cluster)
+        }
         taken = {name: container.address for name, container in present.items()}
         addresses = network.assign(specs, self.network, taken)
         network.ensure_bridge(self.network)
@@ -56,7 +66,7 @@ class LocalProvider:
             port = self.network.port(spec.name, addresses[spec.name])
             container = present.get(spec.name)
             if container and not container.begun:
-                engine.remove(container)
+                podman_containers.remove(container)
                 container = None
             if container and container.address != port.address:
                 raise interface.ProvisionError(
@@ -73,9 +83,9 @@ class LocalProvider:
             if not container:
                 files = machine_files(spec.name, port.address, operator, host_keys[spec.name])
                 files |= name_servers(apt_sources.RELEASES[self.settings.release].distribution, resolver())
-                owner = engine.Owner(operator.public, str(self.folder.parent))
-                engine.create(self.cluster, spec, port, image_name, owner, files)
-            engine.start(self.cluster, spec.name)
+                owner = podman_containers.Owner(operator.public, str(self.folder.parent))
+                podman_containers.create(self.cluster, spec, port, image_name, owner, files)
+            podman_containers.start(self.cluster, spec.name)
             wait_for_ssh(spec.name, port.address)
             progress(spec.name, "running")
 
@@ -99,7 +109,7 @@ class LocalProvider:
             return
         key = self.folder / "id_ed25519"
         own = keys.load_or_generate(key).public if key.exists() else ""
-        for container in engine.list_containers(self.cluster):
+        for container in podman_containers.list_containers(self.cluster):
             if not own or container.key not in ("", own):
                 folder = container.state or "another directory"
                 raise interface.ProvisionError(
@@ -111,7 +121,7 @@ class LocalProvider:
                         "rename this cluster, or manage that one with its own inventory; if its "
                         "state directory is lost, remove its machines with: podman rm --force "
                         "--volumes $(podman ps --all --quiet --filter "
-                        f"label={engine.LABEL_CLUSTER}={self.cluster})"
+                        f"label={podman_containers.LABEL_CLUSTER}={self.cluster})"
                     ),
                 )
 
@@ -127,7 +137,7 @@ class LocalProvider:
             interface.MachineState(
                 name=container.machine, address=container.address, running=container.running
             )
-            for container in engine.list_containers(self.cluster)
+            for container in podman_containers.list_containers(self.cluster)
         )
 
     def preview(
@@ -151,7 +161,11 @@ class LocalProvider:
         self._check_owner()
         in_parallel(
             lambda container: self._remove(container, progress),
-            [container for container in engine.list_containers(self.cluster) if container.machine in names],
+            [
+                container
+                for container in podman_containers.list_containers(self.cluster)
+                if container.machine in names
+            ],
         )
 
     def destroy(self, progress: interface.Progress) -> None:
@@ -160,23 +174,23 @@ class LocalProvider:
         """
         self._check_owner()
         if shutil.which("podman"):
-            containers = engine.list_containers(self.cluster)
+            containers = podman_containers.list_containers(self.cluster)
             in_parallel(lambda container: self._remove(container, progress), containers)
         if shutil.which("ip"):
             network.remove_bridge(self.network)
         shutil.rmtree(self.folder, ignore_errors=True)
 
-    def _remove(self, container: engine.Container, progress: interface.Progress) -> None:
+    def _remove(self, container: podman_containers.Container, progress: interface.Progress) -> None:
         progress(container.machine, "removing")
-        engine.remove(container)
+        podman_containers.remove(container)
         network.disconnect(self.network.port(container.machine, container.address))
-        cgroups.remove(engine.container_name(self.cluster, container.machine))
+        cgroups.remove(podman_containers.container_name(self.cluster, container.machine))
 
     def power_off(self, name: str) -> None:
         """Cut the machine's power."""
         container = self._find(name)
         if container.running:
-            engine.kill(self.cluster, name)
+            podman_containers.kill(self.cluster, name)
         network.disconnect(self.network.port(name, container.address))
 
     def power_on(self, name: str) -> None:
@@ -186,11 +200,11 @@ class LocalProvider:
             return
         network.ensure_bridge(self.network)
         network.connect(self.network, self.network.port(name, container.address))
-        engine.start(self.cluster, name)
+        podman_containers.start(self.cluster, name)
         wait_for_ssh(name, container.address)
 
-    def _find(self, name: str) -> engine.Container:
-        for container in engine.list_containers(self.cluster):
+    def _find(self, name: str) -> podman_containers.Container:
+        for container in podman_containers.list_containers(self.cluster):
             if container.machine == name:
                 return container
         raise interface.ProvisionError("there is no such machine", machine=name, hint="run `kubeforge up`")

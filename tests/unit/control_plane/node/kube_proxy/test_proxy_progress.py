@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from control_plane.node.kube_proxy.sync_health import Progress
+from control_plane.node.kube_proxy.sync_progress import Progress
 
 
 def test_rules_that_cannot_be_written_make_the_proxy_unhealthy() -> None:

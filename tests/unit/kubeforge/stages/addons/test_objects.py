@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from control_plane.api.resources import NAMESPACES, SECRETS
-from kubeforge.stages.addons import apply_order, objects
+from kubeforge.stages.addons import object_order, objects
 
 
 def _secret(**fields: Any) -> dict[str, Any]:
@@ -71,5 +71,5 @@ def test_what_others_need_comes_first_and_webhooks_last() -> None:
         "CustomResourceDefinition",
         "Namespace",
     ]
-    assert sorted(kinds, key=apply_order.rank) == kinds[::-1]
-    assert [kind for kind in kinds if apply_order.is_custom(kind)] == ["Certificate"]
+    assert sorted(kinds, key=object_order.rank) == kinds[::-1]
+    assert [kind for kind in kinds if object_order.is_custom(kind)] == ["Certificate"]

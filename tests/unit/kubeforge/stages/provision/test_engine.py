@@ -7,20 +7,32 @@ import json
 import tarfile
 
 from kubeforge.stages.provision import interface
-from kubeforge.stages.provision.local import engine, keys, network, provider
+from kubeforge.stages.provision.local import keys, network, podman_containers, provider
 
 LISTED = [
-    {"Id": "2", "State": "created", "Labels": {engine.LABEL_MACHINE: "b", engine.LABEL_ADDRESS: "10.0.0.2"}},
-    {"Id": "1", "State": "running", "Labels": {engine.LABEL_MACHINE: "a", engine.LABEL_ADDRESS: "10.0.0.1"}},
-    {"Id": "3", "State": "exited", "Labels": {engine.LABEL_MACHINE: "c", engine.LABEL_ADDRESS: "10.0.0.3"}},
+    {
+        "Id": "2",
+        "State": "created",
+        "Labels": {podman_containers.LABEL_MACHINE: "b", podman_containers.LABEL_ADDRESS: "10.0.0.2"},
+    },
+    {
+        "Id": "1",
+        "State": "running",
+        "Labels": {podman_containers.LABEL_MACHINE: "a", podman_containers.LABEL_ADDRESS: "10.0.0.1"},
+    },
+    {
+        "Id": "3",
+        "State": "exited",
+        "Labels": {podman_containers.LABEL_MACHINE: "c", podman_containers.LABEL_ADDRESS: "10.0.0.3"},
+    },
 ]
 
 
-OWNER = engine.Owner("ssh-ed25519 AAAA", "/home/ana/.kubeforge/c")
+OWNER = podman_containers.Owner("ssh-ed25519 AAAA", "/home/ana/.kubeforge/c")
 
 
 def test_listing_tells_running_stopped_and_half_made_machines_apart() -> None:
-    found = engine.parse_list(json.dumps(LISTED))
+    found = podman_containers.parse_list(json.dumps(LISTED))
     assert [(c.machine, c.running, c.begun) for c in found] == [
         ("a", True, True),
         ("b", False, False),
@@ -29,7 +41,7 @@ def test_listing_tells_running_stopped_and_half_made_machines_apart() -> None:
 
 
 def test_nothing_listed_is_no_machine() -> None:
-    assert engine.parse_list("") == ()
+    assert podman_containers.parse_list("") == ()
 
 
 def test_limits_are_set_only_where_they_are_asked_for() -> None:
@@ -37,11 +49,11 @@ def test_limits_are_set_only_where_they_are_asked_for() -> None:
     plain = interface.MachineSpec(name="m")
     limited = interface.MachineSpec(name="m", memory=2**30, cpus=1.5)
     calls = [
-        engine.create_command("c", spec, port, "image", OWNER, nofile=1000, nproc=500)
+        podman_containers.create_command("c", spec, port, "image", OWNER, nofile=1000, nproc=500)
         for spec in (plain, limited)
     ]
     assert not {"--memory", "--cpus"} & set(calls[0])
-    assert f"{engine.LABEL_KEY}={OWNER.key}" in calls[0]
+    assert f"{podman_containers.LABEL_KEY}={OWNER.key}" in calls[0]
     assert calls[1][-6:] == ["--memory", str(2**30), "--cpus", "1.5", "image", "/sbin/init"]
 
 
@@ -54,6 +66,6 @@ def test_machine_gets_its_own_host_key_and_the_operators_public_key_only() -> No
 
 
 def test_archive_keeps_modes_and_belongs_to_root() -> None:
-    data = engine.archive({"/etc/a": (0o600, b"x"), "/b": (0o644, b"")})
+    data = podman_containers.archive({"/etc/a": (0o600, b"x"), "/b": (0o644, b"")})
     with tarfile.open(fileobj=io.BytesIO(data)) as tar:
         assert [(m.name, m.mode, m.uid) for m in tar] == [("etc/a", 0o600, 0), ("b", 0o644, 0)]

@@ -12,7 +12,7 @@ import pytest
 import kubeforge.pulumi
 from kubeforge.stages import provision
 from kubeforge.stages.provision import interface
-from kubeforge.stages.provision.local import apt_sources, engine, host, keys, network, provider
+from kubeforge.stages.provision.local import apt_sources, host, keys, network, podman_containers, provider
 
 
 def settings(name: str) -> interface.ProvisionSettings:
@@ -100,13 +100,13 @@ def test_machines_of_another_cluster_with_this_name_are_left_alone(
     if own_folder:
         public = keys.load_or_generate(tmp_path / "machines" / "id_ed25519").public
         key = public if key == "own" else key
-    there = engine.Container(
+    there = podman_containers.Container(
         id="1", machine="m", address="10.0.0.1", image="", running=True, begun=True, key=key, state="/other"
     )
     removed: list[str] = []
     monkeypatch.setattr(provider.shutil, "which", lambda name: name if name == "podman" else None)
-    monkeypatch.setattr(engine, "list_containers", lambda cluster: (there,))
-    monkeypatch.setattr(engine, "remove", lambda container: removed.append(container.machine))
+    monkeypatch.setattr(podman_containers, "list_containers", lambda cluster: (there,))
+    monkeypatch.setattr(podman_containers, "remove", lambda container: removed.append(container.machine))
     monkeypatch.setattr(network, "disconnect", lambda port: None)
     if refused:
         with pytest.raises(interface.ProvisionError, match="another cluster named c is running"):

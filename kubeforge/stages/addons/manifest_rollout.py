@@ -16,11 +16,11 @@ from kubeforge import errors
 from kubeforge.dev.check import documents
 from kubeforge.stages.addons import (
     applied_records,
-    apply_order,
-    applying,
     health,
     kinds,
+    object_order,
     objects,
+    server_side_apply,
     sources,
     waiting,
 )
@@ -58,7 +58,7 @@ class AddonDeployer:
         self.note = note
         self._settled = note.settles(addon.digest)
         self._deadline = time.monotonic() + addon.settings.timeout.total_seconds()
-        self.changes: list[applying.Change] = []
+        self.changes: list[server_side_apply.Change] = []
         self.made: list[objects.Key] = []
         self._jobs: dict[str, str] = {}
 
@@ -67,8 +67,8 @@ class AddonDeployer:
 
         Raises: errors.VerifyError naming the object and the reason.
         """
-        ordered = sorted(self._addon.manifests, key=lambda one: apply_order.rank(one.kind))
-        first = [one for one in ordered if apply_order.is_first(one.kind)]
+        ordered = sorted(self._addon.manifests, key=lambda one: object_order.rank(one.kind))
+        first = [one for one in ordered if object_order.is_first(one.kind)]
         late: list[documents.Manifest] = []
         parts = await self._wave(first, late)
         definitions = [part for part in parts if part.object["kind"] == objects.DEFINITION[1]]
@@ -99,12 +99,12 @@ class AddonDeployer:
     async def _part(self, manifest: documents.Manifest) -> ResolvedObject:
         """Wait for a kind that an operator of this add-on defines when it starts."""
         operators = any(health.is_workload(one.object) for one in self._addon.manifests)
-        seconds = applying.MOMENT if _may_be_custom(manifest.object) else 0
+        seconds = server_side_apply.MOMENT if _may_be_custom(manifest.object) else 0
         deadline = (
             self._deadline if seconds and operators else min(self._deadline, time.monotonic() + seconds)
         )
         try:
-            return await applying.retry(
+            return await server_side_apply.retry(
                 lambda: resolve(self._served, self._addon, manifest),
                 deadline,
                 lambda text: self._tell(f"{manifest.shown}: {text}"),
@@ -124,16 +124,16 @@ class AddonDeployer:
                 unfinished=True,
             )
             await applied_records.write(self._api, self.note)
-        for _, same in itertools.groupby(parts, key=lambda part: apply_order.rank(part.object["kind"])):
-            await applying.each(same, self._apply)
+        for _, same in itertools.groupby(parts, key=lambda part: object_order.rank(part.object["kind"])):
+            await server_side_apply.each(same, self._apply)
         return parts
 
     async def _apply(self, part: ResolvedObject) -> None:
         if await self._is_done(part):
             return
         try:
-            change = await applying.retry(
-                lambda: applying.apply(self._api, part.resource, part.object, settled=self._settled),
+            change = await server_side_apply.retry(
+                lambda: server_side_apply.apply(self._api, part.resource, part.object, settled=self._settled),
                 self._deadline,
                 lambda text: self._tell(f"{part.key}: {text}"),
             )
@@ -151,7 +151,7 @@ class AddonDeployer:
         self._jobs[name] = now
         return (
             self.note.jobs.get(name) == now
-            and await applying.current(self._api, part.resource, part.key) is None
+            and await server_side_apply.current(self._api, part.resource, part.key) is None
         )
 
     async def _ready(self, parts: Sequence[ResolvedObject]) -> None:
@@ -164,9 +164,10 @@ class AddonDeployer:
             where = f" -n {manifest.namespace}" if manifest.namespace else ""
             delete = f"kubectl delete {manifest.kind.lower()} {manifest.name}{where}"
             hint = f"to recreate it, run `{delete}` and then: kubeforge up"
-        place = f"{manifest.path}:{manifest.line(applying.field(error))}"
+        place = f"{manifest.path}:{manifest.line(server_side_apply.field(error))}"
         return errors.VerifyError(
-            f"add-on {self._addon.name}: {manifest.shown} ({place}): {applying.error_message(error)}",
+            f"add-on {self._addon.name}: {manifest.shown} ({place}): "
+            f"{server_side_apply.error_message(error)}",
             hint=hint,
         )
 
