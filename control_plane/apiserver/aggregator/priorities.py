@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from control_plane.apiserver.registry.catalog import version_priority
+from control_plane.apiserver.registry.version_order import version_priority
 
 #: The group priority and the version priority.
 BUILTIN: dict[tuple[str, str], tuple[int, int]] = {

@@ -9,7 +9,7 @@ import msgspec
 
 from control_plane.api import scheme
 from control_plane.api.meta import GroupVersionKind, Object
-from control_plane.apiserver.registry import catalog
+from control_plane.apiserver.registry import version_order
 
 PREFIX = "apiextensions.k8s.io/customresourcedefinitions"
 GROUP = "apiextensions.k8s.io"
@@ -198,7 +198,7 @@ def parse(obj: Object, source: bytes = b"") -> CrdInfo:
 
 def _deprecation(name: str, spec: Object) -> str:
     """Returns the default deprecation warning, which recommends a newer version if there is one."""
-    group, kind, order = spec["group"], spec["names"]["kind"], catalog.version_priority
+    group, kind, order = spec["group"], spec["names"]["kind"], version_order.version_priority
     others = [one["name"] for one in spec["versions"] if one.get("served") and not one.get("deprecated")]
     newer = sorted((other for other in others if order(other) < order(name)), key=order)
     advice = f"; use {group}/{newer[0]} {kind}" if newer else ""

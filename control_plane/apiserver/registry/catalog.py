@@ -11,7 +11,6 @@ customresource_discovery_controller.go), kubernetes/kubernetes pkg/controlplane/
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
@@ -21,9 +20,7 @@ import msgspec
 from control_plane.api import scheme
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.interface import Registry
-
-_VERSION = re.compile(r"v([1-9][0-9]*)(?:(alpha|beta)([1-9][0-9]*))?")
-_STABILITY = {"": 2, "beta": 1, "alpha": 0}
+from control_plane.apiserver.registry.version_order import version_priority
 
 Key = tuple[str, str, str, str]
 
@@ -52,15 +49,6 @@ class Served(msgspec.Struct, frozen=True, kw_only=True):
     definitions: Callable[[], Mapping[str, Object]] | None = None
     fingerprint: str = ""
     deprecation: str = ""
-
-
-def version_priority(version: str) -> tuple[int, int, int, str]:
-    """Returns the sort key for Kubernetes version order: v2, v1, v1beta2, v1alpha1, foo."""
-    match = _VERSION.fullmatch(version)
-    if match is None:
-        return (1, 0, 0, version)
-    major, stability, minor = int(match[1]), _STABILITY[match[2] or ""], int(match[3] or 0)
-    return (0, -stability, -(major << 32) - minor, version)
 
 
 class Catalog:

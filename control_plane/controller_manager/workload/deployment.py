@@ -23,7 +23,6 @@ from control_plane.api.meta import (
     equivalent,
     is_deleting,
     key_of,
-    metadata,
     name_of,
     namespace_of,
     uid_of,
@@ -40,10 +39,10 @@ from control_plane.controller_manager.pods import (
     is_namespace_terminating,
     is_pod_terminated,
 )
+from control_plane.controller_manager.workload import deployment_history, pod_template_hash
 from control_plane.controller_manager.workload import deployment_rolling_update as rolling
 from control_plane.controller_manager.workload import deployment_rollout as rollouts
 from control_plane.controller_manager.workload import deployment_status as statuses
-from control_plane.controller_manager.workload import pod_template_hash
 from control_plane.controller_manager.workload.deployment_rollout import KIND, Rollout
 
 log = logging.getLogger(__name__)
@@ -374,19 +373,7 @@ class DeploymentController:
 
     async def _clean_up(self, rollout: Rollout) -> None:
         """Deletes old, empty ReplicaSets beyond ``revisionHistoryLimit``."""
-        limit = rollout.deployment["spec"].get("revisionHistoryLimit")
-        if limit is None or limit == 2**31 - 1:
-            return
-        old = [item for item in rollout.old if not is_deleting(item)]
-        surplus = len(old) - int(limit)
-        for item in sorted(rolling.by_age(old), key=rolling.revision_of)[: max(0, surplus)]:
-            generation = int(metadata(item).get("generation") or 0)
-            if (
-                rolling.status_count(item, "replicas")
-                or rolling.replicas_of(item)
-                or generation > rolling.status_count(item, "observedGeneration")
-            ):
-                continue
+        for item in deployment_history.surplus_replica_sets(rollout):
             try:
                 await self._client.delete(REPLICA_SETS, name_of(item), namespace_of(item))
             except StatusError as error:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from control_plane.apiserver.apiextensions import conditions, crd_info, crd_validation, structural
-from control_plane.apiserver.registry.catalog import version_priority
+from control_plane.apiserver.registry.version_order import version_priority
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 SPEC = "spec.validation.openAPIV3Schema.properties[spec]"

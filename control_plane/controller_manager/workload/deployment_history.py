@@ -1,0 +1,30 @@
+"""Decides which old ReplicaSets of a Deployment are deleted. It does no I/O.
+
+Source: k8s.io/kubernetes/pkg/controller/deployment/sync.go (cleanupDeployment).
+"""
+
+from __future__ import annotations
+
+from control_plane.api.meta import Object, is_deleting, metadata
+from control_plane.controller_manager.workload import deployment_rolling_update as rolling
+from control_plane.controller_manager.workload.deployment_rollout import Rollout
+
+
+def surplus_replica_sets(rollout: Rollout) -> list[Object]:
+    """Returns the ReplicaSets beyond ``revisionHistoryLimit`` that have no pods, oldest first."""
+    limit = rollout.deployment["spec"].get("revisionHistoryLimit")
+    if limit is None:
+        return []
+    old = sorted(
+        rolling.by_age([item for item in rollout.old if not is_deleting(item)]), key=rolling.revision_of
+    )
+    return [item for item in old[: max(0, len(old) - int(limit))] if _is_empty(item)]
+
+
+def _is_empty(replica_set: Object) -> bool:
+    generation = int(metadata(replica_set).get("generation") or 0)
+    return (
+        not rolling.replicas_of(replica_set)
+        and not rolling.status_count(replica_set, "replicas")
+        and generation <= rolling.status_count(replica_set, "observedGeneration")
+    )
