@@ -371,12 +371,12 @@ NAMES = {
         "Loaded": "LoadedManifests",
         "check_folder": "check_directory",
     },
+    "control_plane.apiserver.admission.plugins.storage": {
+        "newest": "control_plane.api.default_classes.newest"
+    },
     "control_plane.apiserver.admission.matching": {"own": "requested_resource", "Matched": "MatchedResource"},
     "control_plane.apiserver.admission.plugins.anti_affinity_topology": {
         "AlwaysPullImages": "control_plane.apiserver.admission.plugins.always_pull_images.AlwaysPullImages"
-    },
-    "control_plane.apiserver.admission.plugins.storage": {
-        "newest": "control_plane.api.default_classes.newest"
     },
     "control_plane.apiserver.admission.policy.evaluation": {
         "Noted": "AuditAnnotationResult",
@@ -415,7 +415,9 @@ NAMES = {
     "control_plane.apiserver.authorization.interface": {"refused": "forbidden_error"},
     "control_plane.apiserver.bootstrap.namespaces": {
         "PRIORITY_CLASSES": "control_plane.apiserver.bootstrap.priority_classes.PRIORITY_CLASSES",
-        "create_priority_classes": "control_plane.apiserver.bootstrap.priority_classes.create_priority_classes",
+        "create_priority_classes": (
+            "control_plane.apiserver.bootstrap.priority_classes.create_priority_classes"
+        ),
     },
     "control_plane.apiserver.endpoints.bodies": {"weigh": "mark_heavy_if_expanded"},
     "control_plane.apiserver.endpoints.connect.websocket": {"unmask": "websockets.utils.apply_mask"},
@@ -471,9 +473,13 @@ NAMES = {
         "node": "control_plane.apiserver.registry.validation.nodes.node",
         "node_status_update": "control_plane.apiserver.registry.validation.nodes.node_status_update",
         "node_update": "control_plane.apiserver.registry.validation.nodes.node_update",
-        "MAX_SECRET_SIZE": "control_plane.apiserver.registry.validation.config_maps_and_secrets.MAX_SECRET_SIZE",
+        "MAX_SECRET_SIZE": (
+            "control_plane.apiserver.registry.validation.config_maps_and_secrets.MAX_SECRET_SIZE"
+        ),
         "config_map": "control_plane.apiserver.registry.validation.config_maps_and_secrets.config_map",
-        "config_map_update": "control_plane.apiserver.registry.validation.config_maps_and_secrets.config_map_update",
+        "config_map_update": (
+            "control_plane.apiserver.registry.validation.config_maps_and_secrets.config_map_update"
+        ),
         "secret": "control_plane.apiserver.registry.validation.config_maps_and_secrets.secret",
         "secret_update": "control_plane.apiserver.registry.validation.config_maps_and_secrets.secret_update",
     },
@@ -482,22 +488,26 @@ NAMES = {
         "completed": "with_shared_checks",
     },
     "control_plane.apiserver.registry.validation.policy": {
-        "HIGHEST_USER_PRIORITY": "control_plane.apiserver.registry.validation.priority_classes.HIGHEST_USER_PRIORITY",
+        "HIGHEST_USER_PRIORITY": (
+            "control_plane.apiserver.registry.validation.priority_classes.HIGHEST_USER_PRIORITY"
+        ),
         "SYSTEM_PRIORITIES": "control_plane.apiserver.registry.validation.priority_classes.SYSTEM_PRIORITIES",
         "priority_class": "control_plane.apiserver.registry.validation.priority_classes.priority_class",
-        "priority_class_update": "control_plane.apiserver.registry.validation.priority_classes.priority_class_update",
+        "priority_class_update": (
+            "control_plane.apiserver.registry.validation.priority_classes.priority_class_update"
+        ),
     },
     "control_plane.apiserver.registry.write_validation": {"CheckingRegistry": "ValidatingRegistry"},
     "control_plane.apiserver.request": {"Accidents": "FaultHooks"},
-    "control_plane.apiserver.server.configured_filters": {"Guards": "ConfiguredFilters"},
     "control_plane.apiserver.server.deferred_verification": {"_stranger": "_untrusted_certificate"},
+    "control_plane.apiserver.server.configured_filters": {"Guards": "ConfiguredFilters"},
     "control_plane.apiserver.server.handshake_queue": {"Turns": "HandshakeQueue"},
-    "control_plane.apiserver.storage.cache_sync": {"OwnChange": "LocalChange", "OwnWrite": "PendingWrite"},
     "control_plane.apiserver.storage.encryption.providers": {"Opened": "Decrypted"},
     "control_plane.apiserver.storage.encryption.transformer": {"place_of": "group_resource_of"},
-    "control_plane.apiserver.storage.etcd_defragmentation": {"relieve": "recover_space"},
     "control_plane.apiserver.storage.etcd_members": {"Answer": "Response"},
+    "control_plane.apiserver.storage.etcd_defragmentation": {"relieve": "recover_space"},
     "control_plane.apiserver.storage.space_monitor": {"RoomKeeper": "QuotaMonitor"},
+    "control_plane.apiserver.storage.cache_sync": {"OwnChange": "LocalChange", "OwnWrite": "PendingWrite"},
     "control_plane.apiserver.storage.value": {"renewed": "normalized"},
     "control_plane.apiserver.webhook.connection": {"Answer": "Response"},
     "control_plane.client.streams": {"Answer": "StreamResponse"},
@@ -541,7 +551,9 @@ NAMES = {
     },
     "control_plane.controller_manager.access.pod_certificate_cleaner": {
         "SERVING": "control_plane.controller_manager.access.trust_bundle_publisher.SERVING",
-        "ServingBundlePublisher": "control_plane.controller_manager.access.trust_bundle_publisher.ServingBundlePublisher",
+        "ServingBundlePublisher": (
+            "control_plane.controller_manager.access.trust_bundle_publisher.ServingBundlePublisher"
+        ),
     },
     "control_plane.controller_manager.access.service_accounts": {
         "ROOT_CA": "control_plane.controller_manager.access.root_ca_publisher.ROOT_CA",
@@ -551,7 +563,9 @@ NAMES = {
     "control_plane.controller_manager.controllers": {"is_possible": "why_not_startable"},
     "control_plane.controller_manager.node.lifecycle": {
         "endures_since": "control_plane.controller_manager.node.taint_eviction.toleration_start",
-        "TaintEvictionController": "control_plane.controller_manager.node.taint_eviction.TaintEvictionController",
+        "TaintEvictionController": (
+            "control_plane.controller_manager.node.taint_eviction.TaintEvictionController"
+        ),
         "evict_after": "control_plane.controller_manager.node.taint_eviction.evict_after",
         "toleration_start": "control_plane.controller_manager.node.taint_eviction.toleration_start",
         "REGION": "control_plane.controller_manager.node.zone_eviction_rate.REGION",
@@ -611,10 +625,6 @@ NAMES = {
         "end_of": "finished_condition",
         "Due": "control_plane.controller_manager.workload.cronjob_schedule.Due",
     },
-    "control_plane.controller_manager.workload.deployment_rolling_update": {
-        "HASH_LABEL": "control_plane.controller_manager.workload.pod_template_hash.HASH_LABEL",
-        "template_hash": "control_plane.controller_manager.workload.pod_template_hash.template_hash",
-    },
     "control_plane.controller_manager.workload.job_pods": {
         "FIRST_BACKOFF": "control_plane.controller_manager.workload.job_backoff.FIRST_BACKOFF",
         "Failures": "control_plane.controller_manager.workload.job_backoff.Failures",
@@ -630,17 +640,27 @@ NAMES = {
         "FailureAction": "control_plane.controller_manager.workload.job_failure_policy.FailureAction",
         "TerminalCondition": "control_plane.controller_manager.workload.job_completion.TerminalCondition",
         "restarts_of": "control_plane.controller_manager.workload.job_completion.restarts_of",
-        "seconds_past_deadline": "control_plane.controller_manager.workload.job_completion.seconds_past_deadline",
+        "seconds_past_deadline": (
+            "control_plane.controller_manager.workload.job_completion.seconds_past_deadline"
+        ),
         "success_by_policy": "control_plane.controller_manager.workload.job_completion.success_by_policy",
         "terminal_condition": "control_plane.controller_manager.workload.job_completion.terminal_condition",
     },
     "control_plane.controller_manager.workload.resource_claims": {"is_over": "is_pod_done"},
+    "control_plane.controller_manager.workload.deployment_rolling_update": {
+        "HASH_LABEL": "control_plane.controller_manager.workload.pod_template_hash.HASH_LABEL",
+        "template_hash": "control_plane.controller_manager.workload.pod_template_hash.template_hash",
+    },
     "control_plane.controller_manager.workload.statefulset_plan": {
         "names_it": "control_plane.controller_manager.workload.statefulset_pvc_retention.refers_by_name",
         "claim_owners": "control_plane.controller_manager.workload.statefulset_pvc_retention.claim_owners",
-        "has_other_controller": "control_plane.controller_manager.workload.statefulset_pvc_retention.has_other_controller",
+        "has_other_controller": (
+            "control_plane.controller_manager.workload.statefulset_pvc_retention.has_other_controller"
+        ),
         "is_stale": "control_plane.controller_manager.workload.statefulset_pvc_retention.is_stale",
-        "refers_by_name": "control_plane.controller_manager.workload.statefulset_pvc_retention.refers_by_name",
+        "refers_by_name": (
+            "control_plane.controller_manager.workload.statefulset_pvc_retention.refers_by_name"
+        ),
         "retention": "control_plane.controller_manager.workload.statefulset_pvc_retention.retention",
     },
     "control_plane.dev.options": {"passed_on": "component_flags"},
@@ -713,10 +733,10 @@ NAMES = {
     },
     "control_plane.node.kube_proxy.stale_udp_flows": {"forget": "delete_stale"},
     "control_plane.node.kubelet.certificates.keys": {"KeyFault": "KeyGenerationError"},
-    "control_plane.node.kubelet.certificates.requests": {"RequestRefused": "RequestDenied"},
     "control_plane.node.kubelet.certificates.tls_bootstrap": {
         "Rotation": "control_plane.node.kubelet.certificates.rotation.Rotation"
     },
+    "control_plane.node.kubelet.certificates.requests": {"RequestRefused": "RequestDenied"},
     "control_plane.node.kubelet.devices.checkpoint": {
         "Given": "DeviceAllocation",
         "Book": "AllocationCheckpoint",
@@ -788,11 +808,11 @@ NAMES = {
         "hosts_file": "control_plane.node.kubelet.runtime.hostname_and_hosts.hosts_file",
     },
     "control_plane.node.kubelet.runtime.image_pulls": {"ImageFault": "ImageError"},
+    "control_plane.node.kubelet.runtime.registry_credentials": {"Login": "RegistryCredentials"},
     "control_plane.node.kubelet.runtime.manager": {
         "SandboxFault": "SandboxError",
         "ResizeRefused": "ResizeRejected",
     },
-    "control_plane.node.kubelet.runtime.registry_credentials": {"Login": "RegistryCredentials"},
     "control_plane.node.kubelet.startup": {
         "check_host": "control_plane.node.kubelet.host_checks.check_host",
         "node_addresses": "control_plane.node.kubelet.node_ip.node_addresses",
@@ -933,13 +953,13 @@ NAMES = {
     "kubeforge.inventory.pool_sizes": {"Scaled": "PoolSize"},
     "kubeforge.inventory.source_locations": {"Places": "SourceLocations"},
     "kubeforge.inventory.yaml_reader": {"fault": "syntax_error"},
-    "kubeforge.operations.backup.locations": {"found": "local_copy"},
-    "kubeforge.operations.backup.restore_preparation": {"NoBackup": "InvalidBackup", "fit": "adapt"},
     "kubeforge.operations.backup.restored_objects": {
         "Adoption": "Adaptation",
         "adopt": "adapt",
         "authority": "ca_certificates",
     },
+    "kubeforge.operations.backup.locations": {"found": "local_copy"},
+    "kubeforge.operations.backup.restore_preparation": {"NoBackup": "InvalidBackup", "fit": "adapt"},
     "kubeforge.operations.backup.stage": {"holders": "datastore_machines"},
     "kubeforge.operations.credential_renewal": {"forget_authority": "distrust_ca"},
     "kubeforge.operations.dashboard.cluster": {"kept": "updating"},
@@ -1000,19 +1020,19 @@ NAMES = {
         "role_id": "kubeforge.pulumi.gcp.permissions.role_id",
     },
     "kubeforge.stages.addons.applied_records": {"Note": "AppliedRecord"},
+    "kubeforge.stages.addons.server_side_apply": {"persist": "retry", "told": "error_message"},
     "kubeforge.stages.addons.cni_manifests": {"tell": "configure"},
+    "kubeforge.stages.addons.manifest_rollout": {"Part": "ResolvedObject", "Deployment": "AddonDeployer"},
     "kubeforge.stages.addons.dry_run": {
         "is_another": "kubeforge.stages.addons.upgrade_policy.needs_reinstall",
         "of_release": "kubeforge.stages.addons.upgrade_policy.upgrade_reason",
         "rehearse": "kubeforge.stages.addons.upgrade_policy.preview_changes",
     },
-    "kubeforge.stages.addons.manifest_rollout": {"Part": "ResolvedObject", "Deployment": "AddonDeployer"},
     "kubeforge.stages.addons.objects": {
         "is_custom": "kubeforge.stages.addons.object_order.is_custom",
         "is_first": "kubeforge.stages.addons.object_order.is_first",
         "rank": "kubeforge.stages.addons.object_order.rank",
     },
-    "kubeforge.stages.addons.server_side_apply": {"persist": "retry", "told": "error_message"},
     "kubeforge.stages.addons.stage": {"is_noted": "has_records", "explained": "translate_api_errors"},
     "kubeforge.stages.builtin_objects.drain": {"forget": "delete_nodes", "leaves": "needs_eviction"},
     "kubeforge.stages.builtin_objects.gateway_api.gateways": {"waiting": "pending_conditions"},

@@ -1,8 +1,6 @@
 """Orders the versions of an API group. Discovery reports the first as the preferred version.
 
-Source: kubernetes/apiextensions-apiserver pkg/apiserver (customresource_handler.go,
-customresource_discovery_controller.go), kubernetes/kubernetes pkg/controlplane/controller/crdregistration
-(priorities).
+Source: k8s.io/apimachinery/pkg/version/helpers.go (CompareKubeAwareVersionStrings).
 """
 
 from __future__ import annotations
