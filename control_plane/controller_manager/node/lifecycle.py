@@ -28,7 +28,12 @@ from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.client.rest import STRATEGIC, Unavailable
 from control_plane.controller_manager.context import ControllerContext
-from control_plane.controller_manager.node.zone_eviction_rate import eviction_rate, zone_of
+from control_plane.controller_manager.node.zone_eviction_rate import (
+    ALL_ZONES,
+    counted_in,
+    eviction_rate,
+    zone_of,
+)
 from control_plane.controller_manager.pods import index_by_node, is_pod_ready
 
 log = logging.getLogger(__name__)
@@ -36,8 +41,6 @@ log = logging.getLogger(__name__)
 NOT_READY = "node.kubernetes.io/not-ready"
 UNREACHABLE = "node.kubernetes.io/unreachable"
 LEASE_NAMESPACE = "kube-node-lease"
-#: The index key that covers all zones.
-_ALL = "*"
 
 #: (condition, status) → taint with effect NoSchedule.
 CONDITION_TAINTS = {
@@ -120,8 +123,8 @@ class NodeLifecycleController:
         self._leases = context.informers.informer(LEASES, namespace=LEASE_NAMESPACE)
         self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
         self._pods.add_index("nodeName", index_by_node)
-        self._nodes.add_index("zone", lambda node: [zone_of(node)])
-        self._nodes.add_index("unready", lambda node: [zone_of(node), _ALL] if no_execute_taint(node) else [])
+        self._nodes.add_index("zone", counted_in)
+        self._nodes.add_index("unready", lambda node: counted_in(node) if no_execute_taint(node) else [])
         self._health: dict[str, _Health] = {}
         self._known: set[str] = set()
         self._next_taint: dict[str, float] = {}
@@ -317,4 +320,5 @@ class NodeLifecycleController:
 
     def _is_fully_disrupted(self) -> bool:
         """Returns whether no node in the cluster is ready."""
-        return 0 < self._nodes.lister.count("unready", _ALL) == len(self._nodes.lister)
+        count = self._nodes.lister.count
+        return 0 < count("unready", ALL_ZONES) == count("zone", ALL_ZONES)

@@ -13,6 +13,9 @@ from control_plane.controller_manager.context import Options
 
 ZONE = "topology.kubernetes.io/zone"
 REGION = "topology.kubernetes.io/region"
+EXCLUDE_DISRUPTION = "node.kubernetes.io/exclude-disruption"
+#: The key under which the nodes of all zones are counted.
+ALL_ZONES = "*"
 
 
 def eviction_rate(members: int, unready: int, options: Options) -> float:
@@ -31,3 +34,8 @@ def eviction_rate(members: int, unready: int, options: Options) -> float:
 def zone_of(node: v1.Node) -> str:
     labels = labels_of(node)
     return f"{labels.get(REGION, '')}:{labels.get(ZONE, '')}"
+
+
+def counted_in(node: v1.Node) -> list[str]:
+    """Returns the zone keys whose health depends on a node. An excluded node can still be tainted."""
+    return [] if EXCLUDE_DISRUPTION in labels_of(node) else [zone_of(node), ALL_ZONES]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from control_plane.api.resources import LEASES, NODES
 from control_plane.controller_manager.node import lifecycle, zone_eviction_rate
 from tests.unit.control_plane.controller_manager.world import World
@@ -74,3 +76,22 @@ async def test_a_stalled_lease_watch_does_not_mark_a_healthy_node_as_lost() -> N
             "healthy": "True",
             "lost": "Unknown",
         }
+
+
+@pytest.mark.parametrize(
+    ("zones", "excluded", "expected"),
+    [
+        pytest.param({"a": (3, 2)}, ["a-2"], [], id="the only ready node"),
+        pytest.param({"a": (6, 3)}, ["a-5"], [], id="a ready node that hid an unhealthy zone"),
+        pytest.param({"a": (5, 3)}, ["a-0"], ["a"], id="a lost node"),
+        pytest.param({"a": (1, 1), "b": (1, 0)}, ["a-0"], ["a"], id="a whole zone"),
+    ],
+)
+async def test_excluded_nodes_do_not_count_toward_a_zones_health(zones, excluded, expected):
+    world = cluster(**zones)
+    for name in excluded:
+        await world.patch(
+            NODES, name, {"metadata": {"labels": {"node.kubernetes.io/exclude-disruption": ""}}}
+        )
+    async with world.running(lifecycle.NodeLifecycleController):
+        assert evicted(world) == expected
