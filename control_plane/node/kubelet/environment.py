@@ -214,7 +214,7 @@ def resource_value(
     kind, _, name = str(reference["resource"]).partition(".")
     sides: Mapping[str, Any] = container.get("resources") or {}
     amount = (sides.get(kind) or {}).get(name)
-    if amount is None and kind == "limits":
+    if kind == "limits" and not name.startswith("hugepages-") and not quantity.parse(amount or "0"):
         amount = most.get(name)
     divisor = str(reference.get("divisor") or "0")
     unit = quantity.parse(divisor) if quantity.parse(divisor) else quantity.parse("1")

@@ -163,3 +163,12 @@ def test_without_service_links_only_the_api_server_is_announced() -> None:
 )
 def test_expansion_follows_its_grammar(text: str, expanded: str) -> None:
     assert variable_expansion.expand(text, {"A": "1"}) == expanded
+
+
+@pytest.mark.parametrize(
+    ("resource", "expected"), [("limits.memory", "1024"), ("limits.cpu", "4"), ("limits.hugepages-2Mi", "0")]
+)
+def test_a_zero_or_missing_limit_is_the_allocatable_amount_except_for_huge_pages(resource, expected):
+    container = {"name": "c", "resources": {"limits": {"memory": "0"}}}
+    allocatable = {"memory": "1Ki", "cpu": "4", "hugepages-2Mi": "4Mi"}
+    assert environment.resource_value(container, {"resource": resource}, allocatable) == expected
