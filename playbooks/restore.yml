@@ -15,6 +15,14 @@
   gather_facts: false
   any_errors_fatal: true
   tasks:
+    - name: Check whether the revision can be raised
+      kubeforge.machine.datastore:
+        operation: inspect
+        store: "{{ kubeforge_datastore }}"
+        data: "{{ kubeforge_data }}"
+        owner: "{{ kubeforge_data_owner }}"
+      register: kubeforge_restore
+
     - name: Restore the backup into new data
       kubeforge.machine.datastore:
         operation: prepare
@@ -23,6 +31,10 @@
         owner: "{{ kubeforge_data_owner }}"
         file: "{{ kubeforge_data_file }}"
         changes: "{{ kubeforge_data_changes if kubeforge_datastore == 'sqlite' else '' }}"
+        # All members raise the revision or none does, because their data must be identical.
+        revision: >-
+          {{ kubeforge_data_revision | default(0)
+             if ansible_play_hosts_all | map('extract', hostvars, ['kubeforge_restore', 'can_raise_revision']) is all else 0 }}
         member:
           - "--name={{ etcd_name }}"
           - "--initial-advertise-peer-urls=https://{{ '[' ~ etcd_address ~ ']' if ':' in etcd_address else etcd_address }}:2380"

@@ -24,6 +24,10 @@ from kubeforge.state import local as states
 
 _RESPONSE = 15.0
 """Seconds for the API to list the nodes."""
+_STALE_CACHES = (
+    "warning: restart the pods that watch the API, such as operators. They may keep stale caches, "
+    "because older etcd releases cannot raise the revision in a restore."
+)
 
 
 def _read_keys(file: Path | None) -> at_rest.Keys | None:
@@ -48,6 +52,19 @@ def _live_nodes(state: states.ClusterState) -> dict[str, Object]:
         return asyncio.run(ask())
     except (rest.Unavailable, StatusError, TimeoutError):
         return {}
+
+
+def _has_reached(state: states.ClusterState, revision: int) -> bool:
+    """Return whether the API is known to be at `revision` or later."""
+
+    async def ask() -> bool:
+        async with admin_client.client(state) as api, asyncio.timeout(_RESPONSE):
+            return int((await api.list(NODES)).resource_version) >= revision
+
+    try:
+        return asyncio.run(ask())
+    except (rest.Unavailable, StatusError, TimeoutError):
+        return False
 
 
 def restore(
@@ -93,9 +110,12 @@ def restore(
                 )
                 for note in adoption.notes:
                     view.note(f"warning: {note}")
+                revision = datastore.revision_after_restore()
                 datastore.restore(loaded, state, saved.backup.data, adoption.changes, view.step)
                 # A backup of an older cluster lacks objects that the current machines need.
                 builtin_objects.apply(loaded, state, view.step)
+                if not _has_reached(state, revision):
+                    view.note(_STALE_CACHES)
                 view.stage_started("verify")
                 verify.run(loaded, state, view.step)
             finally:

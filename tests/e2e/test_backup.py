@@ -28,6 +28,8 @@ def test_a_backup_brings_back_what_was_deleted(cluster: Cluster, namespace: str,
     cluster.kubectl("-n", namespace, "delete", "service/web", "deployment/web", "--wait=false")
     told = cluster.kubeforge("restore", str(saved), "--yes", seconds=300).stdout
     assert "before-restore" in told
+    options = cluster.on("cp1", "ETCDCTL_API=3 etcdctl snapshot restore --help")
+    assert ("stale caches" in told) == ("--bump-revision" not in options)
 
     assert cluster.try_kubectl("-n", namespace, "get", "configmap", "later").returncode != 0
     cluster.kubectl("-n", namespace, "rollout", "status", "deployment/web", "--timeout=120s", seconds=130)

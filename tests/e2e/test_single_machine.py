@@ -13,6 +13,7 @@ import yaml
 
 from tests.e2e import two_families
 from tests.e2e.cluster import IMAGE, Cluster, copy_of, eventually, run, service, web_deployment
+from tests.e2e.restoring import restore_and_expire_watches
 
 RUNTIMES = {"shim": {"path": "/usr/bin/containerd-shim-runc-v2", "overhead": {"memory": "8Mi"}}}
 
@@ -108,7 +109,7 @@ def test_the_embedded_store_can_be_saved_and_put_back(single: Cluster, tmp_path:
     single.kubectl("create", "configmap", "saved")
     single.kubeforge("backup", str(tmp_path / "saved.db"), seconds=120)
     single.kubectl("delete", "configmap", "saved")
-    single.kubeforge("restore", str(tmp_path / "saved.db"), "--yes", seconds=300)
+    restore_and_expire_watches(single, tmp_path / "saved.db")
     single.kubectl("get", "configmap", "saved")
 
 

@@ -8,6 +8,7 @@ from kubeforge.config import software
 from tests import releases
 from tests.e2e import busy, machines
 from tests.e2e.cluster import Cluster
+from tests.e2e.restoring import restore_and_expire_watches
 
 VERSIONS = software.Versions()
 
@@ -54,7 +55,7 @@ class TestRunningCluster:
     def test_the_backup_of_the_old_etcd_restores_into_the_new_one(self, running):
         (backup,) = (running.state / "backups").glob("before-etcd-*")
         running.kubectl("create", "configmap", "later")
-        running.kubeforge("restore", str(backup), "--yes", seconds=600)
+        restore_and_expire_watches(running, backup)
         assert "NotFound" in running.try_kubectl("get", "configmap", "later").stderr
 
     def test_going_back_to_the_distribution_is_refused(self, running):
@@ -73,7 +74,10 @@ def test_a_machine_without_the_packages_gets_the_archives_and_loses_them_again(t
         made = Cluster(tmp_path, "fresh", servers.reach({"all": inventory}))
         assert "a pod reaches a pod by name" in made.up()
         made.kubeforge("backup", str(tmp_path / "backup.tar"), seconds=120)
-        made.kubeforge("restore", str(tmp_path / "backup.tar"), "--yes", seconds=300)
+        restore_and_expire_watches(made, tmp_path / "backup.tar")
+        made.kubeforge("backup", str(tmp_path / "later.tar"), seconds=120)
+        for name in ("backup.tar", "later.tar"):
+            restore_and_expire_watches(made, tmp_path / name)
         made.down()
         left = "find /opt/kubeforge /usr/local/bin/* /etc/systemd/system/containerd*; pgrep 'containerd|etcd'"
         assert servers.shell("cp1", f"set +e; {left}", expect=None) == ""

@@ -56,7 +56,8 @@ class Snapshot:
             revision, entry = _parts(data, element)
             key, _ = _key_value(data[slice(*entry)])
             self._live.pop(key, None)
-            if data[revision[0] + _REVISION_SIZE : revision[1]] != _TOMBSTONE:
+            # A restore that raises the revision leaves an entry without a key.
+            if key and data[revision[0] + _REVISION_SIZE : revision[1]] != _TOMBSTONE:
                 self._live[key] = element
 
     def __iter__(self) -> Iterator[tuple[str, bytes]]:

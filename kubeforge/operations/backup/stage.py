@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import json
 import tempfile
+import time
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any
@@ -105,6 +106,15 @@ def _keys(state: states.ClusterState) -> bytes:
     return encryption.encrypt(state.encryption.read_bytes(), passphrase)
 
 
+def revision_after_restore() -> int:
+    """Return a revision above any that the cluster has used, if it averages under 10,000 writes a second.
+
+    It comes from the clock because the datastore may be down, and because a fixed increase would reuse
+    revisions when the same backup is restored twice.
+    """
+    return int(time.time()) * 10_000
+
+
 def restore(
     inventory: model.Inventory,
     state: states.ClusterState,
@@ -124,6 +134,7 @@ def restore(
             inventory,
             kubeforge_data_file=str(data.resolve()),
             kubeforge_data_changes=str(changed),
+            kubeforge_data_revision=revision_after_restore(),
             kubeforge_holders=names,
         )
         converge.play(inventory, state, progress, playbook=RESTORE, log_name="restore", arguments=arguments)

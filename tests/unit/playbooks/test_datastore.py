@@ -77,3 +77,22 @@ def test_changes_are_written_as_the_api_server_writes_them(tmp_path: Path) -> No
     assert events == [("one", False), ("two", True), ("four", False)]
     assert table.get("two") is None
     table.close()
+
+
+def test_a_restore_expires_the_revisions_that_clients_have_seen(tmp_path):
+    data, file = tmp_path / "state.db", tmp_path / "saved"
+    table = sqlite_table.Table(file)
+    updated = table.update("kept", b"new", table.create("kept", b"old", 0), 0)
+    table.delete("deleted", table.create("deleted", b"old", 0))
+    table.commit()
+    table.close()
+    params = {"store": "sqlite", "data": str(data), "file": str(file), "owner": getpass.getuser()}
+    datastore.prepare(params | {"revision": 10**13})
+    datastore.switch(params)
+    assert revisions(data) == [updated]
+    with closing(sqlite_table.Table(data)) as table:
+        with pytest.raises(sqlite_table.RevisionCompacted):
+            table.history(500, 600, 1)
+        assert table.get("kept").value == b"new" and table.get("deleted") is None
+        assert table.create("later", b"", 0) > 10**13
+        assert table.compact(table.revision, 10)

@@ -16,17 +16,22 @@ class ActionModule(RemoteAction):
 
     programs = ("etcdctl", "datastore")
     argument_spec: ClassVar[dict[str, dict[str, Any]]] = {
-        "operation": {"type": "str", "choices": ["save", "prepare", "switch", "change"], "required": True},
+        "operation": {
+            "type": "str",
+            "choices": ["save", "inspect", "prepare", "switch", "change"],
+            "required": True,
+        },
         "store": {"type": "str", "choices": ["etcd", "sqlite"], "required": True},
         "data": {"type": "str", "required": True},
         "owner": {"type": "str", "required": True},
         "file": {"type": "path", "default": ""},
         "changes": {"type": "path", "default": ""},
+        "revision": {"type": "int", "default": 0},
         "member": {"type": "list", "elements": "str", "default": []},
     }
 
     def act(self, arguments: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
-        if self._task.check_mode or arguments["operation"] == "switch":
+        if self._task.check_mode or arguments["operation"] in ("inspect", "switch"):
             return self.remote(arguments, variables)
         folder, file = self._make_tmp_path(), Path(arguments["file"])
         there = self._connection._shell.join_path(folder, "datastore")

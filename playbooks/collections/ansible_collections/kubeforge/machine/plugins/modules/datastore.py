@@ -13,9 +13,9 @@ options:
     description: >-
       C(save) writes a snapshot. C(prepare) creates new data from the file while the old data stays in use.
       C(switch) swaps the two while the store is stopped, and keeps the old data. C(change) writes
-      O(changes) to a running etcd.
+      O(changes) to a running etcd. C(inspect) reports whether the machine supports O(revision).
     type: str
-    choices: [save, prepare, switch, change]
+    choices: [save, inspect, prepare, switch, change]
     required: true
   store:
     description: The type of datastore.
@@ -38,6 +38,12 @@ options:
     description: A file on the control node with new values by key, for C(prepare) and C(change).
     type: path
     default: ""
+  revision:
+    description: >-
+      The revision that C(prepare) raises the data to, or 0 to keep the snapshot's. It must be the same for
+      all etcd members.
+    type: int
+    default: 0
   member:
     description: The arguments of C(etcdctl snapshot restore) that describe the new member.
     type: list
@@ -64,6 +70,10 @@ size:
   description: The size of the snapshot in bytes.
   type: int
   returned: for save
+can_raise_revision:
+  description: Whether C(prepare) supports O(revision).
+  type: bool
+  returned: for inspect
 kept:
   description: The path of the old data on the machine.
   type: str

@@ -5,6 +5,11 @@ swaps the two while the datastore is stopped. The old data stays on the machine.
 
 `changes` is a file of new values by key (base64, or null to delete). SQLite gets them in `prepare`. etcd gets
 them through `change`, after it starts and before any client uses it.
+
+`prepare` raises the data's revision to `revision` and compacts it. A client that resumes a watch from before
+the restore then gets an error and lists again, instead of keeping its stale cache.
+
+Source: etcd.io/docs/v3.6/op-guide/recovery (restoring with revision bump).
 """
 
 from __future__ import annotations
@@ -88,20 +93,46 @@ def places(params: dict[str, Any]) -> tuple[str, str]:
     return data, f"{data}.restored"
 
 
+def inspect(params: dict[str, Any]) -> dict[str, Any]:
+    """Return whether `prepare` can raise the revision on this machine."""
+    supported = params["store"] == "sqlite" or "--bump-revision" in offline("snapshot", "restore", "--help")
+    return {"changed": False, "can_raise_revision": supported}
+
+
+def raise_sqlite_revision(file: str, revision: int) -> None:
+    """Compact all history at `revision` or later. The API server continues from the compacted revision."""
+    with closing(sqlite3.connect(file)) as database, database:
+        database.execute(
+            "INSERT OR REPLACE INTO facts SELECT 'compacted', max(?, coalesce(max(revision), 0)) "
+            "FROM changes",
+            (revision,),
+        )
+        database.execute(
+            "DELETE FROM changes WHERE deleted OR revision NOT IN "
+            "(SELECT max(revision) FROM changes GROUP BY key)"
+        )
+
+
 def prepare(params: dict[str, Any]) -> dict[str, Any]:
     """Restore the file to the staging path."""
     file, owner, new = params["file"], params["owner"], places(params)[1]
+    revision = params.get("revision")
     if params["store"] == "sqlite":
         result = describe_sqlite(file)
         shutil.copyfile(file, new)
         change_sqlite(new, read_changes(params))
+        if revision:
+            raise_sqlite_revision(new, revision)
         os.chmod(new, 0o600)
         shutil.chown(new, owner, owner)
         return result
     result = describe_etcd(file)
     folder = os.path.dirname(new)
     shutil.rmtree(folder, ignore_errors=True)
-    offline("snapshot", "restore", file, f"--data-dir={folder}", *params["member"])
+    bump = (
+        (f"--bump-revision={max(1, revision - result['revision'])}", "--mark-compacted") if revision else ()
+    )
+    offline("snapshot", "restore", file, f"--data-dir={folder}", *bump, *params["member"])
     for parent, _, names in os.walk(folder):
         for path in (parent, *(os.path.join(parent, name) for name in names)):
             shutil.chown(path, owner, owner)
@@ -201,6 +232,8 @@ def switch(params: dict[str, Any]) -> dict[str, Any]:
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Do the operation; check mode does nothing."""
+    if params["operation"] == "inspect":
+        return inspect(params)
     if check:
         return {"changed": params["operation"] != "save"}
     operation = {"save": save, "prepare": prepare, "switch": switch, "change": change}[params["operation"]]
