@@ -14,6 +14,7 @@ description:
     and raise limits.
   - C(cgroup) and C(systemd) are versions. C(resolver) is a resolv.conf whose name servers pods can reach.
   - C(hugetlb) is true if the hugetlb cgroup controller can be used.
+  - C(inotify_limits) has the current values of the fs.inotify sysctls.
 author: KubeForge
 """
 

@@ -56,6 +56,15 @@ def has_hugetlb(root: str = "/sys/fs/cgroup") -> bool:
     return bool(glob.glob(f"{root}/hugetlb/hugetlb.*.limit_in_bytes"))
 
 
+def inotify_limits() -> dict[str, int]:
+    """Return the current inotify limits by sysctl name, so that our boot settings do not lower them."""
+    found = {}
+    for path in glob.glob("/proc/sys/fs/inotify/max_*"):
+        with open(path) as file:
+            found[f"fs.inotify.{os.path.basename(path)}"] = int(file.read())
+    return found
+
+
 def systemd_version() -> int:
     """Return systemd's version, 0 where there is none."""
     for pattern in ("/lib/systemd/libsystemd-shared-*.so", "/usr/lib/*/systemd/libsystemd-shared-*.so"):
@@ -87,6 +96,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         "sys_resource": bool(bounding_capabilities() >> CAP_SYS_RESOURCE & 1),
         "cgroup": 2 if os.path.exists("/sys/fs/cgroup/cgroup.controllers") else 1,
         "hugetlb": has_hugetlb(),
+        "inotify_limits": inotify_limits(),
         "systemd": systemd_version(),
         "resolver": resolver(),
     }
