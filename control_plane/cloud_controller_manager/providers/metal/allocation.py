@@ -49,7 +49,7 @@ def request_of(service: Object, *, ipv6: bool = False) -> AddressRequest:
         try:
             named = [ipaddress.ip_address(part.strip()) for part in text.split(",")]
         except ValueError as error:
-            raise CloudError(f"{where}: {text!r} is not an IPv4 address") from error
+            raise CloudError(f"{where}: {text!r} is not an IP address") from error
         found = {int(one) for one in named if (one.version == 6) == ipv6}
         if len(found) > 1:
             raise CloudError(f"{where}: a Service gets one address, but {text!r} lists several")
@@ -91,9 +91,13 @@ class Addresses:
         if lacking and (required or len(lacking) == len(asked)):
             there = " and ".join(family for family, allocator in known.items() if allocator.has_addresses)
             raise CloudError(f"the pools have only {there} addresses, but the Service requests {lacking[0]}")
+        families = [family for family in asked if family not in lacking]
+        if not required:
+            # If no family applies, the allocators are asked anyway, because their errors say why.
+            families = [family for family in families if known[family].applies_to(service)] or families
         found = []
         for family, allocator in known.items():
-            if family in asked and family not in lacking:
+            if family in families:
                 found.append(allocator.allocate(service))
             else:
                 allocator.release(service)
@@ -113,6 +117,7 @@ class Allocator:
 
     def __init__(self, pools: Sequence[Pool], *, ipv6: bool = False) -> None:
         self._ipv6 = ipv6
+        self._names = [pool.name for pool in pools]
         own = (pool.of_family(ipv6=ipv6) for pool in pools)
         self._pools = tuple(pool for pool in own if pool.ranges)
         self._addresses: dict[str, int] = {}
@@ -121,6 +126,15 @@ class Allocator:
     @property
     def has_addresses(self) -> bool:
         return bool(self._pools)
+
+    def applies_to(self, service: Object) -> bool:
+        """Returns whether the Service requests, may keep or may be assigned an address of this family."""
+        wish = request_of(service, ipv6=self._ipv6)
+        if wish.address is not None:
+            return True
+        if wish.pool:
+            return any(pool.name == wish.pool for pool in self._pools)
+        return meta.uid_of(service) in self._addresses or any(pool.auto_assign for pool in self._pools)
 
     def address_of(self, service: Object) -> str | None:
         address = self._addresses.get(meta.uid_of(service))
@@ -178,8 +192,10 @@ class Allocator:
     def _requested_pools(self, wish: AddressRequest) -> tuple[Pool, ...]:
         if wish.pool:
             found = tuple(pool for pool in self._pools if pool.name == wish.pool)
+            if not found and wish.pool in self._names:
+                raise CloudError(f"the address pool {wish.pool} has no IPv{6 if self._ipv6 else 4} addresses")
             if not found:
-                names = ", ".join(pool.name for pool in self._pools)
+                names = ", ".join(self._names)
                 raise CloudError(f"the address pool {wish.pool} does not exist; valid pools: {names}")
             return found
         return self._pools if wish.address is not None else tuple(p for p in self._pools if p.auto_assign)

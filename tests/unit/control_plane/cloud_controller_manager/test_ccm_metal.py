@@ -115,7 +115,7 @@ def test_service_names_address_or_pool(allocator: Allocator) -> None:
         ({"loadBalancerIP": "10.0.0.10"}, "in use by Service default/first; addresses are not shared"),
         ({"loadBalancerIP": "10.9.9.9"}, "10.9.9.9 is not in any pool"),
         ({"loadBalancerIP": "10.0.1.0"}, "10.0.1.0 is not in any pool"),
-        ({"loadBalancerIP": "x"}, "spec.loadBalancerIP: 'x' is not an IPv4 address"),
+        ({"loadBalancerIP": "x"}, "spec.loadBalancerIP: 'x' is not an IP address"),
         ({"annotations": {ADDRESSES: "10.0.0.11,10.0.0.12"}}, "lists several"),
         (
             {"annotations": {ADDRESSES: "10.0.0.11"}, "loadBalancerIP": "10.0.0.12"},
@@ -211,3 +211,17 @@ def test_nodes_without_provider_id_count_where_the_cloud_knows_no_machines() -> 
     node = {"metadata": {"name": "n"}, "spec": {}}
     assert eligible([node]) == []
     assert eligible([node], machines=False) == [node]
+
+
+def test_only_the_pools_that_a_service_may_use_decide_its_ip_families(tmp_path):
+    text = POOLS + "- {name: six, addresses: ['fd00:1::/64'], autoAssign: false}\n"
+    addresses = Addresses(loaded(tmp_path, text))
+    assert addresses.allocate(both("a", annotations={POOL: "default"})) == ("10.0.0.10",)
+    assert addresses.allocate(both("b")) == ("10.0.0.11",)
+    assert addresses.allocate(both("c", annotations={POOL: "six"})) == ("fd00:1::1",)
+    assert addresses.allocate(both("c")) == ("10.0.0.12", "fd00:1::1")
+    assert addresses.allocate(both("b", annotations={ADDRESSES: "fd00:1::9"})) == ("10.0.0.11", "fd00:1::9")
+    with pytest.raises(CloudError, match="pool six has no IPv4 addresses"):
+        addresses.allocate(both("d", annotations={POOL: "six"}, ipFamilyPolicy="RequireDualStack"))
+    with pytest.raises(CloudError, match="typo does not exist; valid pools: default, special, six"):
+        addresses.allocate(both("e", annotations={POOL: "typo"}))
