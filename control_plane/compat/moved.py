@@ -262,11 +262,12 @@ MODULES = {
     "kubeforge.extensions": "kubeforge.stages.addons",
     "kubeforge.extensions.apply_order": ".object_order",
     "kubeforge.extensions.applying": ".server_side_apply",
+    "kubeforge.extensions.charts": ".helm_commands",
     "kubeforge.extensions.comparing": ".dry_run",
     "kubeforge.extensions.deploying": ".manifest_rollout",
     "kubeforge.extensions.networks": ".cni_manifests",
     "kubeforge.extensions.notes": ".applied_records",
-    "kubeforge.extensions.releases": ".helm_releases",
+    "kubeforge.extensions.releases": ".release_secrets",
     "kubeforge.extensions.removing": ".pruning",
     "kubeforge.extensions.webhooks": ".webhook_cleanup",
     "kubeforge.identity": "kubeforge.state.identity",
@@ -371,12 +372,12 @@ NAMES = {
         "Loaded": "LoadedManifests",
         "check_folder": "check_directory",
     },
-    "control_plane.apiserver.admission.plugins.storage": {
-        "newest": "control_plane.api.default_classes.newest"
-    },
     "control_plane.apiserver.admission.matching": {"own": "requested_resource", "Matched": "MatchedResource"},
     "control_plane.apiserver.admission.plugins.anti_affinity_topology": {
         "AlwaysPullImages": "control_plane.apiserver.admission.plugins.always_pull_images.AlwaysPullImages"
+    },
+    "control_plane.apiserver.admission.plugins.storage": {
+        "newest": "control_plane.api.default_classes.newest"
     },
     "control_plane.apiserver.admission.policy.evaluation": {
         "Noted": "AuditAnnotationResult",
@@ -499,15 +500,15 @@ NAMES = {
     },
     "control_plane.apiserver.registry.write_validation": {"CheckingRegistry": "ValidatingRegistry"},
     "control_plane.apiserver.request": {"Accidents": "FaultHooks"},
-    "control_plane.apiserver.server.deferred_verification": {"_stranger": "_untrusted_certificate"},
     "control_plane.apiserver.server.configured_filters": {"Guards": "ConfiguredFilters"},
+    "control_plane.apiserver.server.deferred_verification": {"_stranger": "_untrusted_certificate"},
     "control_plane.apiserver.server.handshake_queue": {"Turns": "HandshakeQueue"},
+    "control_plane.apiserver.storage.cache_sync": {"OwnChange": "LocalChange", "OwnWrite": "PendingWrite"},
     "control_plane.apiserver.storage.encryption.providers": {"Opened": "Decrypted"},
     "control_plane.apiserver.storage.encryption.transformer": {"place_of": "group_resource_of"},
-    "control_plane.apiserver.storage.etcd_members": {"Answer": "Response"},
     "control_plane.apiserver.storage.etcd_defragmentation": {"relieve": "recover_space"},
+    "control_plane.apiserver.storage.etcd_members": {"Answer": "Response"},
     "control_plane.apiserver.storage.space_monitor": {"RoomKeeper": "QuotaMonitor"},
-    "control_plane.apiserver.storage.cache_sync": {"OwnChange": "LocalChange", "OwnWrite": "PendingWrite"},
     "control_plane.apiserver.storage.value": {"renewed": "normalized"},
     "control_plane.apiserver.webhook.connection": {"Answer": "Response"},
     "control_plane.client.streams": {"Answer": "StreamResponse"},
@@ -625,6 +626,10 @@ NAMES = {
         "end_of": "finished_condition",
         "Due": "control_plane.controller_manager.workload.cronjob_schedule.Due",
     },
+    "control_plane.controller_manager.workload.deployment_rolling_update": {
+        "HASH_LABEL": "control_plane.controller_manager.workload.pod_template_hash.HASH_LABEL",
+        "template_hash": "control_plane.controller_manager.workload.pod_template_hash.template_hash",
+    },
     "control_plane.controller_manager.workload.job_pods": {
         "FIRST_BACKOFF": "control_plane.controller_manager.workload.job_backoff.FIRST_BACKOFF",
         "Failures": "control_plane.controller_manager.workload.job_backoff.Failures",
@@ -645,12 +650,10 @@ NAMES = {
         ),
         "success_by_policy": "control_plane.controller_manager.workload.job_completion.success_by_policy",
         "terminal_condition": "control_plane.controller_manager.workload.job_completion.terminal_condition",
+        "duplicates": "control_plane.controller_manager.workload.job_indexes.duplicates",
+        "free_indexes": "control_plane.controller_manager.workload.job_indexes.free_indexes",
     },
     "control_plane.controller_manager.workload.resource_claims": {"is_over": "is_pod_done"},
-    "control_plane.controller_manager.workload.deployment_rolling_update": {
-        "HASH_LABEL": "control_plane.controller_manager.workload.pod_template_hash.HASH_LABEL",
-        "template_hash": "control_plane.controller_manager.workload.pod_template_hash.template_hash",
-    },
     "control_plane.controller_manager.workload.statefulset_plan": {
         "names_it": "control_plane.controller_manager.workload.statefulset_pvc_retention.refers_by_name",
         "claim_owners": "control_plane.controller_manager.workload.statefulset_pvc_retention.claim_owners",
@@ -733,10 +736,10 @@ NAMES = {
     },
     "control_plane.node.kube_proxy.stale_udp_flows": {"forget": "delete_stale"},
     "control_plane.node.kubelet.certificates.keys": {"KeyFault": "KeyGenerationError"},
+    "control_plane.node.kubelet.certificates.requests": {"RequestRefused": "RequestDenied"},
     "control_plane.node.kubelet.certificates.tls_bootstrap": {
         "Rotation": "control_plane.node.kubelet.certificates.rotation.Rotation"
     },
-    "control_plane.node.kubelet.certificates.requests": {"RequestRefused": "RequestDenied"},
     "control_plane.node.kubelet.devices.checkpoint": {
         "Given": "DeviceAllocation",
         "Book": "AllocationCheckpoint",
@@ -808,11 +811,11 @@ NAMES = {
         "hosts_file": "control_plane.node.kubelet.runtime.hostname_and_hosts.hosts_file",
     },
     "control_plane.node.kubelet.runtime.image_pulls": {"ImageFault": "ImageError"},
-    "control_plane.node.kubelet.runtime.registry_credentials": {"Login": "RegistryCredentials"},
     "control_plane.node.kubelet.runtime.manager": {
         "SandboxFault": "SandboxError",
         "ResizeRefused": "ResizeRejected",
     },
+    "control_plane.node.kubelet.runtime.registry_credentials": {"Login": "RegistryCredentials"},
     "control_plane.node.kubelet.startup": {
         "check_host": "control_plane.node.kubelet.host_checks.check_host",
         "node_addresses": "control_plane.node.kubelet.node_ip.node_addresses",
@@ -953,13 +956,13 @@ NAMES = {
     "kubeforge.inventory.pool_sizes": {"Scaled": "PoolSize"},
     "kubeforge.inventory.source_locations": {"Places": "SourceLocations"},
     "kubeforge.inventory.yaml_reader": {"fault": "syntax_error"},
+    "kubeforge.operations.backup.locations": {"found": "local_copy"},
+    "kubeforge.operations.backup.restore_preparation": {"NoBackup": "InvalidBackup", "fit": "adapt"},
     "kubeforge.operations.backup.restored_objects": {
         "Adoption": "Adaptation",
         "adopt": "adapt",
         "authority": "ca_certificates",
     },
-    "kubeforge.operations.backup.locations": {"found": "local_copy"},
-    "kubeforge.operations.backup.restore_preparation": {"NoBackup": "InvalidBackup", "fit": "adapt"},
     "kubeforge.operations.backup.stage": {"holders": "datastore_machines"},
     "kubeforge.operations.credential_renewal": {"forget_authority": "distrust_ca"},
     "kubeforge.operations.dashboard.cluster": {"kept": "updating"},
@@ -1020,19 +1023,19 @@ NAMES = {
         "role_id": "kubeforge.pulumi.gcp.permissions.role_id",
     },
     "kubeforge.stages.addons.applied_records": {"Note": "AppliedRecord"},
-    "kubeforge.stages.addons.server_side_apply": {"persist": "retry", "told": "error_message"},
     "kubeforge.stages.addons.cni_manifests": {"tell": "configure"},
-    "kubeforge.stages.addons.manifest_rollout": {"Part": "ResolvedObject", "Deployment": "AddonDeployer"},
     "kubeforge.stages.addons.dry_run": {
         "is_another": "kubeforge.stages.addons.upgrade_policy.needs_reinstall",
         "of_release": "kubeforge.stages.addons.upgrade_policy.upgrade_reason",
         "rehearse": "kubeforge.stages.addons.upgrade_policy.preview_changes",
     },
+    "kubeforge.stages.addons.manifest_rollout": {"Part": "ResolvedObject", "Deployment": "AddonDeployer"},
     "kubeforge.stages.addons.objects": {
         "is_custom": "kubeforge.stages.addons.object_order.is_custom",
         "is_first": "kubeforge.stages.addons.object_order.is_first",
         "rank": "kubeforge.stages.addons.object_order.rank",
     },
+    "kubeforge.stages.addons.server_side_apply": {"persist": "retry", "told": "error_message"},
     "kubeforge.stages.addons.stage": {"is_noted": "has_records", "explained": "translate_api_errors"},
     "kubeforge.stages.builtin_objects.drain": {"forget": "delete_nodes", "leaves": "needs_eviction"},
     "kubeforge.stages.builtin_objects.gateway_api.gateways": {"waiting": "pending_conditions"},

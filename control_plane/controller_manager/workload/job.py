@@ -37,7 +37,13 @@ from control_plane.controller_manager.expectations import Expectations
 from control_plane.controller_manager.ownership import Ownership
 from control_plane.controller_manager.pod_events import PodEvents
 from control_plane.controller_manager.pods import OWNER_INDEX, PodControl, pod_from_template
-from control_plane.controller_manager.workload import job_backoff, job_completion, job_pods, job_progress
+from control_plane.controller_manager.workload import (
+    job_backoff,
+    job_completion,
+    job_indexes,
+    job_pods,
+    job_progress,
+)
 from control_plane.controller_manager.workload.pod_batches import PodBatches
 from control_plane.controller_manager.workload.scale_down_order import deletion_rank
 
@@ -156,7 +162,7 @@ class JobController:
             await self._stop(job, active)
             return None
         indexed = job_pods.is_indexed(job)
-        victims = job_progress.duplicates(job, active) if indexed else []
+        victims = job_indexes.duplicates(job, active) if indexed else []
         active = [pod for pod in active if not any(pod is item for item in victims)]
         wanted = job_progress.wanted_active(job, counted, len(active))
         if len(active) > wanted:
@@ -200,7 +206,7 @@ class JobController:
         template = job_pods.pod_template(job)
         templates: list[v1.PodTemplateSpec] = []
         chosen: list[int] = []
-        for index in job_progress.free_indexes(job, counted, pods, missing, terminating=only_failed):
+        for index in job_indexes.free_indexes(job, counted, pods, missing, terminating=only_failed):
             last = counted.waiting.get(index)
             left = job_backoff.index_backoff_left(last, now) if last is not None else 0.0
             if left > 0:

@@ -1,4 +1,4 @@
-"""Counts each terminated pod of a Job once, and chooses how many pods and which indexes should run.
+"""Counts each terminated pod of a Job once, and chooses how many pods should run.
 
 Source: k8s.io/kubernetes/pkg/controller/job (job_controller.go, indexed_job_utils.go).
 """
@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from control_plane.api import v1
-from control_plane.api.meta import Object, is_deleting, metadata, uid_of
+from control_plane.api.meta import Object, is_deleting, uid_of
 from control_plane.controller_manager.pods import is_pod_terminated, phase_of
 from control_plane.controller_manager.workload import job_pods
 from control_plane.controller_manager.workload.job_failure_policy import match_failure_policy
@@ -191,33 +191,3 @@ def wanted_active(job: Object, counted: JobCounts, active: int) -> int:
     if job_pods.is_indexed(job) and job["spec"].get("backoffLimitPerIndex") is not None:
         left -= len(counted.failed_indexes - counted.completed)
     return max(0, min(left, job_pods.parallelism_of(job)))
-
-
-def free_indexes(
-    job: Object, counted: JobCounts, pods: Iterable[v1.Pod], count: int, *, terminating: bool
-) -> list[int]:
-    """Returns the lowest indexes that have no pod and have neither completed nor failed."""
-    busy = {
-        job_pods.index_of(pod)
-        for pod in pods
-        if job_pods.is_active(pod) or (terminating and is_deleting(pod) and not is_pod_terminated(pod))
-    }
-    found: list[int] = []
-    for index in range(job_pods.completions_of(job) or 0):
-        if len(found) >= count:
-            break
-        if index not in busy and index not in counted.completed and index not in counted.failed_indexes:
-            found.append(index)
-    return found
-
-
-def duplicates(job: Object, active: Iterable[v1.Pod]) -> list[v1.Pod]:
-    """Active pods whose index is out of range or has an older pod already."""
-    seen: set[int] = set()
-    extra: list[v1.Pod] = []
-    for pod in sorted(active, key=lambda item: str(metadata(item).get("creationTimestamp") or "")):
-        index = job_pods.index_of(pod)
-        if index in seen or not 0 <= index < (job_pods.completions_of(job) or 0):
-            extra.append(pod)
-        seen.add(index)
-    return extra

@@ -11,13 +11,13 @@ from control_plane.client import rest
 from kubeforge.dev.check import documents
 from kubeforge.stages.addons import (
     applied_records,
-    charts,
     health,
-    helm_releases,
+    helm_commands,
     kinds,
     manifest_rollout,
     objects,
     pruning,
+    release_secrets,
     server_side_apply,
     sources,
     waiting,
@@ -26,7 +26,7 @@ from kubeforge.stages.addons.upgrade_policy import needs_reinstall, preview_chan
 
 
 async def watched(
-    served: kinds.Kinds, release: helm_releases.Release, namespace: str
+    served: kinds.Kinds, release: release_secrets.Release, namespace: str
 ) -> list[waiting.Watched]:
     """Return the release's objects that have a readiness check."""
     found = []
@@ -38,7 +38,7 @@ async def watched(
 
 
 async def changes(
-    api: rest.Client, helm: charts.Helm, addons: Sequence[sources.Addon]
+    api: rest.Client, helm: helm_commands.Helm, addons: Sequence[sources.Addon]
 ) -> list[tuple[str, server_side_apply.Change]]:
     """What `up` would do, by add-on."""
     served = kinds.Kinds(api)
@@ -107,12 +107,12 @@ async def _manifests(
 async def _chart(
     api: rest.Client,
     served: kinds.Kinds,
-    helm: charts.Helm,
+    helm: helm_commands.Helm,
     addon: sources.Addon,
     note: applied_records.AppliedRecord | None,
 ) -> list[server_side_apply.Change]:
     namespace = addon.settings.namespace or "default"
-    found = await helm_releases.history(api, addon.name, namespace)
+    found = await release_secrets.history(api, addon.name, namespace)
     before = note or applied_records.AppliedRecord(name=addon.name, source="chart")
     why = await upgrade_reason(api, served, addon, before, found)
     if not why:
@@ -121,7 +121,7 @@ async def _chart(
     action = "upgrade" if found else "install"
     try:
         wanted = await helm.preview(addon, namespace, new=not found)
-    except charts.HelmError as error:
+    except helm_commands.HelmError as error:
         return [server_side_apply.Change(action=action, key=release, diff=f"! {error}")]
     inner = await preview_changes(api, served, wanted, namespace)
     return [server_side_apply.Change(action=action, key=release, diff=f"@ {why}"), *inner]
@@ -132,7 +132,7 @@ async def _removal(
 ) -> list[server_side_apply.Change]:
     found, going = [], []
     namespace = note.namespace or "default"
-    if note.chart and (history := await helm_releases.history(api, note.name, namespace)):
+    if note.chart and (history := await release_secrets.history(api, note.name, namespace)):
         key = objects.Key("helm.sh", "Release", namespace, note.name)
         found.append(server_side_apply.Change(action="uninstall", key=key))
         for obj in history[0].manifests:

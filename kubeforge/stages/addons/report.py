@@ -15,7 +15,7 @@ from control_plane.api.resources import (
 from control_plane.client import rest
 from kubeforge.config import node_storage
 from kubeforge.inventory import model
-from kubeforge.stages.addons import applied_records, dry_run, health, helm_releases, kinds, objects, waiting
+from kubeforge.stages.addons import applied_records, dry_run, health, kinds, objects, release_secrets, waiting
 from kubeforge.stages.builtin_objects import csi
 
 OWN = "kubeforge"
@@ -113,8 +113,8 @@ async def _listed(api: rest.Client, served: kinds.Kinds, note: applied_records.A
     ]
     if note.chart:
         namespace = note.namespace or "default"
-        history = await helm_releases.history(api, note.name, namespace)
-        if helm_releases.deployed(history) is None:
+        history = await release_secrets.history(api, note.name, namespace)
+        if release_secrets.deployed(history) is None:
             problem = f"its release is {history[0].status if history else 'gone'}"
         watched += await dry_run.watched(served, history[0], namespace) if history else []
     problem = _problem_text(await waiting.unready(api, watched)) or problem

@@ -20,13 +20,13 @@ from control_plane.client import rest
 from kubeforge import errors
 from kubeforge.stages.addons import applied_records as notes
 from kubeforge.stages.addons import (
-    charts,
     dry_run,
-    helm_releases,
+    helm_commands,
     kinds,
     manifest_rollout,
     objects,
     pruning,
+    release_secrets,
     server_side_apply,
     sources,
     upgrade_policy,
@@ -69,7 +69,7 @@ def plan(
 
     async def work() -> list[tuple[str, server_side_apply.Change]]:
         async with admin_client.client(state) as api:
-            return await dry_run.changes(api, charts.Helm(state.super_kubeconfig), addons)
+            return await dry_run.changes(api, helm_commands.Helm(state.super_kubeconfig), addons)
 
     with translate_api_errors():
         return asyncio.run(work())
@@ -83,7 +83,7 @@ def run(addons: Sequence[sources.Addon], state: states.ClusterState, progress: P
 
     async def work() -> Result:
         async with admin_client.client(state) as api:
-            return await _Run(api, charts.Helm(state.super_kubeconfig), addons, progress).all()
+            return await _Run(api, helm_commands.Helm(state.super_kubeconfig), addons, progress).all()
 
     with translate_api_errors():
         return asyncio.run(work())
@@ -107,7 +107,7 @@ def translate_api_errors() -> Iterator[None]:
 
 class _Run:
     def __init__(
-        self, api: rest.Client, helm: charts.Helm, addons: Sequence[sources.Addon], progress: Progress
+        self, api: rest.Client, helm: helm_commands.Helm, addons: Sequence[sources.Addon], progress: Progress
     ) -> None:
         self._api = api
         self._helm = helm
@@ -191,7 +191,7 @@ class _Run:
         self, addon: sources.Addon, note: notes.AppliedRecord, tell: Callable[[str], None]
     ) -> notes.AppliedRecord:
         namespace = addon.settings.namespace or "default"
-        found = await helm_releases.history(self._api, addon.name, namespace)
+        found = await release_secrets.history(self._api, addon.name, namespace)
         if found and found[0].pending:
             if not note.unfinished:
                 way = "rollback" if any(one.status == "deployed" for one in found) else "uninstall"
@@ -202,7 +202,7 @@ class _Run:
                     ),
                     hint=(f"wait for it; if it was interrupted, run: helm {way} {addon.name} -n {namespace}"),
                 )
-            await helm_releases.unlock(self._api, found[0])
+            await release_secrets.unlock(self._api, found[0])
         why = await upgrade_policy.upgrade_reason(self._api, self._served, addon, note, found)
         if not why:
             return note
@@ -214,16 +214,16 @@ class _Run:
             try:
                 await self._helm.install(addon, namespace)
                 problem = None
-            except charts.HelmError as error:
+            except helm_commands.HelmError as error:
                 problem = error
             finally:
                 watching.cancel()
         if problem is not None:
             late = await waiting.unready(self._api, await self._watched(addon.name, namespace))
             more = f"; {waiting.summary(late)}" if late else ""
-            raise charts.failure(addon, problem, more) from problem
+            raise helm_commands.failure(addon, problem, more) from problem
         self._served.forget()
-        now = (await helm_releases.history(self._api, addon.name, namespace))[0]
+        now = (await release_secrets.history(self._api, addon.name, namespace))[0]
         release = objects.Key("helm.sh", "Release", namespace, addon.name)
         self._changes.append(
             server_side_apply.Change(action="update" if now.revision > 1 else "create", key=release)
@@ -242,7 +242,7 @@ class _Run:
 
     async def _watched(self, name: str, namespace: str) -> list[waiting.Watched]:
         """Return the objects to watch in a pending or failed revision."""
-        found = await helm_releases.history(self._api, name, namespace)
+        found = await release_secrets.history(self._api, name, namespace)
         if not found or found[0].status == "deployed":
             return []
         return await dry_run.watched(self._served, found[0], namespace)
@@ -251,11 +251,11 @@ class _Run:
         """Uninstall an add-on that is no longer listed or must be reinstalled."""
         if note.chart:
             namespace = note.namespace or "default"
-            if await helm_releases.history(self._api, note.name, namespace):
+            if await release_secrets.history(self._api, note.name, namespace):
                 self._progress(note.name, "helm uninstall")
                 try:
                     await self._helm.uninstall(note.name, namespace, _UNINSTALL_SECONDS)
-                except (charts.HelmError, FileNotFoundError) as error:
+                except (helm_commands.HelmError, FileNotFoundError) as error:
                     raise errors.VerifyError(
                         (
                             f"add-on {note.name} was removed from the inventory, but its release cannot "

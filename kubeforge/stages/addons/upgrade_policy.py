@@ -9,10 +9,10 @@ from control_plane.api.meta import Object
 from control_plane.client import rest
 from kubeforge.stages.addons import (
     applied_records,
-    helm_releases,
     kinds,
     manifest_rollout,
     objects,
+    release_secrets,
     server_side_apply,
     sources,
 )
@@ -30,12 +30,12 @@ async def upgrade_reason(
     served: kinds.Kinds,
     addon: sources.Addon,
     note: applied_records.AppliedRecord,
-    found: Sequence[helm_releases.Release],
+    found: Sequence[release_secrets.Release],
 ) -> str:
     """Return why Helm must install or upgrade, or an empty string if the release is up to date."""
     if not found:
         return "the release is new"
-    now = helm_releases.deployed(found)
+    now = release_secrets.deployed(found)
     if now is None:
         return f"revision {found[0].revision} is {found[0].status}"
     if note.unfinished:

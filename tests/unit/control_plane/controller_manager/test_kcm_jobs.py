@@ -11,7 +11,13 @@ from hypothesis import strategies as st
 
 from control_plane.api.meta import Object, format_time
 from control_plane.controller_manager.lifecycle import ttl_after_finished
-from control_plane.controller_manager.workload import job_backoff, job_completion, job_pods, job_progress
+from control_plane.controller_manager.workload import (
+    job_backoff,
+    job_completion,
+    job_indexes,
+    job_pods,
+    job_progress,
+)
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
@@ -314,7 +320,7 @@ def test_failed_pods_that_wait_count_towards_the_jobs_own_limit() -> None:
 def test_free_indexes_are_the_lowest_without_a_pod() -> None:
     owner = job({"completedIndexes": "0"}, completionMode="Indexed", completions=5)
     pods = [pod("a", index=1), pod("b", "Failed", index=2)]
-    assert job_progress.free_indexes(owner, counted(owner, pods), pods, 2, terminating=False) == [2, 3]
+    assert job_indexes.free_indexes(owner, counted(owner, pods), pods, 2, terminating=False) == [2, 3]
 
 
 def test_pods_of_an_index_know_it_by_label_environment_and_host_name() -> None:

@@ -13,7 +13,7 @@ import msgspec
 from control_plane import KUBERNETES_VERSION
 from control_plane.api.meta import Object
 from kubeforge import child_processes, errors
-from kubeforge.stages.addons import helm_releases, sources
+from kubeforge.stages.addons import release_secrets, sources
 
 _ENDING = 20.0
 """Seconds that an interrupted Helm gets to record the interruption."""
@@ -48,10 +48,10 @@ class Helm:
             # An upgrade's dry run needs the chart's CRDs, which may not be installed yet.
             version = f"--kube-version={KUBERNETES_VERSION}"
             arguments = ["template", addon.name, *_chart(addon, namespace), "--include-crds", "--no-hooks"]
-            return helm_releases.parse((await self._run([*arguments, version], addon.values)).decode())
+            return release_secrets.parse((await self._run([*arguments, version], addon.values)).decode())
         rehearsal = "--dry-run=server" if await self._at_least(3, 13) else "--dry-run"
         output = await self._upgrade(addon, namespace, [rehearsal, "--output=json"])
-        return helm_releases.parse(str(msgspec.json.decode(output)["manifest"]))
+        return release_secrets.parse(str(msgspec.json.decode(output)["manifest"]))
 
     async def uninstall(self, name: str, namespace: str, seconds: float) -> None:
         """Uninstall a release and wait for its deletion. Raises: HelmError."""

@@ -1,0 +1,44 @@
+"""Decides which indexes of an Indexed Job get a pod next, and which pods are surplus.
+
+Source: k8s.io/kubernetes/pkg/controller/job (job_controller.go, indexed_job_utils.go).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from control_plane.api import v1
+from control_plane.api.meta import Object, is_deleting, metadata
+from control_plane.controller_manager.pods import is_pod_terminated
+from control_plane.controller_manager.workload import job_pods
+from control_plane.controller_manager.workload.job_progress import JobCounts
+
+
+def free_indexes(
+    job: Object, counted: JobCounts, pods: Iterable[v1.Pod], count: int, *, terminating: bool
+) -> list[int]:
+    """Returns the lowest indexes that have no pod and have neither completed nor failed."""
+    busy = {
+        job_pods.index_of(pod)
+        for pod in pods
+        if job_pods.is_active(pod) or (terminating and is_deleting(pod) and not is_pod_terminated(pod))
+    }
+    found: list[int] = []
+    for index in range(job_pods.completions_of(job) or 0):
+        if len(found) >= count:
+            break
+        if index not in busy and index not in counted.completed and index not in counted.failed_indexes:
+            found.append(index)
+    return found
+
+
+def duplicates(job: Object, active: Iterable[v1.Pod]) -> list[v1.Pod]:
+    """Active pods whose index is out of range or has an older pod already."""
+    seen: set[int] = set()
+    extra: list[v1.Pod] = []
+    for pod in sorted(active, key=lambda item: str(metadata(item).get("creationTimestamp") or "")):
+        index = job_pods.index_of(pod)
+        if index in seen or not 0 <= index < (job_pods.completions_of(job) or 0):
+            extra.append(pod)
+        seen.add(index)
+    return extra
