@@ -5,8 +5,6 @@ Source: kubernetes pkg/controller/certificates/rootcacertpublisher.
 
 from __future__ import annotations
 
-import contextlib
-
 from control_plane.api.errors import StatusError, is_already_exists, is_not_found
 from control_plane.api.meta import Object, is_deleting, name_of, namespace_of
 from control_plane.api.resources import CONFIG_MAPS, NAMESPACES
@@ -73,6 +71,5 @@ class RootCaPublisher:
                 if not is_creation_unnecessary(error):
                     raise
         elif current.get("data") != data:
-            with contextlib.suppress(StatusError):
-                await self._client.update(CONFIG_MAPS, {**current, "data": data})
+            await self._client.update(CONFIG_MAPS, {**current, "data": data})
         return None
