@@ -45,7 +45,7 @@ def storage_violation(pod: v1.Pod, usage: Mapping[str, local_storage.DiskUsage])
         return "ephemeralpodfs.limit", text
     for container in pod_util.containers(pod):
         own = resource_conversion.container_limits(container).get("ephemeral-storage")
-        if own is not None and used(f"container/{container['name']}") > own:
+        if own and used(f"container/{container['name']}") > own:
             most = container["resources"]["limits"]["ephemeral-storage"]
             text = f'Container {container["name"]} exceeded its local ephemeral storage limit "{most}". '
             return "ephemeralcontainerfs.limit", text

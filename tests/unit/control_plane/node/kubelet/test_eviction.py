@@ -279,3 +279,13 @@ async def test_the_next_eviction_waits_until_the_volumes_are_released(tmp_path, 
         assert await evicted_after(1) == ["hog", "bystander"]
     finally:
         running.cancel()
+
+
+def test_a_containers_storage_limit_of_zero_is_no_limit():
+    containers = [
+        {"name": name, "resources": {"limits": {"ephemeral-storage": limit}}}
+        for name, limit in (("a", "0"), ("b", "1Gi"))
+    ]
+    pod = {"metadata": {}, "spec": {"containers": containers}}
+    used = {"container/a": DiskUsage(4096, 1)}
+    assert ephemeral_storage_limits.storage_violation(pod, used) is None
