@@ -147,8 +147,13 @@ def test_a_full_etcd_fails_status_until_its_quota_is_raised(cluster: Cluster) ->
         big = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": f"big-{number}"}}
         text = yaml.safe_dump(big | {"data": {"blob": "x" * 900_000}})
         if cluster.try_kubectl("create", "-f", "-", text=text).returncode:
-            break
-    assert "over its quota" in cluster.kubeforge("status", expect=8).stdout
+            # The API server frees what history occupies, so the first rejection may not be the last.
+            status = cluster.kubeforge("status", expect=None)
+            if "over its quota" in status.stdout:
+                break
+    else:
+        pytest.fail("status never reported that etcd is full")
+    assert status.returncode == 8
     edit(cluster, component_flags={})
     cluster.up()
     assert is_whole(cluster)
