@@ -9,9 +9,10 @@ from typing import Annotated
 import typer
 
 from control_plane.api.errors import StatusError
-from control_plane.api.meta import Object, name_of
+from control_plane.api.meta import name_of
 from control_plane.api.resources import NODES
 from control_plane.client import rest
+from control_plane.client.responses import ObjectList
 from control_plane.lib.datastore_files import keys as at_rest
 from kubeforge import errors
 from kubeforge.cli import backup, common
@@ -41,30 +42,17 @@ def _read_keys(file: Path | None) -> at_rest.Keys | None:
         raise errors.ConfigError([f"{file} is not an encryption configuration: {error}"]) from error
 
 
-def _live_nodes(state: states.ClusterState) -> dict[str, Object]:
-    """Return the Nodes by name; none if the API is unavailable, which may be why the cluster is restored."""
+def _list_nodes(state: states.ClusterState) -> ObjectList:
+    """List the Nodes. If the API is unavailable, as it may be before a restore, the list is empty."""
 
-    async def ask() -> dict[str, Object]:
+    async def ask() -> ObjectList:
         async with admin_client.client(state) as api, asyncio.timeout(_RESPONSE):
-            return {name_of(node): node for node in (await api.list(NODES)).items}
+            return await api.list(NODES)
 
     try:
         return asyncio.run(ask())
     except (rest.Unavailable, StatusError, TimeoutError):
-        return {}
-
-
-def _has_reached(state: states.ClusterState, revision: int) -> bool:
-    """Return whether the API is known to be at `revision` or later."""
-
-    async def ask() -> bool:
-        async with admin_client.client(state) as api, asyncio.timeout(_RESPONSE):
-            return int((await api.list(NODES)).resource_version) >= revision
-
-    try:
-        return asyncio.run(ask())
-    except (rest.Unavailable, StatusError, TimeoutError):
-        return False
+        return ObjectList(items=[], resource_version="0")
 
 
 def restore(
@@ -106,7 +94,7 @@ def restore(
                     state,
                     given=given,
                     without_unreadable=without_unreadable,
-                    live=_live_nodes(state),
+                    live={name_of(node): node for node in _list_nodes(state).items},
                 )
                 for note in adoption.notes:
                     view.note(f"warning: {note}")
@@ -114,7 +102,7 @@ def restore(
                 datastore.restore(loaded, state, saved.backup.data, adoption.changes, view.step)
                 # A backup of an older cluster lacks objects that the current machines need.
                 builtin_objects.apply(loaded, state, view.step)
-                if not _has_reached(state, revision):
+                if int(_list_nodes(state).resource_version) < revision:
                     view.note(_STALE_CACHES)
                 view.stage_started("verify")
                 verify.run(loaded, state, view.step)

@@ -185,12 +185,12 @@ class VolumeManager:
     def _left_on_disk(self, uid: str, volume: v1.Volume) -> Mounted | None:
         """Returns a file-based volume that was populated before the kubelet restarted, or None."""
         kind = next((key for key in volume if key != "name"), "emptyDir")
-        folder = os.path.join(
+        directory = os.path.join(
             self.pod_dir(uid), "volumes", f"kubernetes.io~{_PLUGINS.get(kind, '')}", volume["name"]
         )
-        if not atomic_writer.is_filled(folder):
+        if not atomic_writer.is_filled(directory):
             return None
-        return Mounted(path=folder, read_only=True, relabel=self._context is not None)
+        return Mounted(path=directory, read_only=True, relabel=self._context is not None)
 
     def counts(self) -> Mapping[str, int]:
         """Counts the mounted volumes by plugin."""
@@ -243,15 +243,15 @@ class VolumeManager:
                 return Mounted(path="", read_only=True, image=volume["image"])
             if kind not in _PLUGINS:
                 raise MountFailed(name, f"volume plugin {kind!r} is not supported by this kubelet")
-            folder = os.path.join(
+            directory = os.path.join(
                 self.pod_dir(meta.uid_of(pod)), "volumes", f"kubernetes.io~{_PLUGINS[kind]}", name
             )
             if kind == "emptyDir":
-                self._empty_dir(pod, folder, volume.get("emptyDir") or {}, facts)
-                return Mounted(path=folder)
+                self._empty_dir(pod, directory, volume.get("emptyDir") or {}, facts)
+                return Mounted(path=directory)
             files = await self._files(pod, name, kind, by_kind[kind], facts)
-            self._publish(pod, folder, files, facts, in_memory=kind != "configMap")
-            return Mounted(path=folder, read_only=True)
+            self._publish(pod, directory, files, facts, in_memory=kind != "configMap")
+            return Mounted(path=directory, read_only=True)
         except (payload.VolumeError, atomic_writer.PathError, OSError) as error:
             raise MountFailed(name, error) from error
 
@@ -345,51 +345,57 @@ class VolumeManager:
         return payload.projected(source, pod, facts, lookup, own)
 
     def _publish(
-        self, pod: v1.Pod, folder: str, files: payload.Payload, facts: environment.Facts, *, in_memory: bool
+        self,
+        pod: v1.Pod,
+        directory: str,
+        files: payload.Payload,
+        facts: environment.Facts,
+        *,
+        in_memory: bool,
     ) -> None:
-        os.makedirs(folder, mode=0o755, exist_ok=True)
-        if in_memory and not mounts.is_mount_point(folder):
+        os.makedirs(directory, mode=0o755, exist_ok=True)
+        if in_memory and not mounts.is_mount_point(directory):
             # Secrets and tokens must never reach a disk.
-            mounts.mount_memory(folder, tmpfs_size.of(pod, self._allocatable_memory(facts)))
+            mounts.mount_memory(directory, tmpfs_size.of(pod, self._allocatable_memory(facts)))
         group = (pod_util.spec_of(pod).get("securityContext") or {}).get("fsGroup")
-        _set_directory_permissions(folder, group, in_memory=in_memory)
-        atomic_writer.write(folder, files, None if group is None else int(group))
+        _set_directory_permissions(directory, group, in_memory=in_memory)
+        atomic_writer.write(directory, files, None if group is None else int(group))
 
     def _allocatable_memory(self, facts: environment.Facts) -> int:
         return quantity.value(facts.allocatable.get("memory", "0")) or self._memory
 
     def _empty_dir(
-        self, pod: v1.Pod, folder: str, source: v1.EmptyDirVolumeSource, facts: environment.Facts
+        self, pod: v1.Pod, directory: str, source: v1.EmptyDirVolumeSource, facts: environment.Facts
     ) -> None:
         medium = source.get("medium") or ""
         if medium not in ("", "Memory") and not medium.startswith("HugePages"):
             raise payload.VolumeError(f'unknown storage medium "{medium}"')
-        present = os.path.isdir(folder)
-        os.makedirs(folder, mode=0o777, exist_ok=True)
-        if medium == "Memory" and not mounts.is_mount_point(folder):
+        present = os.path.isdir(directory)
+        os.makedirs(directory, mode=0o777, exist_ok=True)
+        if medium == "Memory" and not mounts.is_mount_point(directory):
             size = tmpfs_size.of(pod, self._allocatable_memory(facts), source.get("sizeLimit"))
-            mounts.mount_memory(folder, size)
-        elif medium.startswith("HugePages") and not mounts.is_mount_point(folder):
+            mounts.mount_memory(directory, size)
+        elif medium.startswith("HugePages") and not mounts.is_mount_point(directory):
             from control_plane.node.kubelet import huge_pages
 
             try:
                 pages = huge_pages.page_size(pod, medium)
             except ValueError as error:
                 raise payload.VolumeError(str(error)) from error
-            mounts.mount("nodev", folder, "hugetlbfs", 0, f"pagesize={pages}")
+            mounts.mount("nodev", directory, "hugetlbfs", 0, f"pagesize={pages}")
         elif present:
             return
         group = (pod_util.spec_of(pod).get("securityContext") or {}).get("fsGroup")
-        _set_directory_permissions(folder, group, in_memory=medium == "Memory")
+        _set_directory_permissions(directory, group, in_memory=medium == "Memory")
 
     async def unmount_pod(self, uid: str) -> None:
         """Unmounts a pod's volumes and removes its directory.
 
         Raises: VolumeError or OSError if one stays mounted.
         """
-        folder = self.pod_dir(uid)
+        directory = self.pod_dir(uid)
         # subPath mounts keep their volumes busy, so they are unmounted first.
-        for point in mounts.mount_points_below(os.path.join(folder, "volume-subpaths")):
+        for point in mounts.mount_points_below(os.path.join(directory, "volume-subpaths")):
             mounts.unmount(point, lazy=True)
         if self._expander is not None:
             self._expander.forget(uid)
@@ -397,14 +403,14 @@ class VolumeManager:
             await self._csi.unmount_pod(uid)
         await self._local.unmount_pod(uid)
         await self._remote.unmount_pod(uid)
-        for point in mounts.mount_points_below(folder):
+        for point in mounts.mount_points_below(directory):
             mounts.unmount(point, lazy=True)
-        left = mounts.mount_points_below(folder)
+        left = mounts.mount_points_below(directory)
         if left:
             raise payload.VolumeError(f"{left[0]} is still mounted")
-        if os.path.isdir(folder):
+        if os.path.isdir(directory):
             # Millions of files take minutes, during which the other pods need the event loop.
-            await asyncio.to_thread(safe_remove.remove_tree, folder)
+            await asyncio.to_thread(safe_remove.remove_tree, directory)
         self._mounted.pop(uid, None)
         self._failures.pop(uid, None)
 

@@ -127,13 +127,13 @@ def prepare(params: dict[str, Any]) -> dict[str, Any]:
         shutil.chown(new, owner, owner)
         return result
     result = describe_etcd(file)
-    folder = os.path.dirname(new)
-    shutil.rmtree(folder, ignore_errors=True)
+    directory = os.path.dirname(new)
+    shutil.rmtree(directory, ignore_errors=True)
     bump = (
         (f"--bump-revision={max(1, revision - result['revision'])}", "--mark-compacted") if revision else ()
     )
-    offline("snapshot", "restore", file, f"--data-dir={folder}", *bump, *params["member"])
-    for parent, _, names in os.walk(folder):
+    offline("snapshot", "restore", file, f"--data-dir={directory}", *bump, *params["member"])
+    for parent, _, names in os.walk(directory):
         for path in (parent, *(os.path.join(parent, name) for name in names)):
             shutil.chown(path, owner, owner)
     return result
