@@ -26,12 +26,12 @@ unexport PYTHONDONTWRITEBYTECODE
 help:  ## lists these targets
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 20
 
-$(STAMP): pyproject.toml
+$(STAMP): pyproject.toml scripts/constraints.txt
 	@command -v $(PYTHON) >/dev/null || { echo "python3 3.11 or newer is needed"; exit 1; }
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Python 3.11 or newer is needed; set PYTHON=..."; exit 1; }
 	@$(PYTHON) -m venv $(VENV) 2>/dev/null || { apt-get update -qq && apt-get install -y -qq --no-install-recommends python3-venv >/dev/null && $(PYTHON) -m venv $(VENV); }
 	@$(BIN)/pip install --quiet --disable-pip-version-check uv==0.13.8
-	@$(BIN)/uv pip install --quiet --python $(BIN)/python --overrides scripts/overrides.txt -e '.[node,dev]'
+	@$(BIN)/uv pip install --quiet --python $(BIN)/python --overrides scripts/overrides.txt --constraints scripts/constraints.txt -e '.[node,dev]'
 	@touch $@
 
 venv: $(STAMP)  ## the virtual environment with both packages
@@ -98,7 +98,7 @@ docs: $(STAMP)  ## regenerates the reference pages, and builds the manual as a s
 	$(BIN)/python -m scripts.cli_page
 	$(BIN)/mkdocs build
 
-lock: $(STAMP)  ## pins every package with its hashes in requirements/
+lock: $(STAMP)  ## pins every package, in requirements/ and scripts/constraints.txt
 	$(BIN)/python -m scripts.lock
 
 format: $(STAMP)  ## formats the code

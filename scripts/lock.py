@@ -1,5 +1,8 @@
 """Writes the lock files in requirements/ for the admin host and the nodes, with versions and hashes.
 
+It also writes scripts/constraints.txt, which pins the development environment, so that a new release of an
+indirect dependency cannot change a test result.
+
 Run ``make lock`` after changing a dependency, and periodically to update transitive ones.
 """
 
@@ -18,8 +21,9 @@ from kubeforge.config import providers
 from kubeforge.stages.bundle import python_dependencies
 
 ROOT = Path(__file__).parents[1]
-FOLDER = ROOT / "requirements"
+DIRECTORY = ROOT / "requirements"
 OVERRIDES = ROOT / "scripts/overrides.txt"
+CONSTRAINTS = ROOT / "scripts/constraints.txt"
 
 
 def wanted(project: Mapping[str, Any]) -> dict[str, list[str]]:
@@ -42,15 +46,16 @@ def main() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = itertools.chain.from_iterable(project["optional-dependencies"].values())
     everything = "\n".join([*project["dependencies"], *extras])
-    FOLDER.mkdir(exist_ok=True)
+    DIRECTORY.mkdir(exist_ok=True)
     # Resolve everything together, so that the admin host and the nodes get the tested versions.
     overridden = re.findall(r"^[\w-]+", OVERRIDES.read_text(), re.MULTILINE)
     versions = _compile(everything, "--overrides", str(OVERRIDES)).splitlines()
-    together = FOLDER / ".together"
+    CONSTRAINTS.write_text("\n".join(["# Written by `make lock`.", *versions, ""]))
+    together = DIRECTORY / ".together"
     together.write_text("\n".join(line for line in versions if line.partition("==")[0] not in overridden))
     for name, requirements in wanted(project).items():
         locked = _compile("\n".join(requirements), "--constraint", str(together), "--generate-hashes")
-        (FOLDER / f"{name}.txt").write_text(f"# Written by `make lock`.\n{locked}")
+        (DIRECTORY / f"{name}.txt").write_text(f"# Written by `make lock`.\n{locked}")
     together.unlink()
 
 

@@ -68,7 +68,7 @@ def connect(machine: model.Machine, known_hosts: Path) -> Iterator[paramiko.SSHC
             host,
             port=port,
             username=user,
-            key_filename=keys or None,  # type: ignore[arg-type]  # the stubs know one file only
+            key_filename=keys or None,
             password=str(password) if password else None,
             passphrase=str(passphrase) if passphrase else None,
             sock=channel,
