@@ -232,3 +232,14 @@ def etcd_cluster(tmp_path: Path, pki: Pki) -> Iterator[Etcd]:
         yield etcd
     finally:
         etcd.kill()
+
+
+@pytest.fixture(autouse=True)
+def _forbid_etcd_in_tier_1(request):
+    """`make test` does not install etcd, so its tests must not use one that happens to be installed."""
+    with pytest.MonkeyPatch.context() as patch:
+        if request.node.get_closest_marker("tier1"):
+            patch.setattr(
+                EtcdMember, "start", lambda *_: pytest.fail("This test starts etcd. Mark it tier2.")
+            )
+        yield

@@ -16,6 +16,7 @@ from tests.component.apiserver.running_server import Answer, Client, Launcher
 from tests.component.conftest import Etcd, EtcdMember, Pki
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.tier2  # These tests need etcd, or root to mount a tmpfs.
 _MAPS = "/api/v1/namespaces/default/configmaps"
 
 
@@ -88,7 +89,6 @@ def test_a_full_etcd_takes_deletions_and_recovers_by_itself(launch: Launcher, sm
     eventually(lambda: admin.get("/readyz").status == 200, "a server that is ready")
 
 
-@pytest.mark.tier2  # mounts a tmpfs, which needs root
 def test_a_full_disk_under_the_embedded_store_refuses_writes_until_there_is_room(
     launch: Launcher, small_disk: Path
 ) -> None:
