@@ -61,6 +61,8 @@ class Balanced:
         with (folder / "haproxy.log").open("wb") as log:
             self._process = subprocess.Popen(["haproxy", "-db", "-f", str(config)], stdout=log, stderr=log)
         eventually(lambda: self.states("readyz") == ["UP", "UP"], "both API servers up", 40)
+        # The TCP check has its own timer, and a server gets no connections until that passes too.
+        eventually(lambda: self.states("kube-apiserver") == ["UP", "UP"], "both API servers reachable")
 
     def states(self, backend: str) -> list[str]:
         """UP or DOWN, for each server that has been asked."""
