@@ -40,6 +40,13 @@ def _connected(uri: str, log: Path) -> Virsh:
     return Virsh(uri)
 
 
+def _kvm_is_only_for_root() -> bool:
+    device = Path("/dev/kvm")
+    return device.exists() and not command.succeeds(
+        ["runuser", "--user=libvirt-qemu", "--", "test", "-w", str(device)]
+    )
+
+
 @contextlib.contextmanager
 def running(directory: Path) -> Iterator[Virsh]:
     if os.geteuid() or not all(map(shutil.which, _PROGRAMS)):
@@ -51,6 +58,10 @@ def running(directory: Path) -> Iterator[Virsh]:
     (directory / "log/qemu").mkdir(exist_ok=True)
     (directory / "etc/qemu.conf").write_text(_QEMU)
     (directory / "etc/libvirtd.conf").write_text('auth_unix_rw = "none"\nunix_sock_rw_perms = "0700"\n')
+    if _kvm_is_only_for_root():
+        # libvirt would offer KVM although QEMU cannot open it. Hide it from this daemon, so that it emulates.
+        (directory / "no-kvm").touch(mode=0o600)
+        script += " && mount --bind no-kvm /dev/kvm"
     script += " && exec libvirtd --pid-file /run/libvirt/libvirtd.pid"
     log = directory / "libvirtd.log"
     with _process(["unshare", "--mount", "sh", "-c", script, str(directory)], log):

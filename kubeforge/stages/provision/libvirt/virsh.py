@@ -21,6 +21,14 @@ _CONNECTION_HINTS = (
 )
 
 
+def remedy(reason: str) -> str:
+    """Return what to do about a command that the hypervisor rejected with this message."""
+    fix = "fix this on the hypervisor"
+    if "failed to initialize kvm: permission denied" in reason.lower():
+        fix = "let QEMU's user open /dev/kvm on the hypervisor (usually group kvm, mode 0660)"
+    return f"{fix} and run the command again, which continues where it stopped"
+
+
 class Virsh:
     """A client of one hypervisor. Any method may raise interface.ProvisionError."""
 
@@ -59,7 +67,7 @@ class Virsh:
         raise interface.ProvisionError(
             f"virsh {arguments[0].split()[0]} failed: {reason}",
             machine=machine,
-            hint="fix this on the hypervisor and run the command again, which continues where it stopped",
+            hint=remedy(reason),
         )
 
     def lines(self, *arguments: str) -> list[str]:

@@ -25,7 +25,7 @@ from kubeforge.inventory.model import Inventory
 from kubeforge.operations.watch import pools
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
-from kubeforge.stages.provision.libvirt import documents, image, model, seed
+from kubeforge.stages.provision.libvirt import documents, image, model, seed, virsh
 from kubeforge.stages.provision.local import keys
 from kubeforge.state import local as states
 
@@ -177,3 +177,9 @@ def test_an_image_that_refers_to_other_files_is_rejected(tmp_path: Path, offset:
     (tmp_path / "image").write_bytes(_IMAGE[:offset] + b"\x04" + _IMAGE[offset + 1 :])
     with pytest.raises(interface.ProvisionError, match="self-contained"):
         image.virtual_size(tmp_path / "image")
+
+
+def test_the_hint_names_the_kvm_device_if_qemu_cannot_open_it():
+    denied = "qemu-system-x86_64: -accel kvm: failed to initialize kvm: Permission denied"
+    assert "/dev/kvm" in virsh.remedy(denied)
+    assert "/dev/kvm" not in virsh.remedy("Cannot access storage file: Permission denied")
