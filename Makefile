@@ -13,6 +13,7 @@ E2E ?=
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
+CONSTRAINTS := --constraints scripts/constraints.txt
 APT_STAMP := .cache/.apt
 export PATH := $(CURDIR)/.cache/bin:$(PATH)
 # Container images like to set this; each process, and tests start thousands, would then compile everything it imports again.
@@ -31,7 +32,7 @@ $(STAMP): pyproject.toml scripts/constraints.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Python 3.11 or newer is needed; set PYTHON=..."; exit 1; }
 	@$(PYTHON) -m venv $(VENV) 2>/dev/null || { apt-get update -qq && apt-get install -y -qq --no-install-recommends python3-venv >/dev/null && $(PYTHON) -m venv $(VENV); }
 	@$(BIN)/pip install --quiet --disable-pip-version-check uv==0.13.8
-	@$(BIN)/uv pip install --quiet --python $(BIN)/python --overrides scripts/overrides.txt --constraints scripts/constraints.txt -e '.[node,dev]'
+	@$(BIN)/uv pip install --quiet --python $(BIN)/python --overrides scripts/overrides.txt $(CONSTRAINTS) -e '.[node,dev]'
 	@touch $@
 
 venv: $(STAMP)  ## the virtual environment with both packages
@@ -98,6 +99,8 @@ docs: $(STAMP)  ## regenerates the reference pages, and builds the manual as a s
 	$(BIN)/python -m scripts.cli_page
 	$(BIN)/mkdocs build
 
+# The old pins would conflict with a version that was just changed in pyproject.toml.
+lock: CONSTRAINTS :=
 lock: $(STAMP)  ## pins every package, in requirements/ and scripts/constraints.txt
 	$(BIN)/python -m scripts.lock
 
