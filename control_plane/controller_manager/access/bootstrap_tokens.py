@@ -79,15 +79,12 @@ def signing_tokens(secrets: list[Object], now: datetime) -> dict[str, str]:
 
 def signed(config_map: Object, tokens: dict[str, str]) -> Object:
     """Returns the data of ``cluster-info`` with exactly one signature for each token."""
-    data = {
-        key: value
-        for key, value in (config_map.get("data") or {}).items()
-        if not key.startswith(SIGNATURE_PREFIX)
-    }
-    content = data.get(KUBECONFIG)
-    if content:
-        for token_id, token_secret in tokens.items():
-            data[SIGNATURE_PREFIX + token_id] = detached_signature(content, token_id, token_secret)
+    current: Object = config_map.get("data") or {}
+    if KUBECONFIG not in current:
+        return current
+    data = {key: value for key, value in current.items() if not key.startswith(SIGNATURE_PREFIX)}
+    for token_id, token_secret in tokens.items():
+        data[SIGNATURE_PREFIX + token_id] = detached_signature(data[KUBECONFIG], token_id, token_secret)
     return data
 
 

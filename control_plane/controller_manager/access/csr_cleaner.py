@@ -21,7 +21,8 @@ from control_plane.controller_manager.access.csr_rules import conditions_of
 from control_plane.controller_manager.context import ControllerContext
 
 log = logging.getLogger(__name__)
-_RETENTION_SECONDS = {"Approved": 3600.0, "Denied": 3600.0, "": 24 * 3600.0}
+_AFTER_DECISION = dt.timedelta(hours=1)
+_WHILE_PENDING = dt.timedelta(days=1)
 
 
 class CsrCleaner:
@@ -51,18 +52,26 @@ def is_stale(csr: Object, now: dt.datetime) -> bool:
     Source: pkg/controller/certificates/cleaner.
     """
     issued = (csr.get("status") or {}).get("certificate")
-    if issued:
-        try:
-            certificate = x509.load_pem_x509_certificate(base64.b64decode(issued))
-        except ValueError:
-            return False
-        if certificate.not_valid_after_utc < now:
+    conditions = conditions_of(csr)
+
+    def is_older(timestamp: str | None, retention: dt.timedelta) -> bool:
+        return timestamp is not None and now - parse_time(timestamp) > retention
+
+    if not conditions:
+        return is_older(metadata(csr).get("creationTimestamp"), _WHILE_PENDING)
+    retention = {
+        "Approved": _AFTER_DECISION if issued else _WHILE_PENDING,
+        "Denied": _AFTER_DECISION,
+        "Failed": _AFTER_DECISION,
+    }
+    for kind in conditions.keys() & retention.keys():
+        if is_older(conditions[kind].get("lastUpdateTime"), retention[kind]):
             return True
-    found = conditions_of(csr)
-    state = "Denied" if "Denied" in found else "Approved" if "Approved" in found else ""
-    if state == "Approved" and not issued and "Failed" not in found:
-        state = ""
-    since = str(
-        (found.get(state) or {}).get("lastUpdateTime") or metadata(csr).get("creationTimestamp") or ""
-    )
-    return bool(since) and (now - parse_time(since)).total_seconds() > _RETENTION_SECONDS[state]
+    return bool(issued) and _has_expired(str(issued), now)
+
+
+def _has_expired(certificate: str, now: dt.datetime) -> bool:
+    try:
+        return x509.load_pem_x509_certificate(base64.b64decode(certificate)).not_valid_after_utc < now
+    except ValueError:
+        return False

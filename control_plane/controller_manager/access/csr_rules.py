@@ -18,6 +18,14 @@ _SERVING_USAGES = (
     {"digital signature", "server auth"},
     {"key encipherment", "digital signature", "server auth"},
 )
+_SAN_TYPES: dict[str, type[x509.GeneralName]] = {
+    "DNS": x509.DNSName,
+    "Email": x509.RFC822Name,
+    "IP": x509.IPAddress,
+    "URI": x509.UniformResourceIdentifier,
+}
+_NOT_THE_NODES_GROUP = "subject organization is not system:nodes"
+_NOT_A_NODE = "subject common name does not begin with system:node:"
 CLIENT = "kubernetes.io/kube-apiserver-client"
 KUBELET_CLIENT = "kubernetes.io/kube-apiserver-client-kubelet"
 KUBELET_SERVING = "kubernetes.io/kubelet-serving"
@@ -70,12 +78,15 @@ def why_not_kubelet_client(request: x509.CertificateSigningRequest, usages: set[
     """
     common, organizations = requested_subject(request)
     if organizations != ["system:nodes"]:
-        return 'subject organization is not "system:nodes"'
+        return _NOT_THE_NODES_GROUP
+    for label in _SAN_TYPES:
+        if _has_san(request, label):
+            return f"{label} subjectAltNames are not allowed"
+    if requested_sans(request):
+        return "subjectAltNames are not allowed"
     if not common.startswith("system:node:"):
-        return 'subject common name does not begin with "system:node:"'
-    if requested_sans(request) is not None and len(list(requested_sans(request) or ())) > 0:
-        return "subject alternative names are not allowed"
-    return "" if usages in _CLIENT_USAGES else "usages did not match"
+        return _NOT_A_NODE
+    return _usage_mismatch(usages, _CLIENT_USAGES)
 
 
 def why_not_kubelet_serving(request: x509.CertificateSigningRequest, usages: set[str]) -> str:
@@ -85,19 +96,23 @@ def why_not_kubelet_serving(request: x509.CertificateSigningRequest, usages: set
     """
     common, organizations = requested_subject(request)
     if organizations != ["system:nodes"]:
-        return 'subject organization is not "system:nodes"'
-    if not common.startswith("system:node:"):
-        return 'subject common name does not begin with "system:node:"'
-    names = requested_sans(request)
-    if names is None or not (
-        names.get_values_for_type(x509.DNSName) or names.get_values_for_type(x509.IPAddress)
-    ):
-        return "at least one DNS name or IP address is needed"
-    if names.get_values_for_type(x509.RFC822Name) or names.get_values_for_type(
-        x509.UniformResourceIdentifier
-    ):
-        return "email and URI names are not allowed"
-    return "" if usages in _SERVING_USAGES else "usages did not match"
+        return _NOT_THE_NODES_GROUP
+    if not _has_san(request, "DNS") and not _has_san(request, "IP"):
+        return "DNS or IP subjectAltName is required"
+    for label in ("Email", "URI"):
+        if _has_san(request, label):
+            return f"{label} subjectAltNames are not allowed"
+    return _usage_mismatch(usages, _SERVING_USAGES) or (
+        "" if common.startswith("system:node:") else _NOT_A_NODE
+    )
+
+
+def _has_san(request: x509.CertificateSigningRequest, label: str) -> bool:
+    return any(isinstance(name, _SAN_TYPES[label]) for name in requested_sans(request) or ())
+
+
+def _usage_mismatch(usages: set[str], allowed: tuple[set[str], ...]) -> str:
+    return "" if usages in allowed else f"usages did not match [{' '.join(sorted(allowed[-1]))}]"
 
 
 def is_node_service_request(request: x509.CertificateSigningRequest, spec: Object) -> bool:

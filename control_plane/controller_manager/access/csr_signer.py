@@ -39,21 +39,22 @@ SIGNERS = (CLIENT, KUBELET_CLIENT, KUBELET_SERVING, LEGACY_UNKNOWN)
 _SIGNED_NAMES = (x509.DNSName, x509.IPAddress, x509.RFC822Name, x509.UniformResourceIdentifier)
 _BACKDATE = dt.timedelta(minutes=5)
 
+#: From this lifetime on, the backdating is part of the lifetime.
+_LONG_LIVED = dt.timedelta(hours=8)
 _EXTENDED = {
+    "any": ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE,
     "client auth": ExtendedKeyUsageOID.CLIENT_AUTH,
     "server auth": ExtendedKeyUsageOID.SERVER_AUTH,
     "code signing": ExtendedKeyUsageOID.CODE_SIGNING,
     "email protection": ExtendedKeyUsageOID.EMAIL_PROTECTION,
+    "s/mime": ExtendedKeyUsageOID.EMAIL_PROTECTION,
+    "ipsec end system": x509.ObjectIdentifier("1.3.6.1.5.5.7.3.5"),
+    "ipsec tunnel": x509.ObjectIdentifier("1.3.6.1.5.5.7.3.6"),
+    "ipsec user": x509.ObjectIdentifier("1.3.6.1.5.5.7.3.7"),
     "timestamping": ExtendedKeyUsageOID.TIME_STAMPING,
     "ocsp signing": ExtendedKeyUsageOID.OCSP_SIGNING,
-}
-_KEY_USAGE = {
-    "digital signature": "digital_signature",
-    "signing": "digital_signature",
-    "content commitment": "content_commitment",
-    "key encipherment": "key_encipherment",
-    "data encipherment": "data_encipherment",
-    "key agreement": "key_agreement",
+    "microsoft sgc": x509.ObjectIdentifier("1.3.6.1.4.1.311.10.3.3"),
+    "netscape sgc": x509.ObjectIdentifier("2.16.840.1.113730.4.1"),
 }
 
 
@@ -157,13 +158,18 @@ def sign(
 ) -> bytes:
     """Issues a PEM certificate for an approved CSR. It never outlives the CA.
 
+    Raises: ValueError if the CA has expired.
+
     Source: pkg/controller/certificates/authority/policies.go.
     """
     request = parse_request(csr)
-    asked = csr["spec"].get("expirationSeconds")
-    lifetime = duration if asked is None else max(600.0, min(float(asked), duration))
+    if now >= ca.not_valid_after_utc:
+        raise ValueError(f"the signer has expired: NotAfter={ca.not_valid_after_utc}")
+    requested = csr["spec"].get("expirationSeconds")
+    lifetime = dt.timedelta(seconds=duration if requested is None else min(max(600, requested), duration))
+    if lifetime >= _LONG_LIVED:
+        lifetime -= _BACKDATE
     usages = set(csr["spec"].get("usages") or ())
-    before = min(now + dt.timedelta(seconds=lifetime), ca.not_valid_after_utc)
     builder = (
         x509.CertificateBuilder()
         .subject_name(request.subject)
@@ -171,15 +177,16 @@ def sign(
         .public_key(request.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - _BACKDATE)
-        .not_valid_after(before)
+        .not_valid_after(min(now + lifetime, ca.not_valid_after_utc))
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_key_usage(usages), critical=True)
         .add_extension(
             x509.AuthorityKeyIdentifier.from_issuer_public_key(ca.public_key()),  # type: ignore[arg-type]
             critical=False,
         )
     )
-    extended = [_EXTENDED[usage] for usage in sorted(usages) if usage in _EXTENDED]
+    if usages - _EXTENDED.keys():
+        builder = builder.add_extension(_key_usage(usages), critical=True)
+    extended = list(dict.fromkeys(_EXTENDED[usage] for usage in sorted(usages) if usage in _EXTENDED))
     if extended:
         builder = builder.add_extension(x509.ExtendedKeyUsage(extended), critical=False)
     # Only the kinds of names that approvers look at, as upstream does.
@@ -190,15 +197,16 @@ def sign(
 
 
 def _key_usage(usages: set[str]) -> x509.KeyUsage:
-    wanted = {_KEY_USAGE[usage] for usage in usages if usage in _KEY_USAGE}
+    """RFC 5280 gives "encipher only" and "decipher only" a meaning only together with key agreement."""
+    key_agreement = "key agreement" in usages
     return x509.KeyUsage(
-        digital_signature="digital_signature" in wanted,
-        content_commitment="content_commitment" in wanted,
-        key_encipherment="key_encipherment" in wanted,
-        data_encipherment="data_encipherment" in wanted,
-        key_agreement="key_agreement" in wanted,
-        key_cert_sign=False,
-        crl_sign=False,
-        encipher_only=False,
-        decipher_only=False,
+        digital_signature=not usages.isdisjoint(("digital signature", "signing")),
+        content_commitment="content commitment" in usages,
+        key_encipherment="key encipherment" in usages,
+        data_encipherment="data encipherment" in usages,
+        key_agreement=key_agreement,
+        key_cert_sign="cert sign" in usages,
+        crl_sign="crl sign" in usages,
+        encipher_only=key_agreement and "encipher only" in usages,
+        decipher_only=key_agreement and "decipher only" in usages,
     )

@@ -6,7 +6,7 @@ Source: kubernetes pkg/controller/certificates/rootcacertpublisher.
 from __future__ import annotations
 
 from control_plane.api.errors import StatusError, is_already_exists, is_not_found
-from control_plane.api.meta import Object, is_deleting, name_of, namespace_of
+from control_plane.api.meta import Object, annotations_of, is_deleting, name_of, namespace_of, with_metadata
 from control_plane.api.resources import CONFIG_MAPS, NAMESPACES
 from control_plane.client.controller import Controller
 from control_plane.component_base.flags import read_file
@@ -14,6 +14,7 @@ from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.pods import is_namespace_terminating
 
 ROOT_CA = "kube-root-ca.crt"
+_DESCRIPTION_KEY = "kubernetes.io/description"
 _DESCRIPTION = (
     "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints "
     "such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across "
@@ -56,7 +57,7 @@ class RootCaPublisher:
         if found is None or is_deleting(found):
             return None
         current = self._maps.lister.get(ROOT_CA, namespace)
-        annotations = {"kubernetes.io/description": _DESCRIPTION}
+        annotations = {_DESCRIPTION_KEY: _DESCRIPTION}
         data = {"ca.crt": self._ca}
         if current is None:
             body: Object = {
@@ -70,6 +71,7 @@ class RootCaPublisher:
             except StatusError as error:
                 if not is_creation_unnecessary(error):
                     raise
-        elif current.get("data") != data:
-            await self._client.update(CONFIG_MAPS, {**current, "data": data})
+        elif current.get("data") != data or not annotations_of(current).get(_DESCRIPTION_KEY):
+            described = with_metadata(current, annotations={**annotations_of(current), **annotations})
+            await self._client.update(CONFIG_MAPS, {**described, "data": data})
         return None

@@ -106,6 +106,9 @@ class TokensController:
         )
         self._secrets = context.informers.informer(SECRETS, field_selector=f"type={SECRET_TYPE}")
         self._accounts = context.informers.informer(SERVICE_ACCOUNTS)
+        #: Deleted Secrets that their ServiceAccount may still list.
+        self._deleted: dict[ObjectKey, Object] = {}
+        self._secrets.add_handler(on_delete=lambda secret: self._deleted.update({key_of(secret): secret}))
         self._secrets.on_change(lambda secret: self._controller.enqueue(key_of(secret)))
         self._accounts.add_handler(on_add=self._on_account, on_delete=self._on_account)
 
@@ -121,6 +124,9 @@ class TokensController:
 
     async def reconcile(self, key: ObjectKey) -> float | None:
         secret = self._secrets.lister.by_key(key)
+        if secret is None and key in self._deleted:
+            await self._remove_reference(self._deleted[key])
+        self._deleted.pop(key, None)
         account_name = annotations_of(secret or {}).get(NAME_ANNOTATION)
         if secret is None or not account_name:
             return None
@@ -136,6 +142,16 @@ class TokensController:
         if wanted is not secret:
             self._secrets.learn(await self._client.update(SECRETS, wanted))
         return None
+
+    async def _remove_reference(self, secret: Object) -> None:
+        name = annotations_of(secret).get(NAME_ANNOTATION, "")
+        account = self._accounts.lister.get(name, namespace_of(secret))
+        if account is None or not belongs_to(secret, account):
+            return
+        references = account.get("secrets") or []
+        kept = [reference for reference in references if reference.get("name") != name_of(secret)]
+        if kept != references:
+            await self._client.update(SERVICE_ACCOUNTS, {**account, "secrets": kept})
 
     async def _live(self, name: str, namespace: str) -> Object | None:
         try:

@@ -1,0 +1,130 @@
+"""Unusual CertificateSigningRequests, token Secrets and CA bundles."""
+
+from __future__ import annotations
+
+import base64
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from control_plane.api.meta import Object, annotations_of, format_time
+from control_plane.api.resources import CONFIG_MAPS, NAMESPACES, SECRETS, SERVICE_ACCOUNTS
+from control_plane.controller_manager.access import (
+    bootstrap_tokens,
+    csr_cleaner,
+    csr_rules,
+    csr_signer,
+    token_secrets,
+)
+from control_plane.controller_manager.access.root_ca_publisher import ROOT_CA, RootCaPublisher
+from control_plane.lib.tls import certificates
+from tests.unit.control_plane.controller_manager.world import World
+
+NOW = datetime(2026, 1, 1, tzinfo=UTC)
+DAY = timedelta(days=1)
+
+
+def csr(*usages: str, names: tuple[x509.GeneralName, ...] = ()) -> Object:
+    subject = x509.Name.from_rfc4514_string("CN=system:node:n,O=system:nodes")
+    builder = x509.CertificateSigningRequestBuilder().subject_name(subject)
+    if names:
+        builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
+    request = builder.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256())
+    pem = base64.b64encode(request.public_bytes(serialization.Encoding.PEM)).decode()
+    return {"spec": {"request": pem, "usages": list(usages)}}
+
+
+def signed(request: Object, lifetime: timedelta = DAY, now: datetime = NOW) -> x509.Certificate:
+    ca = certificates.make_authority("ca", "ecdsa-p256", 10 * DAY, NOW)
+    pem = csr_signer.sign(request, ca.certificate, ca.key, now, lifetime.total_seconds())
+    return x509.load_pem_x509_certificate(pem)
+
+
+def test_the_signer_keeps_every_requested_usage() -> None:
+    extensions = signed(csr("crl sign", "s/mime", "email protection", "ipsec user", "any")).extensions
+    assert extensions.get_extension_for_class(x509.KeyUsage).value.crl_sign
+    extended = extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    assert {oid.dotted_string for oid in extended} == {
+        "2.5.29.37.0",
+        "1.3.6.1.5.5.7.3.4",
+        "1.3.6.1.5.5.7.3.7",
+    }
+
+
+def test_a_certificate_without_key_usages_has_no_empty_extension() -> None:
+    assert not [
+        item for item in signed(csr("client auth")).extensions if isinstance(item.value, x509.KeyUsage)
+    ]
+
+
+@pytest.mark.parametrize(("hours", "extra_minutes"), [(1, 5), (8, 0)])
+def test_backdating_extends_only_short_certificates(hours: int, extra_minutes: int) -> None:
+    certificate = signed(csr("client auth"), timedelta(hours=hours))
+    lifetime = certificate.not_valid_after_utc - certificate.not_valid_before_utc
+    assert lifetime == timedelta(hours=hours, minutes=extra_minutes)
+
+
+def test_an_expired_ca_signs_nothing() -> None:
+    with pytest.raises(ValueError, match="the signer has expired"):
+        signed(csr("client auth"), now=NOW + 10 * DAY + timedelta(minutes=1))
+
+
+def test_a_rejected_kubelet_csr_says_what_is_wrong() -> None:
+    with_name = csr_rules.parse_request(csr(names=(x509.DNSName("n"),)))
+    assert csr_rules.why_not_kubelet_client(with_name, set()) == "DNS subjectAltNames are not allowed"
+    expected = "usages did not match [digital signature key encipherment server auth]"
+    assert csr_rules.why_not_kubelet_serving(with_name, set()) == expected
+
+
+@pytest.mark.parametrize(
+    ("ages", "certificate", "stale"),
+    [
+        pytest.param({"Failed": 2}, "", True, id="failed"),
+        pytest.param({"Approved": 2, "Failed": 0}, "", False, id="just-failed"),
+        pytest.param({"Approved": 2}, "", False, id="just-approved"),
+        pytest.param({"Approved": 25}, "", True, id="never-issued"),
+        pytest.param({"Approved": 2}, "bm90IFBFTQ==", True, id="unreadable-certificate"),
+    ],
+)
+def test_a_csr_is_kept_for_a_time_after_its_last_condition(
+    ages: dict[str, int], certificate: str, stale: bool
+) -> None:
+    conditions = [
+        {"type": kind, "status": "True", "lastUpdateTime": format_time(NOW - timedelta(hours=hours))}
+        for kind, hours in ages.items()
+    ]
+    created = NOW - timedelta(hours=3 if "Failed" in ages else 48)
+    status = {"conditions": conditions, "certificate": certificate}
+    request = {"metadata": {"creationTimestamp": format_time(created)}, "status": status}
+    assert csr_cleaner.is_stale(request, NOW) is stale
+
+
+async def test_a_deleted_token_secret_is_removed_from_its_service_account(tmp_path: Path) -> None:
+    (tmp_path / "key").write_bytes(certificates.key_pem(certificates.make_key("ecdsa-p256")))
+    world = World(service_account_private_key_file=str(tmp_path / "key"))
+    references = [{"name": "token"}, {"name": "other"}]
+    world.store(SERVICE_ACCOUNTS, {"metadata": {"name": "app", "namespace": "ns"}, "secrets": references})
+    metadata = {"name": "token", "namespace": "ns", "annotations": {token_secrets.NAME_ANNOTATION: "app"}}
+    world.store(SECRETS, {"metadata": metadata, "type": token_secrets.SECRET_TYPE})
+    async with world.running(token_secrets.TokensController):
+        await world.take_away(SECRETS, "token")
+        assert world.find(SERVICE_ACCOUNTS, "app")["secrets"] == [{"name": "other"}]
+
+
+async def test_the_root_ca_config_map_gets_its_description_back(tmp_path: Path) -> None:
+    (tmp_path / "ca.crt").write_text("ca")
+    world = World(root_ca_file=str(tmp_path / "ca.crt"))
+    world.store(NAMESPACES, {"metadata": {"name": "ns"}})
+    metadata = {"name": ROOT_CA, "namespace": "ns", "annotations": {"team": "a"}}
+    world.store(CONFIG_MAPS, {"metadata": metadata, "data": {"ca.crt": "ca"}})
+    async with world.running(RootCaPublisher):
+        assert set(annotations_of(world.find(CONFIG_MAPS, ROOT_CA))) == {"team", "kubernetes.io/description"}
+
+
+def test_cluster_info_without_a_kubeconfig_is_left_alone() -> None:
+    data = {"jws-kubeconfig-abcdef": "signature"}
+    assert bootstrap_tokens.signed({"data": data}, {}) == data
