@@ -30,21 +30,25 @@ from control_plane.controller_manager.autoscaling.proposals import MetricFailed,
 from control_plane.controller_manager.context import ControllerContext
 
 _SCALED_TO_ZERO = "ScaledToZero"
+_NOT_COMPUTED = "FailedComputeMetricsReplicas"
 _CONFLICTS = 4
 _NO_SCALE = "the HPA controller was unable to get the target's current scale: "
 
 
 class _Failed(Exception):
-    """An HPA sync failed. It is reported in a condition and an Event, and retried next period."""
+    """An HPA sync failed. It is reported in a condition and in Events, and retried next period."""
 
-    def __init__(
-        self, condition: str, reason: str, message: str, *, event: tuple[str, str] | None = None
-    ) -> None:
-        """Creates the error. ``event`` overrides the reason and message for the Event."""
+    def __init__(self, condition: str, reason: str, message: str, *events: tuple[str, str]) -> None:
+        """``events`` have a reason and a message. By default, there is one like the condition."""
         super().__init__(message)
         self.condition = condition
         self.reason = reason
-        self.event = event or (reason, message)
+        self.events = events or ((reason, message),)
+
+
+def _unusable_selector(reason: str, message: str, event: tuple[str, str] | None = None) -> _Failed:
+    event = event or (reason, message)
+    return _Failed("ScalingActive", reason, message, event, (_NOT_COMPUTED, event[1]))
 
 
 class HorizontalPodAutoscalerController:
@@ -93,11 +97,18 @@ class HorizontalPodAutoscalerController:
         try:
             await self._scale(key, autoscaler, status)
         except _Failed as failure:
-            self._recorder.event(autoscaler, "Warning", *failure.event)
+            for event in failure.events:
+                self._recorder.event(autoscaler, "Warning", *event)
             self._condition(status, failure.condition, False, failure.reason, str(failure))
         if not equivalent(status, autoscaler.get("status") or {}):
             body = {**autoscaler, "status": status}
-            self._autoscalers.learn(await self._client.update_status(HORIZONTAL_POD_AUTOSCALERS, body))
+            try:
+                self._autoscalers.learn(await self._client.update_status(HORIZONTAL_POD_AUTOSCALERS, body))
+            except StatusError as error:
+                if is_conflict(error):
+                    raise
+                # A growing backoff would delay scaling.
+                self._recorder.event(autoscaler, "Warning", "FailedUpdateStatus", error.message)
         return self._options.horizontal_pod_autoscaler_sync_period
 
     def _condition(self, status: Object, kind: str, true: bool, reason: str, message: str) -> None:
@@ -189,7 +200,7 @@ class HorizontalPodAutoscalerController:
             )
         except (StatusError, Unavailable, TimeoutError) as error:
             event = "FailedGetScale", str(error)
-            raise _Failed("AbleToScale", "FailedGetScale", f"{_NO_SCALE}{error}", event=event) from error
+            raise _Failed("AbleToScale", "FailedGetScale", f"{_NO_SCALE}{error}", event) from error
 
     async def _resize(self, resource: GroupVersionResource, scale: Object, wanted: int, why: str) -> None:
         """Writes the new replica count, retrying on conflicts.
@@ -212,7 +223,7 @@ class HorizontalPodAutoscalerController:
         except (StatusError, Unavailable, TimeoutError) as error:
             event = "FailedRescale", f"New size: {wanted}; reason: {why}; error: {error}"
             text = f"the HPA controller was unable to update the target scale: {error}"
-            raise _Failed("AbleToScale", "FailedUpdateScale", text, event=event) from error
+            raise _Failed("AbleToScale", "FailedUpdateScale", text, event) from error
 
     async def _write_scale(self, resource: GroupVersionResource, scale: Object, wanted: int) -> None:
         changed = {**scale, "spec": {**(scale.get("spec") or {}), "replicas": wanted}}
@@ -227,12 +238,12 @@ class HorizontalPodAutoscalerController:
         if not text:
             message = "the HPA target's scale is missing a selector"
             event = "SelectorRequired", "selector is required"
-            raise _Failed("ScalingActive", "InvalidSelector", message, event=event)
+            raise _unusable_selector("InvalidSelector", message, event)
         try:
             selector = selectors.parse_labels(text)
         except selectors.SelectorError as error:
             message = f"couldn't convert selector into a corresponding internal selector object: {error}"
-            raise _Failed("ScalingActive", "InvalidSelector", message) from error
+            raise _unusable_selector("InvalidSelector", message) from error
         self._selectors[key] = selector
         pods = [pod for pod in self._pods.lister.list(key.namespace) if selector.matches(labels_of(pod))]
         rivals = [
@@ -243,7 +254,7 @@ class HorizontalPodAutoscalerController:
         if len(rivals) > 1:
             listed = " ".join(sorted(rivals))
             message = f"pods by selector {text} are controlled by multiple HPAs: [{listed}]"
-            raise _Failed("ScalingActive", "AmbiguousSelector", message)
+            raise _unusable_selector("AmbiguousSelector", message)
         wanted = int(scale["spec"].get("replicas") or 0)
         present = int((scale.get("status") or {}).get("replicas") or 0)
         return Target(key.namespace, wanted, present, pods, text)
@@ -272,8 +283,8 @@ class HorizontalPodAutoscalerController:
             first = failures[0]
             text = f"the HPA was unable to compute the replica count: {first}"
             counted = f"({len(failures)} invalid out of {len(metrics)})"
-            event = "FailedComputeMetricsReplicas", f"invalid metrics {counted}, first error is: {first}"
-            raise _Failed("ScalingActive", first.reason, text, event=event)
+            event = _NOT_COMPUTED, f"invalid metrics {counted}, first error is: {first.summary}"
+            raise _Failed("ScalingActive", first.reason, text, event)
         text = f"the HPA was able to successfully calculate a replica count from {best.metric}"
         self._condition(status, "ScalingActive", True, "ValidMetricFound", text)
         return best

@@ -5,7 +5,8 @@ Source: k8s.io/kubernetes/pkg/controller/podautoscaler/horizontal.go (computeRep
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+import contextlib
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from datetime import datetime
 from fractions import Fraction
 from typing import NamedTuple
@@ -41,9 +42,43 @@ class Proposed(NamedTuple):
 class MetricFailed(Exception):
     """A metric could not be evaluated. ``reason`` is used for the Event and the condition."""
 
-    def __init__(self, reason: str, message: str) -> None:
+    def __init__(self, reason: str, message: str, subject: str = "") -> None:
         super().__init__(message)
         self.reason = reason
+        #: The message with the metric's name, for the Event that covers all metrics.
+        self.summary = f"failed to get {subject} metric value: {message}" if subject else message
+
+
+def _subject(kind: str, spec: Object) -> str:
+    match kind:
+        case "Resource":
+            return f"{spec['name']} resource"
+        case "ContainerResource":
+            return f"{spec['container']} container"
+        case "External":
+            return f"{spec['metric']['name']} external"
+    return kind.lower()
+
+
+@contextlib.contextmanager
+def _explained(prefix: str) -> Iterator[None]:
+    """Adds to a failure's message what was being done."""
+    try:
+        yield
+    except replicas.NoProposal as error:
+        raise replicas.NoProposal(f"{prefix}{error}") from error
+
+
+def _groups(
+    target: Target,
+    samples: dict[str, replicas.Sample],
+    resource: str,
+    settings: replicas.Settings,
+    now: datetime,
+) -> replicas.Groups:
+    if not target.pods:
+        raise replicas.NoProposal("no pods returned by selector while calculating replica count")
+    return replicas.group(target.pods, samples, resource, settings, now)
 
 
 def _text(value: int) -> str:
@@ -79,18 +114,17 @@ class Proposals:
         try:
             return await source(kind, field, metric[field], target, settings, now)
         except (replicas.NoProposal, selectors.SelectorError) as error:
-            raise MetricFailed(f"FailedGet{kind}Metric", str(error)) from error
+            raise MetricFailed(f"FailedGet{kind}Metric", str(error), _subject(kind, metric[field])) from error
 
     async def _resource(
         self, kind: str, field: str, spec: Object, target: Target, settings: replicas.Settings, now: datetime
     ) -> Proposed:
         resource, container, wanted = spec["name"], str(spec.get("container") or ""), spec["target"]
-        try:
+        by_value = wanted.get("averageValue") is not None
+        with _explained(f"failed to get {resource} {'usage' if by_value else 'utilization'}: "):
             samples = await self._metrics.resource(resource, target.namespace, target.selector, container)
-            if not target.pods:
-                raise replicas.NoProposal("no pods returned by selector while calculating replica count")
-            groups = replicas.group(target.pods, samples, resource, settings, now)
-            if wanted.get("averageValue") is not None:
+            groups = _groups(target, samples, resource, settings, now)
+            if by_value:
                 goal = quantity.milli_value(wanted["averageValue"])
                 found = replicas.by_value(target.wanted, goal, samples, groups, settings)
                 name = f"{resource} resource"
@@ -98,26 +132,24 @@ class Proposals:
                 requests = replicas.requests_of(target.pods, resource, container)
                 goal = int(wanted["averageUtilization"])
                 found = replicas.by_utilization(target.wanted, goal, samples, requests, groups, settings)
-                name = f"{resource} resource utilization (percentage of request)"
-        except replicas.NoProposal as error:
-            raise replicas.NoProposal(f"failed to get {resource} utilization: {error}") from error
+                scope = "container resource" if container else "resource"
+                name = f"{resource} {scope} utilization (percentage of request)"
         form = quantity.Format.BINARY_SI if resource == "memory" else quantity.Format.DECIMAL_SI
         current: Object = {"averageValue": quantity.render(Fraction(found.value, 1000), form)}
         if found.utilization is not None:
             current["averageUtilization"] = found.utilization
         identity = {"name": resource, **({"container": container} if container else {})}
-        if container:
-            name = name.replace("resource", "container resource", 1)
         return Proposed(found.replicas, name, {"type": kind, field: {**identity, "current": current}})
 
     async def _pods(
         self, kind: str, field: str, spec: Object, target: Target, settings: replicas.Settings, now: datetime
     ) -> Proposed:
         metric = spec["metric"]
-        samples = await self._metrics.of_pods(
-            metric["name"], target.namespace, target.selector, _selector(metric)
-        )
-        groups = replicas.group(target.pods, samples, "", settings, now)
+        with _explained(f"unable to get metric {metric['name']}: "):
+            samples = await self._metrics.of_pods(
+                metric["name"], target.namespace, target.selector, _selector(metric)
+            )
+        groups = _groups(target, samples, "", settings, now)
         goal = quantity.milli_value(spec["target"]["averageValue"])
         found = replicas.by_value(target.wanted, goal, samples, groups, settings)
         status = {"metric": metric, "current": {"averageValue": _text(found.value)}}
@@ -133,12 +165,15 @@ class Proposals:
             raise replicas.NoProposal(
                 f"no resource is known for {described.get('apiVersion')} {described['kind']}"
             )
-        value = await self._metrics.of_object(
-            metric["name"], target.namespace, resource, described["name"], _selector(metric)
-        )
         goal = spec["target"]
         if goal.get("type") == "Value" and goal.get("value") is not None:
             goal = {"value": goal["value"]}
+        prefix = f"failed to get {metric['name']} object metric: " if "averageValue" in goal else ""
+        prefix += f"unable to get metric {metric['name']}: "
+        with _explained(f"{prefix}{described['kind']} on {target.namespace} {described['name']}/"):
+            value = await self._metrics.of_object(
+                metric["name"], target.namespace, resource, described["name"], _selector(metric)
+            )
         found, current = _of_total(value, goal, target, settings)
         status = {"metric": metric, "describedObject": described, "current": current}
         return Proposed(
@@ -149,13 +184,14 @@ class Proposals:
         self, kind: str, field: str, spec: Object, target: Target, settings: replicas.Settings, now: datetime
     ) -> Proposed:
         metric = spec["metric"]
-        value = await self._metrics.external(metric["name"], target.namespace, _selector(metric))
-        found, current = _of_total(value, spec["target"], target, settings)
-        status = {"metric": metric, "current": current}
-        text = _selector(metric) or "nil"
-        return Proposed(
-            found.replicas, f"external metric {metric['name']}({text})", {"type": kind, field: status}
-        )
+        name, selector = metric["name"], _selector(metric)
+        by_share = spec["target"].get("averageValue") is not None
+        with _explained(f"failed to get {name} external metric: " if by_share else ""):
+            with _explained(f"unable to get external metric {target.namespace}/{name}/{selector or 'nil'}: "):
+                value = await self._metrics.external(name, target.namespace, selector)
+            found, current = _of_total(value, spec["target"], target, settings)
+        status = {"type": kind, field: {"metric": metric, "current": current}}
+        return Proposed(found.replicas, f"external metric {name}({selector or 'nil'})", status)
 
 
 def _selector(metric: Object) -> str:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime, timedelta
+from typing import Any
 
 import msgspec
 
@@ -109,9 +110,8 @@ def requests_of(pods: Iterable[v1.Pod], resource: str, container: str = "") -> d
     found: dict[str, int] = {}
     for pod in pods:
         spec = pod["spec"]
-        whole = ((spec.get("resources") or {}).get("requests") or {}).get(resource)
-        if whole is not None and not container:
-            found[name_of(pod)] = quantity.milli_value(whole)
+        if (spec.get("resources") or {}).get("requests") and not container:
+            found[name_of(pod)] = _pod_level_request(pod, resource)
             continue
         sidecars = [
             item for item in spec.get("initContainers") or () if item.get("restartPolicy") == "Always"
@@ -130,6 +130,28 @@ def requests_of(pods: Iterable[v1.Pod], resource: str, container: str = "") -> d
             total += quantity.milli_value(request)
         found[name_of(pod)] = total
     return found
+
+
+def _pod_level_request(pod: v1.Pod, resource: str) -> int:
+    """Returns what the scheduler reserves for a pod that has pod-level requests.
+
+    Raises: NoProposal.
+    """
+
+    def request(holder: Mapping[str, Any]) -> int:
+        return quantity.milli_value(((holder.get("resources") or {}).get("requests") or {}).get(resource, 0))
+
+    spec = pod["spec"]
+    sidecars = startup = 0
+    for item in spec.get("initContainers") or ():
+        startup = max(startup, sidecars + request(item))
+        if item.get("restartPolicy") == "Always":
+            sidecars += request(item)
+    total = request(spec) or max(startup, sidecars + sum(map(request, spec["containers"])))
+    total += quantity.milli_value((spec.get("overhead") or {}).get(resource, 0))
+    if not total:
+        raise NoProposal(f"missing pod-level request for {resource} in Pod {name_of(pod)}")
+    return total
 
 
 def by_utilization(
@@ -158,7 +180,8 @@ def by_utilization(
     # If the target is above 100%, a fully used pod is one that is at the target.
     full = {name: request * max(100, target) // 100 for name, request in requests.items()}
     replicas = _conservative_replicas(current, first, values, full, groups, settings, lambda of: ratio(of)[0])
-    return Proposal(replicas, sum(values.values()) // len(values), percent)
+    of_known_pods = [value for name, value in values.items() if name in requests]
+    return Proposal(replicas, sum(of_known_pods) // len(of_known_pods), percent)
 
 
 def by_value(

@@ -1,0 +1,104 @@
+"""What an HPA reports when it cannot do its work, and the requests that it measures against."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from control_plane.api.errors import internal
+from control_plane.api.meta import Object
+from control_plane.api.resources import DEPLOYMENTS, EVENTS, HORIZONTAL_POD_AUTOSCALERS
+from control_plane.controller_manager.autoscaling import replicas
+from control_plane.controller_manager.autoscaling.controller import HorizontalPodAutoscalerController
+from tests.unit.control_plane.controller_manager.autoscaling.test_hpa_controller import Metered
+
+TARGET = {"type": "AverageValue", "averageValue": "1"}
+SERVICE = {"apiVersion": "v1", "kind": "Service", "name": "web"}
+
+
+class WithoutMetrics(Metered):
+    async def raw(self, method: str, path: str, **_: Any) -> bytes:
+        return b"{}"
+
+
+def messages(world: Metered) -> dict[str, str]:
+    return {event["reason"]: event["message"] for event in world.all(EVENTS)}
+
+
+@pytest.mark.parametrize(
+    ("metric", "message"),
+    [
+        (
+            {"type": "Resource", "resource": {"name": "cpu", "target": TARGET}},
+            "failed to get cpu resource metric value: failed to get cpu usage: unable to get metrics for "
+            "resource cpu: no metrics returned from resource metrics API",
+        ),
+        (
+            {"type": "Pods", "pods": {"metric": {"name": "qps"}, "target": TARGET}},
+            "failed to get pods metric value: unable to get metric qps: no metrics returned from custom "
+            "metrics API",
+        ),
+        (
+            {
+                "type": "Object",
+                "object": {"metric": {"name": "qps"}, "describedObject": SERVICE, "target": TARGET},
+            },
+            "failed to get object metric value: failed to get qps object metric: unable to get metric qps: "
+            "Service on ns web/no metrics returned from custom metrics API",
+        ),
+        (
+            {"type": "External", "external": {"metric": {"name": "qps"}, "target": TARGET}},
+            "failed to get qps external metric value: failed to get qps external metric: unable to get "
+            "external metric ns/qps/nil: no metrics returned from external metrics API",
+        ),
+    ],
+    ids=["resource", "pods", "object", "external"],
+)
+async def test_a_missing_metric_is_named_in_the_event(metric: Object, message: str) -> None:
+    world = WithoutMetrics()
+    world.scaled(1, 1)
+    await world.change(HORIZONTAL_POD_AUTOSCALERS, "web", {"spec": {"metrics": [metric]}})
+    async with world.running(HorizontalPodAutoscalerController):
+        expected = f"invalid metrics (1 invalid out of 1), first error is: {message}"
+        assert messages(world)["FailedComputeMetricsReplicas"] == expected
+
+
+async def test_a_target_without_a_selector_fails_the_computation() -> None:
+    world = Metered()
+    world.scaled(1, 1)
+    await world.change(DEPLOYMENTS, "web", {"status": {"selector": None}})
+    async with world.running(HorizontalPodAutoscalerController):
+        assert world.events() == ["SelectorRequired", "FailedComputeMetricsReplicas"]
+
+
+async def test_a_failed_status_update_is_reported_and_does_not_slow_scaling() -> None:
+    def fail(request: str) -> None:
+        if request.startswith("status"):
+            raise internal("failed calling webhook")
+
+    world = Metered()
+    world.scaled(1, 1)
+    world.waiting, world.fail = 10, fail
+    async with world.running(HorizontalPodAutoscalerController):
+        await world.clock.advance(700)
+        assert "FailedUpdateStatus" in world.events()
+        world.waiting = 30
+        await world.clock.advance(15)
+        assert world.replicas == 3
+
+
+def test_with_pod_level_requests_the_whole_pod_counts() -> None:
+    def requesting(cpu: str) -> Object:
+        return {"name": "c", "resources": {"requests": {"cpu": cpu}}}
+
+    spec = {
+        "resources": {"requests": {"memory": "1Gi"}},
+        "containers": [requesting("100m"), {"name": "without-requests"}],
+        "initContainers": [requesting("300m")],
+        "overhead": {"cpu": "10m"},
+    }
+    pod: Any = {"metadata": {"name": "p"}, "spec": spec}
+    assert replicas.requests_of([pod], "cpu") == {"p": 310}
+    with pytest.raises(replicas.NoProposal, match="missing pod-level request for gpu in Pod p"):
+        replicas.requests_of([pod], "gpu")
