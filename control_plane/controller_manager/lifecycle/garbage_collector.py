@@ -61,8 +61,8 @@ class GarbageCollector:
         self._client = context.client
         self._graph: dict[str, Node] = {}
         self._dependents_of: dict[str, set[str]] = {}
-        #: The namespace and UID of owners that are known to be absent.
-        self._absent: set[tuple[str, str]] = set()
+        #: The namespace, UID, group, kind and name of owners that are known to be absent.
+        self._absent: set[tuple[str, ...]] = set()
         #: The dependent and owner UIDs of cross-namespace references that were already reported.
         self._told: set[tuple[str, str]] = set()
         self._recorder = context.recorder("garbage-collector-controller")
@@ -142,9 +142,7 @@ class GarbageCollector:
             if resource.group in failed:
                 continue
             self._custom.pop(resource).cancel()
-            self._custom_kinds.pop((resource.group, resource.kind), None)
-            for uid in [uid for uid, node in self._graph.items() if node.resource == resource]:
-                self._on_deleted(uid)
+            self._forget_resource(resource)
         started = []
         for resource in wanted - self._custom.keys():
             informer = Informer(self._client, resource, transform=metadata_only, clock=self._clock)
@@ -159,6 +157,12 @@ class GarbageCollector:
                 for dependent in self._dependents_of[owner]:
                     self._enqueue(dependent)
         return started
+
+    def _forget_resource(self, resource: GroupVersionResource) -> None:
+        """Drops a resource's objects from the graph. They may still exist in another version."""
+        self._custom_kinds.pop((resource.group, resource.kind), None)
+        for uid in [uid for uid, node in self._graph.items() if node.resource == resource]:
+            self._remove_node(uid)
 
     async def _collect(self) -> None:
         # Start only after the caches have synced, or owners that are not listed yet would appear absent.
@@ -191,7 +195,7 @@ class GarbageCollector:
             tuple(meta.get("finalizers") or ()),
         )
         self._graph[uid] = node
-        self._absent.discard((node.key.namespace, uid))
+        self._absent.discard((node.key.namespace, uid, *node.identity))
         for gone in old_owners - new_owners:
             self._dependents_of.get(gone, set()).discard(uid)
             self._enqueue(gone)
@@ -206,9 +210,12 @@ class GarbageCollector:
                     self._enqueue(owner)
 
     def _on_deleted(self, uid: str) -> None:
+        if (node := self._graph.get(uid)) is not None:
+            self._note_absent((node.key.namespace, uid, *node.identity))
+        self._remove_node(uid)
+
+    def _remove_node(self, uid: str) -> None:
         node = self._graph.pop(uid, None)
-        if node is not None:
-            self._note_absent(node.key.namespace, uid)
         for dependent in self._dependents_of.get(uid, ()):
             self._enqueue(dependent)
         if not self._dependents_of.get(uid):
@@ -224,10 +231,10 @@ class GarbageCollector:
                 if parent is not None and parent.deleting_foreground:
                     self._enqueue(parent.uid)
 
-    def _note_absent(self, namespace: str, uid: str) -> None:
+    def _note_absent(self, owner: tuple[str, ...]) -> None:
         if len(self._absent) >= _MAX_REMEMBERED:
             self._absent.clear()
-        self._absent.add((namespace, uid))
+        self._absent.add(owner)
 
     def _dependents(self, uid: str) -> list[Node]:
         return [node for item in self._dependents_of.get(uid, ()) if (node := self._graph.get(item))]
@@ -277,7 +284,7 @@ class GarbageCollector:
             if known is not None and known.key.namespace not in ("", node.key.namespace):
                 self._report_invalid_namespace(node, owner)
                 known = None
-            if known is None:
+            if known is None or not known.is_named_by(owner):
                 (dangling if await self._is_absent(owner, node) else solid).append(owner)
             elif known.deleting_foreground:
                 waiting.append(owner)
@@ -313,18 +320,19 @@ class GarbageCollector:
         found = scheme.for_kind(group, version, kind) or self._custom_kinds.get((group, kind))
         if found is None:
             return False
-        resource = GroupVersionResource(group, version, found.resource, kind, found.namespaced)
+        resource = GroupVersionResource(group, found.version, found.resource, kind, found.namespaced)
         if found.namespaced and not node.key.namespace:
             log.warning("%s %s: owner %s is namespaced: ignored", node.resource.kind, node.key, owner["name"])
             return False
         namespace = node.key.namespace if found.namespaced else ""
-        if (namespace, owner["uid"]) in self._absent:
+        identity = (namespace, owner["uid"], group, kind, owner["name"])
+        if identity in self._absent:
             return True
         try:
             live = await self._client.get(resource, str(owner["name"]), namespace)
         except StatusError as error:
             if is_not_found(error):
-                self._note_absent(namespace, owner["uid"])
+                self._note_absent(identity)
                 return True
             raise
         return uid_of(live) != str(owner["uid"])

@@ -28,6 +28,15 @@ class Node(msgspec.Struct):
     deleting: bool = False
     finalizers: tuple[str, ...] = ()
 
+    def is_named_by(self, reference: v1.OwnerReference) -> bool:
+        """Returns whether a reference with this object's UID also has its group, kind and name."""
+        group = reference["apiVersion"].rpartition("/")[0]
+        return (group, reference["kind"], reference["name"]) == self.identity
+
+    @property
+    def identity(self) -> tuple[str, str, str]:
+        return self.resource.group, self.resource.kind, self.key.name
+
     @property
     def deleting_foreground(self) -> bool:
         return self.deleting and FOREGROUND in self.finalizers

@@ -98,7 +98,7 @@ class NamespaceController:
             if is_not_found(error):
                 return None
             raise
-        if not is_deleting(namespace):
+        if not is_deleting(namespace) or not (namespace.get("spec") or {}).get("finalizers"):
             return None
         remaining = await self._delete_content(name)
         namespace = await self._report(namespace, remaining)
@@ -111,7 +111,7 @@ class NamespaceController:
         remaining = _Remaining({}, {}, [], 0.0)
         # Delete pods first, so that their Secrets, policies and ServiceAccounts outlive them.
         await self._empty(PODS, name, remaining)
-        if remaining.counts or remaining.failures:
+        if remaining.counts:
             return remaining
         limit = asyncio.Semaphore(_PARALLEL)
         custom = await self._custom(remaining)
@@ -122,7 +122,8 @@ class NamespaceController:
 
         async with asyncio.TaskGroup() as group:
             for resource in (*self._resources, *custom):
-                group.create_task(empty(resource))
+                if resource != PODS:
+                    group.create_task(empty(resource))
         return remaining
 
     async def _custom(self, remaining: _Remaining) -> list[GroupVersionResource]:
@@ -222,7 +223,7 @@ class NamespaceController:
     async def _finalize(self, namespace: Object) -> None:
         finalizers = (namespace.get("spec") or {}).get("finalizers") or []
         left = [item for item in finalizers if item != "kubernetes"]
-        if left == finalizers and finalizers:
+        if left == finalizers:
             return
         body = {**namespace, "spec": {**(namespace.get("spec") or {}), "finalizers": left}}
         try:

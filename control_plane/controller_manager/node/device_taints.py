@@ -40,6 +40,8 @@ from control_plane.controller_manager.context import ControllerContext
 _IN_PROGRESS: Final = "EvictionInProgress"
 #: The minimum time between status updates of a rule.
 _STATUS_SECONDS: Final = 10.0
+#: A century in seconds. Much longer tolerations would overflow a datetime.
+_LONGEST_TOLERATION: Final = 100 * 365 * 86400
 _BY_POOL: Final = "device-pool"
 
 
@@ -76,7 +78,7 @@ def _toleration_expiry(taint: Object, owner: Object, tolerations: Iterable[Objec
     if None in limits:
         return None
     seconds = min((max(int(limit), 0) for limit in limits if limit is not None), default=0)
-    return _added(taint, owner) + timedelta(seconds=seconds)
+    return _added(taint, owner) + timedelta(seconds=min(seconds, _LONGEST_TOLERATION))
 
 
 def eviction(

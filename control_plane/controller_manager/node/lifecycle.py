@@ -24,6 +24,7 @@ from control_plane.api.meta import (
     labels_of,
     metadata,
     name_of,
+    parse_time,
     uid_of,
 )
 from control_plane.api.resources import LEASES, NODES, PODS
@@ -202,6 +203,11 @@ class NodeLifecycleController:
         heartbeat = str((ready or {}).get("lastHeartbeatTime") or "")
         health = self._health.get(name)
         now = self._clock.monotonic()
+        if health is None and ready is None and not renewed:
+            # A node that has never reported anything has been starting since its creation.
+            created = metadata(node).get("creationTimestamp")
+            age = (self._clock.now() - parse_time(created)).total_seconds() if created else 0.0
+            health = self._health[name] = _Health(renewed, heartbeat, now - age)
         if health is None or health.renew_time != renewed or health.heartbeat != heartbeat:
             self._health[name] = _Health(renewed, heartbeat, now)
             return

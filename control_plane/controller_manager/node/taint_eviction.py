@@ -75,13 +75,17 @@ def seconds_left(
     for taint in taints:
         if (seconds := evict_after(pod, [taint])) is None:
             continue
-        name = _NOT_READY if taint["key"] == _UNREACHABLE else taint["key"]
-        starts[name] = min(noticed.get(name, now), toleration_start(pod, [taint]) or now)
+        name = _period_name(taint)
+        starts[name] = noticed.get(name, now)
         left.append(seconds - (now - starts[name]).total_seconds())
     if left:
         noticed.clear()
         noticed.update(starts)
     return min(left, default=None)
+
+
+def _period_name(taint: v1.Taint) -> str:
+    return _NOT_READY if taint["key"] == _UNREACHABLE else taint["key"]
 
 
 def _is_evicted(pod: v1.Pod) -> bool:
@@ -99,7 +103,7 @@ class TaintEvictionController:
         self._controller: Controller[ObjectKey] = Controller(
             "taint-eviction-controller", self.reconcile, workers=8, clock=context.clock
         )
-        # When each pod's taints were first observed, because those that users set have no timeAdded.
+        # When each pod's taints were first observed.
         self._noticed: dict[ObjectKey, dict[str, datetime]] = {}
         self._nodes: Informer[v1.Node] = context.informers.informer(NODES)
         self._pods: Informer[v1.Pod] = context.informers.informer(PODS)
@@ -114,7 +118,19 @@ class TaintEvictionController:
     async def run(self) -> None:
         await self._nodes.wait_for_sync()
         await self._pods.wait_for_sync()
+        for node in self._nodes.lister.list():
+            self._resume_periods(node)
         await self._controller.run()
+
+    def _resume_periods(self, node: v1.Node) -> None:
+        """Takes over the periods that began before this controller started. Upstream restarts them."""
+        for taint in taints_of(node):
+            if taint["effect"] != "NoExecute":
+                continue
+            for pod in self._pods.lister.by_index("nodeName", name_of(node)):
+                if evict_after(pod, [taint]) and (start := toleration_start(pod, [taint])):
+                    periods = self._noticed.setdefault(key_of(pod), {})
+                    periods[_period_name(taint)] = min(start, self._clock.now())
 
     def _on_node(self, node: v1.Node) -> None:
         for pod in self._pods.lister.by_index("nodeName", name_of(node)):

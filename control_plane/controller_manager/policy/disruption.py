@@ -209,14 +209,13 @@ class DisruptionController:
         now = self._clock.now()
         try:
             scale = await self._scale(budget, pods) if needs_scale(budget) else 0
-        except NoScale as error:
+        except (NoScale, StatusError) as error:
             message = f"Failed to calculate the number of expected pods: {error}"
             self._recorder.event(budget, "Warning", "CalculateExpectedPodCountFailed", message)
             await self._fail_safe(budget, str(error))
+            if isinstance(error, StatusError):
+                raise
             return None
-        except StatusError as error:
-            await self._fail_safe(budget, error.message)
-            raise
         evicted = awaited_evictions(budget, pods, now)
         for name in evicted.overdue:
             pod = next(item for item in pods if name_of(item) == name)
@@ -270,7 +269,7 @@ class DisruptionController:
         group, _, version = str(reference["apiVersion"]).rpartition("/")
         resource = await discovery.of_kind(self._client, group, version, kind)
         if resource is None:
-            raise NoScale(f"no resource is known for {reference['apiVersion']} {kind}")
+            raise NoScale(f'no matches for kind "{kind}" in version "{reference["apiVersion"]}"')
         try:
             scale = await self._client.get(resource, name, namespace, subresource="scale")
         except StatusError as error:
@@ -315,8 +314,9 @@ class DisruptionController:
             "status": "False",
             "reason": "SyncFailed",
             "message": message,
-            "observedGeneration": metadata(budget).get("generation"),
         }
+        if generation := status.get("observedGeneration"):
+            condition["observedGeneration"] = generation
         status["conditions"] = set_condition(status.get("conditions") or (), condition, self._clock.now())
         await self._write(budget, status)
 

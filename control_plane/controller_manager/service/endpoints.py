@@ -14,6 +14,9 @@ from control_plane.controller_manager.pods import is_namespace_terminating
 from control_plane.controller_manager.service import pod_endpoints
 from control_plane.controller_manager.service.pod_tracker import ServiceController
 
+#: Old clients elect leaders with Endpoints objects that have no Service.
+_LEADER_RECORD = "control-plane.alpha.kubernetes.io/leader"
+
 
 class EndpointsController(ServiceController[pod_endpoints.Address]):
     """Writes one Endpoints object for each Service that has a selector."""
@@ -31,7 +34,8 @@ class EndpointsController(ServiceController[pod_endpoints.Address]):
             await informer.wait_for_sync()
         for endpoints in self._endpoints.lister.list():
             # Its Service may have been deleted while no controller was running.
-            self._controller.enqueue(key_of(endpoints))
+            if _LEADER_RECORD not in annotations_of(endpoints):
+                self._controller.enqueue(key_of(endpoints))
         await self._controller.run()
 
     async def reconcile(self, key: ObjectKey) -> float | None:
@@ -39,7 +43,7 @@ class EndpointsController(ServiceController[pod_endpoints.Address]):
         current = self._endpoints.lister.by_key(key)
         if service is None:
             self._forget(key)
-            if current is not None and labels_of(current).get("endpoints.kubernetes.io/managed-by"):
+            if current is not None:
                 await self._delete(key)
             return None
         if service["spec"].get("type") == "ExternalName" or not service["spec"].get("selector"):

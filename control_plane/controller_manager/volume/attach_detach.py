@@ -185,10 +185,7 @@ class AttachDetachController:
         wanted: dict[str, list[v1.Pod]] = {}
         if volume is not None and self._needs_attaching(volume):
             pods = self._pods_of(volume)
-            nodes = {str(pod["spec"].get("nodeName")) for pod in pods}
-            wanted = attach_detach_rules.pods_by_node(
-                pods, {node: self._nodes.lister.get(node) for node in nodes}
-            )
+            wanted = attach_detach_rules.pods_by_node(pods)
         again = False
         for one in present:
             if one["spec"]["nodeName"] not in wanted:

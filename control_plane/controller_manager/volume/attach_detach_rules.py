@@ -6,7 +6,7 @@ Source: k8s.io/kubernetes/pkg/controller/volume/attachdetach (reconciler, util),
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from control_plane.api import v1, volume_names
@@ -21,7 +21,6 @@ from control_plane.api.meta import (
 
 MAX_WAIT_FOR_UNMOUNT: Final = 360.0
 _MANAGED: Final = "volumes.kubernetes.io/controller-managed-attach-detach"
-_KEEP: Final = "volumes.kubernetes.io/keep-terminated-pod-volumes"
 _OUT_OF_SERVICE: Final = "node.kubernetes.io/out-of-service"
 _OWN_NAME: Final = re.compile("csi-[0-9a-f]{64}")
 
@@ -78,13 +77,12 @@ def is_terminated(pod: v1.Pod) -> bool:
     return is_deleting(pod) and all("terminated" in state or "waiting" in state for state in states)
 
 
-def pods_by_node(pods: Iterable[v1.Pod], nodes: Mapping[str, v1.Node | None]) -> dict[str, list[v1.Pod]]:
-    """The pods that need the volume, by node."""
+def pods_by_node(pods: Iterable[v1.Pod], nodes: object = None) -> dict[str, list[v1.Pod]]:
+    """Returns the pods that need the volume, by node. ``nodes`` no longer has an effect."""
     found: dict[str, list[v1.Pod]] = {}
     for pod in pods:
         node = str((pod.get("spec") or {}).get("nodeName") or "")
-        keep = annotations_of(nodes.get(node) or {}).get(_KEEP) == "true"
-        if node and (keep or not is_terminated(pod)):
+        if node and not is_terminated(pod):
             found.setdefault(node, []).append(pod)
     return found
 

@@ -190,7 +190,7 @@ class VolumeBinder:
         if volume is None:
             message = "Bound claim has lost its PersistentVolume. Data on the volume is lost!"
             await self._mark_lost(claim, "ClaimLost", message)
-        elif not volume["spec"].get("claimRef") or pvc_matching.is_claimed_by(volume, claim):
+        elif not volume["spec"].get("claimRef") or volume["spec"]["claimRef"].get("uid") == uid_of(claim):
             await self._bind(claim, volume)
         else:
             message = "Two claims are bound to the same volume, this one is bound incorrectly"

@@ -23,7 +23,6 @@ from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS, PODS
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
-from control_plane.controller_manager.pods import is_pod_terminated
 from control_plane.controller_manager.volume.protection import CLAIM_INDEX, index_by_claim
 
 _POD = GroupVersionKind("", "v1", "Pod")
@@ -54,7 +53,7 @@ def claims_for(pod: v1.Pod) -> dict[str, Object]:
 
 
 class EphemeralVolumeController:
-    """Ensures that every ephemeral volume of an active pod has a PVC."""
+    """Ensures that every ephemeral volume of a pod that is not terminating has a PVC."""
 
     def __init__(self, context: ControllerContext) -> None:
         self._client = context.client
@@ -87,7 +86,7 @@ class EphemeralVolumeController:
 
     async def reconcile(self, key: ObjectKey) -> float | None:
         pod = self._pods.lister.by_key(key)
-        if pod is None or is_deleting(pod) or is_pod_terminated(pod):
+        if pod is None or is_deleting(pod):
             return None
         for volume, claim in claims_for(pod).items():
             try:

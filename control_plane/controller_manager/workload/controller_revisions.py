@@ -29,7 +29,6 @@ HASH_LABEL = "controller-revision-hash"
 #: The hash label on a StatefulSet's revisions. Its pods use ``HASH_LABEL``.
 _STATEFUL_SET_HASH_LABEL = "controller.kubernetes.io/hash"
 _TEMPLATE = "io.k8s.api.core.v1.PodTemplateSpec"
-_LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
 
 def patch_of(owner: Object) -> Object:
@@ -67,6 +66,16 @@ def stored_patch(revision: Object) -> Object:
     return patch_of({"spec": {"template": codec.as_written(kept, _TEMPLATE)}})
 
 
+def equal_revisions(owner: Object, revisions: list[Object]) -> list[Object]:
+    """Returns the revisions that have the owner's current template."""
+    wanted = patch_of(owner)
+    equal = [item for item in revisions if item.get("data") == wanted]
+    if revisions and not equal:
+        normalized = stored_patch({"data": wanted})
+        equal = [item for item in revisions if stored_patch(item) == normalized]
+    return equal
+
+
 def with_revision(owner: Object, revision: Object) -> Object:
     """The owner as it was at a revision."""
     template = (((revision.get("data") or {}).get("spec") or {}).get("template")) or {}
@@ -94,7 +103,7 @@ def new_revision(owner: Object, kind: GroupVersionKind, number: int, collisions:
     digest = template_hash(template, collisions)
     hash_label = _STATEFUL_SET_HASH_LABEL if kind.kind == "StatefulSet" else HASH_LABEL
     labels = {**((template.get("metadata") or {}).get("labels") or {}), hash_label: digest}
-    annotations = {key: value for key, value in annotations_of(owner).items() if key != _LAST_APPLIED}
+    annotations = dict(annotations_of(owner))
     made: Object = {
         "apiVersion": "apps/v1",
         "kind": "ControllerRevision",
@@ -146,11 +155,7 @@ class RevisionHistory:
 
         Raises: Collision if another template has the same revision name.
         """
-        wanted = patch_of(owner)
-        equal = [item for item in revisions if item.get("data") == wanted]
-        if revisions and not equal:
-            today = stored_patch({"data": wanted})
-            equal = [item for item in revisions if stored_patch(item) == today]
+        equal = equal_revisions(owner, revisions)
         highest = number_of(revisions[-1]) if revisions else 0
         if not equal:
             made = await self._create(owner, highest + 1)

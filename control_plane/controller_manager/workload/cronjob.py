@@ -29,17 +29,22 @@ from control_plane.api.meta import (
 from control_plane.api.resources import CRON_JOBS, JOBS
 from control_plane.client.controller import Controller
 from control_plane.controller_manager.context import ControllerContext
-from control_plane.controller_manager.pods import (
-    OWNER_INDEX,
-    index_by_controller,
-    is_namespace_terminating,
-)
+from control_plane.controller_manager.pods import is_namespace_terminating
 from control_plane.controller_manager.workload.cronjob_schedule import due, seconds_to_next, zone_of
 from control_plane.lib import cron
 
 KIND = GroupVersionKind("batch", "v1", "CronJob")
 SCHEDULED_ANNOTATION = "batch.kubernetes.io/cronjob-scheduled-timestamp"
 _TOO_MANY = 100
+_BY_CRON_JOB = "cron-job"
+
+
+def _index_by_cron_job(job: Object) -> list[str]:
+    """As in upstream, the owner's name decides, so a recreated CronJob inherits the history."""
+    reference = controller_of(job)
+    if reference is None or reference["kind"] != "CronJob":
+        return []
+    return [str(ObjectKey(namespace_of(job), reference["name"]))]
 
 
 def job_for(cron_job: Object, at: datetime, zone: tzinfo) -> Object:
@@ -106,11 +111,11 @@ class CronJobController:
         )
         self._cron_jobs = context.informers.informer(CRON_JOBS)
         self._jobs = context.informers.informer(JOBS)
-        self._jobs.add_index(OWNER_INDEX, index_by_controller)
+        self._jobs.add_index(_BY_CRON_JOB, _index_by_cron_job)
         self._cron_jobs.add_handler(
             on_add=self._on_cron_job, on_update=self._on_changed, on_delete=self._on_cron_job
         )
-        self._jobs.on_change(self._on_job)
+        self._jobs.add_handler(on_add=self._on_job, on_update=self._on_job_updated, on_delete=self._on_job)
 
     async def run(self) -> None:
         await self._cron_jobs.wait_for_sync()
@@ -121,6 +126,10 @@ class CronJobController:
         reference = controller_of(job)
         if reference is not None and reference.get("kind") == "CronJob":
             self._controller.enqueue(ObjectKey(namespace_of(job), str(reference["name"])))
+
+    def _on_job_updated(self, old: Object, new: Object) -> None:
+        self._on_job(old)
+        self._on_job(new)
 
     def _on_cron_job(self, cron_job: Object) -> None:
         self._controller.enqueue(key_of(cron_job))
@@ -144,14 +153,14 @@ class CronJobController:
         cached = self._cron_jobs.lister.by_key(key)
         if cached is None:
             return None
-        jobs = self._jobs.lister.by_index(OWNER_INDEX, uid_of(cached))
+        jobs = self._jobs.lister.by_index(_BY_CRON_JOB, str(key))
         cron_job = await self._current(cached, jobs)
         status: Object = dict(cron_job.get("status") or {})
         wait, failure = None, None
         try:
+            await self._prune_history(cron_job, jobs, status)
             await self._follow(cron_job, jobs, status)
             if not is_deleting(cron_job):
-                await self._prune_history(cron_job, jobs, status)
                 wait = await self._start(cron_job, status)
         except StatusError as error:
             failure = error

@@ -12,12 +12,14 @@ from control_plane.api.meta import (
     GroupVersionKind,
     Object,
     ObjectKey,
+    ObjectT,
     controller_of,
     equivalent,
     is_deleting,
     key_of,
     labels_of,
     name_of,
+    namespace_of,
     uid_of,
 )
 from control_plane.api.resources import CONTROLLER_REVISIONS, DAEMON_SETS, NODES, PODS
@@ -36,7 +38,13 @@ from control_plane.controller_manager.pods import (
 )
 from control_plane.controller_manager.workload import daemonset_plan
 from control_plane.controller_manager.workload.backoff import Backoff
-from control_plane.controller_manager.workload.controller_revisions import Collision, RevisionHistory, hash_of
+from control_plane.controller_manager.workload.controller_revisions import (
+    HASH_LABEL,
+    Collision,
+    RevisionHistory,
+    equal_revisions,
+    hash_of,
+)
 from control_plane.controller_manager.workload.pod_batches import PodBatches
 
 log = logging.getLogger(__name__)
@@ -128,7 +136,7 @@ class DaemonSetController:
         if is_deleting(daemon_set):
             return None
         try:
-            current, revisions = await self._history.current(daemon_set, await self._history.of(daemon_set))
+            current, revisions = await self._history.current(daemon_set, await self._revisions_of(daemon_set))
         except Collision:
             await self._count_collision(daemon_set)
             return 0.1
@@ -143,6 +151,30 @@ class DaemonSetController:
             await self._update_status(daemon_set, digest, observed=observed)
         pods = self._pods.lister.by_index(OWNER_INDEX, uid_of(daemon_set))
         return next_availability(pods, int(daemon_set["spec"].get("minReadySeconds") or 0), self._clock.now())
+
+    async def _revisions_of(self, daemon_set: Object) -> list[Object]:
+        """Returns the revisions, each with a hash label, after merging those with the current template."""
+        revisions = []
+        for revision in await self._history.of(daemon_set):
+            if not hash_of(revision):
+                revision = await self._label(self._revisions, revision, name_of(revision))
+            revisions.append(revision)
+        equal = equal_revisions(daemon_set, revisions)
+        for duplicate in equal[:-1]:
+            for pod in await self._ownership.claim(daemon_set):
+                if hash_of(pod) == hash_of(duplicate):
+                    await self._label(self._pods, pod, hash_of(equal[-1]))
+            await self._client.delete(CONTROLLER_REVISIONS, name_of(duplicate), namespace_of(duplicate))
+            revisions.remove(duplicate)
+        return revisions
+
+    async def _label(self, informer: Informer[ObjectT], item: ObjectT, digest: str) -> ObjectT:
+        patch = {"metadata": {"labels": {HASH_LABEL: digest}}}
+        labeled: ObjectT = await self._client.patch(
+            informer.resource, name_of(item), patch, namespace_of(item)
+        )
+        informer.learn(labeled)
+        return labeled
 
     async def _update(self, key: ObjectKey, daemon_set: Object, digest: str) -> None:
         await self._manage(key, daemon_set, digest)

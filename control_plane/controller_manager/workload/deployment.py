@@ -121,6 +121,7 @@ class DeploymentController:
         rollout = Rollout(deployment, await self._ownership.claim(deployment))
         rollout.new = rolling.find_new(deployment, rollout.sets)
         if is_deleting(deployment):
+            await self._find_or_create_new(rollout, create=False)
             await self._sync_status(rollout)
             return None
         await self._check_paused(rollout)
@@ -377,7 +378,8 @@ class DeploymentController:
             return
         await self._find_or_create_new(rollout, create=True)
         assert rollout.new is not None
-        await self._resize(rollout, rollout.new, rolling.replicas_of(rollout.deployment))
+        if rolling.replicas_of(rollout.new) != rolling.replicas_of(rollout.deployment):
+            await self._resize(rollout, rollout.new, rolling.replicas_of(rollout.deployment))
         if statuses.is_complete(rollout.deployment, statuses.status_of(rollout, self._clock.now())):
             await self._clean_up(rollout)
         await self._sync_rollout_status(rollout)

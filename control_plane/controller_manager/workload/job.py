@@ -117,12 +117,12 @@ class JobController:
             return None
         if (job["spec"].get("managedBy") or job_pods.CONTROLLER) != job_pods.CONTROLLER:
             return None
-        pods = await self._ownership.claim(job)
         if job_pods.is_finished(job):
             self._failures.pop(key, None)
+            pods = self._pods.lister.by_index(OWNER_INDEX, uid_of(job))
             await self._release(job, [pod for pod in pods if job_pods.has_finalizer(pod)])
             return None
-        return await self._sync(key, job, pods)
+        return await self._sync(key, job, await self._ownership.claim(job))
 
     async def _sync(self, key: ObjectKey, job: Object, pods: list[v1.Pod]) -> float | None:
         now = self._clock.now()
@@ -144,6 +144,9 @@ class JobController:
                 wait = await self._manage(key, job, counted, pods)
             except Exception as error:
                 failure = error
+            if suspended and failure is None:
+                # No pod is active any more, so a work queue Job that had a success is complete.
+                end = job_completion.completions_reached(job, counted, active=0)
         pods = [self._pods.lister.by_key(key_of(pod)) or pod for pod in pods]
         await self._write(key, job, counted, pods, end)
         if failure is not None:
@@ -276,8 +279,8 @@ class JobController:
         if counted.uncounted_failed:
             uncounted["failed"] = counted.uncounted_failed
         conditions = list(status.get("conditions") or ())
-        suspended = bool(job["spec"].get("suspend")) and end is None
-        if suspended:
+        is_managed = end is None and not is_deleting(job)
+        if is_managed and job["spec"].get("suspend"):
             new = job_pods.condition("Suspended", "True", "JobSuspended", "Job suspended", now)
             conditions = job_pods.with_condition(conditions, new)
             if not active:

@@ -120,15 +120,18 @@ def terminal_condition(
     by_policy = success_by_policy(job, counted.completed) if job_pods.is_indexed(job) else None
     if by_policy is not None:
         return by_policy
+    return completions_reached(job, counted, sum(job_pods.is_active(pod) for pod in pods))
+
+
+def completions_reached(job: Object, counted: JobCounts, active: int) -> TerminalCondition | None:
+    """Returns a Complete condition if enough pods have succeeded and no other is active."""
     succeeded = (
         counted.succeeded
         if job_pods.is_indexed(job)
         else counted.succeeded + len(counted.uncounted_succeeded)
     )
     wanted = job_pods.completions_of(job)
-    active = sum(job_pods.is_active(pod) for pod in pods)
-    done = succeeded > 0 and active == 0 if wanted is None else succeeded >= wanted
-    if done and not (wanted is None and job["spec"].get("suspend")):
+    if active == 0 and succeeded >= (1 if wanted is None else wanted):
         return TerminalCondition(
             "Complete", "CompletionsReached", "Reached expected number of succeeded pods"
         )

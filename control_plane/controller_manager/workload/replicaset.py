@@ -125,8 +125,9 @@ class ReplicaSetController:
                 await self._scale(current, active)
             except (StatusError, Unavailable, TimeoutError) as error:
                 failure = error
+        selector = self._selector(current)
         terminating = sum(
-            is_deleting(pod) and not is_pod_terminated(pod)
+            is_deleting(pod) and not is_pod_terminated(pod) and selector.matches(labels_of(pod))
             for pod in self._pods.lister.by_index(OWNER_INDEX, uid_of(current))
         )
         await self._update_status(current, active, terminating, failure)

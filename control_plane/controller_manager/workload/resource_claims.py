@@ -82,10 +82,12 @@ def generated_base(pod: str, entry: str) -> str:
 def claim_for(pod: v1.Pod, entry: v1.PodResourceClaim, template: Object) -> Object:
     spec = template["spec"]
     given = spec.get("metadata") or {}
+    owner = new_controller_reference(pod, _POD)
+    del owner["blockOwnerDeletion"]
     meta: v1.ObjectMeta = {
         "generateName": generated_base(name_of(pod), entry["name"]),
         "namespace": namespace_of(pod),
-        "ownerReferences": [new_controller_reference(pod, _POD)],
+        "ownerReferences": [owner],
         "annotations": {**(given.get("annotations") or {}), ENTRY_ANNOTATION: entry["name"]},
     }
     if given.get("labels"):
@@ -235,7 +237,9 @@ class ResourceClaimController:
     async def _release(self, claim: Object) -> None:
         users = resource_claims.users_of(claim)
         left = [user for user in users if await self._is_used(claim, user)]
-        unwanted = not left and (bool(users) or is_deleting(claim))
+        # Without the finalizer, something other than the scheduler has allocated the claim.
+        is_ours = FINALIZER in (metadata(claim).get("finalizers") or ())
+        unwanted = is_ours and not left and (bool(users) or is_deleting(claim))
         if len(left) < len(users) or (unwanted and resource_claims.allocation_of(claim)):
             status = {**claim["status"], "reservedFor": left}
             if unwanted:

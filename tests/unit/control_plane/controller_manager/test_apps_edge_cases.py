@@ -153,3 +153,47 @@ async def test_revisions_in_use_count_towards_the_history_limit_of_a_daemon_set(
         for name in ("second", "third"):
             await world.change(DAEMON_SETS, "ds", {"spec": {"template": {"spec": {"hostname": name}}}})
         assert sorted(item["revision"] for item in world.all(CONTROLLER_REVISIONS)) == [1, 3]
+
+
+def agent() -> tuple[World, Object]:
+    world, owner = World(), daemon_set()
+    owner["spec"] |= {"selector": {"matchLabels": {"a": "b"}}, "updateStrategy": {"type": "OnDelete"}}
+    world.store(NODES, node("n1"))
+    return world, world.store(DAEMON_SETS, owner)
+
+
+async def test_equal_revisions_of_a_daemon_set_are_merged_without_replacing_pods() -> None:
+    world, _ = agent()
+    async with world.running(DaemonSetController):
+        (original,) = world.all(CONTROLLER_REVISIONS)
+        (pod_name,) = world.names(PODS)
+        metadata = {**original["metadata"], "name": "ds-copy", "uid": "copy", "labels": {"a": "b"}}
+        world.store(CONTROLLER_REVISIONS, {**original, "metadata": metadata, "revision": 2}, "ADDED")
+        await world.clock.advance(1)
+        assert world.names(CONTROLLER_REVISIONS) == ["ds-copy"]
+        # A revision without a hash label is labeled with its name.
+        assert controller_revisions.hash_of(world.find(PODS, pod_name)) == "ds-copy"
+
+
+async def test_a_revision_has_all_annotations_of_its_owner() -> None:
+    world, _ = agent()
+    annotations = {"kubectl.kubernetes.io/last-applied-configuration": "{}"}
+    await world.change(DAEMON_SETS, "ds", {"metadata": {"annotations": annotations}})
+    async with world.running(DaemonSetController):
+        assert world.all(CONTROLLER_REVISIONS)[0]["metadata"].get("annotations") == annotations
+
+
+async def test_a_terminating_pod_that_no_longer_matches_is_not_counted() -> None:
+    world = World()
+    spec = {
+        "replicas": 1,
+        "selector": {"matchLabels": {"a": "b"}},
+        "template": {"metadata": {"labels": {"a": "b"}}},
+    }
+    world.store(REPLICA_SETS, {"metadata": {"name": "rs", "namespace": "ns"}, "spec": spec})
+    async with world.running(
+        lambda context: ReplicaSetController(context, REPLICA_SETS, "replicaset-controller")
+    ):
+        metadata = {"deletionTimestamp": "2026-01-01T00:00:00Z", "labels": {"a": "other"}}
+        await world.change(PODS, world.names(PODS)[0], {"metadata": metadata})
+        assert world.find(REPLICA_SETS, "rs")["status"]["terminatingReplicas"] == 0

@@ -35,8 +35,11 @@ async def test_endpoints_whose_service_was_deleted_during_a_restart_are_removed(
     world = World()
     world.store(ENDPOINTS, endpoints(labels=MANAGED))
     world.store(ENDPOINTS, endpoints(name="custom"))
+    world.store(
+        ENDPOINTS, endpoints(name="lock", annotations={"control-plane.alpha.kubernetes.io/leader": "{}"})
+    )
     async with world.running(EndpointsController):
-        assert world.names(ENDPOINTS) == ["custom"]
+        assert world.names(ENDPOINTS) == ["lock"]
 
 
 async def test_a_stale_over_capacity_annotation_is_removed():

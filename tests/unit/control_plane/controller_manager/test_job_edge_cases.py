@@ -124,3 +124,49 @@ async def test_a_questionable_schedule_is_reported(schedule: str, reason: str) -
     world.store(CRON_JOBS, cron_job(schedule=schedule))
     async with world.running(CronJobController):
         assert reason in world.events()
+
+
+async def test_a_work_queue_job_that_is_suspended_after_a_success_completes() -> None:
+    world = world_with(job(completions=None))
+    async with world.running(JobController):
+        first, second = world.names(PODS)
+        await world.change(PODS, first, {"status": {"phase": "Succeeded"}})
+        await world.change(JOBS, "j", {"spec": {"suspend": True}})
+        await world.take_away(PODS, second)
+        conditions = world.find(JOBS, "j")["status"]["conditions"]
+        assert [item["type"] for item in conditions] == ["SuccessCriteriaMet", "Complete"]
+
+
+def finished_job_of(owner_uid: str) -> Object:
+    reference = {
+        "apiVersion": "batch/v1",
+        "kind": "CronJob",
+        "name": "c",
+        "uid": owner_uid,
+        "controller": True,
+    }
+    metadata = {"name": "c-1", "namespace": "ns", "ownerReferences": [reference]}
+    return {"metadata": metadata, "status": {"conditions": [{"type": "Complete", "status": "True"}]}}
+
+
+@pytest.mark.parametrize(
+    ("owner_uid", "metadata"),
+    [("earlier", {}), ("u", {"deletionTimestamp": "2026-01-01T00:00:00Z"})],
+    ids=["job-of-a-recreated-cron-job", "terminating-cron-job"],
+)
+async def test_the_history_limit_applies(owner_uid: str, metadata: Object) -> None:
+    world, owner = World(), cron_job(successfulJobsHistoryLimit=0)
+    owner["metadata"] |= metadata
+    world.store(CRON_JOBS, owner)
+    world.store(JOBS, finished_job_of(owner_uid))
+    async with world.running(CronJobController):
+        assert world.names(JOBS) == []
+
+
+async def test_a_finished_job_adopts_no_pods() -> None:
+    world = world_with(job({"conditions": [{"type": "Complete", "status": "True"}]}))
+    orphan = pod("orphan", held=False)
+    orphan["metadata"]["labels"] = {"job": "j"}
+    world.store(PODS, orphan)
+    async with world.running(JobController):
+        assert "ownerReferences" not in world.find(PODS, "orphan")["metadata"]

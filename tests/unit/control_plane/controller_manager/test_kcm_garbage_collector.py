@@ -181,9 +181,9 @@ async def test_a_dependent_with_dependents_of_its_own_passes_foreground_deletion
 async def test_a_circle_of_foreground_deletions_is_broken_by_an_owner_that_no_longer_waits(
     cluster: Cluster,
 ) -> None:
-    cluster.add("a", owner("c"), finalizers=("foregroundDeletion",), deleting=True)
-    cluster.add("b", owner("a"), finalizers=("foregroundDeletion",), deleting=True)
-    last = cluster.add("c", owner("b"))
+    cluster.add("a", owner("c"), resource=REPLICA_SETS, finalizers=("foregroundDeletion",), deleting=True)
+    cluster.add("b", owner("a"), resource=REPLICA_SETS, finalizers=("foregroundDeletion",), deleting=True)
+    last = cluster.add("c", owner("b"), resource=REPLICA_SETS)
     await cluster.collector.reconcile(last)
     assert cluster.server.patched == [
         ("c", {"uid": last, "ownerReferences": [{"uid": "uid-b", "blockOwnerDeletion": False}]})

@@ -142,3 +142,38 @@ async def test_a_failed_subnet_assignment_is_reported():
     world.fail = fail
     async with world.running(NodeIpamController):
         assert "CIDRAssignmentFailed" in world.events()
+
+
+async def test_the_startup_grace_period_begins_when_the_node_is_created():
+    world = World()
+    world.store(NODES, {"metadata": {"name": "n", "creationTimestamp": "2020-01-01T00:00:00Z"}})
+    async with world.running(NodeLifecycleController):
+        await wait(world, 5)
+        assert (get_condition(world.find(NODES, "n", ""), "Ready") or {})["status"] == "Unknown"
+
+
+OLD_TAINTS = [{**TAINTS[0], "timeAdded": "2025-12-31T23:59:00Z"}]
+TOLERATION = {"key": "maintenance", "operator": "Exists", "tolerationSeconds": 100}
+
+
+async def test_a_new_taint_with_an_old_time_is_tolerated_for_the_whole_period():
+    world = World()
+    world.store(NODES, node("n"))
+    world.store(PODS, pod("p", [TOLERATION], creationTimestamp="2020-01-01T00:00:00Z"))
+    async with world.running(TaintEvictionController):
+        world.store(NODES, {**world.find(NODES, "n", ""), "spec": {"taints": OLD_TAINTS}})
+        await wait(world, 95)
+        assert not is_deleting(world.find(PODS, "p"))
+        await wait(world, 10)
+        assert is_deleting(world.find(PODS, "p"))
+
+
+async def test_a_restart_of_the_controller_does_not_extend_a_toleration():
+    world = World()
+    world.store(NODES, node("n", spec={"taints": OLD_TAINTS}))
+    world.store(PODS, pod("p", [TOLERATION], creationTimestamp="2020-01-01T00:00:00Z"))
+    async with world.running(TaintEvictionController):
+        await wait(world, 35)
+        assert not is_deleting(world.find(PODS, "p"))
+        await wait(world, 10)
+        assert is_deleting(world.find(PODS, "p"))

@@ -23,12 +23,13 @@ def _pod(seconds: dict[str, int | None]) -> dict:
 
 
 def test_an_older_taint_does_not_shorten_the_toleration_of_a_new_one() -> None:
-    taints = [_taint("dedicated", 5000), _taint(UNREACHABLE, 10)]
+    taints = [_taint("dedicated", 5000), _taint(UNREACHABLE)]
     for tolerated in (None, 86400):
-        assert seconds_left(_pod({"dedicated": tolerated, UNREACHABLE: 300}), taints, {}, NOW) == 290
+        noticed = {"dedicated": NOW - timedelta(seconds=5000)}
+        assert seconds_left(_pod({"dedicated": tolerated, UNREACHABLE: 300}), taints, noticed, NOW) == 300
 
 
 def test_the_toleration_period_continues_when_a_node_that_is_not_ready_becomes_unreachable() -> None:
     pod, noticed = _pod({NOT_READY: 300, UNREACHABLE: 300}), {}
-    assert seconds_left(pod, [_taint(NOT_READY, 100)], noticed, NOW) == 200
-    assert seconds_left(pod, [_taint(UNREACHABLE)], noticed, NOW) == 200
+    assert seconds_left(pod, [_taint(NOT_READY)], noticed, NOW) == 300
+    assert seconds_left(pod, [_taint(UNREACHABLE)], noticed, NOW + timedelta(seconds=100)) == 200

@@ -146,3 +146,17 @@ def test_a_terminating_pod_keeps_its_volumes_while_any_container_runs(field):
     terminating = pod() | {"status": {field: [{"state": {"running": {}}}]}}
     terminating["metadata"]["deletionTimestamp"] = DELETED
     assert attach_detach_rules.pods_by_node([terminating], {}) == {"n": [terminating]}
+
+
+async def test_a_bound_pvc_is_lost_if_its_pv_no_longer_has_its_uid():
+    world = world_with((PVS, pv()), (PVCS, pvc(volumeName="v")))
+    async with world.running(VolumeBinder):
+        world.store(PVS, {**world.find(PVS, "v", ""), "spec": pv(claimRef={**REFERENCE, "uid": ""})["spec"]})
+        await world.clock.advance(1)
+        assert world.find(PVCS, "p-data")["status"]["phase"] == "Lost"
+        assert messages(world, "ClaimMisbound")
+
+
+def test_the_removed_annotation_to_keep_volumes_of_terminated_pods_has_no_effect():
+    node = {"metadata": {"annotations": {"volumes.kubernetes.io/keep-terminated-pod-volumes": "true"}}}
+    assert attach_detach_rules.pods_by_node([{**pod(), "status": {"phase": "Failed"}}], {"n": node}) == {}

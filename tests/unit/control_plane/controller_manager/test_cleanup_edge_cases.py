@@ -1,0 +1,135 @@
+"""Invalid owner references, failed deletions and devices that others manage."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from control_plane.api.errors import internal
+from control_plane.api.meta import Object, get_condition, is_deleting
+from control_plane.api.resources import (
+    CONFIG_MAPS,
+    NAMESPACES,
+    PERSISTENT_VOLUME_CLAIMS,
+    POD_DISRUPTION_BUDGETS,
+    PODS,
+    REPLICA_SETS,
+    RESOURCE_CLAIMS,
+    GroupVersionResource,
+)
+from control_plane.controller_manager.lifecycle.namespace import NamespaceController
+from control_plane.controller_manager.node import device_taints
+from control_plane.controller_manager.policy.disruption import DisruptionController
+from control_plane.controller_manager.volume.ephemeral import EphemeralVolumeController
+from control_plane.controller_manager.workload import resource_claims
+from tests.unit.control_plane.controller_manager import test_kcm_device_taints as tainted
+from tests.unit.control_plane.controller_manager import test_kcm_resource_claims as claims
+from tests.unit.control_plane.controller_manager.test_kcm_garbage_collector import Cluster, owner
+from tests.unit.control_plane.controller_manager.test_kcm_lifecycle import BOOKS, Aggregated, pod
+from tests.unit.control_plane.controller_manager.world import World
+
+TERMINATING = {"name": "ns", "namespace": "", "deletionTimestamp": "2026-01-01T00:00:00Z"}
+
+
+@pytest.mark.parametrize("wrong", [{"name": "other"}, {"kind": "Deployment"}], ids=["name", "kind"])
+async def test_an_owner_with_the_right_uid_but_another_name_or_kind_is_absent(wrong: Object) -> None:
+    cluster = Cluster()
+    cluster.add("rs", resource=REPLICA_SETS)
+    await cluster.collector.reconcile(cluster.add("pod", owner("rs") | wrong))
+    assert cluster.server.deleted == [("pod", "Background")]
+
+
+async def test_a_wrong_owner_reference_does_not_get_a_correct_one_collected() -> None:
+    cluster = Cluster()
+    # The ReplicaSet exists, but its informer has not delivered it yet.
+    cluster.server.put(REPLICA_SETS, {"metadata": {"name": "rs", "namespace": "ns", "uid": "uid-rs"}})
+    await cluster.collector.reconcile(cluster.add("wrong", owner("other", uid="uid-rs")))
+    await cluster.collector.reconcile(cluster.add("right", owner("rs")))
+    assert cluster.server.deleted == [("wrong", "Background")]
+
+
+async def test_dependents_survive_a_change_of_their_owners_preferred_version() -> None:
+    cluster = Cluster()
+    collector = cluster.collector
+    book = {"apiVersion": BOOKS.api_version, "kind": "Book", "name": "iliad", "uid": "uid-iliad"}
+    cluster.add("iliad", resource=BOOKS)
+    dependent = cluster.add("pod", book)
+    collector._forget_resource(BOOKS)
+    collector._custom_kinds[BOOKS.group, "Book"] = GroupVersionResource(BOOKS.group, "v2", "books", "Book")
+    await collector.reconcile(dependent)
+    assert cluster.server.deleted == []
+
+
+async def test_a_namespace_is_emptied_although_its_pods_cannot_be_deleted() -> None:
+    def fail(request: str) -> None:
+        if request == "delete pods":
+            raise internal("failed calling webhook")
+
+    world = Aggregated()
+    world.fail = fail
+    world.store(PODS, pod("web"))
+    world.store(CONFIG_MAPS, {"metadata": {"name": "settings", "namespace": "ns"}})
+    world.store(NAMESPACES, {"metadata": TERMINATING, "spec": {"finalizers": ["kubernetes"]}})
+    async with world.running(NamespaceController):
+        await world.clock.advance(0.5)
+        assert world.names(CONFIG_MAPS) == []
+        assert world.find(NAMESPACES, "ns", "")["spec"]["finalizers"] == ["kubernetes"]
+
+
+async def test_a_finalized_namespace_is_left_alone() -> None:
+    world = Aggregated()
+    stored = world.store(NAMESPACES, {"metadata": TERMINATING, "spec": {}})
+    async with world.running(NamespaceController):
+        assert world.find(NAMESPACES, "ns", "") == stored
+
+
+async def test_a_pdb_that_failed_to_sync_does_not_claim_to_be_current() -> None:
+    world = World()
+    reference = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "gone", "uid": "gone"}
+    world.store(PODS, pod("web", ownerReferences=[{**reference, "controller": True}]))
+    metadata = {"name": "web", "namespace": "ns", "generation": 2}
+    spec = {"selector": {}, "maxUnavailable": 1}
+    world.store(
+        POD_DISRUPTION_BUDGETS, {"metadata": metadata, "spec": spec, "status": {"observedGeneration": 1}}
+    )
+    async with world.running(DisruptionController):
+        condition = get_condition(world.find(POD_DISRUPTION_BUDGETS, "web"), "DisruptionAllowed") or {}
+        assert (condition["reason"], condition["observedGeneration"]) == ("SyncFailed", 1)
+
+
+async def test_a_finished_pod_still_gets_its_ephemeral_pvc() -> None:
+    world = World()
+    finished = pod("web", phase="Succeeded")
+    finished["spec"]["volumes"] = [{"name": "data", "ephemeral": {"volumeClaimTemplate": {"spec": {}}}}]
+    world.store(PODS, finished)
+    async with world.running(EphemeralVolumeController):
+        assert world.names(PERSISTENT_VOLUME_CLAIMS) == ["web-data"]
+
+
+async def test_a_resource_claim_that_the_scheduler_did_not_allocate_stays_allocated() -> None:
+    world = World()
+    claims.claim(world, "shared", claims.pod(world, "p", node="n", resourceClaimName="shared"), finalizers=[])
+    async with world.running(resource_claims.ResourceClaimController):
+        await world.take_away(PODS, "p")
+        status = world.find(RESOURCE_CLAIMS, "shared")["status"]
+        assert (status["reservedFor"], "allocation" in status) == ([], True)
+
+
+def test_a_generated_resource_claim_does_not_block_the_deletion_of_its_pod() -> None:
+    owner_pod: Any = {"metadata": {"name": "p", "namespace": "ns", "uid": "u"}}
+    claim = resource_claims.claim_for(owner_pod, {"name": "gpu"}, {"spec": {}})
+    assert not claim["metadata"]["ownerReferences"][0].get("blockOwnerDeletion")
+
+
+async def test_a_very_long_toleration_of_one_device_taint_does_not_hide_another_taint() -> None:
+    world = World()
+    tainted.slice_(
+        world, {"key": "tolerated", "effect": "NoExecute"}, {"key": "other", "effect": "NoExecute"}
+    )
+    tainted.pod(world)
+    claim = world.find(RESOURCE_CLAIMS, "c")
+    toleration = {"key": "tolerated", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 2**62}
+    tainted.claim(world, *claim["status"]["reservedFor"], tolerations=[toleration])
+    async with world.running(device_taints.DeviceTaintEvictionController):
+        assert is_deleting(world.find(PODS, "p"))
