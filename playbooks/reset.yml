@@ -75,6 +75,7 @@
           - /etc/systemd/system/containerd.service.d/kubeforge-proxy.conf
           - /etc/kubeforge
           - /run/kubeforge-rollout*
+          - /run/kubeforge-vip.*
           - /opt/kubeforge
           - /var/lib/kubelet
           # Of a folder that is the machine's own, only the volumes.

@@ -23,7 +23,7 @@ from control_plane.client.informer import SharedInformerFactory
 from control_plane.component_base import subprocesses
 from control_plane.lib.clock import Clock
 from control_plane.lib.files import atomic_write
-from control_plane.node.network import load_balancer_services, node_informer, unit, vrrp
+from control_plane.node.network import address_guard, load_balancer_services, node_informer, unit, vrrp
 
 log = logging.getLogger(__name__)
 
@@ -110,6 +110,11 @@ class Announcer:
         files = vrrp.track_files(found, proxy_works=bool(self._proxy.works))
         # Write the new track files first, and remove the obsolete ones last.
         self._write_tracked(files)
+        nodes = vrrp.nodes_of(self._nodes.lister.list(), ipv6=":" in links[0].address)
+        guard = address_guard.configuration(found, links, nodes, self._settings.folder).encode()
+        guard_path = self._folder / vrrp.GUARD_CONFIG_NAME
+        if not guard_path.exists() or guard_path.read_bytes() != guard:
+            atomic_write.write(guard_path, guard, mode=0o644)
         if await _replace(path, text):
             log.info("announcing %s", ", ".join(one.address for one in found))
             await subprocesses.run("systemctl", "reload-or-restart", UNIT)
@@ -138,8 +143,9 @@ async def stop(folder: str) -> None:
     log.info("announcing no address")
     await subprocesses.run("systemctl", "stop", UNIT)
     path.unlink()
-    for tracked in (*Path(folder).glob("local-*"), Path(folder) / vrrp.PROXY_FILE):
-        tracked.unlink(missing_ok=True)
+    for pattern in ("local-*", vrrp.PROXY_FILE, vrrp.GUARD_CONFIG_NAME):
+        for file in Path(folder).glob(pattern):
+            file.unlink()
 
 
 async def _replace(path: Path, text: str) -> bool:

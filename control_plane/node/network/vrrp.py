@@ -9,7 +9,8 @@ Only nodes in the IP's subnet can announce it. If it is in no node's subnet, it 
 their link and all nodes can.
 
 A node with an unhealthy kube-proxy has the lowest priority. With externalTrafficPolicy Local, only nodes with
-a pod of the Service take part, and only those with a ready pod can hold the IP.
+a pod of the Service take part, and only those with a ready pod can hold the IP. ``address_guard``
+handles nodes that are cut off.
 
 Source: RFC 5798; keepalived.conf(5); KEP-1669 for serving endpoints; MetalLB's layer 2 mode.
 """
@@ -227,6 +228,18 @@ def instances(
 
 
 PROXY_FILE = "kube-proxy"
+PENALTY_FILE = "penalty"
+GUARD_PROGRAM = "/etc/kubeforge/address_guard.py"
+GUARD_CONFIG_NAME = "address_guard.json"
+
+
+def guard_file(folder: str, name: str) -> str:
+    """Returns the path of a file that the guard writes. Its unit can only write to its runtime directory."""
+    return f"{folder}-keepalived/{name}"
+
+
+def yield_file(instance: Instance) -> str:
+    return f"yield-{'ipv6-' if instance.is_ipv6 else ''}{instance.router_id}"
 
 
 def local_file(instance: Instance) -> str:
@@ -244,15 +257,22 @@ global_defs {{
     vrrp_garp_master_delay 1
     vrrp_garp_master_repeat 3
     vrrp_garp_master_refresh 60
+    vrrp_higher_prio_send_advert true
+    enable_script_security
+    script_user root
+    vrrp_notify_fifo {guard_file(folder, "fifo")}
+    vrrp_notify_fifo_script "/usr/bin/python3 -IS {GUARD_PROGRAM} {folder}/{GUARD_CONFIG_NAME}"
 }}
 
 track_file {PROXY_FILE} {{
     file "{folder}/{PROXY_FILE}"
     weight 1
 }}
-"""
+""",
+        _guard_track_file(folder, PENALTY_FILE, weight=1),
     ]
     for one in found:
+        parts.append(_guard_track_file(folder, yield_file(one), weight=0))
         if one.local is not None:
             parts.append(
                 f"""
@@ -264,6 +284,16 @@ track_file {local_file(one)} {{
             )
         parts.append(_instance(one, link_of[one.is_ipv6]))
     return "".join(parts)
+
+
+def _guard_track_file(folder: str, name: str, *, weight: int) -> str:
+    return f"""
+track_file {name} {{
+    file "{guard_file(folder, name)}"
+    weight {weight}
+    init_file 0
+}}
+"""
 
 
 def _instance(one: Instance, link: Link) -> str:
@@ -293,6 +323,8 @@ vrrp_instance {one.name} {{
         {one.address}/{length} dev {link.interface}
     }}{tracked}
     track_file {{
+        {PENALTY_FILE}
+        {yield_file(one)}
         {PROXY_FILE}{local}
     }}
 }}

@@ -1,7 +1,7 @@
 ---
 argument_specs:
   main:
-    short_description: keepalived, which moves the API's virtual IP to a machine where HAProxy runs
+    short_description: keepalived, which moves the API's virtual IP to a machine whose HAProxy can serve the API
     options:
       keepalived_packages:
         description: The packages to install.

@@ -17,6 +17,7 @@
       - content: "r! {{ kube_network_cni_conf_dir }}/10-kubeforge.conflist\n"
         dest: /etc/tmpfiles.d/kubeforge-network.conf
     __kube_network_announcer_written:
+      - {copy: "{{ role_path }}/../keepalived/files/address_guard.py", dest: /etc/kubeforge/address_guard.py}
       - {template: keepalived.service.j2, dest: /etc/systemd/system/kube-network-keepalived.service}
     __kube_network_bgp_written:
       - {content: "{{ kube_network_bgp | to_json }}", dest: "{{ __kube_network_bgp_config }}", mode: "0600", secret: true}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import signal
 import socket
@@ -27,7 +28,8 @@ _ADDRESSES = ("127.0.0.11", "127.0.0.12")
 class Balanced:
     """Two API servers behind one HAProxy. ``client`` asks through it."""
 
-    def __init__(self, start: Launcher, folder: Path, **flags: str | None) -> None:
+    def __init__(self, start: Launcher, folder: Path, *etcd_servers: str, **flags: str | None) -> None:
+        """``etcd_servers`` gives each API server its own etcd endpoint."""
         self.folder = folder
         self._admin = str(folder / "admin.sock")
         certificate, key = start.authority.issue(
@@ -40,7 +42,11 @@ class Balanced:
             "tls_private_key_file": key,
             **flags,
         }
-        self.servers = [start(wait=False, bind_address=address, **shared) for address in _ADDRESSES]
+        own_flags = [{"etcd_servers": endpoint} for endpoint in etcd_servers] or [{}, {}]
+        self.servers = [
+            start(wait=False, bind_address=address, **shared | own)
+            for address, own in zip(_ADDRESSES, own_flags, strict=True)
+        ]
         own = free_port()
         self.client: Client = RunningServer(
             start.authority, start.folder, own, self.servers[0].process
@@ -60,7 +66,7 @@ class Balanced:
         config.write_text(text)
         with (folder / "haproxy.log").open("wb") as log:
             self._process = subprocess.Popen(["haproxy", "-db", "-f", str(config)], stdout=log, stderr=log)
-        eventually(lambda: self.states("readyz") == ["UP", "UP"], "both API servers up", 40)
+        eventually(lambda: self.states("readyz") == ["UP", "UP"], "both API servers up", 120)
         # The TCP check has its own timer, and a server gets no connections until that passes too.
         eventually(lambda: self.states("kube-apiserver") == ["UP", "UP"], "both API servers reachable")
 
@@ -158,3 +164,21 @@ def test_servers_that_refuse_anonymous_callers_are_not_taken_for_dead(
         assert made.states("readyz") == ["UP", "UP"]
     finally:
         made.close()
+
+
+def test_server_without_etcd_loses_its_connections_while_another_is_ready(
+    launch: Launcher,  # noqa: F811
+    etcd_cluster: Etcd,
+    tmp_path: Path,
+) -> None:
+    balanced = Balanced(launch, tmp_path, *etcd_cluster.endpoints[:2], **etcd_flags(etcd_cluster))
+    with contextlib.closing(balanced), contextlib.ExitStack() as stack:
+        client = balanced.client
+        watches = [stack.enter_context(client.open("GET", f"{MAPS}?watch=1")) for _ in range(2)]
+        etcd_cluster.members[0].signal(signal.SIGSTOP)
+        stack.callback(etcd_cluster.members[0].signal, signal.SIGCONT)
+        eventually(lambda: balanced.states("kube-apiserver") == ["DOWN", "UP"], "the server is abandoned", 30)
+        assert client.post(MAPS, config_map("after")).status == 201
+        assert sorted(watch.readline()[:1] for watch in watches) == [b"", b"{"]
+        etcd_cluster.members[0].signal(signal.SIGCONT)
+        eventually(lambda: balanced.states("kube-apiserver") == ["UP", "UP"], "the server is used again")

@@ -26,6 +26,7 @@ WRITTEN = (
     "/etc/systemd/system/*.service.d/kubeforge.conf",
     "/etc/kubernetes/*.yaml",
     "/etc/kubeforge/*.sh",
+    "/etc/kubeforge/address_guard.*",
     "/etc/apt/apt.conf.d/*kubeforge",
     "/etc/needrestart/conf.d/kubeforge.conf",
     "/etc/systemd/networkd.conf.d/kubeforge.conf",

@@ -1,0 +1,343 @@
+# Written by KubeForge; `kubeforge up` writes it again.
+"""Keeps a virtual IP on one machine, and on one that can serve it, when VRRP alone would not.
+
+A machine that hears no VRRP advertisements takes the address, and wins the neighbors' ARP caches even if a
+firewall has cut it off, because IP filters do not affect ARP. They do not affect other Ethernet frames
+either, so such a machine first asks on the link who holds the address, and yields to a higher priority.
+A machine that cannot serve lowers its priority. It never gives up an address that nobody else has taken.
+
+keepalived runs this program as its `vrrp_notify_fifo_script`, and reads the results from track files. It
+needs only the standard library, because load balancers have no KubeForge services.
+
+Usage: address_guard.py CONFIGURATION FIFO
+"""
+
+from __future__ import annotations
+
+import contextlib
+import csv
+import ipaddress
+import json
+import math
+import os
+import select
+import socket
+import struct
+import subprocess
+import sys
+import syslog
+import threading
+import time
+from pathlib import Path
+from typing import Any, NamedTuple
+
+ETHERTYPE = 0x88B5
+"""IEEE 802's local experimental EtherType."""
+MAGIC = b"KubeForge VIP 1\0"
+CLAIM = struct.Struct("!16s16s?B")
+"""A virtual IP, the sender's address, whether it holds the virtual IP, and its priority."""
+CLAIMS_PER_FRAME = 32
+BROADCAST = b"\xff" * 6
+VRRP = 112
+PENALTY = -75
+"""Ranks a machine below the seven after it. It is no multiple of their distance, so there are no ties."""
+# In seconds:
+TICK = 0.1
+CLAIM_LIFETIME = 0.6
+IDLE_CLAIM_INTERVAL = 2.0
+ANNOUNCE_AFTER_CONFLICT = 2.0
+ANNOUNCE_INTERVAL = 0.5
+UNREADY_TOLERANCE = 5.0
+"""All API servers are unready while etcd elects a leader, which is no reason to move the address."""
+RECOVERY = 3.0
+"""After a failure of all machines, the holder gets this head start, so that the address stays with it."""
+ECHO_LIFETIME = 1.7
+
+
+def packed(address: str) -> bytes:
+    return ipaddress.ip_address(address).packed.rjust(16, b"\0")
+
+
+def write_number(path: str, number: int) -> None:
+    """Update a track file in place, because keepalived watches it."""
+    if read_number(path) != number:
+        Path(path).write_text(f"{number}\n")
+
+
+def read_number(path: str) -> int:
+    try:
+        return int(Path(path).read_text())
+    except (FileNotFoundError, ValueError):
+        return 0
+
+
+def log(message: str) -> None:
+    syslog.syslog(f"address guard: {message}")  # keepalived closes the standard streams
+
+
+class HaproxyCheck:
+    """Passes while HAProxy reaches at least half of the API servers, and one of them is ready."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._ready_at = time.monotonic()
+
+    def problem(self) -> str:
+        time.sleep(0.25)
+        with socket.socket(socket.AF_UNIX) as admin:
+            admin.settimeout(3)
+            admin.connect(self._path)
+            admin.sendall(b"show stat -1 4 -1\n")
+            text = b"".join(iter(lambda: admin.recv(65536), b"")).decode()
+        rows = list(csv.DictReader(text.removeprefix("# ").splitlines()))
+        if any(row["pxname"] == "readyz" and row["status"].startswith("UP") for row in rows):
+            self._ready_at = time.monotonic()
+        # The last check's result shows a failure earlier than the server's state.
+        results = [row["check_status"] for row in rows if row["pxname"] == "kube-apiserver"]
+        reached = sum(result.endswith(("OK", "INI")) for result in results)
+        if 2 * reached < len(results):
+            return f"HAProxy reaches {reached} of {len(results)} API servers"
+        return "no API server is ready" if time.monotonic() > self._ready_at + UNREADY_TOLERANCE else ""
+
+
+class EchoCheck:
+    """Passes while more than half of the `witnesses`, which may include this machine, respond to ping."""
+
+    def __init__(self) -> None:
+        self.witnesses: list[str] = []
+        self._replied: dict[str, float] = {}
+
+    def problem(self) -> str:
+        witnesses = self.witnesses
+        ipv6 = any(":" in witness for witness in witnesses)
+        family = (socket.AF_INET6, socket.SOCK_RAW, 58) if ipv6 else (socket.AF_INET, socket.SOCK_RAW, 1)
+        request = struct.pack("!BBHI", 128, 0, 0, 0) if ipv6 else struct.pack("!BBHI", 8, 0, 0xF7FF, 0)
+        deadline = time.monotonic() + 0.5
+        with socket.socket(*family) as icmp:
+            icmp.setblocking(False)
+            for witness in witnesses:
+                self._replied.setdefault(witness, deadline)
+                with contextlib.suppress(OSError):  # a local firewall rule, or no route
+                    icmp.sendto(request, (witness, 0))
+            while (left := deadline - time.monotonic()) > 0 and select.select([icmp], [], [], left)[0]:
+                data, sender = icmp.recvfrom(128)
+                is_reply = data[:1] == b"\x81" if ipv6 else data[4 * (data[0] & 15) :][:1] == b"\0"
+                if is_reply and sender[0] in witnesses:
+                    self._replied[sender[0]] = time.monotonic()
+        reached = sum(self._replied[witness] > deadline - ECHO_LIFETIME for witness in witnesses)
+        is_cut_off = bool(witnesses) and 2 * reached <= len(witnesses)
+        return f"only {reached} of {len(witnesses)} nodes respond to ping" if is_cut_off else ""
+
+
+class Instance(NamedTuple):
+    """A VRRP instance. The numbers in `offset_files` are added to `priority`, as keepalived does."""
+
+    address: str
+    interface: str
+    own: str
+    peers: list[str]
+    router_id: int
+    priority: int
+    offset_files: list[str]
+    yield_file: str
+
+
+class Address:
+    """What this machine knows about a virtual IP. Times are monotonic seconds."""
+
+    def __init__(self, instance: Instance, now: float) -> None:
+        self.instance = instance
+        self.peers = set(map(packed, instance.peers))
+        self.is_held = False
+        self.yields = bool(read_number(instance.yield_file))
+        # After a reload, a machine keeps yielding until the holder has had time to respond.
+        self.outranked_at = now if self.yields else -math.inf
+        self.advertised_at = -math.inf if self.yields else now
+        self.asked_at = self.contested_at = self.claimed_at = self.announced_at = -math.inf
+
+    def rank(self) -> tuple[int, bytes]:
+        """Return the effective priority, and the address that breaks a tie."""
+        priority = self.instance.priority + sum(map(read_number, self.instance.offset_files))
+        return max(1, priority), packed(self.instance.own)
+
+    def receive_claim(self, sender: bytes, holds: bool, priority: int, now: float) -> None:
+        if sender not in self.peers:
+            return
+        self.asked_at = now
+        if holds and (priority, sender) > self.rank():
+            self.outranked_at = now
+        elif holds:
+            self.outranked_at, self.contested_at = -math.inf, now
+
+
+def announce(address: str, interface: str, mac: bytes) -> None:
+    """Point the neighbors' caches at this machine. Source: RFC 5227, section 2.3; RFC 4861, section 7.2.6."""
+    target = ipaddress.ip_address(address).packed
+    if ":" in address:
+        with socket.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6) as icmp:
+            icmp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
+            # Without the router flag, neighbors would drop their routes through this machine.
+            message = struct.pack("!BBHI16sBB6s", 136, 0, 0, 0xA0000000, target, 2, 1, mac)
+            icmp.sendto(message, ("ff02::1", 0, 0, socket.if_nametoindex(interface)))
+    else:
+        with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as link:
+            message = struct.pack("!HHBBH6s4s6s4s", 1, 0x0800, 6, 4, 1, mac, target, bytes(6), target)
+            link.sendto(message, (interface, 0x0806, 0, 0, BROADCAST))
+
+
+class Guard:
+    """Exchanges claims with the other machines, and writes keepalived's track files."""
+
+    def __init__(self, path: str, fifo: str) -> None:
+        self._path, self._modified = path, 0
+        self._settings: dict[str, Any] = {}
+        self._addresses: dict[bytes, Address] = {}
+        self._by_router_id: dict[tuple[bool, int], Address] = {}
+        self._macs: dict[str, bytes] = {}
+        self._echo = EchoCheck()
+        self._fifo = os.open(fifo, os.O_RDONLY | os.O_NONBLOCK)
+        self._link = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETHERTYPE))
+        self._vrrp = [socket.socket(socket.AF_INET, socket.SOCK_RAW, VRRP)]
+        with contextlib.suppress(OSError):  # a kernel without IPv6
+            self._vrrp.append(socket.socket(socket.AF_INET6, socket.SOCK_RAW, VRRP))
+        for opened in (self._link, *self._vrrp):
+            opened.setblocking(False)
+        self._load()
+
+    def run(self) -> None:
+        """Run until keepalived closes the FIFO."""
+        threading.Thread(target=self._check_health, daemon=True).start()
+        parent, error_before = os.getppid(), ""
+        while os.getppid() == parent:
+            has_changed = bool(select.select([self._fifo], [], [], TICK)[0])
+            if has_changed and not os.read(self._fifo, 65536):
+                return
+            try:
+                self._load()
+                if has_changed:
+                    self._read_interfaces()
+                self._receive(time.monotonic())
+                self._act(time.monotonic())
+            except (OSError, subprocess.SubprocessError) as error:  # such as an interface that is down
+                if str(error) != error_before:
+                    log(error_before := str(error))
+
+    def stop_yielding(self) -> None:
+        for address in self._addresses.values():
+            write_number(address.instance.yield_file, 0)
+
+    def _load(self) -> None:
+        modified = os.stat(self._path).st_mtime_ns
+        if modified == self._modified:
+            return
+        self._settings = json.loads(Path(self._path).read_text())
+        self._echo.witnesses = self._settings.get("witnesses", [])
+        instances = [Instance(**fields) for fields in self._settings["instances"]]
+        self._addresses = {packed(item.address): Address(item, time.monotonic()) for item in instances}
+        self._by_router_id = {
+            (":" in address.instance.address, address.instance.router_id): address
+            for address in self._addresses.values()
+        }
+        self._read_interfaces()
+        self._modified = modified
+
+    def _read_interfaces(self) -> None:
+        links = json.loads(subprocess.check_output(["ip", "-json", "address", "show"], timeout=30))
+        present = {
+            (link["ifname"], packed(item["local"])) for link in links for item in link.get("addr_info", ())
+        }
+        self._macs = {
+            link["ifname"]: bytes.fromhex(link["address"].replace(":", ""))
+            for link in links
+            if link.get("link_type") == "ether"
+        }
+        for key, address in self._addresses.items():
+            address.is_held = (address.instance.interface, key) in present
+
+    def _check_health(self) -> None:
+        check = HaproxyCheck(self._settings["haproxy"]) if "haproxy" in self._settings else self._echo
+        failed_at, reported = -math.inf, ""
+        while True:
+            try:
+                problem = check.problem()
+            except OSError as error:
+                problem = f"the health check fails: {error}"
+                time.sleep(TICK)
+            if problem:
+                failed_at = time.monotonic()
+            elif any(address.is_held for address in self._addresses.values()):
+                failed_at = -math.inf
+            if problem != reported:
+                log(f"lowering the priority: {problem}" if problem else "this machine can serve again")
+                reported = problem
+            penalty = PENALTY if time.monotonic() < failed_at + RECOVERY else 0
+            write_number(self._settings["penalty_file"], penalty)
+
+    def _receive(self, now: float) -> None:
+        for vrrp in self._vrrp:
+            ipv6 = vrrp.family == socket.AF_INET6
+            for data, sender in _pending(vrrp):
+                message = data if ipv6 else data[4 * (data[0] & 15) :]
+                address = self._by_router_id.get((ipv6, message[1])) if len(message) > 1 else None
+                if address and packed(sender[0]) in address.peers:
+                    address.advertised_at = now
+        for data, sender in _pending(self._link):
+            claims = data[len(MAGIC) :] if data.startswith(MAGIC) else b""
+            for key, *claim in CLAIM.iter_unpack(claims[: len(claims) - len(claims) % CLAIM.size]):
+                address = self._addresses.get(key)
+                if address and address.instance.interface == sender[0]:
+                    address.receive_claim(claim[0], claim[1], claim[2], now)
+
+    def _act(self, now: float) -> None:
+        claims: dict[str, list[bytes]] = {}
+        contested = []
+        for key, address in self._addresses.items():
+            instance = address.instance
+            # keepalived takes over after three missed advertisements, so there is time to ask.
+            is_silent = now - address.advertised_at > 1.3 * self._settings["advert_interval"]
+            yields = (is_silent or address.is_held) and now - address.outranked_at < CLAIM_LIFETIME
+            if yields != address.yields:
+                log(f"{instance.address}: {'yielding to its holder' if yields else 'no longer yielding'}")
+                write_number(instance.yield_file, int(yields))
+                address.yields = yields
+            if instance.interface not in self._macs or not instance.peers:
+                continue
+            is_due = now - address.asked_at < CLAIM_LIFETIME or now - address.claimed_at > IDLE_CLAIM_INTERVAL
+            if is_due if address.is_held else is_silent:
+                priority, own = address.rank()
+                claim = CLAIM.pack(key, own, address.is_held, priority)
+                claims.setdefault(instance.interface, []).append(claim)
+                address.claimed_at = now
+            if address.is_held and not yields and now - address.contested_at < ANNOUNCE_AFTER_CONFLICT:
+                contested.append(address)
+        for interface, entries in claims.items():
+            for start in range(0, len(entries), CLAIMS_PER_FRAME):
+                frame = MAGIC + b"".join(entries[start : start + CLAIMS_PER_FRAME])
+                self._link.sendto(frame, (interface, ETHERTYPE, 0, 0, BROADCAST))
+        for address in contested:
+            if now - address.announced_at > ANNOUNCE_INTERVAL:
+                address.announced_at, interface = now, address.instance.interface
+                announce(address.instance.address, interface, self._macs[interface])
+
+
+def _pending(source: socket.socket) -> list[tuple[bytes, Any]]:
+    """Return the packets that have arrived. Their number is limited, so that a flood cannot stop the loop."""
+    packets: list[tuple[bytes, Any]] = []
+    with contextlib.suppress(BlockingIOError):
+        while len(packets) < 1000:
+            packets.append(source.recvfrom(2048))
+    return packets
+
+
+def main() -> None:
+    guard = Guard(*sys.argv[1:3])
+    try:
+        guard.run()
+    except Exception as error:
+        log(f"exiting: {error!r}")
+        guard.stop_yielding()  # keepalived does not restart this program, and has to work without it
+        raise
+
+
+if __name__ == "__main__":
+    main()
