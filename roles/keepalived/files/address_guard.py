@@ -260,8 +260,8 @@ class Guard:
         while True:
             try:
                 problem = check.problem()
-            except OSError as error:
-                problem = f"the health check fails: {error}"
+            except Exception as error:  # also a truncated response; this thread must not end
+                problem = f"the health check fails: {error!r}"
                 time.sleep(TICK)
             if problem:
                 failed_at = time.monotonic()

@@ -84,7 +84,7 @@ class Balanced:
         return [
             row[17].split()[0]
             for row in rows
-            if row[0] == backend and row[1] in _ADDRESSES and row[36] not in ("", "INI")
+            if row[0] == backend and row[1] in _ADDRESSES and row[36].lstrip("* ") not in ("", "INI")
         ]
 
     def close(self) -> None:

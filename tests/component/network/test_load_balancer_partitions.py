@@ -50,6 +50,7 @@ def test_holder_that_is_cut_off_gives_up_a_load_balancer_ip_also_after_a_reload(
         log = machine.directory / "keepalived.log"
         eventually(lambda log=log: "Reload complete" in log.read_text(), "the reload")
     network.check_holder_is_replaced("peers")
+    assert [machine.guards() for machine in network.machines] == [1, 1, 1]
 
 
 @pytest.mark.tier3

@@ -13,6 +13,8 @@ from tests.waiting import eventually
 
 ROLES = Path(__file__).parents[3] / "roles"
 PORT = 7000
+#: Those of the unit kube-network-keepalived.
+_CAPABILITIES = "-all,+net_admin,+net_raw,+net_broadcast,+kill,+sys_nice"
 
 
 class Machine:
@@ -36,13 +38,20 @@ class Machine:
         path.write_text(configuration.replace("/etc/kubeforge/address_guard.py", guard))
         pid_files = (f"--pid={self.directory}/main.pid", f"--vrrp_pid={self.directory}/vrrp.pid")
         options = ("--dont-fork", "--vrrp", "--log-console", "--no-syslog", f"--use-file={path}")
-        self.start("keepalived", "keepalived", *options, *pid_files)
+        self.start(
+            "keepalived", "setpriv", f"--bounding-set={_CAPABILITIES}", "keepalived", *options, *pid_files
+        )
 
     def stop(self, *names: str) -> None:
         for name in names or list(self.processes):
             process = self.processes.pop(name)
             process.terminate()
             process.wait(60)
+
+    def guards(self) -> int:
+        """The number of running address guards."""
+        pids = netns.run("ip", "netns", "pids", self.space.name).split()
+        return netns.run("ps", "-o", "args=", "-ww", "-p", ",".join(pids)).count("address_guard.py")
 
     def states(self) -> list[str]:
         """The VRRP states that keepalived has entered so far."""
