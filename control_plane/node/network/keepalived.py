@@ -115,9 +115,12 @@ class Announcer:
         guard_path = self._folder / vrrp.GUARD_CONFIG_NAME
         if not guard_path.exists() or guard_path.read_bytes() != guard:
             atomic_write.write(guard_path, guard, mode=0o644)
+        lacks_guard = path.exists() and vrrp.GUARD_PROGRAM not in path.read_text()
         if await _replace(path, text):
             log.info("announcing %s", ", ".join(one.address for one in found))
-            await subprocesses.run("systemctl", "reload-or-restart", UNIT)
+            if lacks_guard:  # An older release started keepalived without the capabilities to run the guard.
+                await subprocesses.run("systemctl", "daemon-reload")
+            await subprocesses.run("systemctl", "restart" if lacks_guard else "reload-or-restart", UNIT)
         elif not await unit.is_running(UNIT):
             await subprocesses.run("systemctl", "start", UNIT)
         for stale in self._folder.glob("local-*"):

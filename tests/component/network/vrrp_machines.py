@@ -13,8 +13,12 @@ from tests.waiting import eventually
 
 ROLES = Path(__file__).parents[3] / "roles"
 PORT = 7000
-#: Those of the unit kube-network-keepalived.
-_CAPABILITIES = "-all,+net_admin,+net_raw,+net_broadcast,+kill,+sys_nice"
+
+
+def _capabilities() -> str:
+    """The bounding set of the stricter of the two keepalived units, for setpriv(1)."""
+    unit = (ROLES / "kube_network/templates/keepalived.service.j2").read_text()
+    return ",".join(["-all", *(f"+{name.lower()}" for name in re.findall(r"CAP_(\w+)", unit))])
 
 
 class Machine:
@@ -27,7 +31,7 @@ class Machine:
     def start(self, name: str, *command: str) -> None:
         with (self.directory / f"{name}.log").open("ab") as log:
             self.processes[name] = subprocess.Popen(
-                ["nice", "-n", "-10", "ip", "netns", "exec", self.space.name, *command],
+                ["ip", "netns", "exec", self.space.name, *command],
                 stdout=log,
                 stderr=log,
             )
@@ -39,7 +43,7 @@ class Machine:
         pid_files = (f"--pid={self.directory}/main.pid", f"--vrrp_pid={self.directory}/vrrp.pid")
         options = ("--dont-fork", "--vrrp", "--log-console", "--no-syslog", f"--use-file={path}")
         self.start(
-            "keepalived", "setpriv", f"--bounding-set={_CAPABILITIES}", "keepalived", *options, *pid_files
+            "keepalived", "setpriv", f"--bounding-set={_capabilities()}", "keepalived", *options, *pid_files
         )
 
     def stop(self, *names: str) -> None:
@@ -101,7 +105,7 @@ class Network:
 
     def responder(self) -> str:
         """The machine that the client reaches at the virtual IP."""
-        return self.client.space.call(lambda: netns.ask(self.virtual_ip, PORT, timeout=0.5))[0]
+        return self.client.space.call(lambda: netns.ask(self.virtual_ip, PORT, timeout=3))[0]
 
     def wait_for_holder(self, *candidates: Machine) -> None:
         """Waits until one of the candidates alone has the address, also in the client's neighbor cache."""
@@ -112,7 +116,7 @@ class Network:
             assert len(holders) == 1 and holders[0] in names, f"held by {holders}"
             return self.responder() == holders[0]
 
-        eventually(is_settled, f"the address on {names}", 30, passing=(OSError, AssertionError, IndexError))
+        eventually(is_settled, f"the address on {names}", passing=(OSError, AssertionError, IndexError))
 
     def fault(self, machine: Machine, kind: str) -> contextlib.AbstractContextManager[None]:
         peers = ", ".join(other.address for other in self.machines if other is not machine)

@@ -61,7 +61,7 @@ class Machine:
             if self.refuses:
                 raise subprocesses.CommandError(words, 1, "no")
             return b""
-        assert words[0] == "systemctl" and words[-1] == keepalived.UNIT
+        assert words[0] == "systemctl" and words[-1] in (keepalived.UNIT, "daemon-reload")
         if words[1] == "is-active":
             if not self.running:
                 raise subprocesses.CommandError(words, 3, "")
@@ -152,3 +152,12 @@ async def test_a_node_that_was_excluded_announces_nothing(machine: Machine) -> N
     assert node is not None
     machine.nodes.put({**node, "metadata": {**node["metadata"], "labels": {vrrp.EXCLUDED: ""}}})
     assert await machine.reconcile() == ["stop"]
+
+
+async def test_keepalived_of_a_release_without_the_address_guard_is_restarted_once(machine: Machine) -> None:
+    machine.folder.mkdir()
+    (machine.folder / keepalived.CONFIG_NAME).write_text("global_defs {}\n")
+    machine.services.put(service("a", "192.0.2.100"))
+    assert await machine.reconcile() == ["daemon-reload", "restart"]
+    assert json.loads(machine.file(vrrp.GUARD_CONFIG_NAME))["witnesses"] == ["192.0.2.1", "192.0.2.2"]
+    assert await machine.reconcile() == []
