@@ -5,6 +5,9 @@ record change (its own clock, so skew between machines does not matter). Leaders
 within ``renew_deadline`` is given up before another candidate may take it. On a clean stop the lease is
 released, so that the next leader starts at once.
 
+A process that was paused resumes its work before it notices that it has lost the lease. The client therefore
+sends no writes once the lease has expired, counted from the start of the last successful renewal.
+
 Source: k8s.io/client-go/tools/leaderelection.
 """
 
@@ -13,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import random
 from collections.abc import Awaitable, Callable
 
@@ -67,6 +71,7 @@ class LeaderElector:
         self._observed_at = 0.0
         self._lease: Object | None = None
         self._is_leader = False
+        self._expires = math.inf
         metrics.IS_LEADER.labels(config.name).set(0)
 
     @property
@@ -94,6 +99,7 @@ class LeaderElector:
     async def run(self, work: Callable[[], Awaitable[None]]) -> None:
         """Waits to become leader, then runs ``work`` while the lease holds."""
         await self._acquire()
+        self._client.write_block = self._write_block
         worker = asyncio.create_task(_await(work), name=f"leader-{self._config.name}")
         renewal = asyncio.create_task(self._renew(), name=f"renew-{self._config.name}")
         try:
@@ -103,12 +109,20 @@ class LeaderElector:
             await asyncio.gather(worker, return_exceptions=True)
             renewal.cancel()
             await asyncio.gather(renewal, return_exceptions=True)
+            self._expires = math.inf
             if self.is_leader:
                 self._set_leader(False)
                 await self._release()
         for task in (worker, renewal):
             if not task.cancelled() and (error := task.exception()) is not None:
                 raise error
+
+    def _write_block(self, path: str) -> str:
+        """A late renewal is safe, because it conflicts if another candidate has taken over."""
+        config = self._config
+        if self._clock.monotonic() <= self._expires or path == LEASES.path(config.namespace, config.name):
+            return ""
+        return f"the lease {config.name} has expired"
 
     async def _acquire(self) -> None:
         log.info("attempting to acquire leader lease %s/%s...", self._config.namespace, self._config.name)
@@ -140,13 +154,17 @@ class LeaderElector:
         limit = self._config.renew_deadline
         if deadline is not None:
             limit = max(0.1, min(limit, deadline - self._clock.monotonic()))
+        started = self._clock.monotonic()
         try:
             async with asyncio.timeout(limit):
-                return await self._acquire_or_renew()
+                holds = await self._acquire_or_renew()
         except (StatusError, Unavailable, TimeoutError) as error:
             log.info("lease %s/%s: %s", self._config.namespace, self._config.name, error)
             self._lease = None
             return False
+        if holds:
+            self._expires = started + self._config.lease_duration
+        return holds
 
     async def _acquire_or_renew(self) -> bool:
         config = self._config

@@ -86,6 +86,8 @@ class Client:
         self._streams: streams.Streams | None = None
         self._without_identity: Client | None = None
         self._encode = msgspec.json.Encoder().encode
+        #: Returns why no write to a path may be sent now, or an empty string. Leader election sets it.
+        self.write_block: Callable[[str], str] = lambda _: ""
 
     async def __aenter__(self) -> Client:
         return self
@@ -177,7 +179,9 @@ class Client:
                     "a client within the server's process has the identity that it was made with"
                 )
             self._without_identity = Client(blank, self._user_agent)
-        return _TokenClient(self._without_identity, tokens, user_agent)
+        client = _TokenClient(self._without_identity, tokens, user_agent)
+        client.write_block = lambda path: self.write_block(path)
+        return client
 
     async def _token(self) -> str:
         return self._config.bearer_token()
@@ -224,6 +228,8 @@ class Client:
         for attempt in range(_RETRIES_429 + 1):
             try:
                 token = await self._token()
+                if method != "GET" and (reason := self.write_block(path)):
+                    raise Unavailable(f"{method} {path}: {reason}")
                 headers = self._headers(content_type, token, accept)
                 started = time.perf_counter()
                 exchange = (
