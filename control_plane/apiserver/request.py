@@ -95,4 +95,6 @@ class RequestContext(msgspec.Struct, kw_only=True):
     on_request_object: Callable[[Object], None] | None = None
     #: At which level it is audited: empty, Metadata, Request or RequestResponse.
     audit_level: str = ""
+    #: The keys and revisions of the storage guards that admission has put on the write.
+    guards: list[tuple[str, int]] = msgspec.field(default_factory=list)
     accidents: FaultHooks | None = None

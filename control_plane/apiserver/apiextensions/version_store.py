@@ -17,7 +17,7 @@ from control_plane.api.meta import Object
 from control_plane.apiserver import offloading
 from control_plane.apiserver.apiextensions.compiled import Compiled
 from control_plane.apiserver.apiextensions.conversion import Converter
-from control_plane.apiserver.storage.interface import Entry, Event, Store, Transform, Validate, Watch
+from control_plane.apiserver.storage.interface import Entry, Event, Guard, Store, Transform, Validate, Watch
 
 _API_VERSION = re.compile(rb'"apiVersion":"([^"\\]*)"')
 _HEAD = 512
@@ -128,9 +128,20 @@ class VersionStore:
         entry = await self._store.get(prefix, namespace, name)
         return None if entry is None else await self.entry(entry)
 
-    async def create(self, prefix: str, namespace: str, name: str, obj: Object, *, ttl: int = 0) -> Entry:
+    async def create(
+        self,
+        prefix: str,
+        namespace: str,
+        name: str,
+        obj: Object,
+        *,
+        ttl: int = 0,
+        guards: Sequence[Guard] = (),
+    ) -> Entry:
         stored = await self._to_stored(obj)
-        return await self.entry(await self._store.create(prefix, namespace, name, stored, ttl=ttl))
+        return await self.entry(
+            await self._store.create(prefix, namespace, name, stored, ttl=ttl, guards=guards)
+        )
 
     async def update(
         self,
@@ -141,12 +152,15 @@ class VersionStore:
         *,
         ttl: int = 0,
         upsert: bool = False,
+        guards: Sequence[Guard] = (),
     ) -> Entry:
         async def converted(current: Object | None, revision: int) -> Object:
             seen = None if current is None else await self._from_stored(current)
             return await self._to_stored(await transform(seen, revision))
 
-        entry = await self._store.update(prefix, namespace, name, converted, ttl=ttl, upsert=upsert)
+        entry = await self._store.update(
+            prefix, namespace, name, converted, ttl=ttl, upsert=upsert, guards=guards
+        )
         return await self.entry(entry)
 
     async def delete(self, prefix: str, namespace: str, name: str, validate: Validate | None = None) -> Entry:

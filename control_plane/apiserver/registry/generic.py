@@ -34,12 +34,15 @@ from control_plane.apiserver.registry.interface import (
 )
 from control_plane.apiserver.registry.strategy import Strategy
 from control_plane.apiserver.request import RequestContext
-from control_plane.apiserver.storage.interface import BackendUnavailable, Entry, KeyExists, Store
+from control_plane.apiserver.storage.interface import BackendUnavailable, Entry, GuardFailed, KeyExists, Store
 from control_plane.lib.clock import Clock
 
 _DELETE_WORKERS = 32
+#: How often a write is admitted again because a recount has released its quota reservation.
+_READMISSIONS = 4
 _VERSION_DIGITS = 20  # The digits of a 64-bit integer.
 _RESOURCE_VERSION_ON_CREATE = "resourceVersion should not be set on objects to be created"
+_RESERVATION_LOST = "the quota was recalculated before the object was stored; please try again"
 
 #: Called once with whether the write happened.
 Finish = Callable[[bool], Awaitable[None]]
@@ -157,6 +160,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         try:
             await offloading.run(self._prepare_create, context, obj)
             await self._check_create(context, obj)
+            context.guards.clear()
             await validating(obj, None)
             name = obj["metadata"]["name"]
             if context.dry_run:
@@ -165,7 +169,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
                 return obj
             _drop_version(obj["metadata"])
             try:
-                entry = await self.store.create(self.prefix, namespace, name, obj, ttl=self.strategy.ttl)
+                entry = await self._store_new(context, namespace, obj, validating)
             except KeyExists as error:
                 raise self._exists(namespace, name, generated) from error
             except _UNKNOWN_OUTCOME:
@@ -176,6 +180,22 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         finally:
             if finish is not None:
                 await finish(done)
+
+    async def _store_new(
+        self, context: RequestContext, namespace: str, obj: Object, validating: Validating
+    ) -> Entry:
+        name, readmissions = obj["metadata"]["name"], 0
+        while True:
+            try:
+                return await self.store.create(
+                    self.prefix, namespace, name, obj, ttl=self.strategy.ttl, guards=context.guards
+                )
+            except GuardFailed as error:
+                readmissions += 1
+                if readmissions > _READMISSIONS:
+                    raise self.conflict(name, _RESERVATION_LOST) from error
+            context.guards.clear()
+            await validating(obj, None)
 
     # ---- updating
 
@@ -192,6 +212,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         created = False
         finish: Finish | None = None
         done = False
+        readmissions = 0
         upsert = allow_create or self.strategy.create_on_update
 
         async def attempt(existing: Object | None, revision: int) -> Object:
@@ -199,6 +220,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
             if finish is not None:
                 await finish(False)
                 finish = None
+            context.guards.clear()
             created = existing is None
             new = await transform(existing)
             if existing is None:
@@ -232,8 +254,19 @@ class GenericRegistry(write_validation.ValidatingRegistry):
             while True:
                 try:
                     entry = await self.store.update(
-                        self.prefix, namespace, name, attempt, ttl=self.strategy.ttl, upsert=upsert
+                        self.prefix,
+                        namespace,
+                        name,
+                        attempt,
+                        ttl=self.strategy.ttl,
+                        upsert=upsert,
+                        guards=context.guards,
                     )
+                except GuardFailed as error:
+                    readmissions += 1
+                    if readmissions > _READMISSIONS:
+                        raise self.conflict(name, _RESERVATION_LOST) from error
+                    continue
                 except KeyError as error:
                     raise self.not_found(name) from error
                 except _Remove as removal:

@@ -25,6 +25,8 @@ from control_plane.apiserver.storage.interface import (
     BackendEvent,
     BackendPage,
     BackendUnavailable,
+    Guard,
+    GuardFailed,
     KeyExists,
     KeyValue,
     OutcomeUnknown,
@@ -136,17 +138,22 @@ class EtcdBackend:
 
     # -- writes
 
-    async def create(self, key: str, value: bytes, *, ttl: int = 0) -> int:
-        response = await self._write(key, 0, value, ttl)
+    async def create(self, key: str, value: bytes, *, ttl: int = 0, guards: Sequence[Guard] = ()) -> int:
+        response = await self._write(key, 0, value, ttl, guards)
         if response.message.succeeded:
             return self._acknowledge(response)
-        raise KeyExists(key)
+        raise KeyExists(key) if _found(response) is not None else GuardFailed
 
-    async def update(self, key: str, value: bytes, expected: int, *, ttl: int = 0) -> int:
-        response = await self._write(key, expected, value, ttl)
+    async def update(
+        self, key: str, value: bytes, expected: int, *, ttl: int = 0, guards: Sequence[Guard] = ()
+    ) -> int:
+        response = await self._write(key, expected, value, ttl, guards)
         if response.message.succeeded:
             return self._acknowledge(response)
-        raise RevisionMismatch(_found(response))
+        current = _found(response)
+        if current is not None and current.revision == expected:
+            raise GuardFailed
+        raise RevisionMismatch(current)
 
     async def delete(self, key: str, expected: int) -> int:
         name = key.encode()
@@ -177,18 +184,20 @@ class EtcdBackend:
         refused, self._refused = self._refused, False
         return refused
 
-    async def _write(self, key: str, expected: int, value: bytes, ttl: int) -> Response:
+    async def _write(
+        self, key: str, expected: int, value: bytes, ttl: int, guards: Sequence[Guard]
+    ) -> Response:
         """Puts ``value`` if the key's mod revision is ``expected`` (0: there is no such key)."""
         name = key.encode()
         if not ttl:
-            return await self._compare_and_swap(_put(name, expected, value, 0), key, expected, value)
+            return await self._compare_and_swap(_put(name, expected, value, 0, guards), key, expected, value)
         since = self._members.revision
         try:
-            request = _put(name, expected, value, await self._leases.get(ttl))
+            request = _put(name, expected, value, await self._leases.get(ttl), guards)
             return await self._compare_and_swap(request, key, expected, value)
         except LeaseGone:
             self._leases.drop(ttl)
-        request = _put(name, expected, value, await self._leases.get(ttl))
+        request = _put(name, expected, value, await self._leases.get(ttl), guards)
         await self._rule_out(key, expected, value, since or await self.revision())
         return await self._compare_and_swap(request, key, expected, value)
 
@@ -270,11 +279,15 @@ def _unchanged(key: bytes, expected: int) -> Any:
     return pb.Compare(key=key, target=pb.Compare.MOD, mod_revision=expected)
 
 
-def _put(key: bytes, expected: int, value: bytes, lease: int) -> Any:
+def _put(key: bytes, expected: int, value: bytes, lease: int, guards: Sequence[Guard]) -> Any:
     """Builds a compare-and-swap in place, because nesting a finished message would copy the value."""
     request = pb.TxnRequest()
     compare, put = request.compare.add(), request.success.add().request_put
     compare.key, compare.target, compare.mod_revision = key, pb.Compare.MOD, expected
     put.key, put.value, put.lease = key, value, lease
+    for guarded, revision in guards:
+        request.compare.add(
+            key=guarded.encode(), target=pb.Compare.MOD, result=pb.Compare.LESS, mod_revision=revision + 1
+        )
     request.failure.add().request_range.key = key
     return request

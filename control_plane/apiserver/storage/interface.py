@@ -43,6 +43,14 @@ class BackendEvent(msgspec.Struct, frozen=True, gc=False):
     created: bool
 
 
+#: A precondition of a write: another key is absent, or has not been written after this revision.
+Guard = tuple[str, int]
+
+
+class GuardFailed(Exception):
+    """A write was not applied because one of its guards no longer holds."""
+
+
 class KeyExists(Exception):
     """The key to create already exists."""
 
@@ -120,11 +128,19 @@ class Backend(Protocol):
             RevisionCompacted: that revision is gone.
         """
 
-    async def create(self, key: str, value: bytes, *, ttl: int = 0) -> int:
-        """Writes a new key, returns its revision; ``ttl`` in seconds. Raises ``KeyExists``."""
+    async def create(self, key: str, value: bytes, *, ttl: int = 0, guards: Sequence[Guard] = ()) -> int:
+        """Writes a new key and returns its revision; ``ttl`` is in seconds.
 
-    async def update(self, key: str, value: bytes, expected: int, *, ttl: int = 0) -> int:
-        """Replaces the value if its mod revision is ``expected``. Raises ``RevisionMismatch``."""
+        Raises ``KeyExists``, ``GuardFailed``.
+        """
+
+    async def update(
+        self, key: str, value: bytes, expected: int, *, ttl: int = 0, guards: Sequence[Guard] = ()
+    ) -> int:
+        """Replaces the value if its mod revision is ``expected``.
+
+        Raises ``RevisionMismatch``, ``GuardFailed``.
+        """
 
     async def delete(self, key: str, expected: int) -> int:
         """Deletes the key if its mod revision is ``expected``; returns the deletion's revision.
@@ -343,10 +359,19 @@ class Store(Protocol):
         Raises: StatusError 410 when an exact revision is compacted.
         """
 
-    async def create(self, prefix: str, namespace: str, name: str, obj: Object, *, ttl: int = 0) -> Entry:
+    async def create(
+        self,
+        prefix: str,
+        namespace: str,
+        name: str,
+        obj: Object,
+        *,
+        ttl: int = 0,
+        guards: Sequence[Guard] = (),
+    ) -> Entry:
         """Stores a new object and waits until it is cached. Its resourceVersion is ignored.
 
-        Raises: KeyExists.
+        Raises: KeyExists, GuardFailed.
         """
 
     async def update(
@@ -358,12 +383,20 @@ class Store(Protocol):
         *,
         ttl: int = 0,
         upsert: bool = False,
+        guards: Sequence[Guard] = (),
     ) -> Entry:
         """Optimistic read-modify-write, retried on races. An unchanged object is not written.
 
         The first try may use the cache; ``transform`` is told the revision and checks preconditions itself.
         When it raises after having seen a cached object that turns out stale, it is called once more with the
         newest. With a missing object: ``transform(None, 0)`` with ``upsert``, else ``KeyError`` is raised.
+        ``guards`` is read after each ``transform``, which may fill it. One that fails raises ``GuardFailed``.
+        """
+
+    async def fence(self, key: str, guard: Guard) -> bool:
+        """Writes ``key`` if ``guard`` holds, so that all earlier guards on ``key`` fail from now on.
+
+        On success the cache has every write that passed such a guard. Returns False after a lost race.
         """
 
     async def delete(self, prefix: str, namespace: str, name: str, validate: Validate | None = None) -> Entry:

@@ -11,7 +11,7 @@ import asyncio
 import logging
 import time
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
 from prometheus_client.core import (
@@ -26,6 +26,8 @@ from control_plane.apiserver.storage.interface import (
     Backend,
     BackendPage,
     BackendUnavailable,
+    Guard,
+    GuardFailed,
     KeyExists,
     KeyValue,
     RevisionMismatch,
@@ -81,7 +83,7 @@ class MeteredBackend:
         failed = False
         try:
             return await work
-        except (KeyExists, RevisionMismatch):
+        except (KeyExists, RevisionMismatch, GuardFailed):
             # A failed comparison is not a backend error.
             raise
         except Exception:
@@ -111,11 +113,15 @@ class MeteredBackend:
         work = self._inner.list(prefix, start=start, limit=limit, revision=revision)
         return await self._timed("list", prefix, work)
 
-    async def create(self, key: str, value: bytes, *, ttl: int = 0) -> int:
-        return await self._timed("create", key, self._inner.create(key, value, ttl=ttl))
+    async def create(self, key: str, value: bytes, *, ttl: int = 0, guards: Sequence[Guard] = ()) -> int:
+        return await self._timed("create", key, self._inner.create(key, value, ttl=ttl, guards=guards))
 
-    async def update(self, key: str, value: bytes, expected: int, *, ttl: int = 0) -> int:
-        return await self._timed("update", key, self._inner.update(key, value, expected, ttl=ttl))
+    async def update(
+        self, key: str, value: bytes, expected: int, *, ttl: int = 0, guards: Sequence[Guard] = ()
+    ) -> int:
+        return await self._timed(
+            "update", key, self._inner.update(key, value, expected, ttl=ttl, guards=guards)
+        )
 
     async def delete(self, key: str, expected: int) -> int:
         return await self._timed("delete", key, self._inner.delete(key, expected))

@@ -28,6 +28,8 @@ from control_plane.apiserver.storage.interface import (
     BackendEvent,
     BackendPage,
     BackendUnavailable,
+    Guard,
+    GuardFailed,
     KeyExists,
     KeyValue,
     RevisionCompacted,
@@ -44,7 +46,7 @@ _HISTORY_PAGE = 1000
 _COMPACT_STEP = 2000
 #: The URL parameters, spelled as in kine's driver.
 _SYNCHRONOUS = {"": "FULL", "_synchronous=FULL": "FULL", "_synchronous=OFF": "OFF"}
-_EXPECTED_ERRORS = (KeyExists, RevisionMismatch, RevisionCompacted)
+_EXPECTED_ERRORS = (KeyExists, GuardFailed, RevisionMismatch, RevisionCompacted)
 
 
 class DatastoreLocked(Exception):
@@ -248,13 +250,15 @@ class SQLiteBackend:
     async def list(self, prefix: str, *, start: str = "", limit: int = 0, revision: int = 0) -> BackendPage:
         return await self._submit(lambda table: table.page(prefix, start, limit, revision))
 
-    async def create(self, key: str, value: bytes, *, ttl: int = 0) -> int:
+    async def create(self, key: str, value: bytes, *, ttl: int = 0, guards: Sequence[Guard] = ()) -> int:
         expires = self._expires(ttl)
-        return await self._submit(lambda table: table.create(key, value, expires))
+        return await self._submit(lambda table: _guarded(table, guards).create(key, value, expires))
 
-    async def update(self, key: str, value: bytes, expected: int, *, ttl: int = 0) -> int:
+    async def update(
+        self, key: str, value: bytes, expected: int, *, ttl: int = 0, guards: Sequence[Guard] = ()
+    ) -> int:
         expires = self._expires(ttl)
-        return await self._submit(lambda table: table.update(key, value, expected, expires))
+        return await self._submit(lambda table: _guarded(table, guards).update(key, value, expected, expires))
 
     async def delete(self, key: str, expected: int) -> int:
         return await self._submit(lambda table: table.delete(key, expected))
@@ -362,3 +366,11 @@ def open_backend(url: str, *, clock: clocks.Clock | None = None) -> SQLiteBacken
     if parameters not in _SYNCHRONOUS:
         raise ValueError(f"{url!r}: the only parameter is _synchronous, FULL or OFF")
     return SQLiteBackend(path, clock=clock, synchronous=_SYNCHRONOUS[parameters])
+
+
+def _guarded(table: sqlite_table.Table, guards: Sequence[Guard]) -> sqlite_table.Table:
+    """Returns the table if all guards hold. Raises: GuardFailed."""
+    for key, revision in guards:
+        if (item := table.get(key)) is not None and item.revision > revision:
+            raise GuardFailed
+    return table

@@ -25,6 +25,8 @@ from control_plane.apiserver.storage.interface import (
     Entry,
     Event,
     Filter,
+    Guard,
+    GuardFailed,
     Interest,
     KeyExists,
     KeyValue,
@@ -50,6 +52,8 @@ _SETTLE_SECONDS = 5.0
 _FRESH_SECONDS = 3.0
 _BACKEND_PAGE = 64
 _KEPT_SECONDS = 1.0
+#: A fence expires long after every request that it has to stop.
+_FENCE_SECONDS = 3600
 
 
 class CachedStore:
@@ -223,7 +227,16 @@ class CachedStore:
 
     # -- writes
 
-    async def create(self, prefix: str, namespace: str, name: str, obj: Object, *, ttl: int = 0) -> Entry:
+    async def create(
+        self,
+        prefix: str,
+        namespace: str,
+        name: str,
+        obj: Object,
+        *,
+        ttl: int = 0,
+        guards: Sequence[Guard] = (),
+    ) -> Entry:
         resource = self._resource(prefix)
         stored = await offloading.run(value.encode, obj)
         attributes = resource.attributes_of(obj)
@@ -231,7 +244,7 @@ class CachedStore:
         sealed = await self._to_storage(key, stored)
         own = self._replica.writing[key] = PendingWrite(sealed, stored, attributes)
         try:
-            revision = await self._backend.create(key, sealed, ttl=ttl)
+            revision = await self._backend.create(key, sealed, ttl=ttl, guards=guards)
         except OutcomeUnknown as unknown:
             if not (obj.get("metadata") or {}).get("uid"):
                 raise
@@ -249,6 +262,7 @@ class CachedStore:
         *,
         ttl: int = 0,
         upsert: bool = False,
+        guards: Sequence[Guard] = (),
     ) -> Entry:
         resource = self._resource(prefix)
         current = self._lookup(resource, namespace, name)
@@ -285,7 +299,9 @@ class CachedStore:
                 if not await self._stale(current):
                     return current
             try:
-                revision = await self._swap(resource, namespace, name, current, stored, attributes, ttl)
+                revision = await self._swap(
+                    resource, namespace, name, current, stored, attributes, ttl, guards
+                )
             except RevisionMismatch as mismatch:
                 current, certain = await self._entry(resource, mismatch.current), True
                 continue
@@ -303,16 +319,31 @@ class CachedStore:
         stored: bytes,
         attributes: tuple[Mapping[str, str], Mapping[str, str]],
         ttl: int,
+        guards: Sequence[Guard],
     ) -> int:
         key = resource.key(namespace, name)
         sealed = await self._to_storage(key, stored)
         own = self._replica.writing[key] = PendingWrite(sealed, stored, attributes)
         try:
             if current is None:
-                return await self._backend.create(key, sealed, ttl=ttl)
-            return await self._backend.update(key, sealed, current.revision, ttl=ttl)
+                return await self._backend.create(key, sealed, ttl=ttl, guards=guards)
+            return await self._backend.update(key, sealed, current.revision, ttl=ttl, guards=guards)
         finally:
             self._replica.wrote(key, own)
+
+    async def fence(self, key: str, guard: Guard) -> bool:
+        item, _ = await self._backend.get(key)
+        try:
+            if item is None:
+                revision = await self._backend.create(key, b"fence", ttl=_FENCE_SECONDS, guards=[guard])
+            else:
+                revision = await self._backend.update(
+                    key, b"fence", item.revision, ttl=_FENCE_SECONDS, guards=[guard]
+                )
+        except (KeyExists, RevisionMismatch, GuardFailed):
+            return False
+        await self.wait_for(revision)
+        return True
 
     async def delete(self, prefix: str, namespace: str, name: str, validate: Validate | None = None) -> Entry:
         resource = self._resource(prefix)

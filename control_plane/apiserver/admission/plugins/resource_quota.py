@@ -28,6 +28,8 @@ _UPDATED = frozenset(("pods", "services", "persistentvolumeclaims"))
 _MUST_SPECIFY = frozenset(
     f"{prefix}{name}" for prefix in ("", "requests.", "limits.") for name in ("cpu", "memory")
 )
+#: etcd accepts 128 comparisons in a transaction. Further quotas of one object are reserved without a fence.
+_MAX_GUARDS = 100
 API_VERSIONS: Final = (
     "apiserver.config.k8s.io/v1",
     "resourcequota.admission.k8s.io/v1beta1",
@@ -215,10 +217,12 @@ class ResourceQuota(plugin.Plugin):
                 await transform(current, 0)
             return
         try:
-            await store.update(status.PREFIX, namespace, name, transform)
+            reserved = await store.update(status.PREFIX, namespace, name, transform)
         except KeyError:
             # The quota was deleted concurrently.
             return
+        if len(attributes.context.guards) < _MAX_GUARDS:
+            attributes.context.guards.append((status.fence_key(namespace, name), reserved.revision))
 
 
 def _growth(group: str, resource: str, obj: Object, old: Object | None, store: Store) -> usage.Usage:

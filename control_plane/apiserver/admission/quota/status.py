@@ -4,6 +4,9 @@ Admission adds to ``status.used`` before an object is stored. A recount releases
 were deleted or never stored. It waits until the quota has been idle briefly, because a reservation precedes
 its object. Every change to a quota is eventually followed by a recount.
 
+A stalled request can still hold a reservation at that point. A recount that lowers the usage therefore first
+writes the quota's fence key. The request's write is guarded by that key, so it fails and is admitted again.
+
 Source: kubernetes/pkg/controller/resourcequota.
 """
 
@@ -13,13 +16,13 @@ import asyncio
 import functools
 import logging
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime
 
-from control_plane.api import quantity
+from control_plane.api import errors, quantity
 from control_plane.api.meta import Object
 from control_plane.apiserver.admission.quota import scopes, usage
-from control_plane.apiserver.storage.interface import BackendUnavailable, Event, Store
+from control_plane.apiserver.storage.interface import BackendUnavailable, Entry, Event, Store
 from control_plane.lib.clock import Clock
 
 log = logging.getLogger(__name__)
@@ -34,6 +37,11 @@ RESYNC = 300.0
 #: Resources whose usage can shrink in any update. They change rarely.
 _SHRINKING = frozenset(("persistentvolumeclaims", "services/specs"))
 _FIRST_GENERATION = re.compile(rb'"generation":1[,}]')
+
+
+def fence_key(namespace: str, name: str) -> str:
+    """The datastore key that invalidates a quota's earlier reservations when it is written."""
+    return f"kubeforge/quota-fences/{namespace}/{name}"
 
 
 def count(
@@ -174,7 +182,7 @@ class QuotaStatusController:
     async def _count_new(self) -> None:
         for namespace, name in list(self._new):
             self._new.discard((namespace, name))
-            if not await self._try(namespace, name, complete):
+            if not await self._try(namespace, name, self._complete):
                 self._new.add((namespace, name))
 
     async def recount(self) -> None:
@@ -196,31 +204,43 @@ class QuotaStatusController:
             self._dirty.pop(namespace, None)
             self._unchecked.discard(namespace)
             for entry in list(self._store.scan(PREFIX, namespace)):
-                counting = functools.partial(self._count_all, None if overdue else entry.decode())
+                counting = functools.partial(self._count_all, entry)
                 if not await self._try(namespace, entry.name, counting):
                     self._dirty.setdefault(namespace, now)
 
-    def _count_all(self, still: Object | None, quota: Object, store: Store) -> usage.Usage:
-        """Recounts a quota unless it has new reservations since the idle snapshot ``still``."""
-        namespace = quota["metadata"]["namespace"]
-        if still is not None and still.get("status") != quota.get("status"):
-            self._dirty.setdefault(namespace, self._clock.monotonic())
-            return complete(quota, store)
-        return count(quota, store, namespace, now=self._clock.now())
+    async def _complete(self, quota: Object, revision: int) -> usage.Usage:
+        return complete(quota, self._store)
 
-    async def _try(self, namespace: str, name: str, used: Callable[[Object, Store], usage.Usage]) -> bool:
-        """Updates a quota's status. Returns False if the datastore is unavailable."""
+    async def _count_all(self, seen: Entry, quota: Object, revision: int) -> usage.Usage:
+        """Recounts a quota, unless it has changed since ``seen`` and may have new reservations."""
+        namespace = seen.namespace
+        if revision == seen.revision:
+            counted = count(quota, self._store, namespace, now=self._clock.now())
+            reserved = (quota.get("status") or {}).get("used") or {}
+            if all(
+                quantity.parse(counted[name]) >= quantity.parse(reserved.get(name, "0")) for name in counted
+            ):
+                return counted
+            if await self._store.fence(fence_key(namespace, seen.name), (seen.key, revision)):
+                return count(quota, self._store, namespace, now=self._clock.now())
+        self._dirty.setdefault(namespace, self._clock.monotonic())
+        return complete(quota, self._store)
+
+    async def _try(
+        self, namespace: str, name: str, used: Callable[[Object, int], Awaitable[usage.Usage]]
+    ) -> bool:
+        """Updates a quota's status. Returns False if the datastore is unavailable, lagging or full."""
 
         async def transform(quota: Object | None, revision: int) -> Object:
             assert quota is not None
             hard = (quota.get("spec") or {}).get("hard") or {}
-            return {**quota, "status": {"hard": dict(hard), "used": used(quota, self._store)}}
+            return {**quota, "status": {"hard": dict(hard), "used": await used(quota, revision)}}
 
         try:
             await self._store.update(PREFIX, namespace, name, transform)
         except KeyError:
             pass  # It was deleted in the meantime.
-        except BackendUnavailable as error:
+        except (BackendUnavailable, errors.StatusError) as error:
             log.warning("cannot recount quota %s/%s: %s", namespace, name, error)
             return False
         return True

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from control_plane.api.meta import Object
-from control_plane.apiserver.storage.interface import Entry, Event, KeyExists, Transform, Validate
+from control_plane.apiserver.storage.interface import Entry, Event, Guard, KeyExists, Transform, Validate
 
 
 class FakeStore:
@@ -74,7 +74,16 @@ class FakeStore:
     def count(self, prefix: str) -> int:
         return len(self.scan(prefix))
 
-    async def create(self, prefix: str, namespace: str, name: str, obj: Object, *, ttl: int = 0) -> Entry:
+    async def create(
+        self,
+        prefix: str,
+        namespace: str,
+        name: str,
+        obj: Object,
+        *,
+        ttl: int = 0,
+        guards: Sequence[Guard] = (),
+    ) -> Entry:
         if (prefix, namespace, name) in self.entries:
             raise KeyExists(name)
         return self.put(prefix, obj)
@@ -88,6 +97,7 @@ class FakeStore:
         *,
         ttl: int = 0,
         upsert: bool = False,
+        guards: Sequence[Guard] = (),
     ) -> Entry:
         entry = self.peek(prefix, namespace, name)
         if entry is None and not upsert:
@@ -97,6 +107,9 @@ class FakeStore:
         if entry is not None and changed == old:
             return entry
         return self.put(prefix, changed)
+
+    async def fence(self, key: str, guard: Guard) -> bool:
+        return all(entry.revision <= guard[1] for entry in self.entries.values() if entry.key == guard[0])
 
     async def delete(self, prefix: str, namespace: str, name: str, validate: Validate | None = None) -> Entry:
         entry = self.peek(prefix, namespace, name)

@@ -1,0 +1,98 @@
+"""A request that stalls between its quota reservation and its write cannot exceed the quota."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from control_plane.api.errors import StatusError
+from control_plane.api.meta import Object
+from control_plane.apiserver.admission import objects
+from control_plane.apiserver.admission.plugins import resource_quota
+from control_plane.apiserver.admission.quota import status
+from tests.component.apiserver.registry.registry_api import Api
+from tests.unit.control_plane.apiserver.admission.chain_server import attributes_of
+
+
+class Namespace:
+    """Has a quota of one node port. ``during_stall`` runs between a request's admission and its write."""
+
+    def __init__(self, api: Api) -> None:
+        self.api = api
+        self._plugin = resource_quota.ResourceQuota(objects.Objects(api.store))
+        self._controller = status.QuotaStatusController(api.store, api.clock)
+
+    async def recount(self) -> None:
+        await self.api.clock.advance(status.SETTLE + 1)
+        await self._controller.recount()
+
+    async def used(self) -> str:
+        return (await self.api.get("resourcequotas", "q"))["status"]["used"]["services.nodeports"]
+
+    async def write(self, verb: str, name: str, during_stall=lambda: asyncio.sleep(0)) -> None:
+        """Creates a NodePort Service, or turns a ClusterIP Service into one."""
+        context, registry = self.api.context(), self.api.registry("services")
+
+        async def admit(new: Object, old: Object | None) -> None:
+            attributes = attributes_of(
+                "UPDATE" if old else "CREATE", "services", new, old, namespace="default"
+            )
+            attributes.context = context
+            await self._plugin.validate(attributes)
+            await during_stall()
+
+        async def replace(_: Object | None) -> Object:
+            obj = service(name, "NodePort")
+            registry.default(obj)
+            return obj
+
+        if verb == "create":
+            await registry.create(context, "default", "", await replace(None), admit)
+        else:
+            await self.api.create("services", service(name, "ClusterIP"))
+            await registry.update(context, "default", name, replace, admit)
+
+
+def service(name: str, kind: str) -> Object:
+    return {"metadata": {"name": name}, "spec": {"type": kind, "ports": [{"port": 80}]}}
+
+
+@pytest.fixture
+async def namespace(api: Api) -> Namespace:
+    namespace = Namespace(api)
+    await api.create(
+        "resourcequotas", {"metadata": {"name": "q"}, "spec": {"hard": {"services.nodeports": "1"}}}
+    )
+    await namespace.recount()
+    return namespace
+
+
+@pytest.mark.parametrize("verb", ["create", "update"])
+async def test_stalled_write_is_rejected_once_another_has_used_its_quota(
+    namespace: Namespace, verb: str
+) -> None:
+    async def overtake() -> None:
+        await namespace.recount()
+        await namespace.write("create", "fast")
+
+    with pytest.raises(StatusError, match="exceeded quota"):
+        await namespace.write(verb, "slow", overtake)
+    await namespace.recount()
+    assert await namespace.used() == "1"
+
+
+@pytest.mark.parametrize("verb", ["create", "update"])
+async def test_stalled_write_reserves_again_if_the_quota_is_still_free(
+    namespace: Namespace, verb: str
+) -> None:
+    stalls = [namespace.recount]
+    await namespace.write(verb, "slow", lambda: stalls.pop()() if stalls else asyncio.sleep(0))
+    assert await namespace.used() == "1"
+
+
+@pytest.mark.parametrize("verb", ["create", "update"])
+async def test_write_that_always_stalls_ends_with_a_conflict(namespace: Namespace, verb: str) -> None:
+    with pytest.raises(StatusError, match="the quota was recalculated") as raised:
+        await namespace.write(verb, "slow", namespace.recount)
+    assert (raised.value.code, await namespace.used()) == (409, "0")
