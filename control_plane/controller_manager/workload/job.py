@@ -185,7 +185,10 @@ class JobController:
         left = self._failures[key].seconds_left(self._clock.now())
         if left > 0:
             return left
-        await self._create(job, [job_pods.pod_template(job)] * min(missing, BURST), None)
+        template = job_pods.pod_template(job)
+        await self._batches.apply(
+            job, create=[pod_from_template(template, job, KIND) for _ in range(min(missing, BURST))]
+        )
         return None
 
     async def _create_indexed(
@@ -205,8 +208,8 @@ class JobController:
                 return left
         wait: float | None = None
         template = job_pods.pod_template(job)
-        templates: list[v1.PodTemplateSpec] = []
-        chosen: list[int] = []
+        failed = counted.failed + len(counted.uncounted_failed)
+        new_pods: list[v1.Pod] = []
         for index in job_indexes.free_indexes(job, counted, pods, missing, terminating=only_failed):
             last = counted.waiting.get(index)
             left = job_backoff.index_backoff_left(last, now) if last is not None else 0.0
@@ -214,19 +217,20 @@ class JobController:
                 wait = left if wait is None else min(wait, left)
                 continue
             failures = job_progress.failures_of_next(job, last) if per_index else None
-            templates.append(job_pods.with_index(template, name_of(job), index, failures))
-            chosen.append(index)
-        await self._create(job, templates, chosen)
+            indexed = job_pods.with_index(template, name_of(job), index, failures)
+            new_pods.append(self._indexed_pod(job, indexed, index, failed))
+        await self._batches.apply(job, create=new_pods)
         return wait
 
-    async def _create(
-        self, job: Object, templates: list[v1.PodTemplateSpec], indexes: list[int] | None
-    ) -> None:
-        pods = []
-        for number, template in enumerate(templates):
-            prefix = "" if indexes is None else job_pods.indexed_name_prefix(name_of(job), indexes[number])
-            pods.append(pod_from_template(template, job, KIND, generate_name=prefix))
-        await self._batches.apply(job, create=pods)
+    def _indexed_pod(self, job: Object, template: v1.PodTemplateSpec, index: int, failed: int) -> v1.Pod:
+        def exists(name: str) -> bool:
+            return self._pods.lister.by_key(ObjectKey(namespace_of(job), name)) is not None
+
+        pod = pod_from_template(
+            template, job, KIND, generate_name=job_pods.indexed_name_prefix(name_of(job), index)
+        )
+        pod["metadata"]["name"] = job_pods.indexed_name(job, index, failed, exists)
+        return pod
 
     async def _stop(self, job: Object, pods: list[v1.Pod]) -> None:
         """Deletes excess pods, removing their finalizers first so that they do not count as failed.

@@ -7,7 +7,8 @@ Source: k8s.io/kubernetes/pkg/controller/job (job_controller.go, indexed_job_uti
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import hashlib
+from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
 
 from control_plane.api import v1
@@ -18,10 +19,14 @@ from control_plane.api.meta import (
     get_condition,
     is_deleting,
     metadata,
+    name_of,
     parse_time,
+    uid_of,
 )
 from control_plane.controller_manager.pods import is_pod_ready, is_pod_terminated, phase_of, sidecar_statuses
 
+#: The characters of generated names.
+_ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
 FINALIZER = "batch.kubernetes.io/job-tracking"
 INDEX_ANNOTATION = "batch.kubernetes.io/job-completion-index"
 FAILURE_COUNT_ANNOTATION = "batch.kubernetes.io/job-index-failure-count"
@@ -163,6 +168,23 @@ def indexed_name_prefix(job_name: str, index: int) -> str:
     """Returns a pod's ``generateName``, shortening the Job's name so that the index is never cut off."""
     suffix = f"-{index}-"
     return job_name[: _MAX_NAME_PREFIX - len(suffix)] + suffix
+
+
+def indexed_name(job: Object, index: int, failed: int, is_taken: Callable[[str], bool]) -> str:
+    """Returns the name of an index's next pod, after ``failed`` pods of the Job have failed.
+
+    It looks like a generated name, but every leader derives the same one. A creation whose response was lost,
+    or that arrives late, then conflicts with its retry instead of running the index twice.
+    """
+    attempt = 0
+    while True:
+        seed = f"{uid_of(job)}/{metadata(job).get('generation')}/{index}/{failed}/{attempt}"
+        suffix = "".join(
+            _ALPHABET[byte % len(_ALPHABET)] for byte in hashlib.sha256(seed.encode()).digest()[:5]
+        )
+        if not is_taken(name := indexed_name_prefix(name_of(job), index) + suffix):
+            return name
+        attempt += 1
 
 
 def with_index(

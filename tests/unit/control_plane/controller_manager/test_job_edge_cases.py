@@ -6,14 +6,18 @@ from datetime import UTC, timedelta
 
 import pytest
 
+from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object, format_time, get_condition, is_deleting, name_of
 from control_plane.api.resources import CRON_JOBS, JOBS, PODS
+from control_plane.client.informer import SharedInformerFactory
+from control_plane.controller_manager.context import ControllerContext, Options
 from control_plane.controller_manager.workload import cronjob_schedule, job_indexes, job_pods
 from control_plane.controller_manager.workload.cronjob import CronJobController
 from control_plane.controller_manager.workload.job import JobController
 from control_plane.controller_manager.workload.job_failure_policy import match_failure_policy
 from control_plane.controller_manager.workload.scale_down_order import DELETION_COST, deletion_rank
 from control_plane.lib import cron
+from tests.unit.control_plane.client.fake_server import unreachable
 from tests.unit.control_plane.controller_manager.test_kcm_cron import NOON, cron_job
 from tests.unit.control_plane.controller_manager.test_kcm_jobs import NOW, counted, job, pod
 from tests.unit.control_plane.controller_manager.world import World
@@ -170,3 +174,38 @@ async def test_a_finished_job_adopts_no_pods() -> None:
     world.store(PODS, orphan)
     async with world.running(JobController):
         assert "ownerReferences" not in world.find(PODS, "orphan")["metadata"]
+
+
+async def test_a_creation_that_arrives_late_does_not_duplicate_an_index(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = world_with(job(completionMode="Indexed", parallelism=1))
+    create, delayed = world.create, []
+
+    async def time_out(resource, obj: Object, namespace: str = "") -> Object:
+        delayed.append(obj)
+        raise unreachable()
+
+    monkeypatch.setattr(world, "create", time_out)
+    async with world.running(JobController):
+        pass
+    monkeypatch.undo()
+    world.context = ControllerContext(
+        world, SharedInformerFactory(world, world.clock), world.clock, Options()
+    )
+    async with world.running(JobController):  # The next leader.
+        with pytest.raises(StatusError, match="already exists"):
+            await create(PODS, delayed[0])
+
+
+async def test_each_replacement_of_an_index_gets_a_new_name() -> None:
+    world = world_with(job(completionMode="Indexed", parallelism=1))
+    names = set()
+    async with world.running(JobController):
+        for _ in range(3):
+            (name,) = world.names(PODS)
+            names.add(name)
+            await world.change(PODS, name, {"status": {"phase": "Failed"}})
+            await world.take_away(PODS, name)
+            await world.clock.advance(60)
+    assert len(names) == 3
