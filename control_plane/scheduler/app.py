@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import importlib
 import logging
 from pathlib import Path
 
@@ -54,8 +55,13 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
             figures={PodResources.PATH: pods.figures},
         )
         app.notify("READY=1")
-        lead = ("lead", lambda: leader.run(lambda: schedule(client, settings, recorder, pods=pods)))
-        await app.run_until_stopped(stop, lead)
+
+        async def lead() -> None:
+            # On a starved machine this import can outlast the Lease, so the event loop must keep renewing it.
+            await asyncio.to_thread(importlib.import_module, "control_plane.scheduler.scheduler")
+            await schedule(client, settings, recorder, pods=pods)
+
+        await app.run_until_stopped(stop, ("lead", lambda: leader.run(lead)))
 
 
 def _election(settings: Settings) -> LeaderElectionConfig | None:
