@@ -24,7 +24,8 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help venv up down status plan docs lock format clean lint lint-quick lint-ansible test test-tier2 test-all \
 	test-unit test-sqlite test-single-node test-system test-roles test-ha test-go test-layouts test-clusters test-trixie \
 	test-jammy test-component test-e2e test-conformance test-upstream test-emulated test-operators test-gateway \
-	test-flannel test-vm test-host test-aarch64 test-trixie-ha test-parity test-parity-replay test-cloud fuzz collection bench
+	test-flannel test-vm test-host test-aarch64 test-trixie-ha test-parity test-parity-replay test-chaos test-chaos-loopback \
+	test-cloud fuzz collection bench
 
 help:  ## lists these targets
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 20
@@ -59,6 +60,10 @@ $(APT_STAMP): scripts/test-packages.sh
 
 .cache/bin/h2spec: scripts/build-go-program.sh scripts/h2spec/go.mod
 	@bash scripts/build-go-program.sh scripts/h2spec github.com/summerwind/h2spec/cmd/h2spec $(CURDIR)/$@
+
+# Any Go since 1.19 builds it, including Debian 12's, which the second tier installs where there is none.
+.cache/bin/linearizability: $(wildcard tests/chaos/linearizability/*) | $(APT_STAMP)
+	cd tests/chaos/linearizability && go build -buildvcs=false -o $(CURDIR)/$@ .
 
 PULUMI := github.com/pulumi/pulumi
 .cache/bin/pulumi: scripts/build-go-program.sh scripts/pulumi-engine/go.mod
@@ -114,9 +119,9 @@ format: $(STAMP)  ## formats the code
 # -- The test tiers. tests/tiers.py puts each test into one.
 
 TIER1 := lint test-unit test-sqlite test-single-node
-TIER2 := test-system test-parity-replay test-roles test-ha
+TIER2 := test-system test-parity-replay test-chaos-loopback test-roles test-ha
 TIER3 := test-go test-layouts test-clusters test-trixie test-jammy test-conformance test-operators test-gateway \
-	test-flannel test-trixie-ha test-vm test-host test-aarch64 test-emulated test-upstream test-parity
+	test-flannel test-trixie-ha test-vm test-host test-aarch64 test-emulated test-upstream test-parity test-chaos
 SUITES ?= $(TIER1) $(TIER2) $(TIER3)
 
 test:  ## linters, unit tests, component tests on SQLite; as root also a real single-node cluster
@@ -197,6 +202,12 @@ test-parity: $(STAMP) $(APT_STAMP) $(UPSTREAM_BIN)/kubelet  ## the same scenario
 
 test-parity-replay: $(STAMP) $(APT_STAMP)  ## a sample of those scenarios, compared with upstream's recorded outcomes
 	$(BIN)/pytest -q --durations=10 -n $(JOBS) --dist loadgroup tests/parity/$(PARITY) -m 'not tier3'
+
+test-chaos: $(STAMP) $(APT_STAMP) .cache/bin/linearizability  ## an HA cluster under partitions, pauses and bad disks; CHAOS_SEED=2, CHAOS_SECONDS=3600, INVENTORY=...
+	CHAOS_INVENTORY=$(if $(filter file,$(origin INVENTORY)),,$(INVENTORY)) $(BIN)/pytest -q --capture=no tests/chaos -m tier3
+
+test-chaos-loopback: $(STAMP) $(APT_STAMP) .cache/bin/linearizability  ## the same checks on processes instead of machines, for 45 seconds
+	$(BIN)/pytest -q --capture=no tests/chaos -m tier2
 
 test-emulated: $(STAMP) $(APT_STAMP)  ## IPVS, IPsec, SELinux, NFS and iSCSI in VMs; needs qemu and a Debian kernel in /boot
 	$(BIN)/pytest -q -rs tests/emulated

@@ -19,6 +19,7 @@ nav:
       - cloud.md
   - Operations:
       - operate.md
+      - guarantees.md
       - upgrade.md
       - software.md
       - upstream.md

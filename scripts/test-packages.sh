@@ -8,6 +8,7 @@ packages=(etcd-server etcd-client 'containerd|containerd.io' 'runc|containerd.io
   chromium zstd xz-utils bzip2 wireguard-go wireguard-tools bird2 ipvsadm prometheus
   libvirt-daemon-system libvirt-clients qemu-system-x86 qemu-utils dnsmasq-base
   charon-systemd strongswan-swanctl libstrongswan-standard-plugins libcharon-extra-plugins)
+command -v go >/dev/null || packages+=(golang-go)
 installed() { dpkg-query -W -f='${Status}' "$1" 2>/dev/null | grep -q 'ok installed'; }
 missing=()
 for choice in "${packages[@]}"; do

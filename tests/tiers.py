@@ -22,6 +22,7 @@ MARKERS = ("tier1", "tier2", "tier3")
 #: The longest matching prefix counts. Everything else is in tier 3.
 _PATHS = {
     "tests/unit/": 1,
+    "tests/chaos/": 2,
     "tests/component/": 2,
     "tests/component/apiserver/": 1,
     "tests/component/client/": 1,

@@ -108,7 +108,7 @@ def api_server(
     pki = pki or Pki(directory / "pki")
     server = ApiServer(host, free_port(), pki, directory / "kube-apiserver.log")
     etcd_url = f"http://127.0.0.1:{free_port()}"
-    settings = _default_flags(server, etcd_url) | (flags or {})
+    settings = default_flags(server, etcd_url) | (flags or {})
     arguments = [f"--{name}={value}" for name, value in settings.items() if value is not None]
     with (
         running(_etcd_command(directory, etcd_url), directory / "etcd.log"),
@@ -124,7 +124,7 @@ def api_server(
         yield server
 
 
-def _default_flags(server: ApiServer, etcd_url: str) -> dict[str, str | Path | None]:
+def default_flags(server: ApiServer, etcd_url: str) -> dict[str, str | Path | None]:
     pki = server.pki
     certificate_file, key_file = pki.issue("kube-apiserver", sans=(server.host, "localhost"))
     kubelet_certificate_file, kubelet_key_file = pki.issue("kube-apiserver-kubelet-client", "system:masters")

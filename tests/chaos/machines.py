@@ -1,0 +1,303 @@
+"""An HA cluster of local machines, and the faults of its machines, networks and disks.
+
+Firewall rules and traffic shaping are applied in a machine's own network namespace.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import json
+import random
+import time
+from collections.abc import AsyncIterator, Iterable
+from pathlib import Path
+
+import yaml
+
+from control_plane.client import config
+from kubeforge.stages.provision.local import podman_containers
+from tests import layouts
+from tests.chaos.api import Object
+from tests.chaos.checks import SILENCE_LIMIT
+from tests.chaos.disk import Disk
+from tests.chaos.run import FaultKind
+from tests.chaos.workload import until
+from tests.e2e import cluster as e2e
+
+_UNITS = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "haproxy")
+_EVERYTHING = ('iifname != "lo" drop', 'oifname != "lo" drop')
+#: Seconds without a write that count as an outage. Faults of the VIP last longer than this.
+OUTAGE = 25.0
+
+
+def inventory() -> Object:
+    """Three machines with a VIP and two API workers each. The hardening profile enables the audit log."""
+    content = layouts.LAYOUTS["vip-without-load-balancer"].inventory("chaos")
+    content["all"]["vars"]["kubeforge"] |= {
+        "hardening": "standard",
+        "metrics_server": False,
+        "component_flags": {"kube-apiserver": {"workers": "2"}},
+    }
+    return e2e.for_tests(content)
+
+
+class ExistingCluster(e2e.Cluster):
+    """A running cluster whose inventory has the settings of ``inventory()``. The file is never changed."""
+
+    def __init__(self, path: Path) -> None:
+        content = yaml.safe_load(path.read_text())["all"]
+        self.inventory, self.settings = path, content["vars"]["kubeforge"]
+        assert self.settings.get("provider") == "local", "faults are only injected into local machines"
+        self.name = self.settings["name"]
+        self.state = path.parent / ".kubeforge" / self.name
+        self.kubeconfig = self.state / "admin.conf"
+        hosts = content["children"]["control_plane"]["hosts"]
+        self.addresses = {name: variables["ansible_host"] for name, variables in hosts.items()}
+
+
+async def _run(*command: str | Path, **options) -> str:
+    return (await asyncio.to_thread(e2e.run, *command, **{"seconds": 120, **options})).stdout
+
+
+class Machines:
+    def __init__(self, cluster: e2e.Cluster, directory: Path) -> None:
+        self._cluster = cluster
+        self._names = list(cluster.addresses)
+        self._vip = cluster.settings["api"]["vip"]
+        self._disk = Disk(directory)
+        self._disk_machine = self._names[0]
+        admin = config.load_kubeconfig(str(cluster.kubeconfig))
+        self.url, self.tls = admin.server, admin.ssl_context()
+        self.server_urls = {name: f"https://{address}:6443" for name, address in cluster.addresses.items()}
+        self.faults = [
+            FaultKind("isolate-vip-holder", functools.partial(self._isolate, has_vip=True)),
+            FaultKind("isolate-standby", functools.partial(self._isolate, has_vip=False)),
+            FaultKind("partition", self._partition),
+            FaultKind("one-way-partition", self._one_way_partition),
+            FaultKind("partial-partition", self._partial_partition),
+            FaultKind("packet-loss", self._packet_loss),
+            FaultKind("delay", self._delay),
+            FaultKind("pause-process", self._pause_process),
+            FaultKind("pause-machine", self._pause_machine),
+            FaultKind("kill-process", self._kill_process),
+            FaultKind("power-off", self._power_off),
+            FaultKind("slow-disk", self._slow_disk),
+            FaultKind("full-disk", self._full_disk),
+            FaultKind("long-etcd-outage", self._long_etcd_outage),
+            FaultKind("rollout", self._rollout),
+            FaultKind("key-rotation", self._rotate),
+        ]
+
+    def _container(self, machine: str) -> str:
+        return podman_containers.container_name(self._cluster.name, machine)
+
+    async def _exec(self, machine: str, *command: str, **options) -> str:
+        return await _run(*podman_containers.PODMAN, "exec", self._container(machine), *command, **options)
+
+    async def _in_network(self, machine: str, *command: str, **options) -> str:
+        """Runs one of this computer's programs in a machine's network namespace, even while it is paused."""
+        pid = await asyncio.to_thread(self._cluster.process_of, machine)
+        return await _run("nsenter", f"--net=/proc/{pid}/ns/net", *command, **options)
+
+    @contextlib.asynccontextmanager
+    async def prepared(self) -> AsyncIterator[None]:
+        """Moves one member's data to a small file system of its own, and back afterwards."""
+        machine = self._disk_machine
+        mounts = json.loads(
+            await _run("podman", "inspect", "--format={{json .Mounts}}", self._container(machine))
+        )
+        [volume] = [Path(mount["Source"]) for mount in mounts if mount["Destination"] == "/var/lib/etcd"]
+        try:
+            async with self._powered_off(machine):
+                await asyncio.to_thread(self._disk.attach, volume)
+            await self.settle()
+            yield
+        finally:
+            async with self._powered_off(machine):
+                await asyncio.to_thread(self._disk.detach, volume)
+
+    async def settle(self) -> None:
+        async def is_healthy(machine: str) -> bool:
+            curl = ("curl", "--silent", "--insecure", "--noproxy", "*", "--max-time", "3")
+            urls = ("http://127.0.0.1:2381/health", f"{self.server_urls[machine]}/readyz")
+            output = await self._in_network(machine, *curl, *urls, expect=None)
+            return '"health":"true"' in output and output.endswith("ok")
+
+        deadline = time.monotonic() + 180
+        for machine in self._names:
+            assert await until(functools.partial(is_healthy, machine), deadline), (
+                f"{machine} does not recover"
+            )
+
+    async def audit_log(self) -> Iterable[str]:
+        logs = [await self._exec(name, "cat", "/var/log/kube-apiserver/audit.log") for name in self._names]
+        return [line for log in logs for line in log.splitlines()]
+
+    # -- networks
+
+    @contextlib.asynccontextmanager
+    async def _firewall(
+        self, machine: str, incoming: str, outgoing: str, family: str = "inet"
+    ) -> AsyncIterator[None]:
+        rules = f"""table {family} chaos {{
+            chain incoming {{ type filter hook input priority -300; {incoming}
+            }}
+            chain outgoing {{ type filter hook output priority -300; {outgoing}
+            }}
+        }}"""
+        await self._in_network(machine, "nft", "-f", "-", text=rules)
+        try:
+            yield
+        finally:
+            await self._in_network(machine, "nft", "delete", "table", family, "chaos")
+
+    async def _filter(self, machine: str, incoming: str, outgoing: str, seconds: float) -> str:
+        label = await self._label(machine)
+        async with self._firewall(machine, incoming, outgoing):
+            await asyncio.sleep(seconds)
+        return label
+
+    async def _has_vip(self, machine: str) -> bool:
+        return f" {self._vip}/" in await self._in_network(machine, "ip", "-oneline", "address")
+
+    async def _label(self, machine: str) -> str:
+        return f"{machine} (VIP)" if await self._has_vip(machine) else machine
+
+    def _drop(self, machine: str, peers: Iterable[str]) -> tuple[str, str]:
+        addresses = ", ".join(self._cluster.addresses[peer] for peer in peers if peer != machine)
+        return f"ip saddr {{ {addresses} }} drop", f"ip daddr {{ {addresses} }} drop"
+
+    async def _isolate(self, rng: random.Random, *, has_vip: bool) -> str:
+        """Drops all IP traffic, also that of clients. ARP still works, so the machine can attract the VIP."""
+        machine = rng.choice([name for name in self._names if await self._has_vip(name) == has_vip])
+        return await self._filter(machine, *_EVERYTHING, OUTAGE + 10)
+
+    async def _partition(self, rng: random.Random) -> str:
+        machine = rng.choice(self._names)
+        return await self._filter(machine, *self._drop(machine, self._names), rng.uniform(10, 30))
+
+    async def _one_way_partition(self, rng: random.Random) -> str:
+        machine, direction = rng.choice(self._names), rng.choice(("to", "from"))
+        incoming, outgoing = self._drop(machine, self._names)
+        rules = (incoming, "") if direction == "to" else ("", outgoing)
+        return f"{direction} {await self._filter(machine, *rules, rng.uniform(10, 30))}"
+
+    async def _partial_partition(self, rng: random.Random) -> str:
+        machine, peer = rng.sample(self._names, 2)
+        other = await self._label(peer)
+        label = await self._filter(machine, *self._drop(machine, [peer]), rng.uniform(10, 30))
+        return f"between {label} and {other}"
+
+    async def _packet_loss(self, rng: random.Random) -> str:
+        percent = rng.randint(5, 30)
+        rule = f'iifname != "lo" numgen random mod 100 < {percent} drop'
+        return f"{percent}% to {await self._filter(rng.choice(self._names), rule, '', rng.uniform(10, 20))}"
+
+    async def _delay(self, rng: random.Random) -> str:
+        """Congests the machine's link, which delays packets by up to 400 ms. Not every kernel has netem."""
+        machine = rng.choice(self._names)
+        label = await self._label(machine)
+        [route] = json.loads(await self._in_network(machine, "ip", "-json", "route", "show", "default"))
+        root = ("dev", route["dev"], "root")
+        shaping = ("tbf", "rate", "500kbit", "burst", "8kb", "latency", "400ms")
+        await self._in_network(machine, "tc", "qdisc", "add", *root, *shaping)
+        try:
+            await asyncio.sleep(rng.uniform(10, 20))
+        finally:
+            await self._in_network(machine, "tc", "qdisc", "delete", *root)
+        return label
+
+    async def _long_etcd_outage(self, rng: random.Random) -> str:
+        """One API server has no etcd for longer than its watches may stay silent."""
+        machine = rng.choice(self._names)
+        user = int(await self._exec(machine, "id", "-u", "kube-apiserver"))
+        return await self._filter(machine, "", f"meta skuid {user} tcp dport 2379 drop", SILENCE_LIMIT + 10)
+
+    # -- processes and machines
+
+    async def _signal(self, machine: str, unit: str, name: str) -> None:
+        # The unit may be between two starts, for example after it has lost its Lease.
+        await self._exec(machine, "systemctl", "kill", f"--signal={name}", unit, expect=None)
+
+    async def _pause_process(self, rng: random.Random) -> str:
+        machine, unit = rng.choice(self._names), rng.choice(_UNITS)
+        label = await self._label(machine)
+        await self._signal(machine, unit, "STOP")
+        try:
+            await asyncio.sleep(rng.uniform(10, 25))
+        finally:
+            await self._signal(machine, unit, "CONT")
+        return f"{unit} on {label}"
+
+    async def _kill_process(self, rng: random.Random) -> str:
+        machine, units = rng.choice(self._names), rng.sample(_UNITS, 2)
+        label = await self._label(machine)
+        for unit in units:
+            await self._signal(machine, unit, "KILL")
+        await asyncio.sleep(3)
+        return f"{' and '.join(units)} on {label}"
+
+    async def _pause_machine(self, rng: random.Random) -> str:
+        """A paused container's kernel would still respond, so its network is silenced too."""
+        machine = rng.choice(self._names)
+        label = await self._label(machine)
+        async with self._firewall(machine, *_EVERYTHING), self._firewall(machine, "drop", "drop", "arp"):
+            await _run(*podman_containers.PODMAN, "pause", self._container(machine))
+            try:
+                await asyncio.sleep(rng.uniform(10, 25))
+            finally:
+                await _run(*podman_containers.PODMAN, "unpause", self._container(machine))
+        return label
+
+    @contextlib.asynccontextmanager
+    async def _powered_off(self, machine: str) -> AsyncIterator[None]:
+        await asyncio.to_thread(self._cluster.power_off, machine)
+        try:
+            yield
+        finally:
+            await asyncio.to_thread(self._cluster.power_on, machine)
+
+    async def _power_off(self, rng: random.Random) -> str:
+        machine = rng.choice(self._names)
+        label = await self._label(machine)
+        async with self._powered_off(machine):
+            await asyncio.sleep(rng.uniform(5, 15))
+        return label
+
+    # -- disks
+
+    async def _slow_disk(self, rng: random.Random) -> str:
+        for _ in range(10):
+            await asyncio.to_thread(self._disk.stall, rng.uniform(0.3, 3))
+            await asyncio.sleep(0.2)
+        return await self._label(self._disk_machine)
+
+    async def _full_disk(self, rng: random.Random) -> str:
+        """etcd allocates its log in advance, so it is also restarted, which needs a new file."""
+        with self._disk.full():
+            await asyncio.sleep(8)
+            await self._signal(self._disk_machine, "etcd", "KILL")
+            await asyncio.sleep(8)
+        return await self._label(self._disk_machine)
+
+    # -- maintenance
+
+    async def _rollout(self, rng: random.Random) -> str:
+        """Changes a flag of the API servers, in a copy of the inventory beside the original."""
+        content = yaml.safe_load(self._cluster.inventory.read_text())
+        flags = content["all"]["vars"]["kubeforge"]["component_flags"]["kube-apiserver"]
+        flags["event-ttl"] = f"{rng.randrange(3600, 7200)}s"
+        changed = self._cluster.inventory.with_suffix(".rollout.yml")
+        changed.write_text(yaml.safe_dump(content, sort_keys=False))
+        try:
+            await _run(*e2e.kubeforge_command(), "up", "-i", changed, seconds=1200)
+        finally:
+            changed.unlink()
+        return "kube-apiserver"
+
+    async def _rotate(self, rng: random.Random) -> str:
+        key = rng.choice(("etcd-ca", "service-accounts", "encryption"))
+        await asyncio.to_thread(self._cluster.kubeforge, "rotate", key, "--yes", seconds=1800)
+        return key
