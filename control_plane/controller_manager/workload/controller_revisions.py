@@ -170,6 +170,9 @@ class RevisionHistory:
 
     async def _create(self, owner: Object, number: int) -> Object:
         collisions = (owner.get("status") or {}).get("collisionCount")
+        if self._kind.kind == "StatefulSet":
+            # Its status gets a count of 0 after the first revision, which must not change that one's name.
+            collisions = collisions or 0
         body = new_revision(owner, self._kind, number, collisions)
         try:
             made = await self._client.create(CONTROLLER_REVISIONS, body)

@@ -85,6 +85,7 @@ class StatefulSetController:
         self._ownership = Ownership(context.client, statefulset_plan.KIND, self._sets, self._pods)
         self._sets.on_change(self._enqueue)
         PodEvents(self._ownership, self._controller.enqueue).follow(self._pods)
+        self._pods.add_handler(on_delete=self._on_name_freed)
 
     async def run(self) -> None:
         for informer in (self._sets, self._pods, self._claims, self._revisions):
@@ -95,6 +96,12 @@ class StatefulSetController:
 
     def _enqueue(self, obj: Object) -> None:
         self._controller.enqueue(key_of(obj))
+
+    def _on_name_freed(self, pod: v1.Pod) -> None:
+        """A pod that the StatefulSet does not own may have kept it from creating its own."""
+        owner = self._sets.lister.get(name_of(pod).rpartition("-")[0], namespace_of(pod))
+        if owner is not None:
+            self._enqueue(owner)
 
     # --- one StatefulSet
 
@@ -209,7 +216,8 @@ class StatefulSetController:
             return False
         if not statefulset_plan.identity_matches(owner, pod):
             await self._update_pod(owner, pod)
-        await self._update_claim_owners(owner, pod, condemned=False)
+        if await self._update_claim_owners(owner, pod, condemned=False):
+            self._record(owner, pod, "update", None)
         return True
 
     async def _remove_condemned(self, owner: Object, pod: v1.Pod, sick: str | None) -> bool:
@@ -317,8 +325,9 @@ class StatefulSetController:
             self._recorder.event(owner, "Normal", "SuccessfulCreate", f"{what} {whose} success")
         return True
 
-    async def _update_claim_owners(self, owner: Object, pod: v1.Pod, *, condemned: bool) -> None:
-        """Updates the owner references of the pod's PVCs to match the retention policy."""
+    async def _update_claim_owners(self, owner: Object, pod: v1.Pod, *, condemned: bool) -> bool:
+        """Makes the owners of the pod's PVCs match the retention policy. Returns whether any changed."""
+        changed = False
         for claim in statefulset_plan.claims_for(owner, name_of(pod)):
             present = self._claims.lister.by_key(key_of(claim))
             if present is None:
@@ -341,6 +350,8 @@ class StatefulSetController:
             self._claims.learn(
                 await self._client.update(PERSISTENT_VOLUME_CLAIMS, {**present, "metadata": meta})
             )
+            changed = True
+        return changed
 
     async def _count(
         self, owner: Object, pods: list[v1.Pod], current: str | None, update: str | None

@@ -31,6 +31,8 @@ from tests.unit.control_plane.controller_manager.test_kcm_deployments import dep
 from tests.unit.control_plane.controller_manager.test_kcm_sets import daemon_set, node, revision, stateful_set
 from tests.unit.control_plane.controller_manager.world import World
 
+READY = {"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}
+
 
 def web() -> Object:
     owner = deployment(1)
@@ -197,3 +199,34 @@ async def test_a_terminating_pod_that_no_longer_matches_is_not_counted() -> None
         metadata = {"deletionTimestamp": "2026-01-01T00:00:00Z", "labels": {"a": "other"}}
         await world.change(PODS, world.names(PODS)[0], {"metadata": metadata})
         assert world.find(REPLICA_SETS, "rs")["status"]["terminatingReplicas"] == 0
+
+
+async def test_a_deleted_revision_is_recreated_without_replacing_pods() -> None:
+    world = World()
+    world.store(STATEFUL_SETS, stateful_set(1))
+    async with world.running(StatefulSetController):
+        (name,) = world.names(CONTROLLER_REVISIONS)
+        await world.take_away(CONTROLLER_REVISIONS, name)
+        await world.change(PODS, "db-0", READY)
+        assert world.names(CONTROLLER_REVISIONS) == [name]
+        assert not is_deleting(world.find(PODS, "db-0"))
+
+
+async def test_a_stateful_set_creates_its_pod_as_soon_as_the_name_is_free() -> None:
+    world = World()
+    world.store(STATEFUL_SETS, stateful_set(1))
+    world.store(PODS, {"metadata": {"name": "db-0", "namespace": "ns", "labels": {"a": "other"}}})
+    async with world.running(StatefulSetController):
+        await world.clock.advance(700)
+        await world.take_away(PODS, "db-0")
+        assert world.names(PODS) == ["db-0"]
+
+
+async def test_applying_a_new_retention_policy_to_a_running_pod_is_reported() -> None:
+    world = World()
+    world.store(STATEFUL_SETS, stateful_set(1))
+    async with world.running(StatefulSetController):
+        await world.change(PODS, "db-0", READY)
+        policy = {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}}
+        await world.change(STATEFUL_SETS, "db", {"spec": policy})
+        assert "SuccessfulUpdate" in world.events()
