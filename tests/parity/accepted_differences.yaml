@@ -35,6 +35,52 @@ Authorization:
     upstream: It is asked first.
     reason: The decision is the same.
 
+Controller manager:
+  - name: transient-events
+    ours: Events that come from a conflict, a stale cache or the order in which objects arrive can be missing or surplus.
+    upstream: It records them in other races, and drops some Events of pending PVCs when it resyncs often.
+    reason: They depend on timing.
+  - name: unused-pvc-condition
+    ours: A bound PVC has the condition `Unused`.
+    upstream: In 1.34, it does not.
+    reason: The condition was added in 1.36.
+  - name: suspended-job-start-time
+    ours: A Job loses its `startTime` when it is suspended.
+    upstream: In 1.34, it keeps it.
+    reason: Upstream 1.36 removes it.
+  - name: resumed-job-past-deadline
+    ours: "A Job that is resumed with `activeDeadlineSeconds: 0` is reported as resumed, and fails."
+    upstream: It fails and keeps the condition `Suspended`.
+    reason: It is no longer suspended.
+  - name: namespace-remaining-pods
+    ours: While a terminating namespace has pods, its conditions count them and their finalizers.
+    upstream: They say that all content was removed.
+    reason: The conditions should say what the deletion waits for.
+  - name: daemon-set-node-changes
+    ours: A DaemonSet is synced whenever a node's labels or taints change whether its pod should run there.
+    upstream: In 1.34, it is synced only if a pod must be created or a bound pod deleted. Its status and unscheduled pods wait for the next change.
+    reason: The status would be out of date.
+  - name: order-of-slice-writes
+    ours: While some writes of EndpointSlices fail, others that come later in a sync are not sent.
+    upstream: It creates slices before it updates any.
+    reason: The result is the same once the writes succeed.
+  - name: terminating-stateful-set
+    ours: A terminating StatefulSet gets no new ControllerRevisions.
+    upstream: It recreates those that the garbage collector deletes.
+    reason: No pod is created from them.
+  - name: on-delete-current-revision
+    ours: With `OnDelete`, a StatefulSet's `currentRevision` advances when all its pods are updated.
+    upstream: In 1.34 and 1.36, it advances only with `RollingUpdate`.
+    reason: No pod has the old revision any more.
+  - name: parallel-update-of-unavailable-pods
+    ours: With `Parallel`, a StatefulSet replaces outdated pods that are unavailable regardless of `maxUnavailable`.
+    upstream: In 1.34 and 1.36, with the feature gate `MaxUnavailableStatefulSet`, they use up the limit and block the update.
+    reason: A broken revision could not be replaced otherwise.
+  - name: stateful-set-name-conflict
+    ours: A StatefulSet creates a pod as soon as another pod with that name is gone.
+    upstream: It waits for its next retry.
+    reason: The backoff can grow to 16 minutes.
+
 Controllers and scheduler:
 
 Kubelet:

@@ -1,0 +1,131 @@
+"""Compares a sequence's states, and sets aside what ``accepted_differences.yaml`` explains."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+
+from tests.parity.controllers.states import State
+from tests.parity.controllers.steps import FAILING_STEP, Sequence
+
+#: Either side records these when it acts on a stale cache, or when objects arrive in an unlucky order.
+_TRANSIENT = re.compile(
+    r"event\.\w+\.(CIDRAssignmentFailed|NoPods|MissingJob|TaintManagerEviction\.Cancelling)"
+)
+#: Upstream records these after a conflict, or for a second deletion.
+_TRANSIENT_UPSTREAM = (
+    ("StatefulSet", "event.Warning.FailedUpdate"),
+    ("CronJob", "event.Warning.FailedDelete"),
+)
+_STATEFUL_SET = "StatefulSet/web"
+
+
+@dataclass
+class Comparison:
+    """The result for one sequence. ``steps`` is the number of steps that were the same."""
+
+    steps: int = 0
+    accepted: set[str] = field(default_factory=set)
+    #: Upstream's value and ours for each field that differs without an explanation, in the step that follows.
+    unexplained: dict[str, tuple[object, object]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class _Step:
+    """Both states after a step, upstream's before it, and the steps so far."""
+
+    upstream: State
+    ours: State
+    before: State
+    steps: Sequence
+
+    @property
+    def has_edited_a_node(self) -> bool:
+        return any(action.kind == "Node" and action.verb == "patch" for step in self.steps for action in step)
+
+    def upstream_kept(self, prefix: str) -> bool:
+        """Returns whether upstream changed none of the fields that begin with ``prefix``."""
+        keys = [key for key in self.before.keys() | self.upstream.keys() if key.startswith(prefix)]
+        return all(self.before.get(key) == self.upstream.get(key) for key in keys)
+
+
+def compare(sequence: Sequence, upstream: list[State], ours: list[State]) -> Comparison:
+    """Compares up to the first step that differs, because later steps act on different objects."""
+    result = Comparison()
+    for number, (expected, actual) in enumerate(zip(upstream, ours, strict=False)):
+        step = _Step(expected, actual, upstream[number - 1] if number else {}, sequence[: number + 1])
+        differing = {}
+        for key in sorted(expected.keys() | actual.keys()):
+            if expected.get(key) == actual.get(key):
+                continue
+            if name := _explain_field(key, step):
+                result.accepted.add(name)
+            else:
+                differing[key] = expected.get(key), actual.get(key)
+        if differing:
+            if name := _explain_divergence(set(differing), step):
+                result.accepted.add(name)
+            else:
+                result.unexplained = differing
+            break
+        result.steps += 1
+    return result
+
+
+def _explain_field(key: str, step: _Step) -> str | None:
+    """Names a difference that does not affect what happens next."""
+    subject, path = key.split(" ", 1)
+    kind, upstream = subject.partition("/")[0], step.upstream
+    if _TRANSIENT.fullmatch(path) or ((kind, path) in _TRANSIENT_UPSTREAM and key in upstream):
+        return "transient-events"
+    if kind == "PersistentVolumeClaim" and path.startswith("event.") and key in step.ours:
+        return "transient-events"  # Upstream's resync every second floods its queue and its rate limit.
+    if path.startswith("status.conditions.Unused.") and key in step.ours:
+        return "unused-pvc-condition"
+    if kind == "Job" and path == "status.startTime" and key in upstream:
+        return (
+            "suspended-job-start-time"
+            if f"{subject} status.conditions.Suspended.status" in upstream
+            else None
+        )
+    if kind == "Job" and (path == "event.Normal.Resumed" or path.startswith("status.conditions.Suspended.")):
+        return (
+            "resumed-job-past-deadline" if f"{subject} event.Warning.DeadlineExceeded" in upstream else None
+        )
+    if kind == "Namespace" and path.startswith("status.conditions."):
+        has_pods = any(name.startswith("Pod/") and name.endswith(" exists") for name in upstream)
+        return "namespace-remaining-pods" if has_pods else None
+    if kind == "DaemonSet" and path.startswith("status.") and step.upstream_kept(f"{subject} status."):
+        return "daemon-set-node-changes" if step.has_edited_a_node else None
+    if kind == "EndpointSlice" and len(step.steps) == FAILING_STEP + 1:
+        return "order-of-slice-writes" if step.steps[-1] and step.steps[-1][0].verb == "reject" else None
+    return None
+
+
+def _explain_divergence(keys: set[str], step: _Step) -> str | None:
+    """Names a difference after which the two clusters take different paths."""
+    upstream = step.upstream
+    if "DaemonSet/web exists" in upstream and step.has_edited_a_node and step.upstream_kept("Pod/"):
+        return "daemon-set-node-changes" if any(action.kind == "Node" for action in step.steps[-1]) else None
+    if f"{_STATEFUL_SET} exists" not in upstream:
+        return None
+    about_revisions = (
+        "ControllerRevision/",
+        f"{_STATEFUL_SET} status.current",
+        f"{_STATEFUL_SET} status.update",
+    )
+    if all(key.startswith(about_revisions) for key in keys):
+        if f"{_STATEFUL_SET} metadata.deletionTimestamp" in upstream:
+            return "terminating-stateful-set"
+        if upstream[f"{_STATEFUL_SET} spec.updateStrategy.type"] == "OnDelete":
+            return "on-delete-current-revision"
+    for pod in {key.split()[0] for key in keys if key.startswith("Pod/")}:
+        was_foreign = f"{pod} exists" in step.before and f"{pod} metadata.ownerReferences" not in step.before
+        if was_foreign and f"{pod} exists" not in upstream:
+            return "stateful-set-name-conflict"
+        revision = upstream.get(f"{pod} metadata.labels.controller-revision-hash")
+        is_old = revision not in (None, upstream.get(f"{_STATEFUL_SET} status.updateRevision"))
+        is_ready = upstream.get(f"{pod} status.conditions.Ready.status") == "True"
+        if is_old and not is_ready and upstream[f"{_STATEFUL_SET} spec.podManagementPolicy"] == "Parallel":
+            return "parallel-update-of-unavailable-pods"
+    return None
