@@ -12,6 +12,7 @@ from kubeforge.cli import common
 from kubeforge.operations import machine_status
 from kubeforge.operations.backup import etcd_health
 from kubeforge.operations.backup import stage as datastore
+from kubeforge.stages.pki import expiry_report
 from kubeforge.stages.provision import stage as provisioning
 
 
@@ -42,6 +43,12 @@ def recover_etcd(
             }
         found = {name: future.result() for name, future in asked.items()}
         reports = {machine.name: found[machine.name].etcd for machine in reached.etcd}
+        expiries = [expiry for machine in found.values() for expiry in machine.endings]
+        if not source and (expired := expiry_report.stops_etcd(expiries, common.now())):
+            raise errors.VerifyError(
+                f"etcd cannot work, because {expired[0].what} expired on {expired[0].when:%Y-%m-%d}",
+                hint="renew it with: kubeforge up; if members are also lost, recover with --from",
+            )
         survivor = etcd_health.survivor(reports, source)
         for name, report in reports.items():
             common.console.print(f"{name}: {etcd_health.describe(report)}", markup=False, soft_wrap=True)

@@ -7,12 +7,10 @@ from rich import table, text
 
 from kubeforge import errors
 from kubeforge.cli import common, output, version
-from kubeforge.inventory import model
 from kubeforge.operations import cluster_status
 from kubeforge.operations import machine_status as services
 from kubeforge.stages.addons import report
 from kubeforge.stages.pki import expiry_report
-from kubeforge.stages.verify import stage as verify
 
 PROBLEMS = 8
 """Exit code when something does not work, the same as verify's."""
@@ -45,9 +43,9 @@ def _show(found: cluster_status.Status) -> None:
             (f"Cluster {inventory.settings.name}: API {inventory.api_url} {api.problem or 'is available'}"),
         ]
     )
-    for line in found.etcd:
+    for line in (*found.causes, *found.etcd, *found.problems):
         common.console.print(line, style="red", markup=False, soft_wrap=True)
-    tables = [_table(inventory, found.machines, found.nodes)]
+    tables = [_table(found)]
     tables += [_addons(api.addons)] if api.addons else []
     for view in (*tables, _expiry_table(found.machines, api)):
         common.console.print(view, soft_wrap=True)
@@ -60,19 +58,20 @@ def _show(found: cluster_status.Status) -> None:
     common.show(f"Warning: {warning}" for warning in found.warnings)
 
 
-def _table(
-    inventory: model.Inventory, found: dict[str, services.MachineStatus], nodes: dict[str, verify.NodeInfo]
-) -> table.Table:
+def _table(status: cluster_status.Status) -> table.Table:
     view = table.Table(box=None, header_style="bold", pad_edge=False)
     for heading in ("MACHINE", "ADDRESS", "ROLE", "NODE", "VERSION", "RELEASE", "SERVICES"):
         view.add_column(heading, no_wrap=True)
-    for machine in inventory.machines:
-        node, services = nodes.get(machine.name), found[machine.name]
+    nodes = status.nodes
+    for machine in status.inventory.machines:
+        node, services = nodes.get(machine.name), status.machines[machine.name]
         text = f"{services.count} active"
         if services.problem:
             text = f"[red]{services.problem}[/]"
         elif services.down:
             text = f"[red]down: {', '.join(services.down)}[/]"
+        elif failing := status.failing(machine.name):
+            text = f"[red]failing: {', '.join(failing)}[/]"
         ready = ("Ready" if node.ready else "[red]NotReady[/]") if node else "-"
         role = ", ".join(machine.groups)
         version, release = node.version if node else "-", services.release or "-"

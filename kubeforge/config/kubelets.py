@@ -6,6 +6,7 @@ keep the kubelet's defaults.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Literal
 
@@ -30,6 +31,7 @@ _SIGNALS = ("memory.available", "pid.available", *_DISKS)
 _DISK_OF_OTHERS = dict.fromkeys(
     ("nodefs.available", "nodefs.inodesFree", "imagefs.available", "imagefs.inodesFree"), "0%"
 )
+_MAX_FREE_PERCENT = 75
 _CPUS = r"^([0-9]+(-[0-9]+)?(,[0-9]+(-[0-9]+)?)*)?$"
 Percent = Annotated[int, msgspec.Meta(ge=0, le=100)]
 Problems = Iterator[tuple[tuple[str, ...], str]]
@@ -203,6 +205,8 @@ def _amounts(settings: KubeletSettings) -> Problems:
                 yield (place, signal), f"unknown signal; valid signals: {', '.join(_SIGNALS)}"
             elif place != "eviction_soft_grace_period" and not _is_amount(text.removesuffix("%")):
                 yield (place, signal), f"{text!r} is neither a quantity such as 500Mi nor a percentage"
+            elif problem := threshold_problem(text):
+                yield (place, signal), problem
     for signal in settings.eviction_soft.keys() - settings.eviction_soft_grace_period.keys():
         yield (
             ("eviction_soft", signal),
@@ -214,6 +218,17 @@ def _amounts(settings: KubeletSettings) -> Problems:
             ("eviction_hard", "memory.available"),
             "with memory_manager_policy: Static this must be a quantity, not a percentage",
         )
+
+
+def threshold_problem(text: str) -> str:
+    """Return why an eviction threshold would evict the pods of an almost idle node. 100% turns it off."""
+    percent = float(text[:-1]) if re.fullmatch(r"\d+(\.\d+)?%", text) else 0
+    if not _MAX_FREE_PERCENT <= percent < 100:
+        return ""
+    return (
+        f"pods would be evicted as soon as less than {text} is free; "
+        f'to evict when {text} is used, write "{100 - percent:g}%"'
+    )
 
 
 def _without_location(error: ValueError, key: str = "") -> str:

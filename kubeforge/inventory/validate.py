@@ -27,6 +27,7 @@ from kubeforge.config import (
 )
 from kubeforge.inventory import (
     clouds,
+    harmful_flags,
     hybrid,
     model,
     upstream,
@@ -67,6 +68,7 @@ def problems(inventory: model.Inventory, where: decode.Where) -> list[str]:
         validate_networks.problems,
         _api,
         _components,
+        harmful_flags.problems,
         _plain_text,
         _registries,
         _scheduler,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import datetime
+import time
 from collections.abc import Iterator
 from concurrent import futures
 from typing import Any
@@ -16,18 +17,22 @@ from control_plane.lib.datastore_files import record
 from kubeforge import __version__
 from kubeforge.config import hardening
 from kubeforge.inventory import members, model
-from kubeforge.operations import machine_status, users
+from kubeforge.operations import diagnosis, machine_status, service_health, users
 from kubeforge.operations.backup import etcd_health, locations
 from kubeforge.operations.backup import record as backups
 from kubeforge.operations.membership import removal_plan
+from kubeforge.operations.upgrade import unfinished
 from kubeforge.stages.addons import report
 from kubeforge.stages.builtin_objects import admin_client
+from kubeforge.stages.pki import expiry_report
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.software import end_of_life
 from kubeforge.stages.verify import stage as verify
 from kubeforge.state import local as states
 
 _CONNECTIONS = 64
+STARTING = 30.0
+"""Seconds after its start for which a service that does not work yet is waited for."""
 
 
 class FromApi(msgspec.Struct, frozen=True):
@@ -43,7 +48,8 @@ class FromApi(msgspec.Struct, frozen=True):
 class Status(msgspec.Struct, frozen=True, kw_only=True):
     """A cluster at one moment. `etcd` lists etcd's problems; `notes` cover backups and pending changes.
 
-    `warnings` do not make the cluster unhealthy.
+    `causes`, such as expired certificates, explain other failures. `problems` are those of services and
+    nodes. `warnings` do not make the cluster unhealthy.
     """
 
     inventory: model.Inventory
@@ -52,16 +58,28 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     etcd: tuple[str, ...]
     notes: tuple[str, ...]
     warnings: tuple[str, ...] = ()
+    causes: tuple[str, ...] = ()
+    problems: tuple[str, ...] = ()
+    services: dict[str, service_health.Report] = {}
 
     @property
     def nodes(self) -> dict[str, verify.NodeInfo]:
         return {node.name: node for node in self.api.nodes}
+
+    def failing(self, machine: str) -> dict[str, str]:
+        """Return the problems of a machine's services that run but do not do their job, by unit."""
+        services = self.services.get(machine, service_health.Report()).services
+        return {
+            unit: service.problem for unit, service in services.items() if service.running and service.problem
+        }
 
     @property
     def healthy(self) -> bool:
         return not (
             self.api.problem
             or self.etcd
+            or any(report.etcd_disk for report in self.services.values())
+            or self.problems
             or any(one.problem or one.down for one in self.machines.values())
             or any(one.problem and not one.due and one.source != report.OWN for one in self.api.addons)
             or any(not node.ready for node in self.api.nodes)
@@ -87,16 +105,63 @@ def collect(inventory: model.Inventory, state: states.ClusterState, now: datetim
     if state.adoption.exists():
         differences.append("The adoption is open: run `kubeforge adopt` with --finish or --undo.")
     versions = {name: one.versions for name, one in found.items()}
+    reachable = [name for name, machine in found.items() if not machine.problem]
+    services = _check_services(reached, reachable, state, waits=not api.problem)
+    expiries = [expiry for machine in found.values() for expiry in machine.endings]
+    expired = tuple(diagnosis.expired_certificates([*expiries, *expiry_report.of_admin(state)], now))
+    full_disks = tuple(diagnosis.full_etcd_disks(services))
+    has_known_cause = bool(full_disks or expiry_report.stops_etcd(expiries, now))
+    members_health = {machine.name: found[machine.name].etcd for machine in reached.etcd}
+    etcd = tuple(etcd_health.problems(members_health, has_known_cause=has_known_cause))
+    problems = (
+        []
+        if api.problem and (has_known_cause or etcd)
+        else list(diagnosis.services(services, has_api=not api.problem))
+    )
+    if not api.problem:
+        problems += diagnosis.nodes(inventory, {node.name: node for node in api.nodes})
+    rollout = unfinished.message(state)
     return Status(
         inventory=reached,
         machines=found,
         api=api,
-        etcd=tuple(
-            etcd_health.problems({machine.name: found[machine.name].etcd for machine in reached.etcd})
-        ),
+        etcd=etcd,
+        causes=(*expired, *full_disks),
+        problems=tuple(problems),
+        services=services,
         notes=(*_backup(inventory, api), *differences, *_missing_defaults(inventory, state)),
-        warnings=tuple(end_of_life.warnings(inventory, versions, now.date())),
+        warnings=(
+            *([rollout] if rollout else diagnosis.unfinished_changes(found, services)),
+            *(
+                f"The services of {name} were not checked: {report.error}"
+                for name, report in services.items()
+                if report.error
+            ),
+            *end_of_life.warnings(inventory, versions, now.date()),
+        ),
     )
+
+
+def _check_services(
+    inventory: model.Inventory, names: list[str], state: states.ClusterState, *, waits: bool
+) -> dict[str, service_health.Report]:
+    """Check the machines' services. If it `waits`, those that have just started get time to catch up."""
+    reports = service_health.read_all(inventory, names, state)
+    deadline = time.monotonic() + STARTING
+    while waits and time.monotonic() < deadline:
+        starting = [
+            name
+            for name, report in reports.items()
+            if any(
+                service.running and service.problem and service.uptime < STARTING
+                for service in report.services.values()
+            )
+        ]
+        if not starting:
+            break
+        time.sleep(1)
+        reports |= service_health.read_all(inventory, starting, state)
+    return reports
 
 
 async def _ask(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> FromApi:
@@ -136,8 +201,10 @@ def document(status: Status) -> dict[str, Any]:
         "healthy": status.healthy,
         "api": {"url": inventory.api_url, "available": not api.problem, "problem": api.problem},
         "etcd": {"problems": status.etcd},
+        "problems": (*status.causes, *status.etcd, *status.problems),
         "machines": [
             _machine(machine, status.machines[machine.name], nodes.get(machine.name))
+            | {"services_failing": status.failing(machine.name)}
             for machine in inventory.machines
         ],
         "addons": [

@@ -7,24 +7,16 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from kubeforge.config import bgp, network_plugins, node_storage
 from kubeforge.inventory import model
+from kubeforge.operations import service_health
 from kubeforge.operations.backup import etcd_health
 from kubeforge.ssh import client as ssh
 from kubeforge.stages.pki import expiry_report
-from kubeforge.stages.preflight import checks
 from kubeforge.stages.software import end_of_life, installed
 from kubeforge.state import identity
 from kubeforge.state import local as states
 from kubeforge.state.remote import machines
 
-_SERVICES = {
-    "control_plane": ("kube-apiserver", "kube-controller-manager", "kube-scheduler"),
-    "etcd": ("etcd",),
-    "workers": (),
-    "load_balancer": ("haproxy",),
-}
-_GATEWAY = ("gateway", "gateway-haproxy")
 _RELEASE = "cat /etc/kubeforge/machine.json 2>/dev/null | tr -d '\\n'; echo"
 
 _SESSIONS = (
@@ -49,22 +41,7 @@ class MachineStatus(msgspec.Struct, frozen=True):
 
 def read(inventory: model.Inventory, machine: model.Machine, state: states.ClusterState) -> MachineStatus:
     """Read a machine's status over SSH."""
-    roles = checks.roles_of(inventory, machine)
-    units = [unit for role in roles for unit in _SERVICES[role]]
-    if machine in inventory.cluster:
-        units += [] if inventory.settings.container_runtime.endpoint else ["containerd"]
-        units += ("kubelet", *network_plugins.units(inventory.settings))
-        on = node_storage.is_on(inventory.settings.node_storage, inventory.settings.provider)
-        units += ["node-storage"] if on else []
-        if inventory.settings.gateway.enabled:
-            units += _GATEWAY
-        units += ["log-shipper"] if inventory.settings.logs.store else []
-        units += ["metrics-relay"] if inventory.settings.monitoring.enabled else []
-        units += [bgp.UNIT] if inventory.settings.network.bgp.peers_of(machine.labels) else []
-    if machine in inventory.control_plane:
-        units += ["cluster-dns"] if inventory.settings.dns.provider == "kubeforge" else []
-        units += ["metrics-server"] if inventory.settings.metrics_server else []
-        units += ["cloud-controller-manager"] if inventory.cloud_provider else []
+    units = service_health.units(inventory, machine)
     script = f"{shlex.join(['systemctl', 'is-active', *units])}\n{_RELEASE}\n{_SESSIONS}"
     script += f"{end_of_life.SCRIPT}{installed.SCRIPT}{expiry_report.SCRIPT}"
     is_member = machine in inventory.etcd

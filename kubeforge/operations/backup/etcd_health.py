@@ -63,13 +63,27 @@ def parse(lines: Iterable[str]) -> Report:
     )
 
 
-def problems(reports: Mapping[str, Report | None]) -> Iterator[str]:
-    """Yield what is wrong with etcd and what to do. `reports` has None for machines that are unreachable."""
+def problems(reports: Mapping[str, Report | None], *, has_known_cause: bool = False) -> Iterator[str]:
+    """Yield what is wrong with etcd and what to do. `reports` has None for machines that are unreachable.
+
+    With `has_known_cause`, such as expired certificates, members that do not work are no reason to recover.
+    """
     reached = {name: report for name, report in reports.items() if report is not None}
     if not reached:
         return
     without = [name for name, report in reached.items() if not report.has_quorum]
-    if len(without) == len(reached):
+    if len(without) == len(reached) and has_known_cause:
+        yield "etcd is unavailable until that is fixed."
+    elif len(without) == len(reached) and 2 * sum(report.has_data for report in reached.values()) > len(
+        reports
+    ):
+        states = "; ".join(f"{name}: {describe(report)}" for name, report in reports.items())
+        yield (
+            f"etcd has lost quorum, although most members have their data ({states}). "
+            "See `kubeforge logs -u etcd`, and check that the members reach each other on port 2380. "
+            "`kubeforge up` starts members that are stopped."
+        )
+    elif len(without) == len(reached):
         running = sum(report.index is not None for report in reached.values())
         yield (
             f"etcd has lost quorum: {running} of {len(reports)} members respond, and the API cannot be used. "

@@ -18,6 +18,7 @@ from control_plane.api.meta import Object
 from control_plane.lib.datastore_files import encryption_at_rest, entries, keys
 from kubeforge.config import families
 from kubeforge.operations.backup import restored_nodes as nodes
+from kubeforge.operations.backup import restored_volumes
 
 Entry = tuple[str, bytes]
 _ROOT_CA: Final = "kube-root-ca.crt"
@@ -141,6 +142,7 @@ def adapt(found: entries.Entries, here: Cluster, old: keys.Keys) -> Adaptation:
         work.notes.append(
             f"omitted with their pods, because they are not in the inventory: {', '.join(work.gone)}"
         )
+    work.notes += restored_volumes.notes(work.volumes, here.nodes, foreign=work.foreign)
     return Adaptation(
         notes=tuple(work.notes),
         changes=changes,
@@ -183,9 +185,11 @@ class _Adapter:
         self.foreign = bool(before) and not set(before) & set(self._now)
         self.notes: list[str] = []
         self.gone: list[str] = []
+        self.volumes: list[Object] = []
         self.restored: set[str] = set()
         self._rules: dict[str, Callable[[Object], Object | None]] = {
             "/registry/pods/": self._pod,
+            "/registry/persistentvolumes/": self._volume,
             _NODES: self._node,
         }
         if self.foreign:
@@ -218,6 +222,10 @@ class _Adapter:
     def _pod(self, pod: Object) -> Object | None:
         node = pod["spec"].get("nodeName")
         return None if node and node not in self._here.nodes else pod
+
+    def _volume(self, volume: Object) -> Object:
+        self.volumes.append(volume)
+        return volume
 
     def _node(self, node: Object) -> Object | None:
         name, here = node["metadata"]["name"], self._here

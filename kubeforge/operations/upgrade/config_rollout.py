@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from kubeforge.inventory import model
-from kubeforge.operations.upgrade import rollout, waves
+from kubeforge.operations.upgrade import rollout, unfinished, waves
 from kubeforge.stages.bundle import stage as bundles
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.software import switching
@@ -66,8 +66,10 @@ def run(
                 "the rollout",
                 revert=lambda wave: on(wave, REVERT, "revert"),
                 restarts_kubelet={name for name in units if "kubelet" in units[name]},
+                checks=rollout.Checks(inventory=inventory, changed=units, runs_canary=True),
             )
             play(converge.SITE, "wait", "", "--tags", "wait")
+    unfinished.clear(state)  # also if the inventory has returned to what the machines have
     return converge.Result(changed=dict(changed))
 
 

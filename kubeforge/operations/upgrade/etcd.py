@@ -126,4 +126,5 @@ def run(
             reporter.step,
             f"the upgrade to etcd {step.version}",
             revert=functools.partial(play, config_rollout.REVERT, step),
+            checks=rollout.Checks(inventory=inventory),
         )

@@ -2,21 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
+
+from kubeforge.operations import service_health
+
+CRASHES = 2
+"""One exit can be chance, such as a lost Lease."""
+STABLE = 30.0
+"""Seconds that a service has to stay up after that many exits."""
 
 
 class Health(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster's health according to its API.
 
     `silent` says why the API did not respond, `not_ready` has the reason for each unready node, and
-    `heartbeats` has each kubelet's last status report.
+    `heartbeats` has each kubelet's last status report. `pressure` has each node's pressure conditions.
+    For the nodes of a wave, `running` has the UIDs of their running pods, and `stopped` describes by UID the
+    pods that their kubelets have evicted or rejected.
     """
 
     silent: str = ""
     not_ready: Mapping[str, str] = {}
     heartbeats: Mapping[str, str] = {}
+    pressure: Mapping[str, Collection[str]] = {}
+    running: frozenset[str] = frozenset()
+    stopped: Mapping[str, str] = {}
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """A reason to stop a rollout. Waiting does not help if it `is_final`."""
+
+    message: str
+    hint: str
+    is_final: bool = False
 
 
 def problem(
@@ -33,3 +53,54 @@ def problem(
     reasons = {**dict.fromkeys(silent, "its kubelet has not reported since the restart"), **now.not_ready}
     ill = [name for name in reasons if name in touched and name not in before.not_ready]
     return "; ".join(f"{name} is not Ready: {reasons[name]}" for name in sorted(ill))
+
+
+def node_findings(touched: Collection[str], before: Health, now: Health) -> Iterator[Finding]:
+    """Yield the harm that a wave has done to its nodes. Each further second can cost more pods."""
+    if before.silent:
+        return
+    for name in touched:
+        if new := [
+            condition
+            for condition in now.pressure.get(name, ())
+            if condition not in before.pressure.get(name, ())
+        ]:
+            message = (
+                f"{name} now has {' and '.join(new)}, so its kubelet evicts pods; "
+                "check the eviction thresholds and reserved resources"
+            )
+            yield Finding(message, f"see: kubectl describe node {name}", is_final=True)
+    if stopped := sorted(text for uid, text in now.stopped.items() if uid in before.running):
+        others = f" ({len(stopped) - 1} more pods were stopped)" if stopped[1:] else ""
+        yield Finding(
+            stopped[0] + others,
+            "see: kubectl get pods -A --field-selector status.phase=Failed",
+            is_final=True,
+        )
+
+
+def service_findings(
+    before: Mapping[str, service_health.Report],
+    now: Mapping[str, service_health.Report],
+    known: Collection[tuple[str, str]] = (),
+) -> Iterator[Finding]:
+    """Yield the services that worked before a wave and no longer do, by machine.
+
+    A new service is left out, because it may depend on a later stage. So are the `known` units and
+    problems, which other machines had before their change.
+    """
+    for machine, report in now.items():
+        if report.error and not before[machine].error:
+            yield Finding(f"the services of {machine} cannot be checked: {report.error}", "check the machine")
+        for unit, service in report.services.items():
+            earlier = before[machine].services.get(unit)
+            if earlier is None or earlier.problem or (unit, service.problem) in known:
+                continue
+            # A deliberate restart resets systemd's counter.
+            crashes = service.restarts - (earlier.restarts if service.restarts >= earlier.restarts else 0)
+            log = f"\nits last log line: {service.log}" if service.log else ""
+            hint = f"see: {service_health.log_command(machine, unit)}"
+            if service.problem:
+                yield Finding(service_health.describe(machine, unit, service) + log, hint)
+            elif crashes >= CRASHES and service.uptime < STABLE:
+                yield Finding(f"{unit} on {machine} has exited {crashes} times", hint)

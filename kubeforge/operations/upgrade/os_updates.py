@@ -58,7 +58,12 @@ def run(inventory: model.Inventory, state: states.ClusterState, progress: rollou
 
     names = [machine.name for machine in inventory.machines]
     rollout.run(
-        state, order(inventory.machines, names, settings.batch), change, progress, "updating packages"
+        state,
+        order(inventory.machines, names, settings.batch),
+        change,
+        progress,
+        "updating packages",
+        checks=rollout.Checks(inventory=inventory, command="kubeforge up --packages"),
     )
     return changed
 

@@ -69,5 +69,7 @@ def run(
 
     # Report blockers before anything is changed.
     play("check", "--check", "--limit", "control_plane")
-    rollout.run(state, back.waves, change, progress, f"the rollback to {back.to}")
+    # A rollback is the way out of a broken release, so a single service must not block it.
+    checks = rollout.Checks(inventory=inventory, strict=False, command="kubeforge rollback")
+    rollout.run(state, back.waves, change, progress, f"the rollback to {back.to}", checks=checks)
     draining.uncordon_drained(state)  # a failed upgrade may have left nodes drained

@@ -6,11 +6,16 @@ import asyncio
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 
+import msgspec
+
 from control_plane.api import errors as api_errors
-from control_plane.api.resources import NODES
+from control_plane.api import meta
+from control_plane.api.resources import NODES, PODS
 from control_plane.client import rest
 from kubeforge import errors
-from kubeforge.operations.upgrade import health_gate
+from kubeforge.inventory import model
+from kubeforge.operations import service_health
+from kubeforge.operations.upgrade import canary, health_gate, unfinished
 from kubeforge.operations.upgrade.waves import Wave
 from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.stages.verify import stage as verify
@@ -19,8 +24,29 @@ from kubeforge.state import local as states
 Progress = Callable[[str, str], None]
 Change = Callable[[Wave], None]
 DEADLINE = 120.0
-"""Seconds that nodes may take to be Ready again, and the API to answer."""
+"""Seconds that the API, nodes and services may take to work again."""
 POLL = 0.5
+WATCH = 10.0
+WATCH_KUBELET = 20.0
+"""Seconds for which the first machine is watched. A kubelet checks for pressure and reports every 10 s."""
+_RUN_PODS = frozenset({"containerd", "kubelet", "kube-network", "kube-proxy"})
+_OWN_FAULT = ("DeadlineExceeded", "Terminated", "NodeShutdown", "Preempting")
+"""Reasons of failed pods that say nothing about the kubelet's configuration."""
+
+
+class Checks(msgspec.Struct, frozen=True, kw_only=True):
+    """How a rollout checks machines, in addition to their Node objects.
+
+    `changed` has the units that change, by machine. The first wave of each kind that changes a unit is
+    watched, and with `runs_canary` it has to run a pod. A rollout that is not `strict` waits only briefly
+    for services, and continues without them. `command` continues an unfinished rollout.
+    """
+
+    inventory: model.Inventory
+    changed: Mapping[str, Collection[str]] = {}
+    runs_canary: bool = False
+    strict: bool = True
+    command: str = "kubeforge up"
 
 
 def run(
@@ -32,6 +58,7 @@ def run(
     *,
     revert: Change | None = None,
     restarts_kubelet: Collection[str] = (),
+    checks: Checks | None = None,
 ) -> None:
     """Call `change` for each wave in turn, and `revert` for a wave that fails.
 
@@ -40,31 +67,133 @@ def run(
 
     Raises: errors.ConvergeError or errors.VerifyError, with a hint that says how far the rollout got.
     """
-    before = health(state)
+    at_start = health(state)
+    tested: set[tuple[str, str]] = set()
+    known_problems: set[tuple[str, str]] = set()
     for number, wave in enumerate(waves):
         progress("", f"{number + 1} of {len(waves)}: {', '.join(wave.machines)}")
-        restarted = [name for name in wave.machines if name in restarts_kubelet]
-        beats = health(state).heartbeats if restarted else {}
+        done = [name for earlier in waves[:number] for name in earlier.machines]
+        left = [name for later in waves[number + 1 :] for name in later.machines]
+        changed = checks.changed if checks else {}
+        untested = {(wave.kind, unit) for name in wave.machines for unit in changed.get(name, ())} - tested
+        tested |= untested
+        gate = _Gate(state, wave, checks, {unit for _, unit in untested}, progress)
+        known_problems |= gate.full_datastore_problems()
+        if checks:
+            unfinished.record(state, what, checks.command, done, [*wave.machines, *left])
         try:
             change(wave)
-            _wait(state, wave, before, {name: beats[name] for name in restarted if name in beats})
+            gate.wait(at_start, restarts_kubelet, known_problems)
         except (errors.ConvergeError, errors.VerifyError) as error:
-            done = [name for one in waves[:number] for name in one.machines]
-            left = [name for one in waves[number + 1 :] for name in one.machines]
             if revert is not None:
-                error.hint = _reverted(revert, wave, error)
+                is_restored, error.hint = _reverted(revert, wave, error)
+                if is_restored and not done:
+                    unfinished.clear(state)
             error.hint = "; ".join(filter(None, (error.hint, _stopped(what, done, left))))
             raise
+    unfinished.clear(state)
 
 
-def _reverted(revert: Change, wave: Wave, cause: errors.KubeforgeError) -> str:
-    """Revert the wave, and return the hint that says how that went."""
+class _Gate:
+    """Compares a wave's machines with how they were when it was created. `new_units` make it watch them."""
+
+    def __init__(
+        self,
+        state: states.ClusterState,
+        wave: Wave,
+        checks: Checks | None,
+        new_units: set[str],
+        progress: Progress,
+    ) -> None:
+        self._state, self._names, self._checks, self._progress = state, wave.machines, checks, progress
+        self._strict = checks is None or checks.strict
+        self._watch = WATCH_KUBELET if "kubelet" in new_units else WATCH if new_units else 0.0
+        self._before = health(state, self._names)
+        self._services = self._read_services()
+        node = self._names[0]
+        # A node may be unable to run the pod for other reasons, such as being full.
+        self._runs_canary = bool(
+            checks
+            and checks.runs_canary
+            and new_units & _RUN_PODS
+            and node in self._before.heartbeats.keys() - self._before.not_ready.keys()
+            and not canary.problem(checks.inventory.settings, state, node)
+        )
+
+    def full_datastore_problems(self) -> set[tuple[str, str]]:
+        """Return the problems of a full etcd, which come and go until all members have a larger quota."""
+        return {
+            (unit, service.problem)
+            for report in self._services.values()
+            for unit, service in report.services.items()
+            if "space exceeded" in service.problem or "room-in-datastore" in service.problem
+        }
+
+    def wait(
+        self,
+        at_start: health_gate.Health,
+        restarts_kubelet: Collection[str],
+        known: Collection[tuple[str, str]],
+    ) -> None:
+        """Wait until the machines are as healthy as before, and still are after the time to watch them.
+
+        Raises: errors.VerifyError.
+        """
+        heartbeats = self._before.heartbeats
+        stale = {
+            name: heartbeats[name] for name in self._names if name in restarts_kubelet and name in heartbeats
+        }
+        began = time.monotonic()
+        if self._watch:
+            self._progress(self._names[0], f"watching for {self._watch:.0f} s")
+        while True:
+            elapsed = time.monotonic() - began
+            findings = self._node_findings(at_start, stale)
+            if not findings and elapsed >= self._watch:
+                findings = list(health_gate.service_findings(self._services, self._read_services(), known))
+                if findings and not self._strict and elapsed > WATCH_KUBELET:
+                    self._progress(self._names[0], f"continuing although {findings[0].message}")
+                    return
+                findings = findings or self._canary_findings()
+                if not findings:
+                    return
+            if findings and (findings[0].is_final or time.monotonic() - began > DEADLINE):
+                message = "\n".join(finding.message for finding in findings)
+                raise errors.VerifyError(message, hint=findings[0].hint)
+            time.sleep(POLL if elapsed < 2 else 2 * POLL)
+
+    def _node_findings(
+        self, at_start: health_gate.Health, stale: Mapping[str, str]
+    ) -> list[health_gate.Finding]:
+        now = health(self._state, self._names)
+        findings = list(health_gate.node_findings(self._names, self._before, now)) if self._strict else []
+        if problem := health_gate.problem(self._names, at_start, now, stale):
+            findings.append(health_gate.Finding(problem, f"see: kubeforge logs -m {self._names[0]}"))
+        return findings
+
+    def _read_services(self) -> dict[str, service_health.Report]:
+        return (
+            service_health.read_all(self._checks.inventory, self._names, self._state) if self._checks else {}
+        )
+
+    def _canary_findings(self) -> list[health_gate.Finding]:
+        if not (self._checks and self._runs_canary):
+            return []
+        node = self._names[0]
+        problem = canary.problem(self._checks.inventory.settings, self._state, node)
+        message = f"a test pod no longer works on {node}: {problem}"
+        return [health_gate.Finding(message, f"see: kubeforge logs -m {node}")] if problem else []
+
+
+def _reverted(revert: Change, wave: Wave, cause: errors.KubeforgeError) -> tuple[bool, str]:
+    """Revert the wave. Return whether that succeeded, and the hint that says so."""
     names = ", ".join(wave.machines)
     try:
         revert(wave)
     except errors.ConvergeError as error:
-        return f"{cause.hint}; the previous configuration did not come back either ({error.message})"
-    return f"the previous configuration is restored on {names}; fix the cause and run the command again"
+        return False, f"{cause.hint}; the previous configuration did not come back either ({error.message})"
+    restored = f"the previous configuration is restored on {names}; fix the cause and run the command again"
+    return True, f"{cause.hint}; {restored}" if isinstance(cause, errors.VerifyError) else restored
 
 
 def _stopped(what: str, done: Sequence[str], left: Sequence[str]) -> str:
@@ -73,39 +202,43 @@ def _stopped(what: str, done: Sequence[str], left: Sequence[str]) -> str:
     return f"{what} stopped here ({'; '.join(filter(None, parts)) or 'no other machine is affected'})"
 
 
-def _wait(
-    state: states.ClusterState, wave: Wave, before: health_gate.Health, stale: Mapping[str, str]
-) -> None:
-    """Wait until the wave's machines are as healthy as before.
-
-    Raises: errors.VerifyError.
-    """
-    deadline = time.monotonic() + DEADLINE
-    while problem := health_gate.problem(wave.machines, before, health(state), stale):
-        if time.monotonic() > deadline:
-            raise errors.VerifyError(problem, hint=f"see: kubeforge logs -m {wave.machines[0]}")
-        time.sleep(POLL)
+def health(state: states.ClusterState, with_pods_of: Collection[str] = ()) -> health_gate.Health:
+    """Read the health of all nodes from the API, and the pods of some."""
+    return asyncio.run(_health(state, with_pods_of))
 
 
-def health(state: states.ClusterState) -> health_gate.Health:
-    """Read the nodes' health from the API."""
-    return asyncio.run(_health(state))
-
-
-async def _health(state: states.ClusterState) -> health_gate.Health:
+async def _health(state: states.ClusterState, with_pods_of: Collection[str]) -> health_gate.Health:
     async with admin_client.client(state) as api:
         try:
-            found = (await api.list(NODES)).items
+            nodes = (await api.list(NODES)).items
+            pods = [
+                pod
+                for name in with_pods_of
+                for pod in (await api.list(PODS, field_selector=f"spec.nodeName={name}")).items
+            ]
         except rest.Unavailable as error:
             return health_gate.Health(silent=admin_client.reason(error))
         except api_errors.StatusError as error:
             return health_gate.Health(silent=error.message)
+    summaries = [verify.node_info(node) for node in nodes]
     return health_gate.Health(
-        not_ready={node.name: node.reason for node in map(verify.node_info, found) if not node.ready},
+        not_ready={node.name: node.reason for node in summaries if not node.ready},
         heartbeats={
             node["metadata"]["name"]: condition.get("lastHeartbeatTime", "")
-            for node in found
+            for node in nodes
             for condition in (node.get("status") or {}).get("conditions") or ()
             if condition["type"] == "Ready"
         },
+        pressure={node.name: node.pressure for node in summaries},
+        running=frozenset(meta.uid_of(pod) for pod in pods if pod["status"].get("phase") == "Running"),
+        stopped={meta.uid_of(pod): text for pod in pods if (text := _stopped_by_kubelet(pod))},
     )
+
+
+def _stopped_by_kubelet(pod: meta.Object) -> str:
+    """Describe a pod that was evicted or rejected because of its node, and not for its own limits."""
+    reason, message = pod["status"].get("reason"), pod["status"].get("message", "").strip()
+    is_over_limit = reason == "Evicted" and "The node " not in message
+    if pod["status"].get("phase") != "Failed" or not reason or reason in _OWN_FAULT or is_over_limit:
+        return ""
+    return f"{pod['spec']['nodeName']} has stopped the pod {meta.key_of(pod)}: {reason}: {message}"

@@ -119,7 +119,8 @@ def run(
             )
         changed.update(done.changed)
 
-    rollout.run(state, upgrade.waves, change, reporter.step, f"the upgrade to {upgrade.to}")
+    checks = rollout.Checks(inventory=present, changed={node.name: ("kubelet",) for node in present.cluster})
+    rollout.run(state, upgrade.waves, change, reporter.step, f"the upgrade to {upgrade.to}", checks=checks)
     return changed
 
 

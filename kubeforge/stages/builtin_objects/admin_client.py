@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 
 from control_plane.api import errors as api_errors
 from control_plane.client import config, rest
@@ -26,6 +27,9 @@ def client(state: states.ClusterState) -> rest.Client:
 
 def reason(error: Exception) -> str:
     """Return a short reason why an API request failed."""
+    if failed := re.findall(r"\[-\](\S+) failed", str(error)):
+        full = "; etcd is over its quota, see: kubeforge status" if "room-in-datastore" in failed else ""
+        return f"these health checks fail: {', '.join(failed)}{full}"
     cause = error.__cause__
     if isinstance(cause, TimeoutError):
         return "timed out"

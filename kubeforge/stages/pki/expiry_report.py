@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import base64
 import datetime
+import re
 from collections.abc import Iterable, Iterator
 
 import msgspec
 from cryptography import x509
+
+from kubeforge.state import local as states
 
 WARNING_PERIOD = datetime.timedelta(days=30)
 """How long before it expires a certificate without automatic renewal is reported."""
@@ -53,3 +56,15 @@ def read(machine: str, lines: Iterable[str]) -> Iterator[Expiry]:
             authority=certificate.issuer == certificate.subject,
             renewed=path.startswith("/var/lib/kubelet/"),
         )
+
+
+def of_admin(state: states.ClusterState) -> Iterator[Expiry]:
+    """Return when the certificate expires with which this admin host uses the API."""
+    path = state.super_kubeconfig
+    match = re.search(r"client-certificate-data: *(\S+)", path.read_text()) if path.exists() else None
+    return read("this computer", [f"certificate={path.name} {match[1]}"] if match else [])
+
+
+def stops_etcd(expiries: Iterable[Expiry], now: datetime.datetime) -> list[Expiry]:
+    """Return the expired certificates without which etcd's members cannot work or be checked."""
+    return sorted(expiry for expiry in expiries if expiry.when <= now and "/pki/etcd/" in expiry.what)

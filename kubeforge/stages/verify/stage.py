@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
@@ -34,6 +34,7 @@ CLOUD_DEADLINE = 660.0
 PODS_DEADLINE = 90.0
 POLL = 0.25
 _UNKNOWN = "node.cloudprovider.kubernetes.io/uninitialized"
+_PRESSURE = ("DiskPressure", "MemoryPressure", "PIDPressure")
 _CHECKS = {
     "dns": "cluster DNS resolves names",
     "address": "a pod reaches a pod by Service address",
@@ -46,7 +47,10 @@ _CHECKS = {
 
 
 class NodeInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """A node's summary. `unknown` means that the cloud controller manager has not initialized it."""
+    """A node's summary. `unknown` means that the cloud controller manager has not initialized it.
+
+    `pressure` has the node's active pressure conditions.
+    """
 
     name: str
     ready: bool
@@ -56,6 +60,7 @@ class NodeInfo(msgspec.Struct, frozen=True, kw_only=True):
     pod_cidr: str
     reason: str = ""
     unknown: bool = False
+    pressure: tuple[str, ...] = ()
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
@@ -113,6 +118,11 @@ def node_info(node: Object) -> NodeInfo:
         pod_cidr=(node.get("spec") or {}).get("podCIDR", ""),
         reason=str(ready.get("message") or ("the kubelet has not reported yet" if not ready else "")),
         unknown=any(taint["key"] == _UNKNOWN for taint in (node.get("spec") or {}).get("taints") or ()),
+        pressure=tuple(
+            condition["type"]
+            for condition in status.get("conditions") or ()
+            if condition["type"] in _PRESSURE and condition.get("status") == "True"
+        ),
     )
 
 
@@ -273,9 +283,20 @@ async def _outcome(api: rest.Client, node: str, hint: str) -> str:
             limit.observe({event["metadata"]["name"] for event in events if event.get("type") == "Normal"})
         if limit.expired:
             raise errors.VerifyError(
-                "\n".join(await _pod_problems(api, pods)), hint=f"see: kubeforge logs -u kubelet -m {node}"
+                "\n".join(await _pod_problems(api, pods)), hint=stuck_hint(pods.values(), node)
             )
         await asyncio.sleep(limit.pause)
+
+
+def stuck_hint(pods: Iterable[Object], node: str) -> str:
+    """Name the log of the service that the first pod without progress waits for."""
+    for pod in pods:
+        assigned = pod["spec"].get("nodeName")
+        if not assigned:
+            return "see: kubeforge logs -u kube-scheduler"
+        if pod["status"].get("phase") == "Pending":
+            node = assigned
+    return f"see: kubeforge logs -u kubelet -m {node}"
 
 
 async def _client_log(api: rest.Client, *, failed: bool) -> str:

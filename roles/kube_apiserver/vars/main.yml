@@ -1,9 +1,10 @@
 ---
 __kube_apiserver_pki: /etc/kubernetes/pki
 __kube_apiserver_log: /var/log/kube-apiserver
-# Whoever sets one of audit's flags has an audit log of their own.
+# A custom policy with a custom destination is a complete audit configuration. Other audit flags adjust ours.
 __kube_apiserver_audited: >-
-  {{ kube_apiserver_hardened and kube_apiserver_extra_flags | select('match', 'audit-') | length == 0 }}
+  {{ kube_apiserver_hardened and not ('audit-policy-file' in kube_apiserver_extra_flags
+     and ('audit-log-path' in kube_apiserver_extra_flags or 'audit-webhook-config-file' in kube_apiserver_extra_flags)) }}
 __kube_apiserver_hardening:
   profiling: false
   service-account-extend-token-expiration: false

@@ -157,3 +157,27 @@ def test_control_plane_machines_reserve_memory_unless_the_inventory_does(tmp_pat
     ]
     done = run(tmp_path, file, plays, wanted=wanted)
     assert (done.code, done.failures) == (0, ()), done.log.read_text()
+
+
+def test_audit_flag_adjusts_the_default_audit_log_unless_it_completes_a_custom_one(tmp_path: Path) -> None:
+    cases = (
+        ({"audit-log-maxage": "90"}, "flags['audit-log-maxage'] == '90' and 'audit-log-path' in flags"),
+        ({"audit-log-path": "-"}, "flags['audit-log-path'] == '-' and 'audit-policy-file' in flags"),
+        ({"audit-policy-file": "/p"}, "flags['audit-policy-file'] == '/p' and 'audit-log-path' in flags"),
+        ({"audit-policy-file": "/p", "audit-webhook-config-file": "/w"}, "'audit-log-path' not in flags"),
+    )
+    tasks = [
+        {
+            "name": "Check",
+            "ansible.builtin.assert": {"that": condition},
+            "vars": {"kube_apiserver_extra_flags": extra, "flags": "{{ __kube_apiserver_unit.flags }}"},
+        }
+        for extra, condition in cases
+    ]
+    role = {
+        "ansible.builtin.import_role": {"name": "kube_apiserver", "rolespec_validate": False},
+        "when": False,
+    }
+    play = {"name": "Check", "hosts": "control_plane", "gather_facts": False, "tasks": [role, *tasks]}
+    done = run(tmp_path, ROOT / "inventories/single.yml", [play], kubeforge_hardened=True)
+    assert (done.code, done.failures) == (0, ()), done.log.read_text()

@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
 
 import pytest
 
-from control_plane.api.resources import NODES
+from control_plane.api.resources import NODES, PODS, SERVICE_ACCOUNTS
 from control_plane.client.rest import Client
 from kubeforge import errors
-from kubeforge.inventory import load
-from kubeforge.operations.upgrade import draining, rollout
+from kubeforge.inventory import load, model
+from kubeforge.operations import service_health
+from kubeforge.operations.upgrade import canary, draining, rollout, unfinished
 from kubeforge.operations.upgrade.waves import Wave
 from kubeforge.stages.builtin_objects import admin_client
 from kubeforge.state import local as states
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 from tests.unit.kubeforge.test_inventory import hosts, write
+from tests.waiting import eventually
 
 Answer = TypeVar("Answer")
 
@@ -132,3 +135,137 @@ def test_a_wave_whose_kubelet_stays_silent_is_reverted_and_the_rest_is_untouched
         )
     assert (changed, reverted) == (["w1", "w2"], waves[1:2])
     assert "restored on w2" in raised.value.hint and "done: w1; untouched: w3" in raised.value.hint
+
+
+class Machines:
+    """Three workers with the real Node objects of `Operator`. Their services' reports are set by the test."""
+
+    def __init__(self, operator: Operator, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.operator = operator
+        groups = hosts("control_plane", "192.0.2.11") + hosts(
+            "workers", "192.0.2.21", "192.0.2.22", "192.0.2.23"
+        )
+        self.inventory = load.load(write(directory, "", groups))
+        self.problems = dict.fromkeys(("w1", "w2", "w3"), "")
+        self.changed: list[str] = []
+        self.reverted: list[str] = []
+        monkeypatch.setattr(service_health, "read", self._read)
+        for name in ("DEADLINE", "WATCH", "WATCH_KUBELET"):
+            monkeypatch.setattr(rollout, name, 0.0)
+
+    def _read(self, _: object, machine: model.Machine, __: object) -> service_health.Report:
+        service = service_health.Service(problem=self.problems[machine.name], log="dial: refused")
+        return service_health.Report(services={"kube-proxy": service})
+
+    def roll_out(self, effect: Callable[[str], object], **options: bool) -> None:
+        def change(wave: Wave) -> None:
+            self.changed += wave.machines
+            effect(wave.machines[0])
+
+        rollout.run(
+            self.operator.state,
+            [Wave("workers", (name,)) for name in self.problems],
+            change,
+            silent,
+            "the rollout",
+            revert=lambda wave: self.reverted.extend(wave.machines),
+            checks=rollout.Checks(
+                inventory=self.inventory, changed=dict.fromkeys(self.problems, ("kubelet",)), **options
+            ),
+        )
+
+    def set_pod_status(self, name: str, namespace: str, status: dict[str, str]) -> None:
+        self.operator.ask(
+            lambda api: api.patch(PODS, name, {"status": status}, namespace, subresource="status")
+        )
+
+    def create_service_account(self, namespace: str) -> None:
+        self.operator.ask(
+            lambda api: api.create(SERVICE_ACCOUNTS, {"metadata": {"name": "default"}}, namespace)
+        )
+
+
+@pytest.fixture
+def machines(operator: Operator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machines:
+    return Machines(operator, tmp_path, monkeypatch)
+
+
+def test_service_that_runs_without_doing_its_job_stops_a_rollout_but_not_a_rollback(
+    machines: Machines,
+) -> None:
+    state = machines.operator.state
+
+    def break_proxy(name: str) -> None:
+        machines.problems[name] = "it has not programmed any Services yet"
+
+    with pytest.raises(
+        errors.VerifyError, match="kube-proxy on w1 does not work: it has not programmed"
+    ) as raised:
+        machines.roll_out(break_proxy)
+    assert "dial: refused" in raised.value.message
+    assert "kubeforge logs -m w1 -u kube-proxy; the previous configuration is restored" in raised.value.hint
+    assert (machines.changed, machines.reverted, unfinished.message(state)) == (["w1"], ["w1"], "")
+
+    # w1 is still broken, and a rollout may be what repairs it.
+    with pytest.raises(errors.VerifyError, match="kube-proxy on w2"):
+        machines.roll_out(break_proxy)
+    assert "(done: w1; remaining: w2, w3). Continue it with: kubeforge up" in unfinished.message(state)
+
+    machines.roll_out(break_proxy, strict=False)
+    assert (machines.reverted, unfinished.message(state)) == (["w1", "w2"], "")
+
+
+def test_pressure_that_appears_while_the_first_machine_is_watched_stops_a_rollout(
+    machines: Machines, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def set_pressure(kind: str) -> None:
+        conditions = [{"type": "Ready", "status": "True"}, {"type": kind, "status": "True"}]
+        status = {"status": {"conditions": conditions}}
+        machines.operator.ask(lambda api: api.patch(NODES, "w1", status, subresource="status"))
+
+    set_pressure("PIDPressure")
+    machines.roll_out(lambda _: None)
+    monkeypatch.setattr(rollout, "WATCH_KUBELET", 60.0)
+    later = threading.Timer(1.0, set_pressure, ["DiskPressure"])
+    with pytest.raises(errors.VerifyError, match="w1 now has DiskPressure"):
+        machines.roll_out(lambda _: later.start())
+    later.join()
+    assert machines.changed == ["w1", "w2", "w3", "w1"]
+
+
+def test_pod_that_the_kubelet_stops_after_its_restart_stops_a_rollout(machines: Machines) -> None:
+    statuses = {
+        "w1": {"reason": "Evicted", "message": "Pod ephemeral local storage usage exceeds the total limit"},
+        "w2": {"reason": "OutOfpods", "message": "Pod was rejected"},
+    }
+    machines.create_service_account("default")
+    for node in statuses:
+        pod = {
+            "metadata": {"name": node},
+            "spec": {"nodeName": node, "containers": [{"name": "c", "image": "i"}]},
+        }
+        machines.operator.ask(lambda api, pod=pod: api.create(PODS, pod, "default"))
+        machines.set_pod_status(node, "default", {"phase": "Running"})
+    with pytest.raises(errors.VerifyError, match="w2 has stopped the pod default/w2: OutOfpods"):
+        machines.roll_out(
+            lambda node: machines.set_pod_status(node, "default", {"phase": "Failed", **statuses[node]})
+        )
+
+
+def test_node_that_can_no_longer_run_the_test_pod_stops_a_rollout(machines: Machines) -> None:
+    machines.create_service_account(canary.NAMESPACE)
+
+    def pods() -> list[Any]:
+        return machines.operator.ask(lambda api: api.list(PODS, canary.NAMESPACE)).items
+
+    def kubelet() -> None:
+        for status in ({"phase": "Succeeded"}, {"phase": "Failed", "reason": "SysctlForbidden"}):
+            (pod,) = eventually(lambda: [pod for pod in pods() if pod["status"]["phase"] == "Pending"])
+            machines.set_pod_status(pod["metadata"]["name"], canary.NAMESPACE, status)
+
+    thread = threading.Thread(target=kubelet)
+    thread.start()
+    with pytest.raises(errors.VerifyError, match=r"a test pod no longer works on w1: .*SysctlForbidden"):
+        machines.roll_out(lambda _: None, runs_canary=True)
+    thread.join()
+    assert (machines.changed, pods()) == (["w1"], [])

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from control_plane.api import node_storage
 from control_plane.apiserver.storage import sqlite_table
 from control_plane.lib.datastore_files import archive, entries, keys
 from kubeforge.operations.backup import locations, restored_objects
@@ -236,3 +237,26 @@ def test_new_backups_of_machines_are_fetched_as_many_as_are_kept() -> None:
     }
     assert locations.missing("one", [names[3], "notes"], there, 3) == {names[2]: "cp1", names[4]: "cp2"}
     assert locations.missing("one", names, there, 3) == {}
+
+
+@pytest.mark.parametrize("origin", ["new", "old"])
+def test_restore_names_the_local_volumes_whose_node_or_data_is_missing(origin: str) -> None:
+    def volume(name: str, key: str, value: str) -> restored_objects.Entry:
+        term = {"matchExpressions": [{"key": key, "operator": "In", "values": [value]}]}
+        spec = {
+            "claimRef": {"namespace": "shop", "name": name},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+        }
+        return at(f"persistentvolumes/{name}", spec=spec)
+
+    data = [
+        root_ca(origin),
+        volume("lost", node_storage.NODE_LABEL, "w7"),
+        volume("manual", "kubernetes.io/hostname", "w7"),
+        volume("kept", node_storage.NODE_LABEL, "w1"),
+        volume("disk", "topology.kubernetes.io/zone", "a"),
+    ]
+    *others, missing = restored_objects.adapt(data, cluster(), NONE).notes
+    assert "belong to w7, which this cluster lacks" in missing
+    assert "lost (PVC shop/lost), manual (PVC shop/manual)." in missing
+    assert ["of w1: kept (PVC shop/kept)" in note for note in others] == [True] * (origin == "old")

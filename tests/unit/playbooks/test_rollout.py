@@ -8,15 +8,17 @@ import grp
 import os
 import random
 import sys
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
 import jinja2
 import pytest
+import yaml
 from ansible.plugins.test.core import search
 from ansible_collections.kubeforge.machine.plugins.remote import (
     command,
+    eviction,
     files,
     health,
     rollout,
@@ -185,3 +187,47 @@ def test_a_file_that_was_changed_since_is_not_reverted(machine: Machine) -> None
     undo.record_file(str(machine.unit), b"of the rollout")
     machine.unit.write_text("of something later")
     assert undo.restore_files() == []
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "flags", "is_rejected"),
+    [
+        pytest.param("10%", "30%", {}, True, id="percentage"),
+        pytest.param("10%", "25Gi", {}, True, id="quantity"),
+        pytest.param("10%", "10%", {"eviction-soft": "nodefs.available<30%"}, True, id="flag"),
+        pytest.param("10%", "15%", {}, False, id="not-crossed"),
+        pytest.param("10%", "100%", {}, False, id="turned-off"),
+        pytest.param("40%", "30%", {}, False, id="crossed-before"),
+    ],
+)
+def test_eviction_threshold_that_is_already_crossed_is_rejected_before_the_restart(
+    machine: Machine,
+    monkeypatch: pytest.MonkeyPatch,
+    before: str,
+    after: str,
+    flags: dict[str, str],
+    is_rejected: bool,
+) -> None:
+    config, unit_file = machine.unit.with_name("config.yaml"), machine.unit.with_name("kubelet.service")
+    monkeypatch.setattr(eviction, "CONFIG", str(config))
+    monkeypatch.setattr(eviction, "observe", lambda: {"nodefs.available": (20 * 2**30, 100 * 2**30)})
+    config.write_text(yaml.safe_dump({"evictionHard": {"nodefs.available": before}}))
+    unit_file.write_text(rendered(str(machine.program), {}))
+    for path, text in (
+        (config, yaml.safe_dump({"evictionHard": {"nodefs.available": after}})),
+        (unit_file, rendered(str(machine.program), flags)),
+    ):
+        undo.record_file(str(path), text.encode())
+        path.write_text(text)
+    with (
+        pytest.raises(Failure, match=r"would evict pods .* is 20480Mi \(20%\)")
+        if is_rejected
+        else nullcontext()
+    ):
+        health.validate("kubelet")
+
+
+def test_eviction_signals_are_read_from_the_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(eviction, "DISKS", {"nodefs": str(tmp_path)})
+    thresholds = [("nodefs.available", "1Ei"), ("memory.available", "1Ei"), ("nodefs.inodesFree", "0")]
+    assert list(eviction.crossed(thresholds, eviction.observe())) == ["nodefs.available", "memory.available"]

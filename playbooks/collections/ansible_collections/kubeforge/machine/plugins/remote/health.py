@@ -3,13 +3,21 @@
 from __future__ import annotations
 
 import http.client
+import os
 import ssl
 import subprocess
 import time
 from contextlib import closing
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote import command, etcdctl, systemd
+from ansible_collections.kubeforge.machine.plugins.remote import (
+    command,
+    etcdctl,
+    eviction,
+    service_checks,
+    systemd,
+    undo,
+)
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 SERVICES = "/opt/kubeforge/"
@@ -38,6 +46,10 @@ def validate(name: str) -> None:
     Raises: Failure with the service's own message.
     """
     found = command.of(name)
+    if name == "etcd":
+        _check_quota(found)
+    if name == "kubelet":
+        _check_thresholds()
     if name == "etcd" or "".join(found.words).startswith(THIRD_PARTY):
         words = [*found.words, "--version"]  # they have no dry run, but parse their flags before this one
     elif name == "haproxy":
@@ -56,6 +68,45 @@ def validate(name: str) -> None:
         lines = (done.stderr or done.stdout).strip().splitlines() or [f"exit code {done.returncode}"]
         lines = lines[:1] if name == "etcd" else lines  # its usage follows
         raise Failure("\n".join([f"{name} rejects its new configuration: {lines[-1]}", *lines[-15:-1]]))
+
+
+def _check_quota(etcd: command.Command) -> None:
+    """Reject a quota that is already exceeded. One member's alarm would stop writes in the whole cluster."""
+    quota, database = etcd.flag("quota-backend-bytes"), f"{etcd.flag('data-dir')}/member/snap/db"
+    if not (quota.isdecimal() and os.path.exists(database)):
+        return
+    size = os.path.getsize(database)
+    if 0 < int(quota) <= size and not service_checks.etcd_write_problem():
+        raise Failure(
+            f"etcd would reject all writes with its new configuration: quota-backend-bytes is {quota}, "
+            f"but its database already has {size} bytes"
+        )
+
+
+def _check_thresholds() -> None:
+    """Reject eviction thresholds that are crossed now, unless the previous ones were too."""
+    paths = (eviction.CONFIG, f"{command.UNITS}/kubelet.service")
+    new = [(undo.content_of(path) or b"").decode() for path in paths]
+    old = [(undo.content_of(undo.saved(path)) or undo.content_of(path) or b"").decode() for path in paths]
+    signals = eviction.observe()
+    before, after = (
+        eviction.crossed(eviction.thresholds(config, command.parse(unit)), signals)
+        for config, unit in (old, new)
+    )
+    if reasons := [reason for signal, reason in after.items() if signal not in before]:
+        raise Failure(f"kubelet would evict pods with its new configuration: {'; '.join(reasons)}")
+
+
+def wait_for_writes() -> None:
+    """Wait until the restarted etcd member accepts writes. Another member may have run out of space.
+
+    Raises: Failure.
+    """
+    deadline = time.monotonic() + 2 * ELECTION
+    while (problem := service_checks.etcd_write_problem()) and "space exceeded" not in problem:
+        if time.monotonic() > deadline:
+            raise Failure(f"etcd does not work with its new configuration: {problem}")
+        time.sleep(POLL)
 
 
 def probe(name: str, rollout: dict[str, Any]) -> str:

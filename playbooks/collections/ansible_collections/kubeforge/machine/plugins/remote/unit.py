@@ -8,7 +8,13 @@ import subprocess
 import time
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote import command, health, systemd, undo
+from ansible_collections.kubeforge.machine.plugins.remote import (
+    command,
+    health,
+    service_checks,
+    systemd,
+    undo,
+)
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 ENCRYPTION = "encryption-provider-config"
@@ -134,10 +140,13 @@ def roll(params: dict[str, Any], actions: list[str], found: dict[str, str]) -> N
     health.validate(name)
     if params["guard"] and found.get("ActiveState") == "active":
         wait_for_guard(params)
+    accepted_writes = name == "etcd" and not service_checks.etcd_write_problem()
     undo.record_unit(name, actions[-1])
     act(params | {"rolling": False}, actions, found)
     if name in health.PROBED:
         health.wait([name], params["rollout"])
+        if accepted_writes:
+            health.wait_for_writes()
         # A healthy member is not restarted again for another service's failure, and an API server may have
         # written Secrets that its previous keys cannot read.
         if name == "etcd" or changes_encryption():

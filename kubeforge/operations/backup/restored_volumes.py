@@ -1,0 +1,50 @@
+"""Warns about restored PersistentVolumes whose data is on a node's disk, and so not in the backup."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator
+
+from control_plane.api import node_storage
+from control_plane.api.meta import Object, name_of
+
+_NODE_KEYS = (node_storage.NODE_LABEL, "kubernetes.io/hostname", "metadata.name")
+_NAMED = 10
+
+
+def _nodes_of(volume: Object) -> tuple[str, ...]:
+    """Return the nodes that a volume is tied to by name, or none if others can use it too."""
+    required = ((volume.get("spec") or {}).get("nodeAffinity") or {}).get("required") or {}
+    names: set[str] = set()
+    for term in required.get("nodeSelectorTerms") or ():
+        rules = (*(term.get("matchExpressions") or ()), *(term.get("matchFields") or ()))
+        named = [rule["values"] for rule in rules if rule["key"] in _NODE_KEYS and rule["operator"] == "In"]
+        if not named:
+            return ()
+        names.update(*named)
+    return tuple(sorted(names))
+
+
+def notes(volumes: Iterable[Object], nodes: Collection[str], *, foreign: bool) -> Iterator[str]:
+    """Yield a warning for each node whose volumes are unusable. A `foreign` backup is another cluster's."""
+    titles = defaultdict[tuple[str, ...], list[str]](list)
+    for volume in volumes:
+        if owners := _nodes_of(volume):
+            claim = volume["spec"].get("claimRef")
+            titles[owners].append(
+                name_of(volume) + (f" (PVC {claim['namespace']}/{claim['name']})" if claim else "")
+            )
+    for owners, names in sorted(titles.items()):
+        listed = ", ".join(names[:_NAMED]) + (f" and {len(names) - _NAMED} more" if names[_NAMED:] else "")
+        node = " or ".join(owners)
+        if not any(owner in nodes for owner in owners):
+            yield (
+                f"these local PersistentVolumes belong to {node}, which this cluster lacks, so their pods "
+                f"stay Pending: {listed}. Add a machine of that name with their data, or delete them and "
+                "their PVCs"
+            )
+        elif foreign:
+            yield (
+                f"the backup does not contain the data of the local PersistentVolumes of {node}: {listed}. "
+                "Unless the machine has kept its disk, copy the data there, or delete them and their PVCs"
+            )

@@ -1,0 +1,72 @@
+"""Turns what `status` has collected into problems with their remedies, causes before symptoms. No I/O."""
+
+from __future__ import annotations
+
+import datetime
+from collections.abc import Iterable, Iterator, Mapping
+
+from kubeforge.inventory import model
+from kubeforge.operations import machine_status, service_health
+from kubeforge.stages.pki import expiry_report
+from kubeforge.stages.verify import stage as verify
+
+_NAMED = 5
+_WITHOUT_API = ("etcd", "kube-apiserver", "haproxy")
+"""The services whose failure is not just a consequence of an unavailable API."""
+
+
+def expired_certificates(expiries: Iterable[expiry_report.Expiry], now: datetime.datetime) -> Iterator[str]:
+    """Name the certificates that have expired."""
+    expired = sorted(expiry for expiry in expiries if expiry.when <= now)
+    authorities = [expiry for expiry in expired if expiry.authority]
+    if selected := authorities or expired:
+        names = ", ".join(f"{expiry.what} ({expiry.when:%Y-%m-%d})" for expiry in selected[:_NAMED])
+        names += f" and {len(selected) - _NAMED} more" if selected[_NAMED:] else ""
+        if authorities:
+            yield f"A CA has expired: {names}. It cannot be renewed; restore a backup into a new cluster."
+        else:
+            yield f"Certificates have expired: {names}. Renew them with: kubeforge up"
+
+
+def full_etcd_disks(reports: Mapping[str, service_health.Report]) -> Iterator[str]:
+    """Name the etcd members without free disk space, whether or not they still run."""
+    for name, report in reports.items():
+        if report.etcd_disk:
+            yield f"etcd on {name} cannot write: {report.etcd_disk}."
+
+
+def services(reports: Mapping[str, service_health.Report], *, has_api: bool) -> Iterator[str]:
+    """Describe the services that run but do not do their job."""
+    for name, report in reports.items():
+        for unit, service in report.services.items():
+            if service.running and service.problem and (has_api or unit in _WITHOUT_API):
+                command = service_health.log_command(name, unit)
+                yield f"{service_health.describe(name, unit, service)}. See `{command}`."
+
+
+def nodes(inventory: model.Inventory, present: Mapping[str, verify.NodeInfo]) -> Iterator[str]:
+    """Describe the nodes that are missing, not Ready or under pressure."""
+    for machine in inventory.cluster:
+        if machine.name not in present:
+            yield f"{machine.name} is not a node of the cluster. Join it with: kubeforge up"
+    for node in present.values():
+        if not node.ready:
+            yield f"{node.name} is not Ready: {node.reason}"
+        elif node.pressure:
+            yield (
+                f"{node.name} has {' and '.join(node.pressure)}, so its kubelet evicts pods. "
+                f"See `kubectl describe node {node.name}`."
+            )
+
+
+def unfinished_changes(
+    machines: Mapping[str, machine_status.MachineStatus], reports: Mapping[str, service_health.Report]
+) -> Iterator[str]:
+    """Describe the traces of an unfinished rollout on the machines. Another admin host may have begun it."""
+    if names := [name for name, report in reports.items() if report.half_changed]:
+        yield f"A rollout is running or was interrupted on {', '.join(names)}. Continue it with: kubeforge up"
+    if len(releases := sorted({machine.release for machine in machines.values() if machine.release})) > 1:
+        yield (
+            f"The machines run different releases ({', '.join(releases)}). "
+            "Finish the upgrade with `kubeforge up`, or undo it with `kubeforge rollback`."
+        )

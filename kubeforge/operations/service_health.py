@@ -1,0 +1,105 @@
+"""Runs the checks of whether each service does its job, for rollouts and `status`.
+
+The checks are in the collection's `plugins/remote/service_checks.py`. They are sent with each request, so
+they do not depend on the release that a machine runs.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from concurrent import futures
+
+import msgspec
+
+from kubeforge import resources
+from kubeforge.config import bgp, network_plugins, node_storage
+from kubeforge.inventory import model
+from kubeforge.ssh import client as ssh
+from kubeforge.stages.preflight import checks
+from kubeforge.state import local as states
+from kubeforge.state.remote import machines
+
+PROGRAM = "playbooks/collections/ansible_collections/kubeforge/machine/plugins/remote/service_checks.py"
+_CONNECTIONS = 64
+_UNITS_OF_ROLE = {
+    "control_plane": ("kube-apiserver", "kube-controller-manager", "kube-scheduler"),
+    "etcd": ("etcd",),
+    "workers": (),
+    "load_balancer": ("haproxy",),
+}
+
+
+class Service(msgspec.Struct, frozen=True, kw_only=True):
+    """A service's health. With a `problem`, `log` is its last log line. `uptime` is in seconds."""
+
+    running: bool = True
+    problem: str = ""
+    log: str = ""
+    restarts: int = 0
+    uptime: float = 0.0
+
+
+class Report(msgspec.Struct, frozen=True, kw_only=True):
+    """A machine's installed services by unit. `error` says why they could not be checked.
+
+    `etcd_disk` says that etcd's disk is full. `half_changed` means that a rollout has begun to change the
+    machine, and has not finished.
+    """
+
+    services: dict[str, Service] = {}
+    etcd_disk: str = ""
+    half_changed: bool = False
+    error: str = ""
+
+
+def units(inventory: model.Inventory, machine: model.Machine) -> list[str]:
+    """Return the units that have to run on a machine."""
+    settings = inventory.settings
+    names = [unit for role in checks.roles_of(inventory, machine) for unit in _UNITS_OF_ROLE[role]]
+    names += ["keepalived"] if settings.api.vip and machine in inventory.load_balancer else []
+    if machine in inventory.cluster:
+        names += [] if settings.container_runtime.endpoint else ["containerd"]
+        names += ("kubelet", *network_plugins.units(settings))
+        names += ["node-storage"] if node_storage.is_on(settings.node_storage, settings.provider) else []
+        names += ["gateway", "gateway-haproxy"] if settings.gateway.enabled else []
+        names += ["log-shipper"] if settings.logs.store else []
+        names += ["metrics-relay"] if settings.monitoring.enabled else []
+        names += [bgp.UNIT] if settings.network.bgp.peers_of(machine.labels) else []
+    if machine in inventory.control_plane:
+        names += ["cluster-dns"] if settings.dns.provider == "kubeforge" else []
+        names += ["metrics-server"] if settings.metrics_server else []
+        names += ["cloud-controller-manager"] if inventory.cloud_provider else []
+    return names
+
+
+def read(inventory: model.Inventory, machine: model.Machine, state: states.ClusterState) -> Report:
+    """Check a machine's services over SSH."""
+    arguments = shlex.join([machine.address, *units(inventory, machine)])
+    program = resources.path(PROGRAM).read_text()
+    try:
+        with ssh.connect(machine, state.known_hosts) as client:
+            output = machines.as_root(client, machine, f"/usr/bin/python3 -I - {arguments}", program)
+        return msgspec.json.decode(output, type=Report)
+    except ssh.Unreachable as error:
+        return Report(error=error.cause)
+    except msgspec.DecodeError as error:
+        return Report(error=f"the result of the checks cannot be read: {error}")
+
+
+def read_all(
+    inventory: model.Inventory, names: Sequence[str], state: states.ClusterState
+) -> dict[str, Report]:
+    """Check the machines with these names in parallel."""
+    selected = [machine for machine in inventory.machines if machine.name in names]
+    with futures.ThreadPoolExecutor(max_workers=_CONNECTIONS) as pool:
+        reports = pool.map(lambda machine: read(inventory, machine, state), selected)
+        return {machine.name: report for machine, report in zip(selected, reports, strict=True)}
+
+
+def describe(machine: str, unit: str, service: Service) -> str:
+    return f"{unit} on {machine} does not work: {service.problem}"
+
+
+def log_command(machine: str, unit: str) -> str:
+    return f"kubeforge logs -m {machine} -u {unit}"

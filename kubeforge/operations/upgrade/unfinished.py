@@ -1,0 +1,36 @@
+"""Records in the state directory how far a rollout has come, so that `status` can report it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from kubeforge.state import local as states
+
+
+def _path(state: states.ClusterState) -> Path:
+    return state.root / "unfinished-rollout"
+
+
+def record(
+    state: states.ClusterState, what: str, command: str, done: Sequence[str], left: Sequence[str]
+) -> None:
+    """Note that the machines in `left` still need `what`, which `command` continues."""
+    progress = f"done: {', '.join(done) or 'none'}; remaining: {', '.join(left)}"
+    text = (
+        f"{what[:1].upper()}{what[1:]} was interrupted or is still running ({progress}). "
+        f"Continue it with: {command}"
+    )
+    states.write_atomic(_path(state), text)
+
+
+def clear(state: states.ClusterState) -> None:
+    _path(state).unlink(missing_ok=True)
+
+
+def message(state: states.ClusterState) -> str:
+    """Return the description of an unfinished rollout, or an empty string."""
+    try:
+        return _path(state).read_text()
+    except FileNotFoundError:
+        return ""

@@ -1,0 +1,363 @@
+"""Checks that each service on this machine does its job. Rollouts and `kubeforge status` share these checks.
+
+They use only what every release and upstream's binaries serve, and they change nothing. The admin host also
+runs this file by itself (`kubeforge.operations.service_health`), so it imports no other program.
+"""
+
+from __future__ import annotations
+
+import base64
+import calendar
+import email.utils
+import http.client
+import json
+import os
+import re
+import socket
+import ssl
+import struct
+import subprocess
+import sys
+import time
+import urllib.parse
+from collections.abc import Callable
+from concurrent import futures
+from contextlib import closing, suppress
+from typing import Any, NamedTuple
+
+KUBERNETES = "/etc/kubernetes"
+KUBELET = "/var/lib/kubelet"
+HAPROXY_SOCKET = "/run/haproxy/admin.sock"
+ETCD_DATA = "/var/lib/etcd"
+ETCD_ENDPOINT = "https://127.0.0.1:2379"
+UNDO_LOG = "/run/kubeforge-rollout/log.json"
+TIMEOUT = 4.0
+"""Seconds for each request."""
+LEASE_TOLERANCE = 60
+"""Seconds after a Lease has expired before it counts as abandoned. It allows for clock skew."""
+FIRST_SCRAPE = 120.0
+"""Seconds that metrics-server may take to collect its first metrics."""
+ETCD_MINIMUM_FREE = 128 * 2**20
+"""etcd allocates its write-ahead log in files of 64 MB, and exits when it cannot."""
+_REQUIRED_APIS = ("apps/v1", "coordination.k8s.io/v1", "discovery.k8s.io/v1")
+
+
+class Problem(Exception):
+    """Says why a service does not do its job."""
+
+
+class Service(NamedTuple):
+    """A running service. `address` is the machine's, and `uptime` is in seconds."""
+
+    name: str
+    arguments: list[str]
+    address: str
+    uptime: float = 0.0
+
+    def flag(self, name: str, default: str = "") -> str:
+        values = [word.partition("=")[2] for word in self.arguments if word.startswith(f"--{name}=")]
+        return values[-1] if values else default
+
+
+class Response(NamedTuple):
+    status: int
+    text: str
+    date: str
+
+    def summary(self) -> str:
+        """Return the status with the API's message or the names of the failed checks."""
+        with suppress(ValueError, KeyError, TypeError):
+            return f"{self.status}: {json.loads(self.text)['message']}"
+        failed = re.findall(r"^\[-\](\S+)", self.text, re.MULTILINE)
+        return f"{self.status}, failed checks: {', '.join(failed)}" if failed else str(self.status)
+
+
+def _client_context(credentials: bytes = b"") -> ssl.SSLContext:
+    """Return TLS settings for this machine's own ports, whose certificates may come from any CA."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    if credentials:
+        with open(os.memfd_create("credentials"), "wb", buffering=0) as file:  # keeps the key off the disk
+            file.write(credentials)
+            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+    return context
+
+
+def _get(host: str, port: int, path: str, context: ssl.SSLContext | None = None) -> Response:
+    host = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}.get(host.strip("[]"), host.strip("[]"))
+    connection = (
+        http.client.HTTPSConnection(host, port, timeout=TIMEOUT, context=context)
+        if context
+        else http.client.HTTPConnection(host, port, timeout=TIMEOUT)
+    )
+    try:
+        with closing(connection):
+            connection.request("GET", path)
+            response = connection.getresponse()
+            text = response.read(2**20).decode(errors="replace")
+            return Response(response.status, text, response.getheader("Date", ""))
+    except (OSError, http.client.HTTPException) as error:
+        raise Problem(f"no response on port {port} of {host}: {error}") from error
+
+
+def _require_ok(host: str, port: int, path: str, context: ssl.SSLContext | None = None) -> None:
+    """Check a health endpoint. Port 0 turns it off, and a server may reject anonymous requests."""
+    if port and (response := _get(host, port, path, context)).status not in (200, 401, 403):
+        raise Problem(f"{path} returns {response.summary()}")
+
+
+def _read(*paths: str) -> bytes:
+    content = b""
+    for path in paths:
+        with open(path, "rb") as file:
+            content += file.read() + b"\n"
+    return content
+
+
+def _field(path: str, key: str, default: str = "") -> str:
+    """Return a scalar from a YAML file that KubeForge has written. Machines have no YAML library."""
+    match = re.search(rf"^\s*{key}: *['\"]?([^'\"\s]+)", _read(path).decode(), re.MULTILINE)
+    return match[1] if match else default
+
+
+def etcd_write_problem() -> str:
+    """Return why the local member rejects writes, or "". The transaction's condition is never true."""
+    pki = f"{KUBERNETES}/pki/etcd"
+    access = ("cacert", "ca.crt"), ("cert", "healthcheck-client.crt"), ("key", "healthcheck-client.key")
+    options = [f"--{flag}={pki}/{file}" for flag, file in access]
+    result = subprocess.run(
+        ["etcdctl", *options, f"--endpoints={ETCD_ENDPOINT}", f"--command-timeout={TIMEOUT}s", "txn"],
+        input=f'version("health") = "-1"\n\nput health {"x" * 1024}\n\n\n',
+        capture_output=True,
+        text=True,
+        check=False,
+        env=dict(os.environ, ETCDCTL_API="3"),
+        timeout=60,
+    )
+    reason = (result.stderr.strip().splitlines() or ["no reason given"])[-1].removeprefix("Error: ")
+    return f"a write fails: {reason}" if result.returncode else ""
+
+
+def etcd_disk_problem() -> str:
+    """Return a message if etcd's disk is full, which matters also when that has already stopped etcd."""
+    with suppress(OSError):
+        disk = os.statvfs(ETCD_DATA)
+        free = disk.f_bavail * disk.f_frsize
+        if free < ETCD_MINIMUM_FREE or (disk.f_files and not disk.f_favail):
+            left = f"{free // 2**20} MiB are" if free < ETCD_MINIMUM_FREE else "no inodes are"
+            return f"the disk of {ETCD_DATA} is full ({left} free); free some space"
+    return ""
+
+
+def _etcd(service: Service) -> None:
+    if problem := etcd_write_problem():
+        raise Problem(problem)
+
+
+def _api_server(service: Service) -> None:
+    host, port = service.address, int(service.flag("secure-port", "6443"), 0)
+    client = f"{KUBERNETES}/pki/apiserver-kubelet-client"
+    context = _client_context(_read(f"{client}.crt", f"{client}.key"))
+    _require_ok(host, port, "/readyz", context)
+    for api in _REQUIRED_APIS:
+        if (response := _get(host, port, f"/apis/{api}", context)).status == 404:
+            raise Problem(f"it does not serve {api}, which the cluster needs")
+    with suppress(FileNotFoundError):  # the kubelet has not joined yet
+        kubelet = _client_context(_read(f"{KUBELET}/pki/kubelet-client-current.pem"))
+        if (response := _get(host, port, "/api/v1/services?limit=1", kubelet)).status in (401, 403):
+            raise Problem(f"it rejects the requests of this machine's kubelet with {response.summary()}")
+
+
+def _leader_elected(kubeconfig: str, port: int) -> Callable[[Service], None]:
+    def check(service: Service) -> None:
+        secure_port = int(service.flag("secure-port", str(port)), 0)
+        _require_ok(service.flag("bind-address"), secure_port, "/healthz", _client_context())
+        if service.flag("leader-elect", "true").lower() not in ("false", "f", "0"):
+            _lease(service, service.flag("kubeconfig", f"{KUBERNETES}/{kubeconfig}"))
+
+    return check
+
+
+def _lease(service: Service, kubeconfig: str) -> None:
+    """Read the Lease as the service does. A standby's own health checks pass even if it could never lead."""
+    namespace = service.flag("leader-elect-resource-namespace", "kube-system")
+    name = service.flag("leader-elect-resource-name", service.name)
+    keys = ("client-certificate-data", "client-key-data", "certificate-authority-data")
+    certificate, key, authority = (base64.b64decode(_field(kubeconfig, field)) for field in keys)
+    if not (certificate and key and authority):
+        return  # a custom kubeconfig with other credentials
+    context = _client_context(certificate + b"\n" + key)
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.load_verify_locations(cadata=authority.decode())
+    server = urllib.parse.urlsplit(service.flag("master") or _field(kubeconfig, "server"))
+    path = urllib.parse.quote(f"/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases/{name}")
+    try:
+        response = _get(server.hostname or "", server.port or 443, path, context)
+    except Problem as problem:
+        raise Problem(f"it cannot reach the API: {problem}") from problem
+    if response.status != 200:
+        raise Problem(f"it cannot use the Lease {namespace}/{name}: {response.summary()}")
+    spec = json.loads(response.text).get("spec") or {}
+    renewed = calendar.timegm(
+        time.strptime((spec.get("renewTime") or "1970-01-01T00:00:00")[:19], "%Y-%m-%dT%X")
+    )
+    now = email.utils.parsedate_to_datetime(response.date).timestamp() if response.date else time.time()
+    if now - renewed > spec.get("leaseDurationSeconds", 0) + LEASE_TOLERANCE:
+        raise Problem(
+            f"there is no leader: the Lease {namespace}/{name} was last renewed at {spec.get('renewTime')}"
+        )
+
+
+def _kube_proxy(service: Service) -> None:
+    address = service.flag("healthz-bind-address", "0.0.0.0:10256")
+    if service.flag("config"):
+        address = _field(service.flag("config"), "healthzBindAddress", address)
+    host, _, port = address.rpartition(":")
+    # Unlike /healthz, /livez passes on a node that is being removed. The first release lacks it.
+    response = _get(host, int(port), "/livez")
+    if response.status == 404:
+        response = _get(host, int(port), "/healthz")
+    if re.search(r'^\{\s*"lastUpdated": ?"(0001|1970)-', response.text):
+        raise Problem("it has not programmed any Services yet")
+    if response.status != 200:
+        raise Problem("it does not apply changes to Services")
+
+
+def _kubelet(service: Service) -> None:
+    _require_ok(
+        service.flag("healthz-bind-address"), int(service.flag("healthz-port", "10248"), 0), "/healthz"
+    )
+
+
+def _healthz(default_port: int, path: str = "/healthz") -> Callable[[Service], None]:
+    def check(service: Service) -> None:
+        host, _, port = service.flag("healthz-bind-address", f":{default_port}").rpartition(":")
+        _require_ok(host, int(port), path)
+
+    return check
+
+
+def _cluster_dns(service: Service) -> None:
+    _healthz(10262)(service)
+    name = f"kubernetes.default.svc.{_field(f'{KUBELET}/config.yaml', 'clusterDomain', 'cluster.local')}"
+    labels = b"".join(bytes([len(label)]) + label.encode() for label in name.rstrip(".").split("."))
+    query = struct.pack("!6H", 1, 0, 1, 0, 0, 0) + labels + struct.pack("!BHH", 0, 1, 1)
+    port = int(service.flag("port", "53"), 0)
+    with socket.socket(
+        socket.AF_INET6 if ":" in service.address else socket.AF_INET, socket.SOCK_DGRAM
+    ) as udp:
+        udp.settimeout(TIMEOUT)
+        try:
+            udp.connect((service.address, port))
+            udp.send(query)
+            code = udp.recv(4096)[3] & 15
+        except OSError as error:
+            raise Problem(
+                f"it does not answer queries on port {port} of {service.address}: {error}"
+            ) from error
+    if code:
+        reason = {2: "SERVFAIL", 3: "NXDOMAIN", 5: "REFUSED"}.get(code, f"code {code}")
+        raise Problem(f"it does not resolve {name}: {reason}")
+
+
+def _metrics_server(service: Service) -> None:
+    path = "/readyz" if service.uptime > FIRST_SCRAPE else "/healthz"
+    _require_ok(
+        service.flag("bind-address"), int(service.flag("secure-port", "4443"), 0), path, _client_context()
+    )
+
+
+def _metrics_relay(service: Service) -> None:
+    port = int(service.flag("secure-port", "10269"), 0)
+    _require_ok(service.flag("bind-address"), port, "/healthz", _client_context())
+
+
+def _haproxy(_: Service) -> None:
+    with socket.socket(socket.AF_UNIX) as admin:
+        admin.settimeout(TIMEOUT)
+        admin.connect(HAPROXY_SOCKET)
+        admin.sendall(b"show stat -1 2 -1\n")
+        text = b"".join(iter(lambda: admin.recv(65536), b"")).decode()
+    rows = [line.split(",") for line in text.splitlines()]
+    if any(row[0] in ("kube-apiserver", "readyz") and row[17] == "DOWN" for row in rows):
+        raise Problem("it reaches no API server that is ready")
+
+
+CHECKS: dict[str, Callable[[Service], None]] = {
+    "etcd": _etcd,
+    "kube-apiserver": _api_server,
+    "haproxy": _haproxy,
+    "kube-controller-manager": _leader_elected("controller-manager.conf", 10257),
+    "cloud-controller-manager": _leader_elected("cloud-controller-manager.conf", 10258),
+    "kube-scheduler": _leader_elected("scheduler.conf", 10259),
+    "cluster-dns": _cluster_dns,
+    "metrics-server": _metrics_server,
+    "kubelet": _kubelet,
+    "kube-proxy": _kube_proxy,
+    "kube-network": _healthz(10261),
+    "node-storage": _healthz(10263),
+    "gateway": _healthz(10265),
+    "log-shipper": _healthz(10268, "/readyz"),
+    "metrics-relay": _metrics_relay,
+}
+"""Other services only have to run. The kubelet reports on containerd, and the gateway on its HAProxy."""
+
+
+def problem_of(service: Service) -> str:
+    """Return why a running service does not do its job, or ""."""
+    try:
+        if service.name in CHECKS:
+            CHECKS[service.name](service)
+    except Problem as problem:
+        return str(problem)
+    except (OSError, ValueError, subprocess.SubprocessError) as error:
+        return f"its health check fails: {error}"
+    return ""
+
+
+def _output(*command: str) -> str:
+    return subprocess.run(command, capture_output=True, errors="replace", check=False, timeout=60).stdout
+
+
+def _inspect(name: str, properties: dict[str, str], address: str) -> dict[str, Any]:
+    uptime = time.monotonic() - int(properties.get("ActiveEnterTimestampMonotonic") or 0) / 1e6
+    arguments: list[str] = []
+    if properties.get("ActiveState") in ("active", "reloading"):
+        with suppress(OSError):
+            arguments = _read(f"/proc/{properties['MainPID']}/cmdline").decode(errors="replace").split("\0")
+    problem = problem_of(Service(name, arguments, address, uptime)) if arguments else "it is not running"
+    log = _output("journalctl", "-q", "-ocat", "-n1", f"_SYSTEMD_UNIT={name}.service") if problem else ""
+    restarts = int(properties.get("NRestarts") or 0)
+    return {
+        "running": bool(arguments),
+        "problem": problem,
+        "log": log.strip()[:300],
+        "restarts": restarts,
+        "uptime": uptime,
+    }
+
+
+def _is_half_changed() -> bool:
+    """Return whether a rollout has begun to change this machine, and has neither finished nor reverted."""
+    with suppress(FileNotFoundError):
+        return not json.loads(_read(UNDO_LOG))["healthy"]
+    return False
+
+
+def report(address: str, names: list[str]) -> dict[str, Any]:
+    """Check the units that are installed on this machine."""
+    wanted = "LoadState,ActiveState,MainPID,NRestarts,ActiveEnterTimestampMonotonic"
+    blocks = _output("systemctl", "show", f"--property={wanted}", *names).split("\n\n")
+    with futures.ThreadPoolExecutor(len(names)) as pool:
+        pending = {}
+        for name, block in zip(names, blocks, strict=False):
+            properties = dict(line.partition("=")[::2] for line in block.splitlines())
+            if properties.get("LoadState") == "loaded":
+                pending[name] = pool.submit(_inspect, name, properties, address)
+    services = {name: future.result() for name, future in pending.items()}
+    disk = etcd_disk_problem() if "etcd" in services else ""
+    return {"services": services, "etcd_disk": disk, "half_changed": _is_half_changed()}
+
+
+if __name__ == "__main__":
+    print(json.dumps(report(sys.argv[1], sys.argv[2:])))

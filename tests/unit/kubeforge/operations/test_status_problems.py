@@ -1,0 +1,122 @@
+"""What `status` reports and recommends. The machines' and the API's responses are given."""
+
+from __future__ import annotations
+
+import datetime
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from control_plane.api.errors import StatusError
+from control_plane.client import rest
+from kubeforge.inventory import load
+from kubeforge.operations import cluster_status, machine_status, service_health
+from kubeforge.operations.backup import etcd_health
+from kubeforge.stages.builtin_objects import admin_client
+from kubeforge.stages.pki import expiry_report
+from kubeforge.stages.verify import stage as verify
+from kubeforge.state import local as states
+from tests.unit.kubeforge.test_inventory import hosts, write
+
+NOW = datetime.datetime(2030, 1, 2, tzinfo=datetime.UTC)
+YESTERDAY = NOW - datetime.timedelta(days=1)
+NAMES = ("cp1", "cp2", "cp3")
+NO_QUORUM = etcd_health.Report(has_data=True)
+
+
+class Cluster:
+    def __init__(self, directory: Path) -> None:
+        groups = hosts("control_plane", "192.0.2.11", "192.0.2.12", "192.0.2.13")
+        self.inventory = load.load(write(directory, "api: {vip: 192.0.2.10}", groups))
+        self.state = states.ClusterState(directory / "state")
+        healthy = machine_status.MachineStatus(release="2", etcd=etcd_health.Report(has_quorum=True))
+        self.machines = dict.fromkeys(NAMES, healthy)
+        self.services = dict.fromkeys(NAMES, service_health.Report())
+        self.conditions = [{"type": "Ready", "status": "True"}]
+        self.has_api = True
+
+    async def ask(self, *_: object) -> cluster_status.FromApi:
+        if not self.has_api:
+            raise rest.Unavailable("refused")
+        nodes = [{"metadata": {"name": name}, "status": {"conditions": self.conditions}} for name in NAMES]
+        return cluster_status.FromApi(nodes=tuple(map(verify.node_info, nodes)))
+
+    def lose_quorum(self, *expiries: expiry_report.Expiry) -> None:
+        self.has_api = False
+        self.machines = dict.fromkeys(NAMES, machine_status.MachineStatus(etcd=NO_QUORUM))
+        self.machines["cp1"] = machine_status.MachineStatus(etcd=NO_QUORUM, endings=expiries)
+
+    def status(self) -> tuple[bool, str]:
+        document = cluster_status.document(cluster_status.collect(self.inventory, self.state, NOW))
+        return document["healthy"], "\n".join([*document["problems"], *document["warnings"]])
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    cluster = Cluster(tmp_path)
+    monkeypatch.setattr(cluster_status, "_ask", cluster.ask)
+    monkeypatch.setattr(machine_status, "read", lambda _, machine, __: cluster.machines[machine.name])
+    monkeypatch.setattr(service_health, "read", lambda _, machine, __: cluster.services[machine.name])
+    return cluster
+
+
+def test_service_that_does_not_do_its_job_makes_the_cluster_unhealthy(cluster: Cluster) -> None:
+    assert cluster.status()[0]
+    broken = service_health.Service(problem="it cannot use the Lease", uptime=600)
+    cluster.services["cp2"] = service_health.Report(services={"kube-scheduler": broken})
+    healthy, text = cluster.status()
+    assert not healthy
+    assert "kube-scheduler on cp2 does not work: it cannot use the Lease. See `kubeforge logs -m cp2" in text
+
+
+def test_node_pressure_makes_the_cluster_unhealthy(cluster: Cluster) -> None:
+    cluster.conditions.append({"type": "DiskPressure", "status": "True"})
+    healthy, text = cluster.status()
+    assert not healthy and "cp1 has DiskPressure" in text
+
+
+def test_expired_certificates_are_named_and_up_is_recommended_instead_of_recovery(cluster: Cluster) -> None:
+    cluster.lose_quorum(expiry_report.Expiry(YESTERDAY, "/etc/kubernetes/pki/etcd/peer.crt on cp1"))
+    _, text = cluster.status()
+    assert "/etc/kubernetes/pki/etcd/peer.crt on cp1 (2030-01-01). Renew them with: kubeforge up" in text
+    assert "recover-etcd" not in text and "quorum" not in text
+
+
+def test_up_is_not_recommended_for_an_expired_ca(cluster: Cluster) -> None:
+    cluster.lose_quorum(
+        expiry_report.Expiry(YESTERDAY, "/etc/kubernetes/pki/etcd/ca.crt on cp1", authority=True)
+    )
+    _, text = cluster.status()
+    assert "A CA has expired" in text and "kubeforge up" not in text
+
+
+def test_recovery_is_not_recommended_while_most_members_have_their_data(cluster: Cluster) -> None:
+    cluster.lose_quorum()
+    _, text = cluster.status()
+    assert "lost quorum, although most members have their data" in text and "recover-etcd" not in text
+
+
+def test_full_disk_of_etcd_is_reported_also_before_etcd_stops(cluster: Cluster) -> None:
+    cluster.services["cp3"] = service_health.Report(etcd_disk="the disk of /var/lib/etcd is full")
+    healthy, text = cluster.status()
+    assert not healthy and "etcd on cp3 cannot write: the disk of /var/lib/etcd is full" in text
+
+
+def test_rollout_that_another_admin_host_left_unfinished_is_reported(cluster: Cluster) -> None:
+    cluster.services["cp2"] = service_health.Report(half_changed=True)
+    cluster.machines["cp3"] = msgspec.structs.replace(cluster.machines["cp3"], release="1")
+    _, text = cluster.status()
+    assert "was interrupted on cp2" in text and "different releases (1, 2)" in text
+
+
+def test_error_for_an_unready_api_server_names_only_the_failed_checks() -> None:
+    body = "[+]ping ok\n[-]room-in-datastore failed: reason withheld\n[+]shutdown ok\nreadyz check failed"
+    reason = admin_client.reason(StatusError(500, "", body))
+    assert reason.startswith("these health checks fail: room-in-datastore; etcd is over its quota")
+
+
+@pytest.mark.parametrize(("node", "unit"), [("", "kube-scheduler"), ("w2", "kubelet -m w2")])
+def test_hint_for_a_pending_test_pod_names_the_service_that_it_waits_for(node: str, unit: str) -> None:
+    pod = {"spec": {"nodeName": node}, "status": {"phase": "Pending"}}
+    assert verify.stuck_hint([pod], "w1") == f"see: kubeforge logs -u {unit}"
