@@ -105,6 +105,15 @@ def test_a_backup_in_a_store_brings_its_applications_into_a_new_cluster_with_oth
     single.kubectl("create", "secret", "generic", "word", "--from-literal=is=kept")
     single.apply(web_deployment("web", 2), service("web"), token, namespace="default")
     single.kubectl("rollout", "status", "deployment/web", "--timeout=60s", seconds=70)
+    term = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["node7"]}]}
+    local = {
+        "capacity": {"storage": "1Gi"},
+        "accessModes": ["ReadWriteOnce"],
+        "local": {"path": "/data"},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+    }
+    volume = {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "local"}, "spec": local}
+    single.apply(volume, namespace="default")
     single.on("node1", "systemctl start cluster-backup")  # as its timer does
     (saved,) = single.kubeforge("backup", "--list").stdout.split()
     assert f"by node1, {saved}" in single.kubeforge("status").stdout
@@ -116,7 +125,10 @@ def test_a_backup_in_a_store_brings_its_applications_into_a_new_cluster_with_oth
     single.down()
     single.up()
     authority = (single.state / "pki/ca.crt").read_text()
-    single.kubeforge("restore", saved, "--yes", seconds=300)  # it verifies the cluster as `up` does
+    restored = single.kubeforge(
+        "restore", saved, "--yes", seconds=300
+    )  # it verifies the cluster as `up` does
+    assert "belong to node7, which this cluster lacks" in restored.stdout
 
     single.kubectl("rollout", "status", "deployment/web", "--timeout=60s", seconds=70)
     address = single.get("service", "web", namespace="default")["spec"]["clusterIP"]

@@ -85,6 +85,65 @@ def test_a_bad_kubelet_setting_stops_at_the_first_worker(cluster: Cluster) -> No
     cluster.kubeforge("plan", seconds=300)  # nothing is left to do, not even a restart
 
 
+@pytest.mark.parametrize(
+    ("unit", "flags", "message"),
+    [
+        ("kube-scheduler", {"leader-elect-resource-namespace": "scheduling"}, "cannot use the Lease"),
+        ("kube-proxy", {"master": "https://127.0.0.1:1"}, "has not programmed any Services"),
+    ],
+)
+def test_service_that_runs_without_doing_its_job_stops_the_rollout(
+    cluster: Cluster, unit: str, flags: Object, message: str
+) -> None:
+    second = snapshot(cluster, "cp2", unit)
+    with edited(cluster, {unit: flags}):
+        error = cluster.kubeforge("up", seconds=600, expect=8).stderr
+    assert f"{unit} on cp1 does not work" in error and message in error and "restored on cp1" in error
+    assert snapshot(cluster, "cp2", unit) == second
+    assert "interrupted" not in cluster.kubeforge("status").stdout
+
+
+def test_eviction_threshold_that_is_already_crossed_restarts_no_kubelet(cluster: Cluster) -> None:
+    before = snapshot(cluster, "w1", "kubelet")
+    with edited(cluster, workers={"kubelet": {"eviction_hard": {"nodefs.available": "900Ti"}}}):
+        error = cluster.kubeforge("up", seconds=600, expect=7).stderr
+    assert "would evict pods" in error and "untouched: w2" in error
+    assert snapshot(cluster, "w1", "kubelet") == before
+
+
+def test_status_fails_for_a_service_that_runs_without_doing_its_job(cluster: Cluster) -> None:
+    cluster.on("w2", "systemctl kill --signal=STOP kube-proxy")
+    try:
+        assert "kube-proxy on w2 does not work" in cluster.kubeforge("status", expect=8).stdout
+    finally:
+        cluster.on("w2", "systemctl kill --signal=CONT kube-proxy")
+
+
+def test_status_reports_an_interrupted_rollout_until_the_next_run(cluster: Cluster) -> None:
+    with edited(cluster, {"kube-scheduler": {"v": "4"}}):
+        kill(cluster, "up", after="2 of 3: cp2", steps=1)
+        shown = cluster.kubeforge("status", expect=None).stdout
+    assert "was interrupted or is still running (done: cp1; remaining: cp2, cp3)" in shown
+    cluster.kubeforge("up", seconds=900)
+    assert "interrupted" not in cluster.kubeforge("status").stdout
+
+
+def test_status_names_expired_certificates_and_up_replaces_them(cluster: Cluster) -> None:
+    pki = "/etc/kubernetes/pki/etcd"
+    expire = (
+        f"cd {pki} && openssl x509 -x509toreq -in healthcheck-client.crt -signkey healthcheck-client.key | "
+        "openssl x509 -req -CA ca.crt -CAkey ca.key -set_serial 1 -days 0 -out healthcheck-client.crt"
+    )
+    for name in CONTROL_PLANE:
+        cluster.on(name, f"{expire} && sleep 2")
+    shown = cluster.kubeforge("status", seconds=180, expect=8).stdout
+    assert f"{pki}/healthcheck-client.crt on cp1" in shown and "Renew them with: kubeforge up" in shown
+    assert "recover-etcd" not in shown
+    assert "expired" in cluster.kubeforge("recover-etcd", "--yes", expect=8).stderr
+    cluster.kubeforge("up", seconds=900)
+    cluster.kubeforge("status")
+
+
 def test_a_good_change_reaches_every_machine_and_its_text_stays_text(cluster: Cluster) -> None:
     text = "a\nUser=root 100% $HOME {{ 1 + 1 }} it's \\n"
     flags = {

@@ -19,8 +19,8 @@ class Health(msgspec.Struct, frozen=True, kw_only=True):
 
     `silent` says why the API did not respond, `not_ready` has the reason for each unready node, and
     `heartbeats` has each kubelet's last status report. `pressure` has each node's pressure conditions.
-    For the nodes of a wave, `running` has the UIDs of their running pods, and `stopped` describes by UID the
-    pods that their kubelets have evicted or rejected.
+    For the nodes of a wave, `running` has the UIDs of the pods that run and are not threatened by pressure,
+    and `stopped` describes by UID the pods that their kubelets have evicted or rejected.
     """
 
     silent: str = ""

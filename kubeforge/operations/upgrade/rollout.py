@@ -71,16 +71,16 @@ def run(
     tested: set[tuple[str, str]] = set()
     known_problems: set[tuple[str, str]] = set()
     for number, wave in enumerate(waves):
-        progress("", f"{number + 1} of {len(waves)}: {', '.join(wave.machines)}")
         done = [name for earlier in waves[:number] for name in earlier.machines]
         left = [name for later in waves[number + 1 :] for name in later.machines]
+        if checks:
+            unfinished.record(state, what, checks.command, done, [*wave.machines, *left])
+        progress("", f"{number + 1} of {len(waves)}: {', '.join(wave.machines)}")
         changed = checks.changed if checks else {}
         untested = {(wave.kind, unit) for name in wave.machines for unit in changed.get(name, ())} - tested
         tested |= untested
         gate = _Gate(state, wave, checks, {unit for _, unit in untested}, progress)
         known_problems |= gate.full_datastore_problems()
-        if checks:
-            unfinished.record(state, what, checks.command, done, [*wave.machines, *left])
         try:
             change(wave)
             gate.wait(at_start, restarts_kubelet, known_problems)
@@ -221,6 +221,7 @@ async def _health(state: states.ClusterState, with_pods_of: Collection[str]) -> 
         except api_errors.StatusError as error:
             return health_gate.Health(silent=error.message)
     summaries = [verify.node_info(node) for node in nodes]
+    under_pressure = {node.name for node in summaries if node.pressure}
     return health_gate.Health(
         not_ready={node.name: node.reason for node in summaries if not node.ready},
         heartbeats={
@@ -230,7 +231,11 @@ async def _health(state: states.ClusterState, with_pods_of: Collection[str]) -> 
             if condition["type"] == "Ready"
         },
         pressure={node.name: node.pressure for node in summaries},
-        running=frozenset(meta.uid_of(pod) for pod in pods if pod["status"].get("phase") == "Running"),
+        running=frozenset(
+            meta.uid_of(pod)
+            for pod in pods
+            if pod["status"].get("phase") == "Running" and pod["spec"]["nodeName"] not in under_pressure
+        ),
         stopped={meta.uid_of(pod): text for pod in pods if (text := _stopped_by_kubelet(pod))},
     )
 

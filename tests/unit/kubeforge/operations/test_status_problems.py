@@ -27,8 +27,8 @@ NO_QUORUM = etcd_health.Report(has_data=True)
 
 class Cluster:
     def __init__(self, directory: Path) -> None:
-        groups = hosts("control_plane", "192.0.2.11", "192.0.2.12", "192.0.2.13")
-        self.inventory = load.load(write(directory, "api: {vip: 192.0.2.10}", groups))
+        groups = hosts("control_plane", "10.9.0.11", "10.9.0.12", "10.9.0.13")
+        self.inventory = load.load(write(directory, "api: {vip: 10.9.0.10}", groups))
         self.state = states.ClusterState(directory / "state")
         healthy = machine_status.MachineStatus(release="2", etcd=etcd_health.Report(has_quorum=True))
         self.machines = dict.fromkeys(NAMES, healthy)
