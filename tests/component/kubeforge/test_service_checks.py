@@ -112,7 +112,7 @@ DNS = ("--hostname-override=cp1", f"--bind-address={ADDRESS}", "--upstream-serve
         (
             "kube-scheduler",
             ("--leader-elect-resource-namespace=scheduling",),
-            "cannot use the Lease scheduling/kube-scheduler: 403",
+            "cannot use the Lease scheduling/kube-scheduler: 404",
         ),
         ("kube-controller-manager", ("--master=https://127.0.0.1:1",), "it cannot reach the API"),
         ("kube-proxy", PROXY, ""),
@@ -155,7 +155,7 @@ def test_api_server_that_is_ready_can_still_fail_its_check(
 ) -> None:
     wait_for(service_checks.Service("kube-apiserver", [], ADDRESS), "")
     server = machine.launcher(**flags)
-    wait_for(service_checks.Service("kube-apiserver", server.arguments, ADDRESS), problem)
+    wait_for(service_checks.Service("kube-apiserver", [f"--secure-port={server.port}"], ADDRESS), problem)
     server.stop()
 
 

@@ -39,6 +39,7 @@ FIRST_SCRAPE = 120.0
 """Seconds that metrics-server may take to collect its first metrics."""
 ETCD_MINIMUM_FREE = 128 * 2**20
 """etcd allocates its write-ahead log in files of 64 MB, and exits when it cannot."""
+_LAST_SYNC = "kubeproxy_sync_proxy_rules_last_timestamp_seconds"
 _REQUIRED_APIS = ("apps/v1", "coordination.k8s.io/v1", "discovery.k8s.io/v1")
 
 
@@ -208,17 +209,28 @@ def _lease(service: Service, kubeconfig: str) -> None:
         )
 
 
-def _kube_proxy(service: Service) -> None:
-    address = service.flag("healthz-bind-address", "0.0.0.0:10256")
+def _proxy_address(service: Service, flag: str, field: str, default: str) -> tuple[str, int]:
+    address = service.flag(flag, default)
     if service.flag("config"):
-        address = _field(service.flag("config"), "healthzBindAddress", address)
+        address = _field(service.flag("config"), field, address)
     host, _, port = address.rpartition(":")
+    return host, int(port)
+
+
+def _kube_proxy(service: Service) -> None:
+    host, port = _proxy_address(service, "healthz-bind-address", "healthzBindAddress", "0.0.0.0:10256")
     # Unlike /healthz, /livez passes on a node that is being removed. The first release lacks it.
-    response = _get(host, int(port), "/livez")
+    response = _get(host, port, "/livez")
     if response.status == 404:
-        response = _get(host, int(port), "/healthz")
-    if re.search(r'^\{\s*"lastUpdated": ?"(0001|1970)-', response.text):
-        raise Problem("it has not programmed any Services yet")
+        response = _get(host, port, "/healthz")
+    # Health checks also pass with the rules of an earlier process. Only this metric tells the difference.
+    address = _proxy_address(service, "metrics-bind-address", "metricsBindAddress", "127.0.0.1:10249")
+    metrics = ""
+    with suppress(Problem):  # they can be turned off
+        metrics = _get(*address, "/metrics").text
+    has_synced = _LAST_SYNC not in metrics or re.search(rf"^{_LAST_SYNC}\S* [1-9]", metrics, re.MULTILINE)
+    if not has_synced or re.search(r'^\{\s*"lastUpdated": ?"(0001|1970)-', response.text):
+        raise Problem("it has not programmed any Services since it started")
     if response.status != 200:
         raise Problem("it does not apply changes to Services")
 
