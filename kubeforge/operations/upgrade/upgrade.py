@@ -95,10 +95,12 @@ def run(
     converge.prepare(present, state, bundle_of)
     reporter.note(f"Upgrade from {upgrade.origins} to {upgrade.to}")
     reporter.note(f"Backup from before the upgrade: {save(present, state, reporter.step, now, upgrade)}")
+    has_new_rules = True
     try:
         # Upgraded machines authenticate with identities that need the new RBAC rules.
         builtin_objects.apply(present, state, reporter.step)
     except errors.VerifyError as error:
+        has_new_rules = False
         reporter.note(f"Postponed until the end, because the older release rejects it: {error.message}")
     changed: dict[str, int] = {}
 
@@ -119,7 +121,9 @@ def run(
             )
         changed.update(done.changed)
 
-    checks = rollout.Checks(inventory=present, changed={node.name: ("kubelet",) for node in present.cluster})
+    # Without the new RBAC rules, an upgraded service may be unable to work before the end.
+    kubelets = {node.name: ("kubelet",) for node in present.cluster}
+    checks = rollout.Checks(inventory=present, changed=kubelets, strict=has_new_rules)
     rollout.run(state, upgrade.waves, change, reporter.step, f"the upgrade to {upgrade.to}", checks=checks)
     return changed
 

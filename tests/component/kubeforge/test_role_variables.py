@@ -159,6 +159,10 @@ def test_control_plane_machines_reserve_memory_unless_the_inventory_does(tmp_pat
     assert (done.code, done.failures) == (0, ()), done.log.read_text()
 
 
+def role_variables(role: str) -> list[str]:
+    return [str(ROOT / "roles" / role / kind / "main.yml") for kind in ("defaults", "vars")]
+
+
 def test_audit_flag_adjusts_the_default_audit_log_unless_it_completes_a_custom_one(tmp_path: Path) -> None:
     cases = (
         ({"audit-log-maxage": "90"}, "flags['audit-log-maxage'] == '90' and 'audit-log-path' in flags"),
@@ -170,14 +174,35 @@ def test_audit_flag_adjusts_the_default_audit_log_unless_it_completes_a_custom_o
         {
             "name": "Check",
             "ansible.builtin.assert": {"that": condition},
-            "vars": {"kube_apiserver_extra_flags": extra, "flags": "{{ __kube_apiserver_unit.flags }}"},
+            "vars": {
+                "kube_apiserver_hardened": True,
+                "kube_apiserver_extra_flags": extra,
+                "flags": "{{ __kube_apiserver_unit.flags }}",
+            },
         }
         for extra, condition in cases
     ]
-    role = {
-        "ansible.builtin.import_role": {"name": "kube_apiserver", "rolespec_validate": False},
-        "when": False,
+    play = {"name": "Check", "hosts": "control_plane", "gather_facts": False, "tasks": tasks}
+    play |= {"vars_files": role_variables("kube_apiserver")}
+    done = run(tmp_path, ROOT / "inventories/single.yml", [play])
+    assert (done.code, done.failures) == (0, ()), done.log.read_text()
+
+
+def test_address_guard_of_the_api_gets_valid_json(tmp_path: Path) -> None:
+    template = ROOT / "roles/keepalived/templates/address_guard.json.j2"
+    task = {
+        "name": "Check",
+        "ansible.builtin.assert": {"that": ["guard.priority == 190", "guard.peers == ['10.0.0.1']"]},
+        "vars": {
+            "keepalived_virtual_address": "10.0.0.9",
+            "keepalived_address": "10.0.0.2",
+            "keepalived_machines": ["10.0.0.1", "10.0.0.2"],
+            "keepalived_interface": "eth0",
+            "guard": f"{{{{ (lookup('template', '{template}') | from_json).instances[0] }}}}",
+        },
     }
-    play = {"name": "Check", "hosts": "control_plane", "gather_facts": False, "tasks": [role, *tasks]}
-    done = run(tmp_path, ROOT / "inventories/single.yml", [play], kubeforge_hardened=True)
+    play = {"name": "Check", "hosts": "control_plane", "gather_facts": False, "tasks": [task]}
+    done = run(
+        tmp_path, ROOT / "inventories/single.yml", [play | {"vars_files": role_variables("keepalived")}]
+    )
     assert (done.code, done.failures) == (0, ()), done.log.read_text()
