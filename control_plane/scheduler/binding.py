@@ -14,7 +14,7 @@ import logging
 import time
 from collections.abc import Awaitable, Mapping, Sequence
 
-from control_plane.api.errors import StatusError, is_conflict, is_not_found
+from control_plane.api.errors import StatusError, is_conflict
 from control_plane.client.rest import Unavailable
 from control_plane.lib.clock import Clock
 from control_plane.scheduler import preemption
@@ -45,7 +45,12 @@ class NotPermitted(Exception):
     """A custom permit plugin rejected the pod."""
 
 
+class _Abandoned(Exception):
+    """The pod was preempted or its node was deleted while it waited to be bound."""
+
+
 _NOT_BOUND = (
+    _Abandoned,
     StatusError,
     Unavailable,
     VolumesNotBound,
@@ -54,6 +59,10 @@ _NOT_BOUND = (
     NotPermitted,
     PluginError,
 )
+_PRE_BIND_PLUGINS: Mapping[type, str] = {
+    VolumesNotBound: "VolumeBinding",
+    DevicesNotBound: "DynamicResources",
+}
 
 
 def _record_attempt(item: Queued, result: str) -> None:
@@ -94,6 +103,8 @@ class Binder:
         self._devices = devices
         self._extenders = extenders
         self._assumed: dict[str, str] = {}
+        #: The assumed pods that wait for volumes, devices or permit plugins.
+        self._waiting: set[str] = set()
 
     def is_assumed(self, uid: str) -> bool:
         """Returns whether the pod is counted on a node before the API server has confirmed it."""
@@ -120,52 +131,68 @@ class Binder:
         if decision.devices is not None:
             self._devices.release(decision.devices)
 
-    async def _bind_claims(self, info: PodInfo, decision: Decision) -> None:
-        """Binds PVCs and ResourceClaims. This can take minutes, so it releases the binding slot."""
+    async def _prepare(self, info: PodInfo, decision: Decision) -> None:
+        """Waits for the pod's volumes, devices and permit plugins. That can take minutes, so it releases the
+        binding slot.
+
+        Raises: each of ``_NOT_BOUND``.
+        """
         node, plan, devices = decision.node, decision.plan, decision.devices
         arguments = self._profiles[info.scheduler_name].arguments
 
         def still_wanted() -> bool:
-            return self._assumed.get(info.uid) == node
+            return self._assumed.get(info.uid) == node and node in self.table.index
 
         self.slots.release()
+        self._waiting.add(info.uid)
         try:
+            await self._announce(info, node)
             if plan is not None:
                 limit = arguments.volume_binding.bind_timeout_seconds
                 await self._volumes.bind(plan, node, still_wanted, limit)
             if devices is not None:
+                if devices.has_binding_conditions:
+                    message = f"waiting for binding conditions for device on node {node}"
+                    self.writer.event(info, "Normal", "BindingConditionsPending", message)
                 seconds = arguments.dynamic_resources.binding_seconds
                 await self._devices.bind(devices, info, still_wanted, seconds)
+            for plugin in self._permits.get(info.scheduler_name, ()):
+                if reason := await plugin.permit(info, node):
+                    raise NotPermitted(f"{plugin.name}: {reason}")
+        except (VolumesNotBound, DevicesNotBound):
+            if still_wanted():
+                raise
         finally:
+            self._waiting.discard(info.uid)
             if plan is not None:
                 self._volumes.release(plan)
             if devices is not None:
                 self._devices.release(devices)
             await self.slots.acquire()
         if node not in self.table.index:
-            raise VolumesNotBound(f'node "{node}" not found')
+            raise _Abandoned(f'node "{node}" not found')
+        if not still_wanted():
+            raise _Abandoned("preempted by DefaultPreemption")
+        if plan is not None:
+            self._volumes.check_access(info, self.table, node)
 
-    async def _run_permit_plugins(self, info: PodInfo, node: str) -> None:
-        """Runs the permit plugins. They can be slow, so this releases the binding slot.
-
-        Raises: NotPermitted, PluginError.
-        """
-        self.slots.release()
+    async def _announce(self, info: PodInfo, node: str) -> None:
+        """Nominates the node of a pod that must wait, for autoscalers and for the next leader."""
+        info.nominated_node = node
         try:
-            for plugin in self._permits[info.scheduler_name]:
-                reason = await plugin.permit(info, node)
-                if reason:
-                    raise NotPermitted(f"{plugin.name}: {reason}")
-        finally:
-            await self.slots.acquire()
+            await self.writer.nominated(info)
+        except (StatusError, Unavailable) as error:
+            log.warning("pod %s/%s: cannot set its nominated node: %s", info.namespace, info.name, error)
+        # Updates of an assumed pod are ignored, and a failure must clear this nomination.
+        info.refresh({**info.pod, "status": {**(info.pod.get("status") or {}), "nominatedNodeName": node}})
 
     async def bind(self, item: Queued, decision: Decision) -> None:
         info, node = item.info, decision.node
+        if self.nominations.drop(info.uid) and info.nominated_node != node:
+            self.queue.move_all()  # The capacity on its nominated node is free again.
         try:
-            if decision.plan is not None or decision.devices is not None:
-                await self._bind_claims(info, decision)
-            if self._permits.get(info.scheduler_name):
-                await self._run_permit_plugins(info, node)
+            if decision.plan or decision.devices or self._permits.get(info.scheduler_name):
+                await self._prepare(info, decision)
             if not (self._extenders and await self._extenders.bind(info, node)):
                 await self.writer.bind(info, node)
         except _NOT_BOUND as error:
@@ -176,32 +203,32 @@ class Binder:
         finally:
             self.slots.release()
         self.queue.done(info.uid)
-        self.nominations.drop(info.uid)
         _record_attempt(item, "scheduled")
         E2E.labels(str(min(item.attempts, 16))).observe(self._clock.monotonic() - item.added)
         message = f"Successfully assigned {info.namespace}/{info.name} to {node}"
         self.writer.event(info, "Normal", "Scheduled", message)
 
-    async def _binding_failed(self, item: Queued, node: str, error: Exception) -> None:
-        info = item.info
-        if self._assumed.pop(info.uid, None) is not None:
-            self.table.remove_pod(info.uid)
+    def _forget(self, uid: str) -> None:
+        if self._assumed.pop(uid, None) is not None:
+            self.table.remove_pod(uid)
             # Other pods may have been rejected because of the capacity that was just freed.
             self.queue.move_all()
-        if isinstance(error, StatusError) and is_not_found(error):
-            self.queue.delete(info.uid)
-            self.nominations.drop(info.uid)
-            return
+
+    async def _binding_failed(self, item: Queued, node: str, error: Exception) -> None:
+        """Retries the pod, even after a 404: that may be about its PV, and the watch removes deleted pods."""
+        info = item.info
+        self._forget(info.uid)
         if self.queue.get(info.uid) is None:
             return
         log.warning("pod %s/%s could not be bound to %s: %s", info.namespace, info.name, node, error)
         _record_attempt(item, "error")
         self._decider.withdraw(info)
         self.queue.requeue(item, frozenset(), self.queue.moves)
-        if isinstance(error, StatusError) and is_conflict(error):
-            return
-        message = f"binding rejected: {error}"
+        plugin = _PRE_BIND_PLUGINS.get(type(error))
+        message = f'running PreBind plugin "{plugin}": {error}' if plugin else f"binding rejected: {error}"
         self.writer.event(info, "Warning", "FailedScheduling", message)
+        if isinstance(error, StatusError) and is_conflict(error):
+            return  # Another scheduler may have bound the pod, whose condition is then true.
         reason = UNSCHEDULABLE if isinstance(error, NotPermitted) else SCHEDULER_ERROR
         try:
             await self.writer.rejected(info, reason, message)
@@ -255,5 +282,12 @@ class Binder:
             if self.queue.get(other.uid) is not None:
                 self.queue.add(other)
         for victim in chosen.victims:
-            if not victim.deleting:
+            if victim.uid in self._waiting and not victim.group:
+                # It runs nowhere yet, so it only has to be scheduled again.
+                self._forget(victim.uid)
+                self._volumes.wake()
+                self._devices.wake()
+                message = f"Preempted by pod {info.uid} on node {chosen.node} (in kube-scheduler memory)."
+                self.writer.event(victim, "Normal", "Preempted", message)
+            elif not victim.deleting:
                 await self.writer.evict(victim, info, chosen.node)

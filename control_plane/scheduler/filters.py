@@ -39,6 +39,7 @@ from control_plane.scheduler.volumes import Volumes
 
 NO_PORTS = "node(s) didn't have free ports for the requested pod ports"
 TOO_MANY_PODS = "Too many pods"
+_NOT_NAMED = "node(s) didn't satisfy plugin(s) [NodeAffinity]"
 _AFFINITY_MISMATCH = "node(s) didn't match pod affinity rules"
 _NO_DOMAIN = "node(s) didn't match pod topology spread constraints (missing required label)"
 
@@ -228,7 +229,7 @@ def pod_topology_spread(view: View, info: PodInfo) -> Reasons:
     for item in hard:
         labelled = labelled & (table.domains(item.topology_key)[0] >= 0)
     all_labelled = np.count_nonzero(labelled) == len(table)
-    skewed = np.zeros(len(table.alive), dtype=np.bool_)
+    skewed, reached = np.zeros(len(table.alive), dtype=np.bool_), table.alive
     for item in hard:
         codes, known = table.domains(item.topology_key)
         eligible = spread_eligible(view, info, item)
@@ -241,10 +242,13 @@ def pod_topology_spread(view: View, info: PodInfo) -> Reasons:
         # The last element is for nodes without the label, whose code is -1.
         full = np.zeros(known + 1, dtype=np.bool_)
         full[:-1] = totals + own - least > item.max_skew
-        skewed |= full[codes]
+        # A node reports the first constraint that it violates.
+        skewed |= full[codes] if all_labelled else full[codes] & reached
+        if not all_labelled:
+            reached = reached & (codes >= 0)
     return {
-        _NO_DOMAIN: ~labelled,
-        "node(s) didn't match pod topology spread constraints": skewed & labelled,
+        _NO_DOMAIN: ~(labelled | skewed),
+        "node(s) didn't match pod topology spread constraints": skewed,
     }
 
 
@@ -389,6 +393,16 @@ def run_filters(view: View, info: PodInfo, enabled: Sequence[str], only: Mask | 
     unresolvable = ~view.table.alive
     reasons: dict[str, int] = {}
     plugins: set[str] = set()
+    named = nodes.named_nodes(info.node_affinity)
+    if named is not None and "NodeAffinity" in enabled:
+        # The other nodes' taints and resources say nothing about why, say, a DaemonSet's pod is pending.
+        others = fits.copy()
+        others[[view.table.index[node] for node in named if node in view.table.index]] = False
+        if count := int(np.count_nonzero(others)):
+            reasons[_NOT_NAMED] = count
+        plugins.add("NodeAffinity")
+        unresolvable |= others
+        fits &= ~others
     for name in enabled:
         failed_here = np.zeros(len(fits), dtype=np.bool_)
         for reason, failed in view.filters[name](view, info).items():
@@ -404,6 +418,8 @@ def run_filters(view: View, info: PodInfo, enabled: Sequence[str], only: Mask | 
         if failed_here.any():
             # A custom plugin's inputs are unknown, so any cluster change must requeue the pod.
             plugins.add(EXTENDER if name in view.own else name)
+            if name == "NodeResourcesFit":
+                unresolvable |= failed_here & too_small(view, info)
             fits &= ~failed_here
             if not fits.any():
                 break

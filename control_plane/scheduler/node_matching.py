@@ -97,6 +97,21 @@ def required_mask(affinity: v1.NodeAffinity, table: NodeTable) -> Mask:
     return mask
 
 
+def named_nodes(affinity: v1.NodeAffinity) -> set[str] | None:
+    """Returns the only nodes that the required affinity could allow, if every term names its nodes."""
+    terms = (affinity.get(REQUIRED) or {}).get("nodeSelectorTerms")
+    if not terms:
+        return None
+    named: set[str] = set()
+    for term in terms:
+        fields = term.get("matchFields") or ()
+        lists = [set(field.get("values") or ()) for field in fields if field["operator"] == "In"]
+        if not lists:
+            return None
+        named |= set.intersection(*lists)
+    return named
+
+
 def node_mask(info: PodInfo, table: NodeTable) -> Mask:
     """Returns the nodes that satisfy both the node selector and the required node affinity."""
     mask = required_mask(info.node_affinity, table)

@@ -334,8 +334,9 @@ class NodeTable:
             self._add_resource(name)
             self.requested[name][row] += sign * value
         self.requested["pods"][row] += sign
-        self.nonzero_cpu[row] += sign * info.nonzero_cpu
-        self.nonzero_memory[row] += sign * info.nonzero_memory
+        shared = info.nonzero_on_node
+        self.nonzero_cpu[row] += sign * (info.nonzero_cpu if shared is None else shared["cpu"])
+        self.nonzero_memory[row] += sign * (info.nonzero_memory if shared is None else shared["memory"])
         ports = self.ports[row]
         for port in info.ports:
             ports[port] = ports.get(port, 0) + sign

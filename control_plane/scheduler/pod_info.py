@@ -22,7 +22,7 @@ from control_plane.api.meta import (
     uid_of,
 )
 from control_plane.api.selectors import LabelSelector, from_object
-from control_plane.scheduler.requests import Resources, amount, nonzero, pod_requests
+from control_plane.scheduler.requests import Resources, amount, nonzero, nonzero_on_node, pod_requests
 
 
 class Term(msgspec.Struct, frozen=True):
@@ -124,6 +124,8 @@ class PodInfo(msgspec.Struct, eq=False):
     started: str = ""
     #: How many of ``images`` belong to image volumes rather than containers.
     image_volumes: int = 0
+    #: Replaces ``nonzero_cpu`` and ``nonzero_memory`` in a node's totals, if there are pod-level requests.
+    nonzero_on_node: Resources | None = None
 
     def __post_init__(self) -> None:
         self.refresh(self.pod)
@@ -189,6 +191,10 @@ def slim_pod(pod: v1.Pod) -> v1.Pod:
             kept[key] = [_slim_container(item) for item in spec[key]]
             if status.get(statuses):
                 _count_resize(kept[key], spec[key], status, status[statuses])
+    if (resources := spec.get("resources")) and (requests := _resizing(resources, status, status)):
+        # The status also has the totals of resources that only containers request.
+        pod_level = resources.get("requests") or {}
+        kept["resources"] = {**resources, "requests": {name: requests.get(name, "0") for name in pod_level}}
     volumes = [item for item in spec.get("volumes") or () if _VOLUMES & item.keys()]
     if volumes:
         kept["volumes"] = volumes
@@ -227,26 +233,33 @@ def _count_resize(
     status: v1.PodStatus,
     statuses: list[v1.ContainerStatus],
 ) -> None:
-    """Counts each resizing container at the maximum of its desired, allocated and actual requests.
+    """Replaces the requests of the containers that are being resized."""
+    by_name = {item["name"]: item for item in statuses}
+    for index, container in enumerate(containers):
+        resources = container.get("resources") or {}
+        if requests := _resizing(resources, by_name.get(container["name"]) or {}, status):
+            kept[index] = {**kept[index], "resources": {**resources, "requests": requests}}
+
+
+def _resizing(
+    resources: v1.ResourceRequirements, reported: v1.ContainerStatus | v1.PodStatus, status: v1.PodStatus
+) -> Object | None:
+    """Returns the maximum of the desired, allocated and actual requests, or None if they are the same.
 
     The desired requests are ignored if the resize is infeasible.
 
     Source: k8s.io/component-helpers/resource/helpers.go (PodRequests, UseStatusResources).
     """
-    found = {item["name"]: item for item in statuses}
-    for index, container in enumerate(containers):
-        known = found.get(container["name"]) or {}
-        asked = (container.get("resources") or {}).get("requests") or {}
-        given = (known.get("allocatedResources"), (known.get("resources") or {}).get("requests"))
-        held = [requests for requests in given if requests and requests != asked]
-        if not held:
-            continue
-        most: Object = {} if _is_infeasible(status) else dict(asked)
-        for requests in held:
-            for name, text in requests.items():
-                if name not in most or amount(name, text) > amount(name, most[name]):
-                    most[name] = text
-        kept[index] = {**kept[index], "resources": {**container["resources"], "requests": most}}
+    desired = resources.get("requests") or {}
+    given = (reported.get("allocatedResources"), (reported.get("resources") or {}).get("requests"))
+    if all(not requests or requests == desired for requests in given):
+        return None
+    most: Object = {} if _is_infeasible(status) else dict(desired)
+    for requests in given:
+        for name, text in (requests or {}).items():
+            if name not in most or amount(name, text) > amount(name, most[name]):
+                most[name] = text
+    return most
 
 
 def _is_infeasible(status: v1.PodStatus) -> bool:
@@ -302,11 +315,13 @@ def parse(pod: v1.Pod) -> PodInfo:
         ),
         images=images,
         claims=tuple(
-            volume["persistentVolumeClaim"]["claimName"]
-            if "persistentVolumeClaim" in volume
-            else f"{name_of(pod)}-{volume['name']}"
-            for volume in spec.get("volumes") or ()
-            if "persistentVolumeClaim" in volume or "ephemeral" in volume
+            dict.fromkeys(
+                volume["persistentVolumeClaim"]["claimName"]
+                if "persistentVolumeClaim" in volume
+                else f"{name_of(pod)}-{volume['name']}"
+                for volume in spec.get("volumes") or ()
+                if "persistentVolumeClaim" in volume or "ephemeral" in volume
+            )
         ),
         resource_claims=tuple(spec.get("resourceClaims") or ()),
         extended=tuple(
@@ -324,6 +339,9 @@ def parse(pod: v1.Pod) -> PodInfo:
         group=str((spec.get("schedulingGroup") or {}).get("podGroupName") or ""),
         disks=tuple(_disks(volumes)),
         image_volumes=len(mounted),
+        nonzero_on_node=nonzero_on_node(spec, requests)
+        if (spec.get("resources") or {}).get("requests")
+        else None,
     )
 
 

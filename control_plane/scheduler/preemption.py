@@ -15,9 +15,8 @@ import msgspec
 
 from control_plane.api.meta import Object, namespace_of
 from control_plane.api.selectors import LabelSelector, from_object
-from control_plane.scheduler import filters
 from control_plane.scheduler.filters import FilterResult, View
-from control_plane.scheduler.node_table import Mask, rows_of
+from control_plane.scheduler.node_table import rows_of
 from control_plane.scheduler.pod_info import PodInfo, is_preempted
 from control_plane.scheduler.preemption_dry_run import DryRun, NodeDryRun
 
@@ -114,13 +113,6 @@ def budgets_of(objects: Sequence[Object]) -> list[Budget]:
     ]
 
 
-def _unresolvable_nodes(view: View, info: PodInfo, result: FilterResult, enabled: Sequence[str]) -> Mask:
-    """Returns the nodes where no eviction can make the pod fit."""
-    if "NodeResourcesFit" not in enabled:
-        return result.unresolvable
-    return result.unresolvable | filters.too_small(view, info)
-
-
 def not_eligible(view: View, info: PodInfo, result: FilterResult, enabled: Sequence[str]) -> str:
     """Returns why the pod may not preempt, or an empty string.
 
@@ -129,7 +121,7 @@ def not_eligible(view: View, info: PodInfo, result: FilterResult, enabled: Seque
     if preemption_policy(info) == "Never":
         return "not eligible due to preemptionPolicy=Never."
     row = view.table.index.get(info.nominated_node, -1)
-    if row < 0 or _unresolvable_nodes(view, info, result, enabled)[row]:
+    if row < 0 or result.unresolvable[row]:
         return ""
     if any(other.priority < info.priority and is_preempted(other) for other in view.table.pods[row].values()):
         return "not eligible due to a terminating pod on the nominated node."
@@ -157,7 +149,7 @@ def find(
     - ``only_best`` skips the nodes that cannot be better than a candidate that was already found.
     """
     table = view.table
-    rows = list(rows_of(table.alive & ~_unresolvable_nodes(view, info, result, enabled)))
+    rows = list(rows_of(table.alive & ~result.unresolvable))
     reasons = {_NOT_HELPFUL: len(table) - len(rows)}
     if min(table.priorities, default=info.priority) >= info.priority:
         return SearchResult((), _counted({**reasons, _NO_VICTIMS: len(rows)}))

@@ -92,3 +92,13 @@ def nonzero(container: v1.Container) -> Resources:
         "cpu": quantity.milli_value(str(requests["cpu"])) if "cpu" in requests else DEFAULT_MILLI_CPU,
         "memory": quantity.value(str(requests["memory"])) if "memory" in requests else DEFAULT_MEMORY,
     }
+
+
+def nonzero_on_node(spec: v1.PodSpec, requests: Resources) -> Resources:
+    """Returns the CPU and memory that a pod with pod-level requests counts as when other pods are scored.
+
+    Its containers share the pod's resources, so defaults apply only to what nothing in the pod requests.
+    """
+    return pod_requests(spec, nonzero) | {
+        name: requests[name] for name in ("cpu", "memory") if name in requests
+    }

@@ -60,6 +60,8 @@ from control_plane.scheduler.volume_binder import VolumeBinder
 _DECISIONS_PER_TURN = 32
 #: The plugins whose rejections a newly bound pod can resolve.
 _AFTER_POD_ADDED = frozenset({"InterPodAffinity", "PodTopologySpread"})
+#: The plugins whose rejections the pods of another node can cause.
+_AFTER_NODE_DELETED = _AFTER_POD_ADDED | {"VolumeRestrictions"}
 
 
 class Scheduler:
@@ -192,7 +194,9 @@ class Scheduler:
 
     def _on_node_deleted(self, node: v1.Node) -> None:
         self.table.remove_node(name_of(node))
-        self.queue.move_all(frozenset({"PodTopologySpread"}))
+        self.queue.move_all(_AFTER_NODE_DELETED)
+        self._volumes.wake()
+        self._devices.wake()
         for uid in self._nominations.on(name_of(node)):
             self.queue.hurry(uid)
 
@@ -235,7 +239,8 @@ class Scheduler:
 
     def _on_bound_pod(self, pod: v1.Pod, uid: str, node: str) -> None:
         assumed = self._binder.confirmed(uid) == node
-        self._nominations.drop(uid)
+        if self._nominations.drop(uid):
+            self.queue.move_all()  # Someone else bound it, maybe to another node than the nominated one.
         self.queue.delete(uid)
         known = self.table.info(uid)
         if known is None or self.table.where(uid) != node:

@@ -26,6 +26,7 @@ from control_plane.scheduler.devices.claims import PLUGIN, DevicePlan, Devices
 from control_plane.scheduler.equivalence_cache import Placer
 from control_plane.scheduler.extenders import ExtenderError, ExtenderResult, Extenders, Victims
 from control_plane.scheduler.filters import FilterResult, View
+from control_plane.scheduler.node_matching import named_nodes
 from control_plane.scheduler.node_table import Ints, Mask, NodeTable
 from control_plane.scheduler.nominations import Nominations, filter_nodes
 from control_plane.scheduler.plugin_view import PluginRunner
@@ -174,10 +175,8 @@ class Decider:
         if not len(self.table):
             return Decision("", "no nodes available to schedule pods")
         profile, view = self._profiles[info.scheduler_name], self._views[info.scheduler_name]
-        if info.claims or info.resource_claims:
-            plugin, why = "VolumeBinding", view.volumes.problem(info) if info.claims else ""
-            if not why and info.resource_claims and PLUGIN in profile.filters:
-                plugin, why = PLUGIN, view.devices.problem(info)
+        if info.claims or info.resource_claims or info.node_affinity:
+            plugin, why = _impossible_anywhere(view, info, profile)
             if why:
                 nowhere = np.zeros(len(self.table.alive), dtype=np.bool_)
                 result = FilterResult(nowhere, {}, ~nowhere, frozenset({plugin}))
@@ -355,6 +354,15 @@ class Decider:
         if info.nominated_node:
             self._nominations.put(info, "")
             self._freed()
+
+
+def _impossible_anywhere(view: View, info: PodInfo, profile: ProfileSettings) -> tuple[str, str]:
+    """Returns the plugin that rules out every node and its reason, which is empty if there is none."""
+    if "NodeAffinity" in profile.filters and named_nodes(info.node_affinity) == set():
+        return "NodeAffinity", "pod affinity terms conflict"
+    if info.claims and (why := view.volumes.problem(info)):
+        return "VolumeBinding", why
+    return PLUGIN, view.devices.problem(info) if info.resource_claims and PLUGIN in profile.filters else ""
 
 
 def _restricted(result: FilterResult, verdict: ExtenderResult, table: NodeTable) -> FilterResult:

@@ -136,7 +136,8 @@ def inter_pod_affinity(view: View, info: PodInfo, fits: Mask) -> Ints | int:
     low, high = int(raw[fits].min()), int(raw[fits].max())
     if high == low:
         return 0
-    return MAX * (raw - low) // (high - low)
+    # Upstream divides first, which rounds some scores down.
+    return (MAX * ((raw - low) / (high - low))).astype(np.int64)
 
 
 def volume_binding(view: View, info: PodInfo, fits: Mask) -> Ints | int:

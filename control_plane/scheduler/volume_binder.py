@@ -22,11 +22,13 @@ from control_plane.api.resources import (
 )
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
-from control_plane.scheduler.volumes import Plan, Volumes, is_bound
+from control_plane.scheduler.node_table import NodeTable
+from control_plane.scheduler.pod_info import PodInfo
+from control_plane.scheduler.volumes import Plan, Volumes, is_bound, reachable
 
 #: For each resource, the plugins whose rejections a change can resolve.
 _HELPS: Final = {
-    PERSISTENT_VOLUME_CLAIMS: frozenset({"VolumeBinding", "VolumeRestrictions"}),
+    PERSISTENT_VOLUME_CLAIMS: frozenset({"VolumeBinding", "VolumeRestrictions", "NodeVolumeLimits"}),
     PERSISTENT_VOLUMES: frozenset({"VolumeBinding", "VolumeZone"}),
     STORAGE_CLASSES: frozenset({"VolumeBinding"}),
     CSI_STORAGE_CAPACITIES: frozenset({"VolumeBinding"}),
@@ -56,6 +58,7 @@ class VolumeBinder:
             informer.on_change(_mover(move, _HELPS[informer.resource]))
         self._claims, self._volumes, classes, capacities, drivers, nodes, attachments = self.informers
         self._claims.on_change(lambda _: self._changed.set())
+        self._volumes.on_change(lambda _: self._changed.set())
         attachments.add_index("node", lambda one: (one["spec"]["nodeName"],))
         self.known = Volumes(
             claim=self._claims.lister.get,
@@ -75,10 +78,13 @@ class VolumeBinder:
     def reserve(self, plan: Plan, node: str) -> None:
         """Reserves the planned PVs in memory, and pins the PVCs to be provisioned to the node."""
         self.known.reserved.update(name_of(volume) for _, volume in plan.bindings)
+        self.known.reserved_for.update({key_of(claim): name_of(volume) for claim, volume in plan.bindings})
         self.known.promised.update({key_of(claim): node for claim in plan.provisions})
 
     def release(self, plan: Plan) -> None:
         self.known.reserved.difference_update(name_of(volume) for _, volume in plan.bindings)
+        for claim, _ in plan.bindings:
+            self.known.reserved_for.pop(key_of(claim), None)
         for claim in plan.provisions:
             self.known.promised.pop(key_of(claim), None)
 
@@ -89,7 +95,8 @@ class VolumeBinder:
         """
         for claim, volume in plan.bindings:
             body = pvc_matching.bound_volume(volume, claim)
-            self._volumes.learn(await self._client.update(PERSISTENT_VOLUMES, body))
+            if body is not volume:
+                self._volumes.learn(await self._client.update(PERSISTENT_VOLUMES, body))
         for claim in plan.provisions:
             annotations = {**annotations_of(claim), pvc_matching.SELECTED_NODE: node}
             if annotations != dict(annotations_of(claim)):
@@ -111,11 +118,28 @@ class VolumeBinder:
         if present is None:
             raise VolumesNotBound(f'binding volumes: persistentvolumeclaim "{name_of(claim)}" not found')
         if is_bound(present):
-            return True
+            return self._volumes.lister.get(present["spec"]["volumeName"]) is not None
         if claim in plan.provisions and annotations_of(present).get(pvc_matching.SELECTED_NODE) != node:
             # A provisioner removes the selected node if it cannot create the volume there.
             raise VolumesNotBound(f'binding volumes: provisioning failed for PVC "{name_of(claim)}"')
+        for name in (name_of(volume) for planned, volume in plan.bindings if planned is claim):
+            volume = self._volumes.lister.get(name)
+            if volume is None:
+                raise VolumesNotBound(f'binding volumes: persistentvolume "{name}" not found')
+            if not (volume["spec"].get("claimRef") or {}).get("uid"):
+                raise VolumesNotBound(f'binding volumes: ClaimRef got reset for pv "{name}"')
         return False
+
+    def check_access(self, info: PodInfo, table: NodeTable, node: str) -> None:
+        """Checks that the node can use the PVs that the pod got, because a provisioner may have ignored it.
+
+        Raises: VolumesNotBound.
+        """
+        for claim in self.known.claims_of(info):
+            volume = self._volumes.lister.get(claim["spec"].get("volumeName") or "")
+            if volume is not None and not reachable(volume, table)[table.index[node]]:
+                mismatch = f'pv "{name_of(volume)}" node affinity doesn\'t match node "{node}"'
+                raise VolumesNotBound(f"binding volumes: {mismatch}: no matching NodeSelectorTerms")
 
 
 def _mover(move: Callable[[frozenset[str]], None], plugins: frozenset[str]) -> Callable[[Object], None]:

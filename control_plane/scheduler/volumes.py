@@ -85,30 +85,35 @@ class Volumes:
         #: The PVs that are about to be bound, and the selected node of each PVC to be provisioned.
         self.reserved: set[str] = set()
         self.promised: dict[ObjectKey, str] = {}
+        #: The PV that each PVC is about to be bound to.
+        self.reserved_for: dict[ObjectKey, str] = {}
 
     # ---- claims
     def problem(self, info: PodInfo) -> str:
         """Returns why the pod's PVCs prevent it from running on any node, or an empty string."""
+        ephemeral = ephemeral_claims(info)
         for name in info.claims:
-            found = self.claim(name, info.namespace)
-            if found is None:
-                if name in ephemeral_claims(info):
-                    return (
-                        "waiting for ephemeral volume controller to create the persistentvolumeclaim "
-                        f'"{name}"'
-                    )
+            if name not in ephemeral and self.claim(name, info.namespace) is None:
                 return f'persistentvolumeclaim "{name}" not found'
-            if name in ephemeral_claims(info) and not is_controlled_by(found, info.pod):
-                where = f"{info.namespace}/{name}"
-                pod = f"{info.namespace}/{info.name}"
-                return f"PVC {where} was not created for pod {pod} (pod is not owner)"
-            if is_deleting(found):
-                return f'persistentvolumeclaim "{name}" is being deleted'
-            if (found.get("status") or {}).get("phase") == "Lost":
-                bound = found["spec"].get("volumeName")
+        for name in info.claims:
+            claim = self.claim(name, info.namespace)
+            if claim is None:
+                return f'waiting for ephemeral volume controller to create the persistentvolumeclaim "{name}"'
+            if (claim.get("status") or {}).get("phase") == "Lost":
+                bound = claim["spec"].get("volumeName")
                 return f'persistentvolumeclaim "{name}" bound to non-existent persistentvolume "{bound}"'
-        if any(not is_bound(claim) and not self._is_delayed(claim) for claim in self.claims_of(info)):
+            if is_deleting(claim):
+                return f'persistentvolumeclaim "{name}" is being deleted'
+            if name in ephemeral and not is_controlled_by(claim, info.pod):
+                pod = f"{info.namespace}/{info.name}"
+                return f"PVC {info.namespace}/{name} was not created for pod {pod} (pod is not owner)"
+        claims = self.claims_of(info)
+        if any(not is_bound(claim) and not self._is_delayed(claim) for claim in claims):
             return "pod has unbound immediate PersistentVolumeClaims"
+        for claim in claims:
+            volume = claim["spec"].get("volumeName")
+            if volume and name_of(claim) not in ephemeral and self.volume(volume) is None:
+                return f'persistentvolume "{volume}" not found'
         return ""
 
     def _is_delayed(self, claim: Object) -> bool:
@@ -124,8 +129,8 @@ class Volumes:
     def offers(self, info: PodInfo, table: NodeTable) -> list[ClaimOptions]:
         """Returns the options for each unbound PVC, the largest request first."""
         unbound = [claim for claim in self.claims_of(info) if not is_bound(claim)]
-        unbound.sort(key=lambda claim: quantity.value(pvc_matching.requested(claim)), reverse=True)
-        return [self._offer(claim, table) for claim in unbound]
+        unbound.sort(key=lambda claim: quantity.value(pvc_matching.requested(claim)))
+        return [self._offer(claim, table) for claim in reversed(unbound)]
 
     def _offer(self, claim: Object, table: NodeTable) -> ClaimOptions:
         storage_class = self.storage_class(pvc_matching.class_of(claim)) or {}
@@ -138,14 +143,27 @@ class Volumes:
                 only[table.index[chosen]] = True
             return ClaimOptions(claim, {}, only, only | True, capacity)
         free: dict[int, list[Object]] = {}
-        for volume in sorted(pvc_matching.free_volumes(claim, self.all_volumes()), key=pvc_matching.by_size):
-            if name_of(volume) not in self.reserved:
-                for row in np.flatnonzero(reachable(volume, table) & table.alive):
-                    free.setdefault(int(row), []).append(volume)
+        for volume in self._candidates(claim):
+            for row in np.flatnonzero(reachable(volume, table) & table.alive):
+                free.setdefault(int(row), []).append(volume)
         makeable = np.zeros(len(table.alive), dtype=np.bool_)
         if storage_class.get("provisioner") not in (None, "", pvc_matching.NO_PROVISIONER):
             makeable = topology_mask(storage_class.get("allowedTopologies") or (), table)
         return ClaimOptions(claim, free, makeable, roomy, capacity)
+
+    def _candidates(self, claim: Object) -> list[Object]:
+        """Returns the PVs that could be bound to the PVC, the smallest first.
+
+        A PV that is pre-bound to the PVC, or was chosen for another of its pods, is the only candidate.
+        """
+        volumes = list(self.all_volumes())
+        chosen = self.reserved_for.get(key_of(claim))
+        for volume in volumes:
+            is_meant = pvc_matching.is_claimed_by(volume, claim) or name_of(volume) == chosen
+            if is_meant and pvc_matching.fits(volume, claim):
+                return [volume]
+        free = pvc_matching.free_volumes(claim, volumes)
+        return sorted((pv for pv in free if name_of(pv) not in self.reserved), key=pvc_matching.by_size)
 
     def _storage_capacity(self, claim: Object, storage_class: Object, table: NodeTable) -> tuple[Mask, Ints]:
         """Returns the nodes with enough CSIStorageCapacity for the PVC, and their capacities.

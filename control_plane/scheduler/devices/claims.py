@@ -61,6 +61,15 @@ class DevicePlan(msgspec.Struct, frozen=True):
     claims: tuple[tuple[Object, Object | None], ...]
     mappings: tuple[v1.ContainerExtendedResourceRequest, ...] = ()
 
+    @property
+    def has_binding_conditions(self) -> bool:
+        allocations = (new or resource_claims.allocation_of(claim) or {} for claim, new in self.claims)
+        return any(
+            result.get("bindingConditions")
+            for allocation in allocations
+            for result in (allocation.get("devices") or {}).get("results") or ()
+        )
+
 
 def _nothing(name: str, namespace: str = "") -> Object | None:
     return None
