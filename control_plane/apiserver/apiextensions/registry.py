@@ -14,8 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from control_plane.api import codec, errors
-from control_plane.api.errors import StatusError
+from control_plane.api import codec, errors, meta
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.api.structured import schema as structured
 from control_plane.apiserver import offloading
@@ -25,7 +24,7 @@ from control_plane.apiserver.apiextensions.conversion import Converter
 from control_plane.apiserver.apiextensions.evaluation import TooCostly, deferred, forgiven
 from control_plane.apiserver.apiextensions.version_store import ConvertedWatch, VersionStore
 from control_plane.apiserver.registry import selection
-from control_plane.apiserver.registry.generic import GenericRegistry
+from control_plane.apiserver.registry.generic import Finish, GenericRegistry
 from control_plane.apiserver.registry.interface import (
     ListOptions,
     ListResult,
@@ -211,14 +210,19 @@ class CustomRegistry(_RuleValidatingRegistry):
     async def create(
         self, context: RequestContext, namespace: str, name: str, obj: Object, validating: Validating
     ) -> Reply:
-        if self.terminating:
-            raise StatusError(
-                405,
-                "MethodNotAllowed",
-                "create not allowed while custom resource definition is terminating",
-                errors.method_not_supported(self.resource.resource, "create", self.resource.group).details,
-            )
+        self._check_not_terminating(meta.name_of(obj))
         return await super().create(context, namespace, name, obj, self._with_status(validating))
+
+    def _check_not_terminating(self, name: str) -> None:
+        if self.terminating:
+            text = "create not allowed while custom resource definition is terminating"
+            raise errors.forbidden(self.resource.resource, name, text, self.resource.group)
+
+    async def _create_by_update(
+        self, context: RequestContext, namespace: str, name: str, new: Object, validating: Validating
+    ) -> Finish | None:
+        self._check_not_terminating(name)
+        return await super()._create_by_update(context, namespace, name, new, validating)
 
     async def update(
         self,

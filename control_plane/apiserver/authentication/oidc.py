@@ -23,6 +23,7 @@ from control_plane.apiserver.authentication.openid_provider import (
 )
 from control_plane.apiserver.webhook import credentials
 from control_plane.component_base import config_reload_metrics
+from control_plane.lib.tls import client_users
 
 
 class OidcAuthenticator:
@@ -162,6 +163,8 @@ class OidcAuthenticator:
     def _name_of(self, claims: Claims) -> str:
         if self._username is not None:
             name: str = self._username.text_of(claims)
+            if not name:
+                raise ValueError("oidc: empty username via CEL expression is not allowed")
             return name
         mapping = self._settings.claim_mappings.username
         name = _string(claims, mapping.claim, f'oidc: parse username claims "{mapping.claim}"')
@@ -195,6 +198,8 @@ class OidcAuthenticator:
 
     def _extra_of(self, claims: Claims) -> dict[str, tuple[str, ...]]:
         found = {key: expression.texts_of(claims) for key, expression in self._extra}
+        if isinstance(token_id := claims.get("jti"), str) and token_id:
+            found[client_users.CREDENTIAL_ID] = (f"JTI={token_id}",)
         return {key: values for key, values in found.items() if values}
 
     # -- distributed claims
@@ -209,7 +214,7 @@ class OidcAuthenticator:
         if not claim or claim in claims or names is None:
             return
         trouble = "oidc: could not expand distributed claims: "
-        if not isinstance(names, dict):
+        if not isinstance(names, dict) or not all(isinstance(source, str) for source in names.values()):
             raise ValueError(f"{trouble}oidc: error parsing distributed claim names: no object")
         if not isinstance(sources, dict):
             raise ValueError(f"{trouble}oidc: no claim sources")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from typing import Any
 
@@ -25,7 +25,7 @@ MAX_EXPIRATION = 1 << 32
 #: Kubelets ask for exactly this many seconds for tokens of clients that may not reload them.
 WARN_ONLY_EXPIRATION = 3607
 EXTENDED_EXPIRATION = 365 * 24 * 3600
-_BOUND_KINDS = {("v1", "Pod"): "pods", ("v1", "Node"): "minions", ("v1", "Secret"): "secrets"}
+_BOUND_KINDS = {"Pod": "pods", "Node": "minions", "Secret": "secrets"}
 
 
 class TokenIssuer:
@@ -55,8 +55,16 @@ class TokenIssuer:
         self._extend_expiration = extend_expiration
         self._now = now
 
-    async def request(self, namespace: str, name: str, token_request: Object) -> tuple[Object, list[str]]:
+    async def request(
+        self,
+        namespace: str,
+        name: str,
+        token_request: Object,
+        admit: Callable[[Object], Awaitable[None]] | None = None,
+    ) -> tuple[Object, list[str]]:
         """Handles a TokenRequest, and returns it with its status and any warnings.
+
+        ``admit`` runs validating admission on the request, once its defaults are filled in.
 
         Raises: StatusError for an invalid field, or a missing or replaced service account or bound object.
         """
@@ -73,35 +81,36 @@ class TokenIssuer:
             )
         spec = dict(token_request.get("spec") or {})
         spec["audiences"] = list(spec.get("audiences") or self._api_audiences)
-        warnings = []
         seconds = spec.get("expirationSeconds")
-        seconds = DEFAULT_EXPIRATION if seconds is None else int(seconds)
+        seconds = spec["expirationSeconds"] = DEFAULT_EXPIRATION if seconds is None else int(seconds)
         self._check_expiration(seconds)
-        if 0 < self._max_expiration < seconds:
-            warnings.append(
-                f"requested expiration of {seconds} seconds shortened to {self._max_expiration} seconds"
-            )
-            seconds = self._max_expiration
-        spec["expirationSeconds"] = seconds
-        token, expires = await self.issue(
-            namespace, account, tuple(spec["audiences"]), seconds, spec.get("boundObjectRef")
-        )
         metadata = {
+            **(token_request.get("metadata") or {}),
             "name": name,
             "namespace": namespace,
             "uid": meta.uid_of(account),
             "creationTimestamp": meta.format_time(datetime.fromtimestamp(self._now(), UTC)),
         }
-        if owners := (token_request.get("metadata") or {}).get("managedFields"):
-            metadata["managedFields"] = owners
-        result = {
+        completed = {
             "kind": "TokenRequest",
             "apiVersion": "authentication.k8s.io/v1",
             "metadata": metadata,
             "spec": spec,
-            "status": {"token": token, "expirationTimestamp": meta.format_time(expires)},
+            "status": {"token": "", "expirationTimestamp": None},
         }
-        return result, warnings
+        if admit is not None:
+            await admit(completed)
+        warnings = []
+        if 0 < self._max_expiration < seconds:
+            warnings.append(
+                f"requested expiration of {seconds} seconds shortened to {self._max_expiration} seconds"
+            )
+            seconds = self._max_expiration
+        token, expires = await self.issue(
+            namespace, account, tuple(spec["audiences"]), seconds, spec.get("boundObjectRef")
+        )
+        status = {"token": token, "expirationTimestamp": meta.format_time(expires)}
+        return {**completed, "spec": {**spec, "expirationSeconds": seconds}, "status": status}, warnings
 
     async def issue(
         self,
@@ -118,7 +127,7 @@ class TokenIssuer:
             "namespace": namespace,
             "serviceaccount": _reference(account),
         }
-        if bound:
+        if bound is not None:
             private.update(await self._bound(namespace, account, bound))
         claimed = expires
         extends = self._extend_expiration and expiration_seconds == WARN_ONLY_EXPIRATION
@@ -160,11 +169,13 @@ class TokenIssuer:
 
     async def _bound(self, namespace: str, account: Object, bound: Object) -> dict[str, Any]:
         api_version, kind = bound.get("apiVersion") or "", bound.get("kind") or ""
-        prefix = _BOUND_KINDS.get((api_version, kind))
+        prefix = None if api_version.rpartition("/")[0] else _BOUND_KINDS.get(kind)
         if prefix is None:
             group_version = api_version if "/" in api_version else f"/{api_version}"
             raise errors.bad_request(f"cannot bind token to object of type {group_version}, Kind={kind}")
         name = str(bound.get("name") or "")
+        if not name:
+            raise errors.bad_request("Name parameter required.")
         scope = "" if kind == "Node" else namespace
         entry = await service_account.lookup(self._store, prefix, scope, name)
         if entry is None:

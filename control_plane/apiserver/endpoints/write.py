@@ -53,8 +53,9 @@ _RETURN_DELETED = frozenset(
         "resourceclaimtemplates",
         "resourceslices",
         "deviceclasses",
-        "ipaddresses",
-        "servicecidrs",
+        "devicetaintrules",
+        "volumeattributesclasses",
+        "namespaces",
     )
 )
 

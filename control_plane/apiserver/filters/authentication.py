@@ -102,4 +102,4 @@ def bearer_token(authorization: str) -> str:
     if not authorization:
         return ""
     scheme, _, token = authorization.strip().partition(" ")
-    return token.strip() if scheme.lower() == "bearer" else ""
+    return token.partition(" ")[0] if scheme.lower() == "bearer" else ""

@@ -89,8 +89,8 @@ def requested(request: http.Request) -> UserInfo | None:
 
     Raises: StatusError 400 if they lack a user name.
     """
-    name = request.headers.get("impersonate-user", "")
-    uid = request.headers.get("impersonate-uid", "")
+    name = next(iter(request.values("impersonate-user")), "")
+    uid = next(iter(request.values("impersonate-uid")), "")
     groups = tuple(request.values("impersonate-group"))
     extra = {
         unquote(header[len(_EXTRA) :]): tuple(request.values(header))

@@ -88,7 +88,7 @@ def option_errors(options: DeleteOptions) -> list[errors.FieldError]:
     return found
 
 
-def _finalizers(current: list[str], options: DeleteOptions, strategy: Strategy) -> list[str]:
+def finalizers_for(current: list[str], options: DeleteOptions, strategy: Strategy) -> list[str]:
     """Returns the finalizers, adjusted for the propagation policy."""
     if strategy.policy == "Unsupported":
         return current
@@ -134,7 +134,7 @@ def plan(obj: Object, options: DeleteOptions, strategy: Strategy, now: datetime)
             changes["deletionGracePeriodSeconds"] = period
             if metadata.get("generation"):
                 changes["generation"] = metadata["generation"] + 1
-    kept = _finalizers(finalizers, options, strategy)
+    kept = finalizers_for(finalizers, options, strategy)
     if kept is not finalizers:
         changes["finalizers"] = kept or None
     if not kept and not (graceful and period > 0):

@@ -9,6 +9,7 @@ Source: k8s.io/apiserver/pkg/registry/generic/registry/store.go, pkg/registry/re
 from __future__ import annotations
 
 import asyncio
+import builtins
 import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Protocol
@@ -32,7 +33,8 @@ from control_plane.apiserver.registry.interface import (
     UpdateTransform,
     Validating,
 )
-from control_plane.apiserver.registry.strategy import Strategy
+from control_plane.apiserver.registry.strategy import Strategy, any_path_segment
+from control_plane.apiserver.registry.validation import objectmeta
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import BackendUnavailable, Entry, GuardFailed, KeyExists, Store
 from control_plane.lib.clock import Clock
@@ -213,7 +215,8 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         finish: Finish | None = None
         done = False
         readmissions = 0
-        upsert = allow_create or self.strategy.create_on_update
+        # A subresource never creates its object, which would bypass the admission of a create.
+        upsert = "create" in self.verbs and (allow_create or self.strategy.create_on_update)
 
         async def attempt(existing: Object | None, revision: int) -> Object:
             nonlocal created, finish
@@ -235,6 +238,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
             if self.lifecycle is not None:
                 finish = await self.lifecycle.begin_update(context, new, existing)
             if await offloading.run(self._prepare_and_compare, context, new, existing):
+                await offloading.run(self._warn, context, new, existing)
                 await validating(new, existing)
                 return existing
             found = await self._validated(context, self._validate_update, new, existing)
@@ -385,6 +389,14 @@ class GenericRegistry(write_validation.ValidatingRegistry):
             if count(new) != count(old):
                 new["metadata"]["generation"] = (old["metadata"].get("generation") or 0) + 1
 
+    def _validate_metadata_update(self, new: Object, old: Object) -> builtins.list[errors.FieldError]:
+        """Validates the metadata that is written through a subresource."""
+        metadata, old_metadata = new["metadata"], old["metadata"]
+        found = objectmeta.validate_object_meta_update(metadata, old_metadata)
+        if metadata != old_metadata:
+            found += objectmeta.validate_object_meta(metadata, self.resource.namespaced, any_path_segment)
+        return found
+
     def _gone_after_update(self, new: Object, old: Object) -> bool:
         return deletion.gone_after_update(new, old)
 
@@ -404,6 +416,12 @@ class GenericRegistry(write_validation.ValidatingRegistry):
     def _plan(self, obj: Object, options: DeleteOptions) -> deletion.Remove | deletion.Keep:
         return deletion.plan(obj, options, self.strategy, self.clock.now())
 
+    def _warn_about_orphans(self, context: RequestContext, options: DeleteOptions) -> None:
+        warning = self.strategy.orphan_warning
+        is_default = not options.propagation_policy and options.orphan_dependents is None
+        if warning and is_default and warning not in context.warnings:
+            context.warnings.append(warning)
+
     async def delete(
         self,
         context: RequestContext,
@@ -417,6 +435,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         problem = deletion.check_options(options)
         if problem is not None:
             raise problem
+        self._warn_about_orphans(context, options)
         if options.ignore_store_read_error and await self.store.delete_unreadable(
             self.prefix, namespace, name, dry_run=context.dry_run
         ):
@@ -495,6 +514,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
     ) -> ListResult:
         if "deletecollection" not in self.verbs:
             raise self.unsupported("deletecollection")
+        self._warn_about_orphans(context, options)
         found = await self.list(context, namespace, selected)
         entries = found.page.entries
         waiting = iter(entries)

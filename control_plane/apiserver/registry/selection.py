@@ -76,6 +76,8 @@ def select(label_text: str, field_text: str, strategy: Strategy) -> Selection:
     problem = strategies.check_fields_known(strategy, [*{item.field: 0 for item in fields.requirements}])
     if problem:
         raise errors.bad_request(problem)
+    if "spec.host" in field_text:  # An old name for a pod's spec.nodeName.
+        fields = _with_node_name(fields) if "spec.restartPolicy" in strategy.field_names else fields
     name = fields.exact_match("metadata.name")
     node = fields.exact_match(watch_index.NODE_NAME) or ""
     if labels.empty and fields.empty:
@@ -88,6 +90,14 @@ def select(label_text: str, field_text: str, strategy: Strategy) -> Selection:
     if labels.empty:
         return Selection(match_fields, name, node, interest)
     return Selection(lambda entry: match_fields(entry) and labels.matches(entry.labels), name, node, interest)
+
+
+def _with_node_name(fields: selectors.FieldSelector) -> selectors.FieldSelector:
+    requirements = tuple(
+        msgspec.structs.replace(item, field=watch_index.NODE_NAME) if item.field == "spec.host" else item
+        for item in fields.requirements
+    )
+    return selectors.FieldSelector(requirements)
 
 
 def _interest(name: str | None, node: str, labels: selectors.LabelSelector) -> Interest:

@@ -88,6 +88,9 @@ class Strategy(msgspec.Struct, frozen=True, kw_only=True):
     grace_period: GracePeriod | None = None
     policy: Policy = "Background"
     warnings: Warnings | None = None
+    status_warnings: Warnings | None = None
+    #: The warning for a deletion that names no propagation policy.
+    orphan_warning: str = ""
     ttl: int = 0
     #: What a status update keeps of the old metadata.
     status_keeps: tuple[str, ...] = ()

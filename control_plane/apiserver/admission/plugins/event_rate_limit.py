@@ -148,12 +148,11 @@ class EventRateLimit(plugin.Plugin):
     async def validate(self, attributes: AdmissionAttributes) -> None:
         if attributes.dry_run:
             return
-        refused = None
+        reached = []
         # Every limit counts the event, also after another one has refused it.
         for enforcer in self._enforcers:
             key = _KEYS[enforcer.limit.type](attributes)
             if not enforcer.accept(key):
-                text = f"limit reached on type {enforcer.limit.type} for key {key}"
-                refused = errors.too_many_requests(text)
-        if refused is not None:
-            raise refused
+                reached.append(f"limit reached on type {enforcer.limit.type} for key {key}")
+        if reached:
+            raise errors.too_many_requests(plugin.joined(reached))

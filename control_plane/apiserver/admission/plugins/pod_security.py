@@ -188,18 +188,10 @@ class PodSecurity(plugin.Plugin):
 
 
 def _is_significant_update(old: Object, new: Object) -> bool:
-    """Whether an update changes images, containers or seccomp annotations, and so needs a new check."""
-    annotations, old_annotations = meta.annotations_of(new), meta.annotations_of(old)
-    prefix = "seccomp.security.alpha.kubernetes.io/pod"
-    if annotations.get(prefix) != old_annotations.get(prefix):
-        return True
-    for field in ("containers", "initContainers", "ephemeralContainers"):
-        before = (old.get("spec") or {}).get(field) or []
-        after = (new.get("spec") or {}).get(field) or []
-        if [c.get("image") for c in before] != [c.get("image") for c in after]:
-            return True
-    prefix = "container.seccomp.security.alpha.kubernetes.io/"
-    profiles = [
-        {k: v for k, v in found.items() if k.startswith(prefix)} for found in (annotations, old_annotations)
-    ]
-    return profiles[0] != profiles[1]
+    """Whether an update changes images or containers, and so needs a new check."""
+
+    def images(pod: Object, field: str) -> list[str | None]:
+        return [container.get("image") for container in (pod.get("spec") or {}).get(field) or ()]
+
+    fields = ("containers", "initContainers", "ephemeralContainers")
+    return any(images(old, field) != images(new, field) for field in fields)

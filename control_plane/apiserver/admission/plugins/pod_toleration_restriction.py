@@ -137,14 +137,14 @@ class PodTolerationRestriction(plugin.Plugin):
     async def mutate(self, attributes: AdmissionAttributes) -> None:
         assert attributes.object is not None
         spec = attributes.object["spec"]
-        final = list(spec.get("tolerations") or ())
+        added: list[Object] = []
         if attributes.operation == "CREATE":
             defaults = await self._of_namespace(attributes, DEFAULTS)
-            final = merge(self._default if defaults is None else defaults, final)
+            added += self._default if defaults is None else defaults
         if not _is_best_effort(spec):
-            final = merge(final, [dict(_MEMORY_PRESSURE)])
-        if final:
-            spec["tolerations"] = final
+            added.append(_MEMORY_PRESSURE)
+        if added:
+            spec["tolerations"] = merge(spec.get("tolerations") or (), [dict(item) for item in added])
         await self.validate(attributes)
 
     async def validate(self, attributes: AdmissionAttributes) -> None:

@@ -115,8 +115,8 @@ class Connector:
         if info.subresource == "proxy":
             return await self._proxy(request, context)
         pod = self._pod(info.namespace, info.name)
-        node = pods.node_of(pod)
         session = streams.session_of(info.subresource, pod, query)
+        node = pods.node_of(pod)
         await streams.serve(request, info.subresource, session, node, self._kubelets)
         return None
 

@@ -27,11 +27,8 @@ def container_of(pod: Object, asked: str) -> str:
         return str(names["containers"][0])
     text = f"a container name must be specified for pod {name}"
     if names["containers"]:
-        text += f", choose one of: [{' '.join(names['containers'])}]"
-    if names["initContainers"]:
-        text += f" or one of the init containers: [{' '.join(names['initContainers'])}]"
-    if names["ephemeralContainers"]:
-        text += f" or one of the ephemeral containers: [{' '.join(names['ephemeralContainers'])}]"
+        ordered = (*names["initContainers"], *names["containers"], *names["ephemeralContainers"])
+        text += f", choose one of: [{' '.join(ordered)}]"
     raise errors.bad_request(text)
 
 

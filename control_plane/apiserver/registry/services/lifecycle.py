@@ -248,11 +248,14 @@ def normalize(spec: Object, old_spec: Object | None) -> None:
             spec["clusterIPs"] = [single]
         return
     old_single, old_many = old_spec.get("clusterIP") or "", old_spec.get("clusterIPs") or []
-    if single != old_single:
-        if not single and many == old_many:
+    if single == old_single:
+        if old_many and not many:
+            spec["clusterIPs"] = old_many
+    elif many == old_many:
+        if single:
+            spec["clusterIPs"] = [single]
+        else:
             spec.pop("clusterIPs", None)
-        elif single and many == old_many:
-            spec["clusterIPs"] = [single, *many[1:]]
 
 
 def keep_allocated(spec: Object, old_spec: Object) -> None:
@@ -289,7 +292,7 @@ def _keep_node_ports(spec: Object, old_spec: Object) -> None:
 def drop_for_type(spec: Object, old_spec: Object) -> None:
     """Clears the fields that a new Service type does not support, unless the user changed them."""
     if has_or_headless(old_spec) and not has_or_headless(spec):
-        if spec.get("clusterIP") == old_spec.get("clusterIP"):
+        if all(spec.get(field) == old_spec.get(field) for field in ("clusterIP", "clusterIPs")):
             for field in ("clusterIP", "clusterIPs"):
                 spec.pop(field, None)
         for field in ("ipFamilies", "ipFamilyPolicy"):

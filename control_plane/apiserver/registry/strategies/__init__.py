@@ -55,7 +55,9 @@ def lookup(resource: scheme.Resource, *, event_ttl: int) -> Strategy:
     if key == ("", "events"):
         found = msgspec.structs.replace(found, ttl=event_ttl)
     if key in warnings.TABLE:
-        found = msgspec.structs.replace(found, warnings=warnings.TABLE[key])
+        found = msgspec.structs.replace(
+            found, warnings=warnings.TABLE[key], status_warnings=warnings.STATUS_TABLE.get(key)
+        )
     return toleration_operators.with_check(key, kinds.with_shared_checks(key, found))
 
 

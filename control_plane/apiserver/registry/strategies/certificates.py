@@ -41,15 +41,17 @@ def keep_signing_request(context: RequestContext, new: Object, old: Object) -> N
 
 
 def signing_request_status(context: RequestContext, new: Object, old: Object) -> None:
-    """A signer writes the certificate and its own conditions; decisions come through ``approval`` only."""
+    """Keeps the Approved and Denied conditions as they are. Validation rejects adding or removing one."""
     status, old_status = dict(new.get("status") or {}), old.get("status") or {}
-    decisions = [item for item in old_status.get("conditions") or () if item.get("type") in _DECISIONS]
-    others = [item for item in status.get("conditions") or () if item.get("type") not in _DECISIONS]
-    conditions = decisions + others
+    conditions = list(status.pop("conditions", None) or ())
+    for decision in _DECISIONS:
+        stored = [item for item in old_status.get("conditions") or () if item.get("type") == decision]
+        places = [index for index, item in enumerate(conditions) if item.get("type") == decision]
+        if len(places) == len(stored):
+            for index, item in zip(places, stored, strict=True):
+                conditions[index] = item
     if conditions:
         status["conditions"] = conditions
-    else:
-        status.pop("conditions", None)
     fill_condition_times(status, old_status)
     new["status"] = status
 

@@ -113,6 +113,7 @@ def _flow(default: Default, validate: Callable[[Object], list[FieldError]]) -> S
         validate=validate,
         validate_update=lambda new, old: validate(new),
         validate_status=flow_control.status_update,
+        status_keeps=(*ALL_METADATA, "generateName"),
         generation=True,
     )
 
@@ -145,6 +146,7 @@ STRATEGIES: dict[tuple[str, str], Strategy] = {
         validate=validation.api_service,
         validate_update=validation.api_service_update,
         validate_status=validation.api_service_status,
+        status_keeps=("labels", "annotations", "finalizers", "ownerReferences"),
         unconditional_update=False,
     ),
     (_FLOW, "flowschemas"): _flow(defaults.flow_schema, flow_control.flow_schema),

@@ -5,6 +5,9 @@ Source: kubernetes/kubernetes pkg/registry/core/pod/strategy.go, pkg/apis/core/h
 
 from __future__ import annotations
 
+from collections import defaultdict, deque
+from collections.abc import Iterable
+
 from control_plane.api import pod_defaults as defaults
 from control_plane.api import qos
 from control_plane.api.meta import Object
@@ -43,13 +46,12 @@ def fields(obj: Object) -> dict[str, str]:
     }
 
 
-def _gated_condition(generation: int) -> Object:
+def _gated_condition(now: str) -> Object:
     return {
         "type": "PodScheduled",
         "status": "False",
-        "observedGeneration": generation,
         "lastProbeTime": None,
-        "lastTransitionTime": None,
+        "lastTransitionTime": now,
         "reason": "SchedulingGated",
         "message": "Scheduling is blocked due to non-empty scheduling gates",
     }
@@ -112,9 +114,7 @@ def prepare_create(context: RequestContext, obj: Object) -> None:
     _copy_apparmor_annotations(context, obj)
     status: Object = {"phase": "Pending", "qosClass": qos.of_spec(spec)}
     if spec.get("schedulingGates"):
-        condition = _gated_condition(1)
-        del condition["observedGeneration"]
-        status["conditions"] = [condition]
+        status["conditions"] = [_gated_condition(obj["metadata"].get("creationTimestamp"))]
     obj["status"] = status
     if spec.get("affinity") or spec.get("topologySpreadConstraints"):
         _merge_match_label_keys(obj)
@@ -130,8 +130,25 @@ def prepare_status(context: RequestContext, new: Object, old: Object) -> None:
         changes["qosClass"] = old_status["qosClass"]
     if not status.get("observedGeneration") and old_status.get("observedGeneration"):
         changes["observedGeneration"] = old_status["observedGeneration"]
+    conditions = status.get("conditions") or ()
+    if not all(condition.get("observedGeneration") for condition in conditions):
+        changes["conditions"] = _with_observed_generations(conditions, old_status.get("conditions") or ())
     if changes or new.get("status") is None:
         new["status"] = {**status, **changes}
+
+
+def _with_observed_generations(conditions: Iterable[Object], old: Iterable[Object]) -> list[Object]:
+    """Restores ``observedGeneration``, which older clients drop from the conditions that they rewrite."""
+    generations: dict[str | None, deque[int | None]] = defaultdict(deque)
+    for condition in old:
+        generations[condition.get("type")].append(condition.get("observedGeneration"))
+    result = []
+    for condition in conditions:
+        of_type = generations[condition.get("type")]
+        generation = of_type.popleft() if of_type else None
+        is_lost = generation and not condition.get("observedGeneration")
+        result.append({**condition, "observedGeneration": generation} if is_lost else condition)
+    return result
 
 
 def grace_period(obj: Object, asked: int | None) -> int:
@@ -152,7 +169,7 @@ STRATEGIES = {
         generation=True,
         fields=fields,
         fields_read=(*fields({}), "status.podIPs"),
-        field_names=FIELD_NAMES | {"status.podIPs"},
+        field_names=FIELD_NAMES | {"status.podIPs", "spec.host"},
         field_error="field label not supported: {}",
         grace_period=grace_period,
         status_keeps=("ownerReferences", "deletionTimestamp"),
@@ -165,6 +182,5 @@ STRATEGIES = {
         validate_update=lambda new, old: pods.validate_pod_template_object(new),
         generation=True,
         generation_of=lambda obj: obj.get("template"),
-        create_on_update=True,
     ),
 }

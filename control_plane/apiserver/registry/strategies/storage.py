@@ -5,7 +5,9 @@ Source: kubernetes/kubernetes pkg/registry/{storage,resource,storagemigration}/*
 
 from __future__ import annotations
 
-from control_plane.api import errors, validation_names
+from datetime import UTC, datetime
+
+from control_plane.api import errors, meta, validation_names
 from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.defaults import others as defaults
@@ -37,6 +39,37 @@ def _increment_driver_generation(context: RequestContext, new: Object, old: Obje
     """Increments a CSIDriver's generation, which starts unset, when its spec changes."""
     if new.get("spec") != old.get("spec"):
         new["metadata"]["generation"] = (old["metadata"].get("generation") or 0) + 1
+
+
+def _drop_released_devices(context: RequestContext, new: Object, old: Object) -> None:
+    """Drops the status of the devices that an update deallocates, because older clients do not know it."""
+    status = new.get("status") or {}
+    if not status.get("devices"):
+        return
+    released = _allocated_devices(old) - _allocated_devices(new)
+    kept = [device for device in status["devices"] if _device_id(device) not in released]
+    new["status"] = {key: value for key, value in status.items() if key != "devices"}
+    if kept:
+        new["status"]["devices"] = kept
+
+
+def _allocated_devices(claim: Object) -> set[tuple[str, ...]]:
+    allocation = (claim.get("status") or {}).get("allocation") or {}
+    return set(map(_device_id, (allocation.get("devices") or {}).get("results") or ()))
+
+
+def _device_id(device: Object) -> tuple[str, ...]:
+    return tuple(device.get(field) or "" for field in ("driver", "pool", "device", "shareID"))
+
+
+def _restart_taint(context: RequestContext, new: Object, old: Object) -> None:
+    """Resets ``timeAdded`` when a taint's effect changes, because tolerations count from then."""
+    taint, old_taint = ((obj.get("spec") or {}).get("taint") or {} for obj in (new, old))
+    if taint.get("effect") != old_taint.get("effect") and taint.get("timeAdded") == old_taint.get(
+        "timeAdded"
+    ):
+        now = meta.format_time(datetime.now(UTC))
+        new["spec"] = {**(new.get("spec") or {}), "taint": {**taint, "timeAdded": now}}
 
 
 def _migration(obj: Object) -> list[FieldError]:
@@ -90,6 +123,7 @@ STRATEGIES: dict[tuple[str, str], Strategy] = {
         default=defaults.resource_claim,
         validate=devices.claim,
         validate_update=devices.claim_update,
+        prepare_status=(_drop_released_devices,),
         validate_status=device_status.claim_status_update,
         status_keeps=ALL_METADATA,
     ),
@@ -115,6 +149,7 @@ STRATEGIES: dict[tuple[str, str], Strategy] = {
     ),
     (_DEVICES, "devicetaintrules"): Strategy(
         default=defaults.taint_rule,
+        prepare_update=(_restart_taint,),
         validate=device_slices.taint_rule,
         validate_update=lambda new, old: device_slices.taint_rule(new),
         generation=True,
@@ -123,6 +158,7 @@ STRATEGIES: dict[tuple[str, str], Strategy] = {
     (_MIGRATION, "storageversionmigrations"): Strategy(
         validate=_migration,
         validate_update=_migration_update,
+        unconditional_update=False,
         generation=True,
         status_keeps=ALL_METADATA,
     ),

@@ -157,9 +157,13 @@ STRATEGIES = {
         validate_status=batch.job_status_update,
         generation=True,
         policy="Orphan",
+        orphan_warning=(
+            "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to "
+            "remove them or set propagationPolicy=Orphan to suppress this warning"
+        ),
         fields=job_fields,
         field_names=frozenset(("status.successful",)),
-        field_error='field label "{}" not supported for batchv1.Job',
+        field_error='field label "{}" not supported for Job',
     ),
     ("batch", "cronjobs"): Strategy(
         default=defaults.cron_job,

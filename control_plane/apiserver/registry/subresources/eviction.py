@@ -10,6 +10,7 @@ import msgspec
 from control_plane.api import errors, meta, selectors
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import GroupVersionKind, Object
+from control_plane.apiserver.registry import deletion
 from control_plane.apiserver.registry.generic import GenericRegistry
 from control_plane.apiserver.registry.interface import DeleteOptions, Reply, Validating
 from control_plane.apiserver.registry.subresources.base import SUCCESS, BaseRegistry, no_validation
@@ -95,6 +96,22 @@ def take_disruption(budget: Object, pod_name: str, now: str) -> Object:
     return {**budget, "status": changed}
 
 
+def _check_delete_options(name: str, options: Object) -> None:
+    """Rejects the delete options that an Eviction cannot have.
+
+    Raises: StatusError 422.
+    """
+    unsafe = "ignoreStoreReadErrorWithClusterBreakingPotential"
+    if options.get(unsafe):
+        text = "can not be set for pod eviction, try after removing the option"
+        raise errors.invalid(
+            "Eviction", name, [errors.field_invalid(f"deleteOptions.{unsafe}", True, text)], "policy"
+        )
+    if set(options.get("dryRun") or ()) - {"All"}:
+        problem = errors.field_not_supported("dryRun", options["dryRun"], ("All",))
+        raise errors.invalid("DeleteOptions", "", [problem], "meta.k8s.io")
+
+
 def _deletion(options: Object | None) -> tuple[DeleteOptions, bool]:
     """Delete options inside an eviction, and whether they ask for a dry run."""
     options = options or {}
@@ -124,8 +141,11 @@ class EvictionRegistry(BaseRegistry):
     ) -> Reply:
         if meta.name_of(obj) not in ("", name):
             raise errors.bad_request("name in URL does not match name in Eviction object")
+        _check_delete_options(name, obj.get("deleteOptions") or {})
         await validating(obj, None)
         options, dry_run = _deletion(obj.get("deleteOptions"))
+        if problem := deletion.check_options(options):
+            raise problem  # Before the PDB is charged and the pod is marked.
         context.dry_run = context.dry_run or dry_run
         pinned = bool(options.precondition_resource_version)
         for attempt in range(_RETRIES):

@@ -10,7 +10,7 @@ from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry import deletion
 from control_plane.apiserver.registry.generic import GenericRegistry
-from control_plane.apiserver.registry.interface import DeleteOptions, Reply, UpdateTransform, Validating
+from control_plane.apiserver.registry.interface import DeleteOptions
 from control_plane.apiserver.registry.validation import core
 from control_plane.apiserver.request import RequestContext
 
@@ -24,24 +24,18 @@ class NamespaceRegistry(GenericRegistry):
     """A deleted namespace is Terminating until ``spec.finalizers`` is empty."""
 
     def _plan(self, obj: Object, options: DeleteOptions) -> deletion.Remove | deletion.Keep:
-        metadata, status = obj["metadata"], obj.get("status") or {}
-        if metadata.get("deletionTimestamp") and _released(obj) and not metadata.get("finalizers"):
-            return deletion.Remove()
+        metadata = obj["metadata"]
         if metadata.get("deletionTimestamp"):
-            return deletion.Keep(obj)
-        finalizers = list(metadata.get("finalizers") or ())
-        orphan = options.propagation_policy == "Orphan" or options.orphan_dependents is True
-        if orphan and deletion.ORPHAN not in finalizers:
-            finalizers.append(deletion.ORPHAN)
+            return super()._plan(obj, options) if _released(obj) else deletion.Keep(obj)
+        # Unlike other resources, namespaces take `orphanDependents: false` to mean the foreground.
+        if options.orphan_dependents is False:
+            options = DeleteOptions(propagation_policy="Foreground")
+        finalizers = deletion.finalizers_for(list(metadata.get("finalizers") or ()), options, self.strategy)
         marked = meta.with_metadata(
-            obj,
-            deletionTimestamp=meta.format_time(self.clock.now()),
-            finalizers=finalizers or None,
+            obj, deletionTimestamp=meta.format_time(self.clock.now()), finalizers=finalizers or None
         )
-        marked["status"] = {**status, "phase": "Terminating"}
-        if _released(obj) and not finalizers:
-            return deletion.Remove()
-        return deletion.Keep(marked)
+        marked["status"] = {**(obj.get("status") or {}), "phase": "Terminating"}
+        return deletion.Remove() if _released(obj) and not finalizers else deletion.Keep(marked)
 
     def _gone_after_update(self, new: Object, old: Object) -> bool:
         return _released(new) and deletion.gone_after_update(new, old)
@@ -58,21 +52,4 @@ class FinalizeRegistry(NamespaceRegistry):
         new["status"] = old.get("status") or {}
 
     def _validate_update(self, new: Object, old: Object) -> list[FieldError]:
-        return core.namespace(new)
-
-    async def update(
-        self,
-        context: RequestContext,
-        namespace: str,
-        name: str,
-        transform: UpdateTransform,
-        validating: Validating,
-        *,
-        allow_create: bool = False,
-    ) -> tuple[Reply, bool]:
-        async def existing_only(old: Object | None) -> Object:
-            if old is None:
-                raise self.not_found(name)
-            return await transform(old)
-
-        return await super().update(context, namespace, name, existing_only, validating)
+        return self._validate_metadata_update(new, old) + core.namespace(new)

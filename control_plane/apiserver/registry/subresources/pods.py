@@ -8,7 +8,7 @@ from __future__ import annotations
 from control_plane.api import errors, meta, qos, validation_names
 from control_plane.api.errors import FieldError, StatusError
 from control_plane.api.meta import GroupVersionKind, Object
-from control_plane.apiserver.registry.generic import GenericRegistry
+from control_plane.apiserver.registry.generic import GenericRegistry, carry
 from control_plane.apiserver.registry.interface import Reply, Validating
 from control_plane.apiserver.registry.subresources.base import SUCCESS, BaseRegistry
 from control_plane.apiserver.registry.validation import common, pod_resize, pod_updates
@@ -65,21 +65,23 @@ def bound(pod: Object, binding: Object, now: str) -> Object:
         changed["labels"] = {**(metadata.get("labels") or {}), **labels}
     # A bound pod no longer has a nominated node.
     status = {key: value for key, value in (pod.get("status") or {}).items() if key != "nominatedNodeName"}
-    conditions = [item for item in status.get("conditions") or () if item.get("type") != "PodScheduled"]
-    before = meta.get_condition(pod, "PodScheduled")
-    condition: Object = {
+    scheduled: Object = {
         "type": "PodScheduled",
         "status": "True",
         "lastProbeTime": None,
         "lastTransitionTime": now,
     }
-    if before is not None and before.get("status") == "True":
-        condition = before
+    conditions = list(status.get("conditions") or ())
+    place = next((index for index, item in enumerate(conditions) if item.get("type") == "PodScheduled"), None)
+    if place is None:
+        conditions.append(scheduled)
+    elif conditions[place].get("status") != "True":
+        conditions[place] = scheduled
     return {
         **pod,
         "metadata": changed,
         "spec": {**spec, "nodeName": node},
-        "status": {**status, "conditions": [*conditions, condition]},
+        "status": {**status, "conditions": conditions},
     }
 
 
@@ -178,8 +180,7 @@ class ResizeRegistry(GenericRegistry):
                 merged[field] = wanted  # Validation rejects this.
             elif current:
                 merged[field] = [_resized(item, want) for item, want in zip(current, wanted, strict=True)]
-        if spec.get("resources") is not None:
-            merged["resources"] = spec["resources"]
+        carry(merged, spec, "resources")
         new["spec"], new["status"] = merged, old.get("status") or {}
         _kept_metadata(new, old)
         if merged != old_spec:
@@ -192,6 +193,5 @@ class ResizeRegistry(GenericRegistry):
 
 def _resized(container: Object, wanted: Object) -> Object:
     result = {**container, "resources": wanted.get("resources") or {}}
-    if wanted.get("resizePolicy") is not None:
-        result["resizePolicy"] = wanted["resizePolicy"]
+    carry(result, wanted, "resizePolicy")
     return result

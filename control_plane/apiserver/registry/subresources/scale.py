@@ -5,13 +5,14 @@ Source: kubernetes/kubernetes pkg/registry/apps/*/storage/storage.go (ScaleREST)
 
 from __future__ import annotations
 
-from control_plane.api import errors, selectors
+from control_plane.api import errors, meta, selectors
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.registry import scale_fields
 from control_plane.apiserver.registry.generic import GenericRegistry
 from control_plane.apiserver.registry.interface import Reply, UpdateTransform, Validating
+from control_plane.apiserver.registry.strategy import any_path_segment
 from control_plane.apiserver.registry.subresources.base import BaseRegistry
-from control_plane.apiserver.registry.validation import common
+from control_plane.apiserver.registry.validation import common, objectmeta
 from control_plane.apiserver.request import RequestContext
 from control_plane.apiserver.storage.interface import Entry
 
@@ -23,8 +24,8 @@ def scale_of(obj: Object) -> Object:
     """The scale of a workload."""
     metadata, spec, status = obj.get("metadata") or {}, obj.get("spec") or {}, obj.get("status") or {}
     selector = spec.get("selector")
-    if selector is not None and not ({"matchLabels", "matchExpressions"} & selector.keys()):
-        # A replication controller's selector is a plain map.
+    if selector and all(isinstance(value, str) for value in selector.values()):
+        # A ReplicationController's selector is a plain map.
         text = str(selectors.from_map(selector))
     else:
         text = str(selectors.from_object(selector)) if selector else ""
@@ -83,6 +84,9 @@ class ScaleRegistry(BaseRegistry):
             new = await transform(old)
             check(new, name)
             wanted = new.get("metadata") or {}
+            if wanted.get("uid") not in (None, "", meta.uid_of(current)):
+                text = f"UID in precondition: {wanted['uid']}, UID in object meta: {meta.uid_of(current)}"
+                raise errors.conflict(self._resource, name, f"Precondition failed: {text}", self._group)
             version = wanted.get("resourceVersion")
             replicas = (new.get("spec") or {}).get("replicas") or 0
             seen["old"], seen["new"] = old, new
@@ -108,5 +112,8 @@ def check(scale: Object, name: str) -> None:
     common.not_negative((scale.get("spec") or {}).get("replicas"), "spec.replicas", found)
     if not (scale.get("metadata") or {}).get("name"):
         found.append(errors.field_required("metadata.name"))
+    else:
+        metadata = scale["metadata"]
+        found += objectmeta.validate_object_meta(metadata, bool(metadata.get("namespace")), any_path_segment)
     if found:
         raise errors.invalid("Scale", name, found, "autoscaling")

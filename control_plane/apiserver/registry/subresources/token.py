@@ -5,6 +5,7 @@ Source: kubernetes/kubernetes pkg/registry/core/serviceaccount/storage/token.go.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from control_plane.api import errors
@@ -22,7 +23,13 @@ TOKEN_REQUEST = GroupVersionKind("authentication.k8s.io", "v1", "TokenRequest")
 class TokenIssuer(Protocol):
     """Implemented by ``service_account_issuer.TokenIssuer``."""
 
-    async def request(self, namespace: str, name: str, token_request: Object) -> tuple[Object, list[str]]:
+    async def request(
+        self,
+        namespace: str,
+        name: str,
+        token_request: Object,
+        admit: Callable[[Object], Awaitable[None]] | None = None,
+    ) -> tuple[Object, list[str]]:
         """The request with its status filled in, and warnings for the client."""
 
 
@@ -47,8 +54,9 @@ class TokenRegistry(BaseRegistry):
     ) -> Reply:
         if self._issuer is None:
             raise errors.generic_not_found()
-        await validating(obj, None)
-        answer, warnings = await self._issuer.request(namespace, name, obj)
+        answer, warnings = await self._issuer.request(
+            namespace, name, obj, lambda completed: validating(completed, None)
+        )
         context.warnings += warnings
         _, claims = service_account.peek_token(str(answer["status"]["token"]))
         context.audit_annotations[ISSUED] = f"JTI={claims.get('jti', '')}"

@@ -55,10 +55,10 @@ def _shape_problem(spec: Object, old_spec: Object) -> FieldError | None:
         after = [item.get("name") for item in spec.get(field) or ()]
         if len(before) != len(after):
             return errors.field_forbidden(f"spec.{field}", f"{field} may not be added or removed on resize")
-        if before != after:
-            return errors.field_forbidden(
-                f"spec.{field}", f"{field} may not be renamed or reordered on resize"
-            )
+        for index, name in enumerate(after):
+            if name != before[index]:
+                text = f"{field} may not be renamed or reordered on resize"
+                return errors.field_forbidden(f"spec.{field}[{index}].name", text)
     return None
 
 

@@ -6,14 +6,18 @@ WarningsOnCreate and WarningsOnUpdate of pkg/registry/*/*/strategy.go.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 
+from control_plane.api import meta, quantity
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.warnings import common, key_pairs, pods
 
 Warnings = Callable[[Object, Object | None], list[str]]
 #: Responses have room for 4096 characters of warnings.
 _MAX_WARNINGS = 256
+_LEADING_ZERO = re.compile(r"\.0\d")
+_SLICE_CONTROLLERS = ("endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io")
 _CLASS_ANNOTATION = "volume.beta.kubernetes.io/storage-class"
 _CLASS_TEXT = 'deprecated since v1.8; use "storageClassName" attribute instead'
 
@@ -38,13 +42,12 @@ def workload(obj: Object, old: Object | None) -> list[str]:
 
 
 def daemon_set(obj: Object, old: Object | None) -> list[str]:
-    return [*pods.template(_template(obj), "spec.template")] if _changed(obj, old) else []
+    is_new = old is None or _template(obj) != _template(old)
+    return [*pods.template(_template(obj), "spec.template")] if is_new else []
 
 
 def stateful_set(obj: Object, old: Object | None) -> list[str]:
-    if not _changed(obj, old):
-        return []
-    found = [*pods.template(_template(obj), "spec.template")]
+    found = [*pods.template(_template(obj), "spec.template")] if _changed(obj, old) else []
     spec = obj.get("spec") or {}
     for index, claim in enumerate(spec.get("volumeClaimTemplates") or ()):
         base = f"spec.volumeClaimTemplates[{index}]"
@@ -74,16 +77,16 @@ def job(obj: Object, old: Object | None) -> list[str]:
 
 
 def cron_job(obj: Object, old: Object | None) -> list[str]:
-    if not _changed(obj, old):
-        return []
     spec = obj.get("spec") or {}
     found = [*common.of_name(obj)] if old is None else []
+    if _changed(obj, old):
+        found += _job_spec((spec.get("jobTemplate") or {}).get("spec") or {}, "spec.jobTemplate.spec")
     if "TZ" in (spec.get("schedule") or ""):
         found.append(
-            "CRON_TZ or TZ used in spec.schedule is not officially supported, see "
+            "cannot use TZ or CRON_TZ in spec.spec.schedule, use timeZone instead, see "
             "https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details"
         )
-    return [*found, *_job_spec((spec.get("jobTemplate") or {}).get("spec") or {}, "spec.jobTemplate.spec")]
+    return found
 
 
 def pod_template(obj: Object, old: Object | None) -> list[str]:
@@ -205,7 +208,7 @@ def node(obj: Object, old: Object | None) -> list[str]:
     spec = obj.get("spec") or {}
     found = []
     if spec.get("configSource") is not None:
-        found.append("spec.configSource: the feature is no longer available")
+        found.append("spec.configSource: the feature is removed")
     if spec.get("externalID"):
         found.append("spec.externalID: this field is deprecated, and is unused by Kubernetes")
     for index, text in enumerate(spec.get("podCIDRs") or ()):
@@ -217,7 +220,7 @@ def service_account(obj: Object, old: Object | None) -> list[str]:
     key = "kubernetes.io/enforce-mountable-secrets"
     after = ((obj.get("metadata") or {}).get("annotations") or {}).get(key)
     before = (((old or {}).get("metadata") or {}).get("annotations") or {}).get(key)
-    if after is None or after == before:
+    if after is None or before is not None:
         return []
     text = "deprecated in v1.32+; prefer separate namespaces to isolate access to mounted secrets"
     return [f"metadata.annotations[{key}]: {text}"]
@@ -225,7 +228,8 @@ def service_account(obj: Object, old: Object | None) -> list[str]:
 
 def ingress(obj: Object, old: Object | None) -> list[str]:
     key = "kubernetes.io/ingress.class"
-    if key in ((obj.get("metadata") or {}).get("annotations") or {}) and old is None:
+    has_class_name = (obj.get("spec") or {}).get("ingressClassName") is not None
+    if key in meta.annotations_of(obj) and old is None and not has_class_name:
         return [f"annotation \"{key}\" is deprecated, please use 'spec.ingressClassName' instead"]
     return []
 
@@ -245,16 +249,64 @@ def network_policy(obj: Object, old: Object | None) -> list[str]:
 
 
 def endpoint_slice(obj: Object, old: Object | None) -> list[str]:
-    kind = obj.get("addressType")
-    if kind == "FQDN":
-        return ["addressType: FQDN endpoints are deprecated"]
-    found: list[str] = []
-    if old is not None and obj.get("endpoints") == old.get("endpoints"):
-        return found
-    for index, endpoint in enumerate(obj.get("endpoints") or ()):
-        for number, address in enumerate(endpoint.get("addresses") or ()):
-            if ":" in address or address.startswith("0") or ".0" in address:
-                found += common.of_ip(address, f"endpoints[{index}].addresses[{number}]")
+    if obj.get("addressType") == "FQDN":
+        return ["spec.addressType: FQDN endpoints are deprecated"] if old is None else []
+    if meta.labels_of(obj).get("endpointslice.kubernetes.io/managed-by") in _SLICE_CONTROLLERS:
+        return []
+    return [
+        warning
+        for index, endpoint in enumerate(obj.get("endpoints") or ())
+        for number, address in enumerate(endpoint.get("addresses") or ())
+        for warning in _of_ip(address, f"endpoints[{index}].addresses[{number}]")
+    ]
+
+
+def endpoints(obj: Object, old: Object | None) -> list[str]:
+    if meta.labels_of(obj).get("endpoints.kubernetes.io/managed-by") == "endpoint-controller":
+        return []
+    return [
+        warning
+        for index, subset in enumerate(obj.get("subsets") or ())
+        for field in ("addresses", "notReadyAddresses")
+        for warning in _of_ips(subset.get(field), f"subsets[{index}].{field}[{{}}].ip")
+    ]
+
+
+def pod_status(obj: Object, old: Object | None) -> list[str]:
+    status = obj.get("status") or {}
+    return [
+        *_of_ips(status.get("podIPs"), "status.podIPs[{}].ip"),
+        *_of_ips(status.get("hostIPs"), "status.hostIPs[{}].ip"),
+    ]
+
+
+def load_balancer_status(obj: Object, old: Object | None) -> list[str]:
+    load_balancer = (obj.get("status") or {}).get("loadBalancer") or {}
+    return [*_of_ips(load_balancer.get("ingress"), "status.loadBalancer.ingress[{}]")]
+
+
+def _of_ips(items: list[Object] | None, path_format: str) -> Iterator[str]:
+    for index, item in enumerate(items or ()):
+        yield from _of_ip(item.get("ip") or "", path_format.format(index))
+
+
+def _of_ip(address: str, path: str) -> Iterator[str]:
+    """Like ``common.of_ip``, but does not parse an IPv4 address that is plainly canonical."""
+    if ":" in address or address.startswith("0") or _LEADING_ZERO.search(address):
+        yield from common.of_ip(address, path)
+
+
+def resource_quota(obj: Object, old: Object | None) -> list[str]:
+    hard = (obj.get("spec") or {}).get("hard") or {}
+    found = []
+    for resource in ("cpu", "memory", "storage", "ephemeral-storage") if old is None else ():
+        request, limit = f"requests.{resource}", f"limits.{resource}"
+        if request not in hard and resource in ("cpu", "memory"):
+            request = resource
+        if request in hard and limit in hard and quantity.compare(hard[request], hard[limit]) > 0:
+            found.append(
+                f"ResourceQuota {request} ({hard[request]}) should be less than {limit} ({hard[limit]})"
+            )
     return found
 
 
@@ -278,6 +330,8 @@ _CHECKS: dict[tuple[str, str], Warnings] = {
     ("", "pods"): pods.pod,
     ("", "podtemplates"): pod_template,
     ("", "replicationcontrollers"): workload,
+    ("", "endpoints"): endpoints,
+    ("", "resourcequotas"): resource_quota,
     ("", "secrets"): secret,
     ("", "services"): service,
     ("", "nodes"): node,
@@ -301,3 +355,8 @@ _CHECKS: dict[tuple[str, str], Warnings] = {
 }
 
 TABLE = {key: _bounded(check) for key, check in _CHECKS.items()}
+STATUS_TABLE = {
+    ("", "pods"): pod_status,
+    ("", "services"): _bounded(load_balancer_status),
+    ("networking.k8s.io", "ingresses"): _bounded(load_balancer_status),
+}

@@ -364,7 +364,10 @@ def test_deleting_a_definition_removes_its_objects_first(admin: Client, namespac
     terminating = {item["type"]: item for item in found["status"]["conditions"]}["Terminating"]
     assert (terminating["status"], terminating["reason"]) == ("True", "InstanceDeletionInProgress")
     refused = admin.post(path, crds.crontab("late", version))
-    assert refused.status == 405
+    assert refused.status == 403
+    apply = {"Content-Type": "application/apply-patch+yaml"}
+    applied = admin.request("PATCH", f"{path}/late?fieldManager=a", crds.crontab("late", version), apply)
+    assert applied.status == 403
     assert admin.merge_patch(f"{path}/held", {"metadata": {"finalizers": None}}).status == 200
     while admin.get(name).status != 404:
         assert time.monotonic() < deadline

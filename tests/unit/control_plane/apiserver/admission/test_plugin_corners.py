@@ -126,3 +126,11 @@ def test_an_access_review_cannot_change_the_cached_decision_for_a_subresource(se
 
     assert not is_allowed("pods/log", "")
     assert is_allowed("pods", "log")
+
+
+async def test_default_tolerations_of_a_namespace_follow_those_of_the_pod() -> None:
+    server = Server("PodTolerationRestriction")
+    annotations = {"scheduler.alpha.kubernetes.io/defaultTolerations": '[{"key": "b", "operator": "Exists"}]'}
+    server.store.put("namespaces", {"metadata": {"name": "shop", "annotations": annotations}})
+    pod = await server.send("CREATE", "pods", _pod(tolerations=[{"key": "a", "operator": "Exists"}]))
+    assert [item["key"] for item in pod["spec"]["tolerations"] if len(item["key"]) == 1] == ["a", "b"]

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 import jwt
+import msgspec
 import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
@@ -199,3 +200,18 @@ async def test_before_the_provider_has_answered_its_tokens_are_refused_and_other
         await made.authenticate_token(token(), ())
     assert await made.authenticate_token(token(iss="https://x"), ()) is None
     assert await made.authenticate_token("no token", ()) is None
+
+
+def _mapped_user(username: dict[str, str], **claims: Any) -> Any:
+    settings = {"issuer": {"url": ISSUER, "audiences": ["kube"]}, "claimMappings": {"username": username}}
+    return oidc.OidcAuthenticator(msgspec.convert(settings, configuration.JWTAuthenticator))._user(claims)
+
+
+def test_the_token_id_becomes_the_credential_id() -> None:
+    user = _mapped_user({"claim": "sub", "prefix": ""}, sub="jane", jti="42")
+    assert user.extra == {"authentication.kubernetes.io/credential-id": ("JTI=42",)}
+
+
+def test_an_expression_cannot_map_a_token_to_an_empty_user_name() -> None:
+    with pytest.raises(ValueError, match="empty username"):
+        _mapped_user({"expression": "claims.sub"}, sub="")

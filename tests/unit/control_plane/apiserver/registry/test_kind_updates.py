@@ -394,7 +394,7 @@ WARNED: list[tuple[str, dict[str, Any], list[str]]] = [
         "cronjobs.batch",
         {"spec.schedule": "TZ=UTC * * * * *"},
         [
-            "CRON_TZ or TZ used in spec.schedule is not officially supported, see "
+            "cannot use TZ or CRON_TZ in spec.spec.schedule, use timeZone instead, see "
             "https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details"
         ],
     ),
@@ -432,7 +432,7 @@ WARNED: list[tuple[str, dict[str, Any], list[str]]] = [
     (
         "endpointslices.discovery.k8s.io",
         {"addressType": "FQDN", "endpoints": []},
-        ["addressType: FQDN endpoints are deprecated"],
+        ["spec.addressType: FQDN endpoints are deprecated"],
     ),
     (
         "serviceaccounts",

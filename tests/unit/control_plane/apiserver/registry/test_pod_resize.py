@@ -78,7 +78,7 @@ RESTART = {"resourceName": "cpu", "restartPolicy": "RestartContainer"}
         pytest.param(
             {},
             {"spec.containers[1].name": "e"},
-            ["spec.containers: Forbidden: containers may not be renamed or reordered on resize"],
+            ["spec.containers[1].name: Forbidden: containers may not be renamed or reordered on resize"],
             id="renamed",
         ),
         pytest.param(
