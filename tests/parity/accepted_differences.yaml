@@ -82,6 +82,34 @@ Controller manager:
     reason: The backoff can grow to 16 minutes.
 
 Controllers and scheduler:
+  - name: terminating-victims
+    ours: Preemption leaves a victim alone if it is already terminating.
+    upstream: In 1.34, it marks that pod as preempted too.
+    reason: Upstream 1.36 skips such pods.
+  - name: nominated-topology
+    ours: A nominated pod counts for anti-affinity and spread constraints in its node's whole topology domain.
+    upstream: It counts only when that node is checked, and sometimes not at all.
+    reason: A pod with a lower priority should not take away the place that preemption has freed.
+  - name: scheduler-retries
+    ours: An unschedulable pod is also retried when a pod that blocks it starts to terminate, or when that pod's node is deleted.
+    upstream: It may wait for up to five minutes.
+    reason: The pod can run.
+  - name: pod-level-resource-score
+    ours: "`NodeResourcesFit` scores a pod by its pod-level requests."
+    upstream: It uses the containers' requests for the score, and the pod's for the filter.
+    reason: The pod-level requests are what the pod will occupy.
+  - name: deleted-nominated-pod
+    ours: A pending pod loses its nominated node's capacity as soon as it is deleted.
+    upstream: It keeps it for as long as a finalizer holds it.
+    reason: The pod will never run.
+  - name: missing-resource-claim
+    ours: A pod whose ResourceClaim does not exist is `Unschedulable`, with a message that names the claim.
+    upstream: It waits without a condition.
+    reason: The user learns why.
+  - name: scheduler-messages
+    ours: The scheduler's messages omit `no new claims to deallocate` and `still not schedulable`.
+    upstream: One of them follows the reasons in most messages.
+    reason: They say nothing about the pod.
 
 Kubelet:
   - name: status-history

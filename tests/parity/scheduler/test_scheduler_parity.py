@@ -1,0 +1,102 @@
+"""Both schedulers bind, nominate, preempt and reject the same pods after the same steps."""
+
+from __future__ import annotations
+
+import dataclasses
+import itertools
+import json
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from tests.parity import outcomes
+from tests.parity.scheduler import runner, sequences
+from tests.parity.scheduler.pods import REQUIRED
+
+RECORDING = Path(__file__).with_name("upstream.json")
+SAMPLE = sequences.batch(seed=227, size=21)
+
+
+def explain(batch: sequences.Batch, name: str, upstream: dict, ours: dict) -> str | None:
+    """Returns the accepted difference that explains the first step whose results differ."""
+    before: dict[str, str] = {}
+    for step, changes in sorted(upstream.items()):
+        if step.startswith("events"):
+            return None
+        if changes != ours[step]:
+            break
+        before = {pod: state for pod, state in (before | changes).items() if state}
+    if any(
+        "Preemption" in (changes[pod] or "") and before.get(pod, "").endswith("terminating")
+        for pod in changes
+    ):
+        return "terminating-victims"
+    requests = itertools.chain(*batch.sequences[name])
+    specs = {pod["metadata"]["name"]: pod["spec"] for _, path, pod in requests if path.endswith("/pods")}
+    differing = {
+        pod for pod in changes | ours[step] if changes.get(pod) != ours[step].get(pod)
+    } & specs.keys()
+    nominated = {pod for pod, state in before.items() if state.startswith("Unschedulable $S")}
+    if nominated and differing - nominated and any(_avoids_pods(specs[pod]) for pod in nominated | differing):
+        return "nominated-topology"
+    return None
+
+
+def _avoids_pods(spec: dict) -> bool:
+    actions = {constraint["whenUnsatisfiable"] for constraint in spec.get("topologySpreadConstraints", ())}
+    return "DoNotSchedule" in actions or REQUIRED in spec["affinity"].get("podAntiAffinity", ())
+
+
+def _differing(batch: sequences.Batch, expected: dict, actual: dict) -> list[str]:
+    different = (name for name in actual if expected[name] != actual[name])
+    return [name for name in different if not explain(batch, name, expected[name], actual[name])]
+
+
+def _shrink(upstream, ours, batch: sequences.Batch, name: str, directory: Path) -> list[sequences.Step]:
+    """Removes steps from a sequence for as long as it still differs. All variants of a round run at once."""
+    steps, removable = batch.sequences[name], []
+    for attempt in range(4):
+        present = [index for index, step in enumerate(steps) if step and index]
+        removals = [{index} for index in present]
+        removals += itertools.accumulate(({index} for index in removable if steps[index]), set.union)
+        variants = {
+            f"variant-{number}": [[] if index in removal else step for index, step in enumerate(steps)]
+            for number, removal in enumerate(removals)
+        }
+        smaller = dataclasses.replace(batch, sequences=variants)
+        expected = runner.run(upstream, smaller, directory / f"upstream-{attempt}")
+        differing = _differing(
+            smaller, expected, runner.run(ours, smaller, directory / f"ours-{attempt}", expected)
+        )
+        if not differing:
+            break
+        removable = [index for number, index in enumerate(present) if f"variant-{number}" in differing]
+        steps = min((variants[variant] for variant in differing), key=lambda steps: sum(map(bool, steps)))
+    return [step for step in steps if step]
+
+
+@pytest.mark.parametrize("seed", range(1, 7))
+def test_sequences_match_upstream(upstream, ours, tmp_path, seed):
+    batch = sequences.batch(seed, size=63)
+    expected = runner.run(upstream, batch, tmp_path / "upstream")
+    actual = runner.run(ours, batch, tmp_path / "ours", expected)
+    for name in _differing(batch, expected, actual)[:1]:
+        steps = _shrink(upstream, ours, batch, name, tmp_path)
+        print(f"{name} still differs with these steps:", *map(json.dumps, steps), sep="\n")
+    explained = outcomes.assert_same(expected, actual, partial(explain, batch))
+    print(f"{len(actual)} sequences of {len(batch.kinds)} steps; accepted differences: {dict(explained)}")
+
+
+def test_sample_matches_upstream(upstream, ours, tmp_path):
+    expected = runner.run(upstream, SAMPLE, tmp_path / "upstream")
+    actual = runner.run(ours, SAMPLE, tmp_path / "ours", expected)
+    outcomes.assert_same(expected, actual, partial(explain, SAMPLE))
+    # The replay would spend all its patience on an accepted difference.
+    outcomes.record(RECORDING, {name: expected[name] for name in actual if expected[name] == actual[name]})
+
+
+def test_sample_matches_recorded_outcomes(ours, tmp_path):
+    expected = outcomes.recorded(RECORDING)
+    batch = dataclasses.replace(SAMPLE, sequences={name: SAMPLE.sequences[name] for name in expected})
+    outcomes.assert_same(expected, runner.run(ours, batch, tmp_path, expected, patience=30))
