@@ -53,13 +53,12 @@ class PodEvents:
         self._enqueue(key)
 
     def _updated(self, old: v1.Pod, new: v1.Pod) -> None:
-        if is_deleting(new):  # The replacement does not have to wait for the pod to terminate.
-            self._deleted(new)
-            return
         before, key = self._ownership.owner_key(old), self._ownership.owner_key(new)
         if before is not None and before != key:
             self._enqueue(before)
-        if key is not None:
+        if is_deleting(new):  # The replacement does not have to wait for the pod to terminate.
+            self._deleted(new)
+        elif key is not None:
             stays = before == key and labels_of(old) == labels_of(new) and not is_pod_terminated(new)
             (self._status_changed if stays else self._enqueue)(key)
         elif labels_of(old) != labels_of(new) or controller_of(old) != controller_of(new):

@@ -20,6 +20,7 @@ from control_plane.api.meta import (
     name_of,
     namespace_of,
     new_controller_reference,
+    owner_references,
     uid_of,
 )
 from control_plane.api.resources import ENDPOINT_SLICES, NODES
@@ -130,6 +131,9 @@ class EndpointSliceController(ServiceController[_Member]):
             if labels_of(item).get(pod_endpoints.MANAGED_BY) == pod_endpoints.CONTROLLER_NAME
             and not is_deleting(item)
         ]
+        if is_deleting(service):
+            # The garbage collector may be orphaning them.
+            existing = [item for item in existing if owner_references(item)]
         members, trigger = self._members(key, service)
         for family in pod_endpoints.families(service):
             own = [item for item in existing if item.get("addressType") == family]

@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 
 from control_plane.api import default_classes, pvc_matching, v1
-from control_plane.api.errors import StatusError, is_not_found
+from control_plane.api.errors import StatusError, is_conflict, is_not_found
 from control_plane.api.meta import (
     Object,
     ObjectKey,
@@ -87,6 +87,10 @@ class VolumeBinder:
         reference = volume["spec"].get("claimRef")
         if reference:
             self._controller.enqueue(ObjectKey(str(reference.get("namespace")), str(reference.get("name"))))
+        elif (volume.get("status") or {}).get("phase") == "Available":
+            for claim in self._claims.lister.by_index(_BY_VOLUME_NAME, ""):
+                if pvc_matching.fits(volume, claim):
+                    self._controller.enqueue(key_of(claim))
 
     async def run(self) -> None:
         for informer in (self._claims, self._volumes, self._classes, self._pods):
@@ -174,7 +178,13 @@ class VolumeBinder:
         annotations = {**annotations_of(claim), **wanted}
         if annotations != dict(annotations_of(claim)):
             meta = {**claim["metadata"], "annotations": annotations}
-            claim = await self._client.update(PERSISTENT_VOLUME_CLAIMS, {**claim, "metadata": meta})
+            try:
+                claim = await self._client.update(PERSISTENT_VOLUME_CLAIMS, {**claim, "metadata": meta})
+            except StatusError as error:
+                if not is_conflict(error):
+                    message = f"Error saving claim: {error.message}"
+                    self._recorder.event(claim, "Warning", "ProvisioningFailed", message)
+                raise
             self._claims.learn(claim)
         self._recorder.event(claim, "Normal", "ExternalProvisioning", _WAITING.format(provisioner))
         return claim

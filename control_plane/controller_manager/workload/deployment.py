@@ -265,7 +265,9 @@ class DeploymentController:
         active = [item for item in rollout.sets if rolling.replicas_of(item) > 0]
         if len(active) <= 1:
             only = active[0] if active else rollout.new or _latest(rollout.sets)
-            if only is not None and (rolling.replicas_of(only) != wanted or active):
+            # An outdated annotation would make every later sync a scaling event.
+            is_outdated = rollouts.is_scaling_event(rollout)
+            if only is not None and (rolling.replicas_of(only) != wanted or is_outdated):
                 await self._resize(rollout, only, wanted)
             return
         new = rollout.new

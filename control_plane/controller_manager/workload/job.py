@@ -293,6 +293,9 @@ class JobController:
             new = job_pods.condition("Suspended", "False", "JobResumed", "Job resumed", now)
             conditions = job_pods.with_condition(conditions, new)
         if end is not None:
+            if job_pods.completions_of(job) != 0:
+                # A Job can finish while it is suspended, and the API server then requires a start time.
+                status.setdefault("startTime", format_time(now))
             kind = "FailureTarget" if end.kind == "Failed" else "SuccessCriteriaMet"
             conditions = job_pods.with_condition(
                 conditions, job_pods.condition(kind, "True", end.reason, end.message, now)

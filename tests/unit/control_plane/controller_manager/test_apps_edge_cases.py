@@ -230,3 +230,23 @@ async def test_applying_a_new_retention_policy_to_a_running_pod_is_reported() ->
         policy = {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}}
         await world.change(STATEFUL_SETS, "db", {"spec": policy})
         assert "SuccessfulUpdate" in world.events()
+
+
+@pytest.mark.parametrize("paused", [False, True])
+async def test_a_new_strategy_alone_does_not_rewrite_the_replica_set(paused: bool) -> None:
+    world = World()
+    world.store(DEPLOYMENTS, web())
+    async with world.running(DeploymentController):
+        before = world.all(REPLICA_SETS)
+        spec = {"paused": paused, "strategy": {"type": "Recreate", "rollingUpdate": None}}
+        await world.change(DEPLOYMENTS, name_of(web()), {"spec": spec})
+        assert world.all(REPLICA_SETS) == before
+
+
+async def test_a_terminating_pod_that_loses_its_owner_is_no_longer_counted() -> None:
+    world = World()
+    world.store(STATEFUL_SETS, stateful_set(1))
+    async with world.running(StatefulSetController):
+        await world.change(PODS, "db-0", {"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}})
+        await world.change(PODS, "db-0", {"metadata": {"ownerReferences": None}})
+        assert world.find(STATEFUL_SETS, "db")["status"]["replicas"] == 0

@@ -141,3 +141,13 @@ async def test_a_mirrored_slice_that_is_relabeled_is_replaced():
         (name,) = world.names(ENDPOINT_SLICES)
         await world.change(ENDPOINT_SLICES, name, {"metadata": {"labels": {pod_endpoints.MANAGED_BY: "x"}}})
         assert len(world.all(ENDPOINT_SLICES)) == 2
+
+
+async def test_the_slices_of_a_service_that_is_deleted_with_orphan_stay():
+    world = world_with_service({"app": "web"})
+    async with world.running(EndpointSliceController):
+        (name,) = world.names(ENDPOINT_SLICES)
+        terminating = {"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": ["orphan"]}
+        await world.change(SERVICES, "s", {"metadata": terminating})
+        await world.change(ENDPOINT_SLICES, name, {"metadata": {"ownerReferences": None}})
+        assert world.names(ENDPOINT_SLICES) == [name]

@@ -209,3 +209,12 @@ async def test_each_replacement_of_an_index_gets_a_new_name() -> None:
             await world.take_away(PODS, name)
             await world.clock.advance(60)
     assert len(names) == 3
+
+
+async def test_a_job_that_fails_while_it_is_suspended_has_a_start_time() -> None:
+    """The API server rejects a finished Job without one, so the Job would never finish."""
+    world = world_with(job({"conditions": [SUSPENDED], "failed": 1}, suspend=True, backoffLimit=0))
+    async with world.running(JobController):
+        failed = world.find(JOBS, "j")
+        assert get_condition(failed, "Failed")
+        assert failed["status"].get("startTime")

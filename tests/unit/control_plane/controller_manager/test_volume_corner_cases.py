@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from control_plane.api import pvc_matching
+from control_plane.api import errors, pvc_matching
 from control_plane.api.resources import CSI_DRIVERS, EVENTS, NODES, PODS, STORAGE_CLASSES, VOLUME_ATTACHMENTS
 from control_plane.api.resources import PERSISTENT_VOLUME_CLAIMS as PVCS
 from control_plane.api.resources import PERSISTENT_VOLUMES as PVS
@@ -160,3 +160,24 @@ async def test_a_bound_pvc_is_lost_if_its_pv_no_longer_has_its_uid():
 def test_the_removed_annotation_to_keep_volumes_of_terminated_pods_has_no_effect():
     node = {"metadata": {"annotations": {"volumes.kubernetes.io/keep-terminated-pod-volumes": "true"}}}
     assert attach_detach_rules.pods_by_node([{**pod(), "status": {"phase": "Failed"}}], {"n": node}) == {}
+
+
+async def test_a_failure_to_hand_a_pvc_to_its_provisioner_is_reported():
+    def fail(request):
+        if request == "update persistentvolumeclaims":
+            raise errors.internal("failed calling webhook")
+
+    storage_class = {"metadata": {"name": "fast"}, "provisioner": "example.com"}
+    world = world_with((STORAGE_CLASSES, storage_class), (PVCS, pvc(storageClassName="fast")))
+    world.fail = fail
+    async with world.running(VolumeBinder):
+        (message,) = messages(world, "ProvisioningFailed")
+        assert message.startswith("Error saving claim: ")
+
+
+async def test_a_pending_pvc_is_bound_as_soon_as_a_matching_pv_appears():
+    world = world_with((PVCS, pvc()))
+    async with world.running(VolumeBinder):
+        world.store(PVS, pv(), "ADDED")
+        await world.clock.advance(1)
+        assert world.find(PVCS, "p-data")["status"]["phase"] == "Bound"
