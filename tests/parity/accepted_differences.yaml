@@ -64,6 +64,34 @@ Controller manager:
     ours: While some writes of EndpointSlices fail, others that come later in a sync are not sent.
     upstream: It creates slices before it updates any.
     reason: The result is the same once the writes succeed.
+  - name: slice-deleted-after-restart
+    ours: A deleted EndpointSlice is always recreated at once.
+    upstream: In 1.34, it is not if the controller has not written it since its start.
+    reason: The Service would have no endpoints.
+  - name: multi-attach-events
+    ours: Every pod that waits for a volume on another node gets the Event `FailedAttachVolume`.
+    upstream: Only the pods that were waiting when the conflict began get it.
+    reason: It is the only hint why the pod does not start.
+  - name: stopped-pods-of-successful-job
+    ours: The pods that a Job stops after its success policy was met never count as failed.
+    upstream: They do if removing their finalizer fails at first.
+    reason: They have not failed.
+  - name: recreate-waits-for-relabeled-pod
+    ours: A `Recreate` Deployment waits for a terminating old pod even if its labels were changed.
+    upstream: In 1.34, it does not.
+    reason: Upstream 1.36 finds the pods by their owner.
+  - name: shorter-toleration
+    ours: A pod is evicted when the shortest toleration of its node's current taints expires.
+    upstream: Once an eviction is scheduled, a further taint with a shorter toleration does not bring it forward.
+    reason: The toleration says how long the pod may stay.
+  - name: orphaned-terminating-pod
+    ours: A workload is synced when a terminating pod loses its owner reference.
+    upstream: Except for a StatefulSet, it waits for the next change.
+    reason: Its status would count a pod that it does not own.
+  - name: recreation-at-next-sync
+    ours: A StatefulSet's deleted ControllerRevision or PVC is recreated at its next sync.
+    upstream: It is too, but its retries and timers cause syncs at other times.
+    reason: Neither watches these deletions.
   - name: terminating-stateful-set
     ours: A terminating StatefulSet gets no new ControllerRevisions.
     upstream: It recreates those that the garbage collector deletes.

@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass, field
 
 from tests.parity.controllers.states import State
-from tests.parity.controllers.steps import FAILING_STEP, Sequence
+from tests.parity.controllers.steps import FAILING_STEP, RESTART_STEP, Sequence
 
 #: Either side records these when it acts on a stale cache, or when objects arrive in an unlucky order.
 _TRANSIENT = re.compile(
@@ -16,6 +16,7 @@ _TRANSIENT = re.compile(
 _TRANSIENT_UPSTREAM = (
     ("StatefulSet", "event.Warning.FailedUpdate"),
     ("CronJob", "event.Warning.FailedDelete"),
+    ("Endpoints", "event.Warning.FailedToUpdateEndpoint"),
 )
 _STATEFUL_SET = "StatefulSet/web"
 
@@ -80,6 +81,15 @@ def _explain_field(key: str, step: _Step) -> str | None:
         return "transient-events"
     if kind == "PersistentVolumeClaim" and path.startswith("event.") and key in step.ours:
         return "transient-events"  # Upstream's resync every second floods its queue and its rate limit.
+    if kind in ("Job", "CronJob") and path.startswith("event.") and f"{subject} exists" not in upstream:
+        # Its pods and finalizers disappear while a Job is deleted. Upstream waits a second before it looks.
+        is_deleted = any(
+            action.verb == "delete" and "Job" in action.kind for actions in step.steps for action in actions
+        )
+        if is_deleted and key in step.ours:
+            return "transient-events"
+    if path == "event.Warning.FailedAttachVolume" and key in step.ours:
+        return "multi-attach-events" if any(name.endswith(path) for name in upstream) else None
     if path.startswith("status.conditions.Unused.") and key in step.ours:
         return "unused-pvc-condition"
     if kind == "Job" and path == "status.startTime" and key in upstream:
@@ -107,8 +117,43 @@ def _explain_divergence(keys: set[str], step: _Step) -> str | None:
     upstream = step.upstream
     if "DaemonSet/web exists" in upstream and step.has_edited_a_node and step.upstream_kept("Pod/"):
         return "daemon-set-node-changes" if any(action.kind == "Node" for action in step.steps[-1]) else None
+    last = step.steps[-1]
+    if all(key.startswith("EndpointSlice/") for key in keys) and len(step.steps) > RESTART_STEP:
+        deletes = any((action.verb, action.kind) == ("delete", "EndpointSlice") for action in last)
+        return "slice-deleted-after-restart" if deletes else None
+    if keys <= {"Job/web status.failed", "Job/web status.uncountedTerminatedPods.failed"}:
+        has_succeeded = "Job/web status.conditions.SuccessCriteriaMet.status" in upstream
+        return "stopped-pods-of-successful-job" if has_succeeded else None
+    if upstream.get("Deployment/web spec.strategy.type") == "Recreate":
+        for key, value in upstream.items():
+            is_terminating = f"{key.split()[0]} metadata.deletionTimestamp" in upstream
+            if key.endswith(" metadata.labels.app") and value == "other" and is_terminating:
+                return "recreate-waits-for-relabeled-pod"
+    evicted = {
+        key.split()[0] for key in keys if key.endswith("TaintManagerEviction.Marking") and key in step.ours
+    }
+    if evicted and all(key.split()[0] in evicted for key in keys):
+        was_tainted = any(
+            "NoExecute" in str(value) for key, value in step.before.items() if key.endswith(" spec.taints")
+        )
+        return "shorter-toleration" if was_tainted else None
+    edits_owner = any(action.kind == "Pod" and "ownerReferences" in str(action.body) for action in last)
+    has_terminating_pod = any(
+        key.startswith("Pod/") and key.endswith("deletionTimestamp") for key in upstream
+    )
+    if (
+        edits_owner
+        and has_terminating_pod
+        and all(map(step.upstream_kept, ("DaemonSet/", "ReplicaSet/", "Job/", "StatefulSet/")))
+    ):
+        return "orphaned-terminating-pod"
     if f"{_STATEFUL_SET} exists" not in upstream:
         return None
+    deleted = tuple(f"{action.kind}/" for action in last if action.verb == "delete")
+    if set(deleted) <= {"ControllerRevision/", "PersistentVolumeClaim/"} and all(
+        key.startswith(deleted) for key in keys
+    ):
+        return "recreation-at-next-sync"
     about_revisions = (
         "ControllerRevision/",
         f"{_STATEFUL_SET} status.current",

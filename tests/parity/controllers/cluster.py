@@ -71,6 +71,7 @@ _QUEUE_METRIC = re.compile(
 )
 #: These are refilled by timers, and may never be empty on a loaded machine.
 _PERIODIC_QUEUES = ("claims", "volumes", "node-monitor", "namespace", "namespace-controller")
+_PROBE_NAMESPACE = "default"
 _TIMEOUT = 600
 
 
@@ -105,11 +106,14 @@ class Cluster:
         command = self._implementation.command("kube-controller-manager")
         command += [f"--{name}={value}" for name, value in flags.items()]
         self._process = self._process_scope.enter_context(running(command, self._log))
-        # The garbage collector is the last to start, because it watches every resource.
+        await self._round_trip()  # The garbage collector is the last to start, because it watches everything.
+
+    async def _round_trip(self) -> None:
+        """Has an object garbage collected. That lets the controllers' watches and ours catch up."""
         owner = {"apiVersion": "v1", "kind": "ConfigMap", "name": "absent", "uid": "absent"}
         garbage = {"metadata": {"generateName": "garbage-", "ownerReferences": [owner]}}
-        uid = uid_of(await self.client.create(resources.CONFIG_MAPS, garbage, "default"))
-        await self.until(lambda: uid in self._deleted, "the garbage collector's start")
+        uid = uid_of(await self.client.create(resources.CONFIG_MAPS, garbage, _PROBE_NAMESPACE))
+        await self.until(lambda: uid in self._deleted, "the garbage collector")
 
     def stop_controllers(self) -> None:
         self._process_scope.close()
@@ -127,7 +131,7 @@ class Cluster:
         deadline = time.monotonic() + _TIMEOUT
         while not condition():
             self._check(deadline, what)
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(0.05)
 
     async def settle(self, quiet: float) -> None:
         """Waits until the work queues were empty before and after ``quiet`` seconds without any change.
@@ -141,8 +145,7 @@ class Cluster:
             if not await self._queues_are_empty():
                 await asyncio.sleep(0.3)
                 continue
-            # A round trip through the API server lets the watches catch up.
-            await self.client.get(resources.NODES, SHARED_NODE)
+            await self._round_trip()
             if idle_since is not None and self._changed_at < idle_since:
                 return
             idle_since = time.monotonic()
@@ -172,7 +175,9 @@ class Cluster:
                 if event.type == "BOOKMARK":
                     continue
                 # An Event's count can rise for ever while a write is retried.
-                if resource.kind != "Event" or event.type == "ADDED":
+                is_repeat = resource.kind == "Event" and event.type != "ADDED"
+                is_probe = resource.kind == "ConfigMap" and item["metadata"]["namespace"] == _PROBE_NAMESPACE
+                if not is_repeat and not is_probe:
                     self._changed_at = time.monotonic()
                 self.observe(item)
                 if event.type == "DELETED":

@@ -109,7 +109,14 @@ def _relevant_fields(item: Object) -> Any:
         # The same reason announces an eviction and cancels it.
         return key + (f".{item['message'].split()[0]}" if item["reason"] == "TaintManagerEviction" else "")
     fields = {key: value for key, value in item.items() if key not in ("apiVersion", "kind", "data")}
-    ignored = ("managedFields", "resourceVersion", "creationTimestamp", "namespace", "generation")
+    ignored = (
+        "managedFields",
+        "resourceVersion",
+        "creationTimestamp",
+        "namespace",
+        "generation",
+        "generateName",
+    )
     fields["metadata"] = {key: value for key, value in item["metadata"].items() if key not in ignored}
     annotations = item["metadata"].get("annotations", {})
     fields["metadata"]["annotations"] = {
