@@ -142,12 +142,12 @@ def is_updated(pod: v1.Pod, digest: str, generation: str) -> bool:
 
 
 def rolling_limits(daemon_set: Object, desired: int) -> tuple[int, int]:
-    """(maxSurge, maxUnavailable) in pods, both rounded up; never both zero."""
+    """(maxSurge, maxUnavailable) in pods, both rounded up. Both are zero only if no pod is desired."""
     rolling = (daemon_set["spec"].get("updateStrategy") or {}).get("rollingUpdate") or {}
     surge = scaled(rolling.get("maxSurge") or 0, desired, up=True)
     value = rolling.get("maxUnavailable")
     unavailable = scaled(1 if value is None else value, desired, up=True)
-    return surge, 1 if surge == 0 and unavailable == 0 else unavailable
+    return surge, 1 if desired and surge == 0 and unavailable == 0 else unavailable
 
 
 def allows_surge(daemon_set: Object) -> bool:

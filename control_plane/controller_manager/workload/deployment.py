@@ -14,7 +14,7 @@ import logging
 from typing import Any
 
 from control_plane.api import v1
-from control_plane.api.errors import StatusError, is_already_exists, is_not_found
+from control_plane.api.errors import StatusError, is_already_exists, is_conflict, is_not_found
 from control_plane.api.meta import (
     Object,
     ObjectKey,
@@ -323,7 +323,14 @@ class DeploymentController:
         if size != target and await self._resize(rollout, rollout.new, target):
             await self._sync_rollout_status(rollout)
             return
-        if await self._shrink_old(rollout):
+        try:
+            has_shrunk = await self._shrink_old(rollout)
+        except StatusError as error:
+            if not is_conflict(error):
+                # The status stays current while an old ReplicaSet cannot be scaled down.
+                await self._sync_rollout_status(rollout)
+            raise
+        if has_shrunk:
             await self._sync_rollout_status(rollout)
             return
         if statuses.is_complete(rollout.deployment, statuses.status_of(rollout, self._clock.now())):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from control_plane.api.errors import internal
 from control_plane.api.meta import Object, is_deleting, name_of
 from control_plane.api.resources import (
     CONTROLLER_REVISIONS,
@@ -250,3 +251,25 @@ async def test_a_terminating_pod_that_loses_its_owner_is_no_longer_counted() -> 
         await world.change(PODS, "db-0", {"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}})
         await world.change(PODS, "db-0", {"metadata": {"ownerReferences": None}})
         assert world.find(STATEFUL_SETS, "db")["status"]["replicas"] == 0
+
+
+async def test_the_status_stays_current_while_an_old_replica_set_cannot_be_scaled_down() -> None:
+    def fail(request: str) -> None:
+        if request == "update replicasets":
+            raise internal("failed calling webhook")
+
+    world, name = World(), name_of(web())
+    available = {"status": {"replicas": 1, "readyReplicas": 1, "availableReplicas": 1}}
+    world.store(DEPLOYMENTS, web())
+    async with world.running(DeploymentController):
+        (old,) = world.names(REPLICA_SETS)
+        await world.change(REPLICA_SETS, old, available)
+        await world.change(DEPLOYMENTS, name, {"spec": {"template": {"spec": {"hostname": "new"}}}})
+        (new,) = set(world.names(REPLICA_SETS)) - {old}
+        world.fail = fail
+        await world.change(REPLICA_SETS, new, available)
+        assert world.find(DEPLOYMENTS, name)["status"]["availableReplicas"] == 2
+
+
+def test_a_daemon_set_that_may_run_nowhere_replaces_no_available_pod() -> None:
+    assert daemonset_plan.rolling_limits(daemon_set(unavailable="100%"), desired=0) == (0, 0)
