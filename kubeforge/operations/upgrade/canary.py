@@ -21,7 +21,7 @@ DEADLINE = 30.0
 POLL = 0.25
 
 
-def pod(settings: schema.Settings, node: str) -> Object:
+def pod(settings: schema.ClusterSettings, node: str) -> Object:
     name = f"kubernetes.default.svc.{settings.cluster_domain}"
     family = "ipv6:" if settings.service_cidr.first.version == 6 else ""
     with_busybox = f"for try in 1 2 3 4 5; do nslookup {name} && exit; sleep 1; done; exit 1"
@@ -48,7 +48,7 @@ def pod(settings: schema.Settings, node: str) -> Object:
     }
 
 
-def problem(settings: schema.Settings, state: states.ClusterState, node: str) -> str:
+def problem(settings: schema.ClusterSettings, state: states.ClusterState, node: str) -> str:
     """Return why a new pod on the node cannot resolve a name in the cluster, or an empty string."""
     try:
         return asyncio.run(_run(pod(settings, node), state))
