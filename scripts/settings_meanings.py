@@ -253,6 +253,14 @@ SECTIONS = (
                 "uses buffers of this size."
             ),
             "gateway.nginx_class": "Also serves Ingresses of the [class `nginx`](ingress-nginx.md).",
+            "gateway.classes": "Further IngressClasses to serve like the class `nginx`, such as `internal`.",
+            "gateway.default_certificate": (
+                "The TLS Secret, as `namespace/name`, for hosts that have no certificate of their own."
+            ),
+            "gateway.external_names": (
+                "Whether backends can be [ExternalName Services](ingress-nginx.md#externalname-services). "
+                "If unset, only those of the classes `nginx` and `gateway.classes` can."
+            ),
             "gateway.access_log": "Logs each request to the journal of the unit `gateway-haproxy`.",
         },
         text=(

@@ -102,6 +102,8 @@ all:
       gateway:
         enabled: true
         # nginx_class: false        # also serve the Ingresses of ingress-nginx
+        # classes: []               # further IngressClasses to serve, such as internal
+        # default_certificate: ""   # namespace/name of a TLS Secret for hosts that have none
         # timeout: 60s
         # max_connections: 8000     # on each node
         # access_log: true

@@ -16,6 +16,7 @@ from kubeforge.config import (
     component_flags,
     decode,
     dns,
+    gateway,
     http_proxy,
     logs,
     network_plugins,
@@ -108,8 +109,8 @@ def _dns(inventory: model.Inventory) -> Found:
 
 
 def _gateway(inventory: model.Inventory) -> Found:
-    if inventory.settings.gateway.nginx_class and not inventory.settings.gateway.enabled:
-        yield _setting("gateway", "nginx_class"), "requires gateway.enabled: true; set that, or remove this"
+    for name, problem in gateway.problems(inventory.settings.gateway):
+        yield _setting("gateway", name), problem
 
 
 def _http_proxy(inventory: model.Inventory) -> Found:

@@ -40,7 +40,7 @@ from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
 from control_plane.controller_manager.service import gateway_nodes
 from control_plane.controller_manager.service.certificate_rbac import LABELS, CertificateAccess
-from control_plane.node.gateway import ingress
+from control_plane.node.gateway import ingress, ingress_classes
 from control_plane.node.gateway.nginx import htpasswd
 
 OFFER, FAULTS = ":offer", ":faults"
@@ -49,6 +49,7 @@ SERVICE = "gateway"
 ROLE = "system:gateway"
 _DEFAULT_CLASS = "ingressclass.kubernetes.io/is-default-class"
 _SHARED = ObjectKey(NAMESPACE, SERVICE)
+_CERTIFICATE_KEYS = ("tls.crt", "tls.key", "ca.crt", "ca.crl")
 _PORTS = {"http": 80, "https": 443}
 _MAX_STATUS_ADDRESSES = 16
 """The maximum number of node addresses in an Ingress status."""
@@ -62,7 +63,7 @@ def slim_secret(secret: Object) -> Object:
     """Keeps only TLS certificates, their keys and password hashes, because other values can be large."""
     data = secret.get("data") or {}
     kept = {
-        name: value if name in ("tls.crt", "tls.key") or htpasswd.is_relevant(name, value) else ""
+        name: value if name in _CERTIFICATE_KEYS or htpasswd.is_relevant(name, value) else ""
         for name, value in data.items()
     }
     meta = {name: value for name, value in secret["metadata"].items() if name != "managedFields"}
@@ -118,6 +119,7 @@ class IngressController:
         self._secrets = informers.informer(SECRETS, transform=slim_secret, field_selector=NOT_HELM)
         self._ingresses.on_change(self._on_ingress)
         self._classes.on_change(self._on_all)
+        self._classes.add_handler(on_add=self._on_class, on_update=self._on_class, on_delete=self._on_class)
         self._nodes.add_handler(on_add=self._on_all, on_update=self._on_node, on_delete=self._on_all)
         self._services.on_change(self._on_service)
         self._slices.on_change(self._on_slice)
@@ -144,6 +146,12 @@ class IngressController:
         self._controller.enqueue(OFFER)
         for item in self._ingresses.lister.list():
             self._on_ingress(item)
+
+    def _on_class(self, *versions: Object) -> None:
+        """Updates the access to the old and the new default certificate."""
+        for version in versions:
+            if secret := ingress_classes.read([version]).default_certificate:
+                self._controller.enqueue(secret.namespace)
 
     def _on_node(self, old: v1.Node, new: v1.Node) -> None:
         if gateway_nodes.select_nodes([old]) != gateway_nodes.select_nodes([new]):
@@ -218,13 +226,10 @@ class IngressController:
             if gateway_nodes.is_slice_of(old, _SHARED) and name_of(old) not in wanted:
                 await self._delete(ENDPOINT_SLICES, key_of(old))
 
-    def _managed_ingresses(self, namespace: str = "") -> list[Object]:
-        return ingress.managed_ingresses(self._ingresses.lister.list(namespace), self._classes.lister.list())
-
     async def _allow(self, namespace: str) -> None:
         """Grants the gateways access to the Secrets that the namespace's Ingresses currently reference."""
-        names = {key.name for one in self._managed_ingresses(namespace) for key in ingress.secrets_of(one)}
-        await self._rights.allow(namespace, names)
+        keys = ingress.all_secrets(self._ingresses.lister.list(namespace), self._classes.lister.list())
+        await self._rights.allow(namespace, {key.name for key in keys if key.namespace == namespace})
 
     async def _update_status(self, key: ObjectKey) -> None:
         item = self._ingresses.lister.by_key(key)
@@ -264,7 +269,7 @@ class IngressController:
         self._told = frozenset((uid_of(one.about), one.reason, one.message) for one in found)
 
     def _named(self) -> set[ObjectKey]:
-        return {key for one in self._managed_ingresses() for key in ingress.secrets_of(one)}
+        return ingress.all_secrets(self._ingresses.lister.list(), self._classes.lister.list())
 
 
 def _is_ours(item: Mapping[str, Any]) -> bool:

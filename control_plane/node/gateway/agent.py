@@ -30,6 +30,7 @@ from control_plane.lib.clock import Clock
 from control_plane.node.gateway import (
     gateway_api,
     haproxy_config,
+    haproxy_process,
     ingress,
     limits,
     rejected_objects,
@@ -40,6 +41,7 @@ from control_plane.node.gateway.conditions_and_precedence import sort_key
 from control_plane.node.gateway.haproxy_process import ConfigRejected, HAProxyError, Process
 from control_plane.node.gateway.kinds import GATEWAYS, LISTENER_SETS, ROUTES, Kinds
 from control_plane.node.gateway.model import Plan, digest, merged
+from control_plane.node.gateway.nginx import body_limit
 from control_plane.node.gateway.nginx.password_server import PasswordServer
 
 log = logging.getLogger(__name__)
@@ -150,6 +152,9 @@ class Agent:
 
         Raises: CommandError, OSError.
         """
+        if await haproxy_process.version() < body_limit.MINIMUM_VERSION:
+            log.warning("this HAProxy has no Lua filters, so proxy-body-size does not limit chunked bodies")
+            self._settings = msgspec.structs.replace(self._settings, has_filters=False)
         self._default = self._process.installed(haproxy_config.DEFAULT_CERTIFICATE) or await subprocesses.run(
             sys.executable, "-I", "-m", "control_plane.node.gateway.default_certificate"
         )
@@ -168,8 +173,7 @@ class Agent:
         await self._controller.run()
 
     def _watch_certificates(self) -> None:
-        mine = ingress.managed_ingresses(self._ingresses.lister.list(), self._classes.lister.list())
-        named = {key for one in mine for key in ingress.secrets_of(one)}
+        named = ingress.all_secrets(self._ingresses.lister.list(), self._classes.lister.list())
         objects = self.kinds.objects()
         self.secrets.watch(named | gateway_api.secrets_of(objects))
         self.config_maps.watch(gateway_api.config_maps_of(objects))

@@ -62,6 +62,35 @@ def authorities_of(config_map: Object) -> bytes:
     return _trusted(str(text).encode())
 
 
+def client_ca_of(secret: Object) -> tuple[bytes, bytes]:
+    """Returns the CA certificates in a Secret's ``ca.crt``, and the revocation lists in its ``ca.crl``.
+
+    Raises: InvalidCertificate.
+    """
+    data = secret.get("data") or {}
+    try:
+        bundle, crl = (base64.b64decode(data.get(name) or "", validate=True) for name in ("ca.crt", "ca.crl"))
+    except binascii.Error:
+        raise InvalidCertificate("ca.crt or ca.crl is not base64") from None
+    if not bundle:
+        raise InvalidCertificate("it has no ca.crt")
+    return _trusted(bundle), _revocation_lists(crl) if crl else b""
+
+
+@functools.lru_cache(maxsize=64)
+def _revocation_lists(pem: bytes) -> bytes:
+    """Validates and re-encodes CRLs. Raises: InvalidCertificate."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives import serialization
+
+    begin = b"-----BEGIN X509 CRL-----"
+    try:
+        lists = [x509.load_pem_x509_crl(begin + block) for block in pem.split(begin)[1:] or [b""]]
+    except (ValueError, x509.InvalidVersion) as error:
+        raise InvalidCertificate("ca.crl contains no readable revocation list in PEM") from error
+    return b"".join(crl.public_bytes(serialization.Encoding.PEM) for crl in lists)
+
+
 @functools.lru_cache(maxsize=1024)
 def _trusted(bundle: bytes) -> bytes:
     """Validates and re-encodes a CA bundle, dropping any other content.

@@ -40,8 +40,8 @@ def protection_of(ingress: Object) -> Protection:
     effects.discard(Effect.IGNORE)
     return Protection(
         chosen,
-        restricts_paths=is_unknown or bool(effects or chosen.access or chosen.rate_limits),
-        restricts_hosts=is_unknown or Effect.DENY_HOST in effects,
+        restricts_paths=is_unknown or bool(effects) or chosen.restricts_paths,
+        restricts_hosts=is_unknown or Effect.DENY_HOST in effects or chosen.restricts_hosts,
     )
 
 

@@ -12,12 +12,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from control_plane.node.gateway import bind_lines, forwarded_headers, frontends, limits, mirrors, server_names
+from control_plane.node.gateway import bind_lines, forwarded_headers, frontends, ingress_port, limits, mirrors
 from control_plane.node.gateway.model import ANY, Backend, Endpoint, Frontend, Plan, Site
-from control_plane.node.gateway.nginx import paths, subrequests
+from control_plane.node.gateway.nginx import body_limit, paths, subrequests
 
 CONFIG = "haproxy.cfg"
-DEFAULT_CERTIFICATE = "default.pem"
+DEFAULT_CERTIFICATE = f"{ingress_port.SELF_SIGNED}.pem"
 _MIN_SLOTS = 4
 _REWRITE_BYTES = 5120
 Slots = Mapping[str, tuple[Endpoint | None, ...]]
@@ -28,7 +28,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Node-level HAProxy settings.
 
     ``timeout`` is the backend timeout in seconds, ``socket`` the admin socket, and ``authorities`` the system
-    CA bundle. ``ipv6`` says whether the machine supports IPv6.
+    CA bundle. ``ipv6`` says whether the machine supports IPv6, and ``has_filters`` whether its
+    HAProxy supports Lua filters.
     """
 
     http: str = "*:80"
@@ -43,6 +44,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     header_bytes: int = limits.HEADER_BYTES
     password_socket: str = "/var/lib/gateway/passwords.sock"
     name_servers: tuple[str, ...] = ()
+    has_filters: bool = True
 
 
 class Files(msgspec.Struct, frozen=True):
@@ -78,7 +80,8 @@ def render(plan: Plan, slots: Slots, settings: Settings, default_certificate: by
         DEFAULT_CERTIFICATE: default_certificate,
         **{f"{one.name}.pem": one.pem for one in plan.certificates},
         **{f"{one.name}.pem": one.pem for one in plan.authorities},
-        "certificates.list": _lines(_certificates(plan, settings)),
+        **{f"{bundle.name}.crl": bundle.crl for bundle in plan.authorities if bundle.crl},
+        "certificates.list": _lines(ingress_port.certificates(plan, _https_gateways(plan, settings))),
         "hosts.map": _lines(f"{site.host} {site.host}" for site in plan.sites if site.host != ANY),
         "secure.map": _lines(f"{site.host} 1" for site in plan.sites if site.secure),
         "exact.map": _lines(_paths(plan, is_prefix=False)),
@@ -95,6 +98,10 @@ def render(plan: Plan, slots: Slots, settings: Settings, default_certificate: by
         shared[subrequests.SCRIPT] = subrequests.script(
             settings.socket, settings.password_socket, settings.timeout
         )
+    if settings.has_filters and body_limit.used_by(plan.backends):
+        shared[body_limit.SCRIPT] = body_limit.script()
+    if passthrough := ingress_port.passthrough_hosts(plan):
+        shared[ingress_port.PASSTHROUGH_MAP] = _lines(passthrough)
     if mirrors.used_by(plan.backends):
         shared[mirrors.SCRIPT] = mirrors.script(settings.socket, settings.timeout)
     empty = {name: (None,) * len(places) for name, places in slots.items()}
@@ -151,14 +158,15 @@ def _text(lines: Iterable[str]) -> bytes:
     return "".join(f"{line}\n" for line in entries).encode("ascii")
 
 
-def _certificates(plan: Plan, settings: Settings) -> Iterator[str]:
-    """Yields the crt-list entries. The first is the default for unknown hosts."""
-    yield f"{DEFAULT_CERTIFICATE} {server_names.NO_NAME}"
-    entries = [(certificate.name, host) for certificate in plan.certificates for host in certificate.hosts]
-    for frontend in plan.frontends:
-        if _shared(settings).get(frontend.port) == "https":
-            entries = server_names.with_ingresses(plan, frontend)
-    yield from server_names.lines(entries)
+def _https_gateways(plan: Plan, settings: Settings) -> Frontend | None:
+    """The Gateways that share the HTTPS port with Ingresses."""
+    shared = _shared(settings)
+    return next((frontend for frontend in plan.frontends if shared.get(frontend.port) == "https"), None)
+
+
+def _header_bytes(plan: Plan, settings: Settings) -> int:
+    has_pages = any(line.startswith(subrequests.ERROR_PAGE) for one in plan.backends for line in one.lines)
+    return max(settings.header_bytes, plan.header_bytes, limits.ERROR_PAGE_BYTES + 4096 if has_pages else 0)
 
 
 def _paths(plan: Plan, *, is_prefix: bool) -> Iterator[str]:
@@ -172,11 +180,15 @@ def _config(plan: Plan, slots: Slots, settings: Settings, generation: str) -> It
     has_mirrors = mirrors.used_by(plan.backends)
     has_subrequests = subrequests.used_by(plan.backends)
     scripts = [f"lua-load {mirrors.SCRIPT}"] if has_mirrors else []
-    scripts += [f"lua-load {subrequests.SCRIPT}"] if has_subrequests else []
+    # Per thread, because HAProxy 2.6 does not lock the state of filters, and cannot use both kinds of state
+    # for one request.
+    scripts += [f"lua-load-per-thread {subrequests.SCRIPT}"] if has_subrequests else []
+    if settings.has_filters and body_limit.used_by(plan.backends):
+        scripts.append(f"lua-load-per-thread {body_limit.SCRIPT}")
     yield from _GLOBAL.format(
         generation=generation,
         scripts="".join(f"\n    {line}" for line in scripts),
-        buffer=settings.header_bytes + _REWRITE_BYTES,
+        buffer=_header_bytes(plan, settings) + _REWRITE_BYTES,
         reserve=_REWRITE_BYTES,
         socket=settings.socket,
         max_connections=settings.max_connections,
@@ -186,11 +198,16 @@ def _config(plan: Plan, slots: Slots, settings: Settings, generation: str) -> It
     shared = _shared(settings)
     for port, scheme in shared.items():
         gateways = next((one for one in plan.frontends if one.port == port), None)
-        address, secure = settings.http, ""
+        bind = bind_lines.line(settings.http, ipv6=settings.ipv6)
         if scheme == "https":
             clients = gateways.clients if gateways else None
-            address, secure = settings.https, bind_lines.tls("certificates.list", clients)
-        yield from ("", f"frontend {scheme}", f"    {bind_lines.line(address, secure, ipv6=settings.ipv6)}")
+            secure = bind_lines.tls("certificates.list", clients) + ingress_port.bind_options(plan)
+            bind = bind_lines.line(settings.https, secure, ipv6=settings.ipv6)
+            if ingress_port.passthrough_hosts(plan):
+                outer = bind_lines.line(settings.https, ipv6=settings.ipv6)
+                yield from ingress_port.passthrough_frontend(outer, settings.socket)
+                bind = f"bind {ingress_port.inner_socket(settings.socket)} mode 600 accept-proxy{secure}"
+        yield from ("", f"frontend {scheme}", f"    {bind}")
         yield from _requests(plan, gateways, settings, scheme, port=port, ingresses=True)
     for one in plan.frontends:
         if one.port not in shared:
@@ -201,7 +218,12 @@ def _config(plan: Plan, slots: Slots, settings: Settings, generation: str) -> It
         yield from subrequests.sections(settings.socket, settings.name_servers)
     for backend in plan.backends:
         yield from ("", f"backend {backend.name}", *(["    mode tcp"] if backend.protocol == "tcp" else ()))
-        yield from (f"    {line}" for line in backend.lines)
+        yield from (
+            f"    {line}" for line in backend.lines if settings.has_filters or line != body_limit.FILTER
+        )
+        if backend.external_name:
+            sni = f" sni str({backend.external_name})" if backend.protocol in ("https", "h2") else ""
+            yield f"    server external 0.0.0.0:0{_server_options(backend, settings)}{sni}"
         yield from (
             f"    server s{number} {_server(endpoint)}{_server_options(backend, settings)}"
             for number, endpoint in enumerate(slots[backend.name])
@@ -251,6 +273,8 @@ def _requests(
         yield from (f"    {line}" for line in plan.canaries)
     yield _NOT_FOUND
     yield from (f"    {line}" for line in forwarded_headers.rules(scheme, port))
+    if ingresses:
+        yield _REQUEST_ID
     yield from _RETRIES.splitlines()
     if gateways is not None and gateways.clients is not None:
         yield _CLIENT
@@ -353,7 +377,7 @@ frontend metrics
 
 _HOST = """\
     acl has_backend var(txn.backend) -m found
-    http-request set-var(txn.host) req.hdr(host),regsub(:[0-9]*$,),lower
+    http-request set-var(txn.host) req.hdr(host),regsub(:[0-9]*$,),rtrim(.),lower
     http-request capture var(txn.host) len 100
     http-request set-var(txn.path) path"""
 
@@ -383,6 +407,10 @@ _CLOSED = """\
 
 _NOT_FOUND = (
     '    http-request return status 404 content-type text/plain string "404 page not found" if !has_backend'
+)
+
+_REQUEST_ID = (
+    "    http-request set-header X-Request-ID %[uuid,regsub(-,,g)] if !{ req.fhdr(x-request-id) -m found }"
 )
 
 _RETRIES = """\

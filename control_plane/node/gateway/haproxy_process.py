@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import re
 import signal
 from collections.abc import Sequence
 from pathlib import Path
@@ -141,6 +142,12 @@ class Process:
             answer = await _send_command(self._admin, ";".join(commands[start : start + _BATCH]))
             if "No such" in answer:
                 raise HAProxyError(f"HAProxy rejects a command: {answer.strip()}")
+
+
+async def version() -> tuple[int, int]:
+    """Returns the major and minor version of the installed HAProxy. Raises: CommandError, OSError."""
+    match = re.search(rb"version (\d+)\.(\d+)", await subprocesses.run("haproxy", "-v"))
+    return (int(match[1]), int(match[2])) if match else (0, 0)
 
 
 def _write(path: Path, content: bytes) -> None:

@@ -12,27 +12,26 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import quote
 
 import msgspec
 
 from control_plane.api.meta import Object, ObjectKey, annotations_of, key_of, name_of, namespace_of, uid_of
-from control_plane.node.gateway import closed_paths, ingress_backends, ingress_tls, limits
+from control_plane.node.gateway import closed_paths, ingress_backends, ingress_classes, ingress_tls, limits
 from control_plane.node.gateway import hosts as host_names
 from control_plane.node.gateway.endpoint_selection import SlicesOf
 from control_plane.node.gateway.ingress_backends import RESTRICTED
-from control_plane.node.gateway.model import ANY, FORBIDDEN, Fault, Plan, Route, Site
+from control_plane.node.gateway.model import ANY, FORBIDDEN, Fault, Plan, Route, Site, certificate_name
 from control_plane.node.gateway.nginx import directives, options, paths
 
 log = logging.getLogger(__name__)
 
-CONTROLLER = "kubeforge.io/gateway"
+CONTROLLER = ingress_classes.CONTROLLER
 CLASS = "kubeforge"
 OLD_CLASS = "kubernetes.io/ingress.class"
 NGINX = "nginx"
-#: On an IngressClass of this controller: further class names to serve, separated by commas.
-ALSO_SERVES = "kubeforge.io/also-serves"
+ALSO_SERVES = ingress_classes.ALSO_SERVES
 REDIRECT = ingress_tls.REDIRECT
 NOWHERE = ingress_backends.NOWHERE
 _PRINTABLE = "".join(chr(code) for code in range(0x21, 0x7F))
@@ -54,10 +53,7 @@ class Cluster(msgspec.Struct, frozen=True):
 
 def managed_ingresses(ingresses: Iterable[Object], classes: Iterable[Object]) -> list[Object]:
     """The Ingresses of this controller's classes, the oldest first."""
-    names = set()
-    for one in classes:
-        if (one.get("spec") or {}).get("controller") == CONTROLLER:
-            names |= {name_of(one), *annotations_of(one).get(ALSO_SERVES, "").replace(",", " ").split()}
+    names = ingress_classes.read(classes).served
     found = [one for one in ingresses if class_of(one) in names]
     return sorted(found, key=lambda one: (str(one["metadata"].get("creationTimestamp")), key_of(one)))
 
@@ -72,9 +68,17 @@ def secrets_of(ingress: Object) -> list[ObjectKey]:
     namespace = ingress["metadata"]["namespace"]
     tls = (ingress.get("spec") or {}).get("tls") or ()
     names = dict.fromkeys(one["secretName"] for one in tls if one.get("secretName"))
-    if passwords := options.secret_of(annotations_of(ingress), namespace):
-        names[passwords] = None
+    for secret_of in (options.secret_of, options.client_ca_of):
+        if name := secret_of(annotations_of(ingress), namespace):
+            names[name] = None
     return [] if _excess(ingress) else [ObjectKey(namespace, name) for name in names]
+
+
+def all_secrets(ingresses: Iterable[Object], classes: Sequence[Object]) -> set[ObjectKey]:
+    """The Secrets of this controller's Ingresses, and the default certificate."""
+    keys = {key for ingress in managed_ingresses(ingresses, classes) for key in secrets_of(ingress)}
+    default = ingress_classes.read(classes).default_certificate
+    return keys | {default} if default else keys
 
 
 def _excess(ingress: Object) -> str:
@@ -132,6 +136,13 @@ class _Planner:
         )
         self._output = self._backends.output
         self._certificates = ingress_tls.Certificates(cluster.secrets, self._faults)
+        self._classes = ingress_classes.read(cluster.classes)
+        if self._classes.default_certificate:
+            self._certificates.use_default(self._classes.default_certificate)
+        self._passthrough: dict[str, tuple[Object, str]] = {}
+        self._restricted_hosts: set[str] = set()
+        self._unmatched: dict[str, str] = {}
+        """By host, the backend that applies its server-snippet to paths without a route."""
         self._routes: dict[str, dict[tuple[str, bool], Route]] = {}
         self._defaults: dict[str, dict[str, str]] = {}
         """The default backends by host and namespace, the oldest first."""
@@ -165,12 +176,17 @@ class _Planner:
             self._add_problem(ingress, "Conflict", f"{message} with the same pathType")
         owners = {**self._owners, **{alias: self._owners[host] for alias, host in self._aliases.items()}}
         self._certificates.assign(owners)
+        default = self._certificates.default
+        header_bytes = max((chosen.header_bytes for _, chosen in admitted), default=0)
         return Plan(
             tuple(self._sites()),
             tuple(sorted(self._output.backends.values(), key=lambda one: one.name)),
             tuple(self._certificates),
             tuple(self._faults),
-            canaries=tuple(self._canary_rules),
+            authorities=tuple({ca.name: ca for ca in self._backends.hosts.client_cas.values()}.values()),
+            canaries=(*self._canary_rules, *self._backends.fallback_rules.values()),
+            default_certificate=certificate_name(default) if default else "",
+            header_bytes=min(header_bytes, limits.REQUESTED_HEADER_BYTES),
             files=self._output.files,
             passwords=self._output.passwords,
         )
@@ -194,7 +210,7 @@ class _Planner:
             host = self._aliases.get(name, name)
             routes = dict(self._routes.get(host, {}))
             owner = next(iter(bare), "") if host == ANY else self._owners[host]
-            default = self._defaults.get(host, {}).get(owner) or bare.get(owner)
+            default = self._defaults.get(host, {}).get(owner) or bare.get(owner) or self._unmatched.get(host)
             if default and ("/", True) not in routes:
                 routes["/", True] = Route("/", True, default)
             # Only patterns can match every encoding of a restricted path that has special characters.
@@ -207,11 +223,32 @@ class _Planner:
             # A site without routes keeps its requests from another namespace's default backend.
             if routes or bare:
                 ordered = tuple(sorted(routes.values(), key=_order))
-                yield Site(name, ordered, host in self._certificates.secure, has_regex)
+                client_ca = self._backends.hosts.client_cas.get(host)
+                yield Site(
+                    name,
+                    ordered,
+                    host in self._certificates.secure,
+                    has_regex,
+                    client_ca.name if client_ca else "",
+                    self._passthrough_of(host),
+                )
+
+    def _passthrough_of(self, host: str) -> str:
+        ingress, backend = self._passthrough.get(host, ({}, ""))
+        if backend and host in self._restricted_hosts:
+            message = f"ssl-passthrough is ignored for host {host}: it would bypass the access restrictions"
+            self._add_problem(ingress, ingress_backends.IGNORED, message)
+            return ""
+        return backend
+
+    def _follows_nginx(self, ingress: Object) -> bool:
+        return class_of(ingress) == NGINX or class_of(ingress) in self._classes.replaced
 
     def _prepare(self, ingress: Object) -> options.Options:
         """Read the annotations, and record those that affect other Ingresses."""
         every, hosts = list(_paths(ingress)), _hosts(ingress)
+        if class_of(ingress) in self._classes.external_names:
+            self._backends.with_external_names.add(key_of(ingress))
         chosen = self._backends.read_annotations(ingress, hosts, max(len(every), len(hosts)))
         for host, path in every:
             if chosen.canary:
@@ -234,7 +271,7 @@ class _Planner:
         for host, path in _paths(ingress):
             if _asks_for_regex(protection.chosen, path):
                 self._regex_hosts.add((namespace_of(ingress), host))
-        return msgspec.structs.replace(protection.chosen, app_root="", www_redirect=False)
+        return msgspec.structs.replace(protection.chosen, app_root="", www_redirect=False, header_bytes=0)
 
     def _add(self, ingress: Object, chosen: options.Options) -> None:
         spec, name = ingress.get("spec") or {}, "/".join(key_of(ingress))
@@ -262,7 +299,32 @@ class _Planner:
             self._defaults.setdefault(host, {}).setdefault(namespace_of(ingress), target)
         if key_of(ingress) not in self._rejected:
             named = [host for host in hosts if host != ANY]
-            self._certificates.add(ingress, named, always_redirects=class_of(ingress) == NGINX)
+            self._certificates.add(ingress, named, always_redirects=self._follows_nginx(ingress))
+        for host in (host for host in hosts if self._owners[host] == namespace_of(ingress)):
+            if chosen.restricts_paths or self._backends.is_denied(ingress, host):
+                self._restricted_hosts.add(host)
+            if chosen.host_snippet.steps:
+                self._unmatched[host] = self._backends.without_route(ingress, host)
+        if chosen.passthrough:
+            self._add_passthrough(ingress, chosen)
+
+    def _add_passthrough(self, ingress: Object, chosen: options.Options) -> None:
+        """As in ingress-nginx, the backend of the path / gets all TLS connections for the host."""
+        backends = {
+            host: path.get("backend") for host, path in _paths(ingress) if (path.get("path") or "/") == "/"
+        }
+        for host in _hosts(ingress):
+            wanted = backends.get(host) or (ingress.get("spec") or {}).get("defaultBackend")
+            is_own = "*" not in host and self._owners.get(host) == namespace_of(ingress)
+            if is_own and wanted and (backend := self._backends.passthrough(ingress, wanted, chosen)):
+                self._passthrough.setdefault(host, (ingress, backend))
+            else:
+                message = "it needs the path /, pods as its backend, and an exact host of this namespace"
+                self._add_problem(
+                    ingress,
+                    ingress_backends.IGNORED,
+                    f"ssl-passthrough is ignored for host {host}: {message}",
+                )
 
     def _add_host_options(self, ingress: Object, chosen: options.Options) -> None:
         """Apply app-root, server-alias and from-to-www-redirect. The hosts of rules take precedence."""
@@ -320,7 +382,7 @@ class _Planner:
             self._add_problem(ingress, "InvalidPath", f"path {text[:60]} is not served: it must {rule}")
         is_specific = path.get("pathType") == "ImplementationSpecific"
         is_denied = self._backends.is_denied(ingress, location.host)
-        is_guarded = is_denied or bool(chosen.access or chosen.rate_limits)
+        is_guarded = is_denied or chosen.restricts_paths
         is_regex = _asks_for_regex(chosen, path) or (
             is_specific and (namespace_of(ingress), location.host) in self._regex_hosts
         )
@@ -336,7 +398,7 @@ class _Planner:
         if is_denied and is_specific:
             # Other controllers read this as a regular expression or a glob.
             text = closed_paths.literal_start(text)
-        is_string_prefix = is_specific and (class_of(ingress) == NGINX or bool(chosen.access))
+        is_string_prefix = is_specific and (self._follows_nginx(ingress) or bool(chosen.access))
         return Route(text if is_string_prefix else text.rstrip("/") + "/", True, "")
 
     def _regex(
@@ -366,9 +428,12 @@ class _Planner:
         )
         if not chosen.canary:
             return self._backends.of(ingress, wanted, location)
-        if self._backends.is_denied(other, location.host) or (
-            chosen.access and chosen.access != location.options.access
-        ):
+        inherited = (location.options.snippet, location.options.host_snippet, location.options.client_tls)
+        has_own_restrictions = (chosen.access and chosen.access != location.options.access) or (
+            (chosen.snippet.restricts_access or chosen.restricts_hosts)
+            and (chosen.snippet, chosen.host_snippet, chosen.client_tls) != inherited
+        )
+        if self._backends.is_denied(other, location.host) or has_own_restrictions:
             message = (
                 f"the canary is not used: it needs the same access restrictions as Ingress {name_of(ingress)}"
             )
@@ -377,8 +442,8 @@ class _Planner:
         main = self._backends.of(ingress, wanted, location, "never")
         if main != FORBIDDEN.name:
             affinity = location.options.affinity or chosen.affinity
-            inherited = msgspec.structs.replace(location.options, affinity=affinity)
-            location = msgspec.structs.replace(location, options=inherited)
+            sticky = msgspec.structs.replace(location.options, affinity=affinity)
+            location = msgspec.structs.replace(location, options=sticky)
             canary = self._backends.of(other, its_path.get("backend") or {}, location, "always")
             self._canary_rules += directives.canary_rules(chosen.canary, affinity, main, canary, self._output)
         return main

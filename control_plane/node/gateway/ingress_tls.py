@@ -40,13 +40,22 @@ class Certificates:
         self._added = 0
         self._pems: dict[ObjectKey, bytes] = {}
         self.secure: set[str] = set()
+        self.default: ObjectKey | None = None
+        self._default_problem = ""
 
     def __iter__(self) -> Iterator[Certificate]:
-        hosts: dict[ObjectKey, list[str]] = {}
+        hosts: dict[ObjectKey, list[str]] = {self.default: []} if self.default else {}
         for host, key in sorted(self._by_host.items()):
             hosts.setdefault(key, []).append(host)
         for key in sorted(hosts):
             yield Certificate(certificate_name(key), tuple(hosts[key]), self._pems[key])
+
+    def use_default(self, key: ObjectKey) -> None:
+        """Serve a Secret's certificate for the hosts that have none, if it is usable."""
+        if problem := self._load(key):
+            self._default_problem = f", because the default certificate is unusable: {problem[1]}"
+        else:
+            self.default = key
 
     def add(self, ingress: Object, hosts: list[str], *, always_redirects: bool) -> None:
         """Adds an Ingress's certificates.
@@ -60,6 +69,9 @@ class Certificates:
             named = host_names.valid(tls.get("hosts") or hosts, ingress, self._faults)
             key = ObjectKey(namespace_of(ingress), str(tls.get("secretName") or ""))
             problem = self._load(key)
+            if not key.name and self.default:
+                covered.update(named)
+                continue
             if always_redirects or not problem:
                 covered.update(named)
             if problem:
@@ -116,10 +128,9 @@ class Certificates:
     def _load(self, key: ObjectKey) -> tuple[str, str] | None:
         """Return the reason and message of an Event if the Secret is unusable."""
         if not key.name:
-            return (
-                "SecretNotFound",
-                "a tls entry has no secretName: HTTPS uses the default self-signed certificate",
-            )
+            hint = self._default_problem or "; set gateway.default_certificate"
+            message = "a tls entry has no secretName: HTTPS uses the default self-signed certificate"
+            return "SecretNotFound", message + hint
         if key not in self._secrets:
             return "SecretNotFound", f"Secret {key.name} does not exist"
         try:

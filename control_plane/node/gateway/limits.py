@@ -50,3 +50,9 @@ CRYPT_ROUNDS: Final = 100_000
 CREDENTIAL_BYTES: Final = 512
 CACHED_CREDENTIALS: Final = 10_000
 PENDING_PASSWORDS: Final = 64
+SNIPPET_BYTES: Final = 16 * 1024
+SNIPPET_DIRECTIVES: Final = 100
+#: Annotations can raise the limit for headers up to here. It applies to all hosts, and costs memory.
+REQUESTED_HEADER_BYTES: Final = 128 * 1024
+#: An error page has to fit into one of HAProxy's buffers.
+ERROR_PAGE_BYTES: Final = 100 * 1024

@@ -62,6 +62,8 @@ class Backend(msgspec.Struct, frozen=True):
     """Whether it restricts access, so that another spelling of its paths must not lead elsewhere."""
     allows_http: bool = False
     """Whether it is exempt from its host's redirect to HTTPS."""
+    external_name: str = ""
+    """The host to which ``lines`` direct the requests, instead of to endpoints."""
 
 
 FORBIDDEN = Backend("_forbidden", lines=("http-request return status 403",), is_guarded=True)
@@ -92,6 +94,10 @@ class Site(msgspec.Struct, frozen=True):
     secure: bool = False
     has_regex: bool = False
     """Whether the routes are tried in order, as regular expressions."""
+    client_ca: str = ""
+    """The CA bundle for client certificates, if the handshake asks for one."""
+    passthrough: str = ""
+    """The backend that receives the TLS connections without decryption."""
 
 
 class Condition(msgspec.Struct, frozen=True):
@@ -173,10 +179,11 @@ class Certificate(msgspec.Struct, frozen=True):
 
 
 class CABundle(msgspec.Struct, frozen=True):
-    """A CA bundle for verifying backend or client certificates."""
+    """A CA bundle for verifying backend or client certificates, with an optional revocation list."""
 
     name: str
     pem: bytes
+    crl: bytes = b""
 
 
 def authorities(pems: Iterable[bytes]) -> CABundle:
@@ -203,10 +210,14 @@ class Plan(msgspec.Struct, frozen=True):
     splits: tuple[Split, ...] = ()
     authorities: tuple[CABundle, ...] = ()
     canaries: tuple[str, ...] = ()
-    """The frontend's rules for canary Ingresses."""
+    """The frontend's rules for canary Ingresses and default backends."""
     files: dict[str, tuple[str, ...]] = {}
     """The lines of the data files that rules refer to."""
     passwords: dict[str, dict[str, str]] = {}
+    default_certificate: str = ""
+    """The certificate for hosts without their own, instead of the self-signed one."""
+    header_bytes: int = 0
+    """The size of headers that Ingresses ask for."""
 
 
 def merged(ingresses: Plan, gateways: Plan) -> Plan:
@@ -219,5 +230,5 @@ def merged(ingresses: Plan, gateways: Plan) -> Plan:
         certificates=tuple(sorted(certificates.values(), key=lambda one: one.name)),
         frontends=gateways.frontends,
         splits=gateways.splits,
-        authorities=gateways.authorities,
+        authorities=tuple({ca.name: ca for ca in (*gateways.authorities, *ingresses.authorities)}.values()),
     )

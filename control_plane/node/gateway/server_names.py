@@ -72,13 +72,14 @@ def with_ingresses(plan: Plan, gateways: Frontend) -> Entries:
     return [*((certificate, host) for host, certificate in (others | served).items()), *of_gateways]
 
 
-def lines(entries: Entries) -> Iterator[str]:
+def lines(entries: Entries, separate: Set[str] = frozenset()) -> Iterator[str]:
     """Yields the lines of a crt-list. ``ANY`` stands for the names in the certificate.
 
-    A wildcard excludes the hosts that have another namespace's certificate, as many as fit on its line.
+    A wildcard excludes the hosts that have another namespace's certificate or a line of their own
+    (``separate``), as many as fit on its line.
     """
     below: dict[str, list[tuple[str, str]]] = {}
-    for certificate, name in entries:
+    for certificate, name in (*(("", name) for name in sorted(separate)), *entries):
         if not name.startswith(ANY):
             below.setdefault(hosts.wildcard_for(name), []).append((_namespace(certificate), name))
     for certificate, group in itertools.groupby(entries, key=lambda entry: entry[0]):

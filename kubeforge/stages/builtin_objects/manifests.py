@@ -130,7 +130,7 @@ def values(
         # In a cloud, node-storage exists only if it was configured.
         "node_storage": has_storage or storage.enabled is not None,
         "encryption": True,
-        "nginx_class": True,
+        "class_annotations": {"kubeforge.io/also-serves": "nginx"},
         "scrape_targets": [one._replace(machines=()) for one in scrape_targets.possible(inventory)],
     }
     return {
@@ -168,7 +168,7 @@ def values(
         "node_storage_driver": names.DRIVER,
         "node_storage_default": storage.default and not has_default_class and not has_cloud_class,
         "node_storage_default_snapshots": not has_default_snapshots,
-        "nginx_class": settings.gateway.nginx_class,
+        "class_annotations": settings.gateway.class_annotations if settings.gateway.enabled else {},
         "scrape_targets": scrape_targets.wanted(inventory),
         "runtimes": settings.runtimes,
         "pod_security": settings.hardening if settings.hardening in ("baseline", "restricted") else "",

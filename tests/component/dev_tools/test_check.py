@@ -295,26 +295,28 @@ spec:
     ]
 
 
+def write_ingress(directory: Path, annotations: dict[str, str], **spec: object) -> None:
+    prefixed = {f"nginx.ingress.kubernetes.io/{key}": value for key, value in annotations.items()}
+    manifest = {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "Ingress",
+        "metadata": {"name": "web", "annotations": prefixed},
+        "spec": {"defaultBackend": {"service": {"name": "a", "port": {"number": 80}}}, **spec},
+    }
+    (directory / "ingress.json").write_text(json.dumps(manifest))
+
+
+def test_ingress_that_needs_a_gateway_setting_gets_a_warning(tmp_path: Path) -> None:
+    annotations = {"configuration-snippet": 'more_set_headers "X-Frame-Options: DENY";', "mirror-host": "a"}
+    write_ingress(tmp_path, annotations, ingressClassName="internal", tls=[{"hosts": ["a.example"]}])
+    messages = " ".join(finding.message for finding in run.check([tmp_path]).findings)
+    assert all(word in messages for word in ("gateway.classes", "gateway.default_certificate", "mirror-host"))
+    assert "snippet" not in messages
+
+
 def test_ingress_annotations_that_the_gateway_would_not_honor_are_warnings(tmp_path: Path) -> None:
-    annotations = {"rewrite-target": "/", "server-snippet": "deny all;", "proxy-read-timeout": "60s"}
-    for name in ("nginx", "traefik"):
-        metadata = {
-            "name": name,
-            "annotations": {
-                f"nginx.ingress.kubernetes.io/{key}": value for key, value in annotations.items()
-            },
-        }
-        spec = {
-            "ingressClassName": name,
-            "defaultBackend": {"service": {"name": "a", "port": {"number": 80}}},
-        }
-        manifest = {
-            "apiVersion": "networking.k8s.io/v1",
-            "kind": "Ingress",
-            "metadata": metadata,
-            "spec": spec,
-        }
-        (tmp_path / f"{name}.json").write_text(json.dumps(manifest))
+    annotations = {"rewrite-target": "/", "server-snippet": "root /;", "proxy-read-timeout": "60s"}
+    write_ingress(tmp_path, annotations, ingressClassName="nginx")
     found = run.check([tmp_path])
     snippet, timeout = (one.message for one in found.findings)
     assert not found.errors and "403" in snippet and "server-snippet" in snippet

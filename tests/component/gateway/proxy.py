@@ -94,7 +94,9 @@ class Proxy:
         self._stop()
         with (self._folder / "log").open("wb") as log:
             self._process = subprocess.Popen(
-                ["haproxy", "-db", "-f", str(self._folder / haproxy_config.CONFIG)], stdout=log, stderr=log
+                ["haproxy", "-db", "-C", self._folder, "-f", str(self._folder / haproxy_config.CONFIG)],
+                stdout=log,
+                stderr=log,
             )
         eventually(self._answers, "HAProxy answers", passing=(OSError,))
 

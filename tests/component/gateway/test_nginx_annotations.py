@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from control_plane.node.gateway.ingress import CONTROLLER
 from control_plane.node.gateway.nginx.options import PREFIX
 from tests.component.cluster_dns.name_server import name_server
 from tests.component.gateway.answering import AnsweringPod, Heard
@@ -389,11 +390,65 @@ def test_canaries_go_by_header_then_cookie_then_weight(gateway: Gateway) -> None
     assert gateway.get("all", source=OTHER_CLIENT).status == 403
 
 
-def test_snippets_are_refused_and_other_text_stays_text(gateway: Gateway) -> None:
+def test_unsupported_snippets_are_refused_and_other_text_stays_text(gateway: Gateway) -> None:
     text = "/%[src]'\"\\#{}),"
-    name = gateway.add("snippet", configuration_snippet="return 200;")
+    name = gateway.add("snippet", configuration_snippet="alias /etc/;")
     gateway.add("text", permanent_redirect=text)
     gateway.add("text", "/broken(", use_regex="true")
     gateway.settle()
     assert (gateway.get("snippet").status, gateway.redirect("text")) == (403, (301, text))
     eventually(lambda: "UnsupportedAccessRestriction" in gateway.ways.events(name), "an Event")
+
+
+def test_documented_annotations_of_authelia_authentik_and_oauth2_proxy(gateway: Gateway) -> None:
+    url = "http://auth.default.svc.cluster.local:8080/check"
+    gateway.add(
+        "authelia",
+        auth_url=url,
+        auth_method="GET",
+        auth_signin="https://auth.example?rm=$request_method",
+        auth_snippet="proxy_set_header X-Forwarded-Method $request_method;",
+    )
+    gateway.add("authentik", auth_url=url, auth_snippet="proxy_set_header X-Forwarded-Host $http_host;\n")
+    snippet = "proxy_set_header X-Name $user; auth_request_set $user $upstream_http_x_user;"
+    gateway.add("oauth2", auth_url=url, configuration_snippet=snippet, proxy_body_size="1k")
+    gateway.settle()
+    assert gateway.redirect("authelia") == (302, "https://auth.example?rm=GET&rd=http://authelia%2F")
+    assert (
+        gateway.get("authelia", method="POST", Verdict="200", **{"X-Forwarded-Method": "GET"}).status == 200
+    )
+    assert gateway.pods["auth"].heard[-1].headers["x-forwarded-method"] == ["POST"]
+    assert gateway.get("authentik", Verdict="200").status == 200
+    assert gateway.pods["auth"].heard[-1].headers["x-forwarded-host"] == ["authentik"]
+    reply = gateway.get("oauth2", method="POST", body=iter([b"chunk"]), Verdict="200", **{"X-Name": "root"})
+    assert reply.seen["headers"]["x-name"] == "ana"
+
+
+def test_external_name_backends_never_lead_to_the_nodes_own_services(gateway: Gateway) -> None:
+    for name, target in (("outside", "auth.example.org."), ("loopback", "127.0.0.1")):
+        spec = {"type": "ExternalName", "externalName": target, "ports": [{"port": 80, "targetPort": 8080}]}
+        body = {"metadata": {"name": name}, "spec": spec}
+        assert gateway.ways.admin.post("/api/v1/namespaces/default/services", body).status == 201
+        gateway.add(name, service=name)
+    gateway.settle()
+    assert gateway.get("outside", Verdict="200").seen["pod"] == "auth"
+    assert gateway.get("loopback").status == 502
+
+
+def test_further_classes_and_the_default_certificate(gateway: Gateway) -> None:
+    ways = gateway.ways
+    ways.secret(
+        "wildcard", *ways.server.authority.issue("wildcard", usage="server", names=("*.home.example",))
+    )
+    annotations = {
+        "kubeforge.io/also-serves": "internal",
+        "kubeforge.io/default-certificate": "default/wildcard",
+    }
+    body = {"metadata": {"name": "more", "annotations": annotations}, "spec": {"controller": CONTROLLER}}
+    assert ways.admin.post("/apis/networking.k8s.io/v1/ingressclasses", body).status == 201
+    rules = [{"host": "a.home.example", "http": {"paths": [to("a", "/", "Prefix")]}}]
+    ways.ingress(
+        "internal", {"ingressClassName": "internal", "rules": rules, "tls": [{"hosts": ["a.home.example"]}]}
+    )
+    ways.answers("a.home.example", "/", "a", secure=True)
+    assert gateway.redirect("a.home.example") == (308, "https://a.home.example/")

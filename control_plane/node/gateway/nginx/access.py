@@ -11,15 +11,13 @@ from collections.abc import Iterator
 from control_plane.node.gateway import limits
 from control_plane.node.gateway.escaping import text
 from control_plane.node.gateway.model import Backend, digest
-from control_plane.node.gateway.nginx import subrequests
+from control_plane.node.gateway.nginx import outbound, snippet_rules, subrequests, variables
 from control_plane.node.gateway.nginx.options import Access, ExternalAuth, RateLimits
 from control_plane.node.gateway.nginx.output import Output, password_key
 from control_plane.node.gateway.nginx.values import log_format
 
 _BASIC_OK = "{ var(txn.basic) -m int 200 }"
 _EXTERNAL_OK = "{ var(txn.auth) -m int 200:299 }"
-#: HAProxy is on the node's network. Tenants must not reach its loopback services or a cloud's metadata.
-_NODE_ONLY = "0.0.0.0/8 127.0.0.0/8 169.254.0.0/16 168.63.129.16 ::/127 fe80::/10 fd00:ec2::/32 fd20:ce::254"
 #: Marks subrequests, so that an auth-url that leads to a protected path does not recurse.
 _MARK = "X-Kubeforge-Subrequest"
 
@@ -85,7 +83,8 @@ def _external(auth: ExternalAuth, host: str, pending: str, challenge: str, outpu
     # NGINX drops these, because many applications read X_User as X-User.
     yield "http-request del-header _ -m sub"
     is_first = f"!{{ req.fhdr({_MARK}) -m found }}"
-    yield f"{subrequests.EXTERNAL} {service} ,{','.join(auth.response_headers)} if {pending} {is_first}"
+    wanted = ",".join((*auth.response_headers, *auth.variable_headers))
+    yield f"{subrequests.EXTERNAL} {service} ,{wanted} if {pending} {is_first}"
     unauthorized = "if { var(txn.auth) -m int 401 }"
     if auth.sign_in:
         yield f"http-request return status 302 hdr Location {log_format(auth.sign_in)} {unauthorized}"
@@ -117,19 +116,14 @@ def _service(auth: ExternalAuth, rule_host: str) -> Backend:
         _MARK: "1",
         "Host": host,
     }
-    is_address = host.replace(".", "").isdecimal()
     tls = f" ssl verify none alpn http/1.1 sni str({host})" if auth.url.is_https else ""
     lines = (
-        f"http-request set-var(txn.ip) str({host}),ipmask(32)"
-        if is_address
-        else f"http-request do-resolve(txn.ip,{subrequests.RESOLVERS},ipv4) str({host})",
-        "http-request return status 502 if !{ var(txn.ip) -m found }",
-        f"http-request return status 502 if {{ var(txn.ip) -m ip {_NODE_ONLY} }}",
+        *outbound.rules(host, auth.url.port),
+        *variables.saving(name for header in auth.headers for name in variables.names(header.value)),
         *(f"http-request set-header {name} {log_format(value)}" for name, value in headers.items()),
         f"http-request set-pathq {log_format(auth.url.target)}",
         f"http-request set-method {auth.method}",
-        "http-request set-dst var(txn.ip)",
-        f"http-request set-dst-port int({auth.url.port})",
+        *snippet_rules.request_headers(auth.headers),
         "http-reuse always",
         f"server auth 0.0.0.0:0{tls}",
     )

@@ -10,23 +10,50 @@ import msgspec
 from control_plane.node.gateway import limits
 from control_plane.node.gateway.escaping import text
 from control_plane.node.gateway.model import Backend, digest
-from control_plane.node.gateway.nginx import access, paths, values
-from control_plane.node.gateway.nginx.options import Affinity, Canary, Cors, Options
+from control_plane.node.gateway.nginx import (
+    access,
+    body_limit,
+    client_tls,
+    error_pages,
+    paths,
+    rewrites,
+    snippet_rules,
+    snippets,
+    subrequests,
+    values,
+    variables,
+)
+from control_plane.node.gateway.nginx.options import Affinity, Canary, ClientTls, Cors, Options
 from control_plane.node.gateway.nginx.output import Output
 from control_plane.node.gateway.nginx.values import log_format
 
 _ACME = "/.well-known/acme-challenge"
-_SAVE_URI = "http-request set-var(txn.uri) pathq"
+
+
+class HostOptions(msgspec.Struct, frozen=True):
+    """The annotations that apply to all of a namespace's paths on a host."""
+
+    snippet: snippets.Snippet = snippets.EMPTY
+    client_tls: ClientTls | None = None
+
+
+NO_HOST_OPTIONS = HostOptions()
 
 
 class Location(msgspec.Struct, frozen=True):
-    """A path of an Ingress. ``pattern`` is its regular expression, if it is one."""
+    """A path of an Ingress. ``pattern`` is its regular expression, if it is one.
+
+    ``service`` has the name and port of its Service, and ``default_backend`` serves its error pages.
+    """
 
     ingress: str
     options: Options
     host: str
     path: str = ""
     pattern: str = ""
+    host_options: HostOptions = NO_HOST_OPTIONS
+    service: tuple[str, str] = ("", "")
+    default_backend: Backend | None = None
 
 
 def backend(base: Backend, location: Location, output: Output, side: str = "") -> Backend:
@@ -35,24 +62,29 @@ def backend(base: Backend, location: Location, output: Output, side: str = "") -
     ``side`` is set if the location has a canary: ``always`` for the canary, and ``never`` for the other.
     Raises: ValueError if access cannot be restricted as the options demand.
     """
-    options = location.options
+    options, host_options = location.options, location.host_options
     if location.path.startswith(_ACME):
         public = msgspec.structs.replace(options.access, basic=None, external=None)
         options = msgspec.structs.replace(
             options, access=public, ssl_redirect=False, force_ssl_redirect=False
         )
-    lines = tuple(_rules(options, location, output, side))
+        host_options = msgspec.structs.replace(host_options, client_tls=None)
+    location = msgspec.structs.replace(location, options=options, host_options=host_options)
+    snippet = snippet_rules.Rules((host_options.snippet, options.snippet), output)
+    lines = (*_rules(location, snippet, output, side), *base.lines)
     variant = msgspec.structs.replace(
         base,
-        lines=(_SAVE_URI, *lines) if lines else (),
+        lines=(*_prelude(lines, location), *lines) if lines else (),
         protocol=options.protocol or base.protocol,
-        is_guarded=bool(options.access or options.rate_limits),
+        is_guarded=bool(
+            options.access or options.rate_limits or snippet.is_guarded or host_options.client_tls
+        ),
         allows_http=not options.ssl_redirect,
     )
     if variant == base and not side:
         return base
     identity = (
-        lines,
+        variant.lines,
         variant.protocol,
         variant.allows_http,
         side and (side, location.ingress, location.host, location.path),
@@ -62,68 +94,71 @@ def backend(base: Backend, location: Location, output: Output, side: str = "") -
 
 def redirecting(code: int, location: str) -> Backend:
     """Return a backend that only redirects."""
-    return Backend(f"_redirect_{digest((code, location))}", lines=(_SAVE_URI, _redirect(code, location)))
+    rule = rewrites.redirect(code, location)
+    return Backend(f"_redirect_{digest((code, location))}", lines=(*variables.prelude((rule,), {}), rule))
 
 
-def _redirect(code: int, location: str) -> str:
-    return f"http-request return status {code} hdr Location {log_format(location)}"
+def _prelude(lines: tuple[str, ...], location: Location) -> Iterator[str]:
+    known = (*location.ingress.split("/"), *location.service)
+    if any(line.startswith(subrequests.ERROR_PAGE) for line in lines):
+        lines += tuple(map(variables.sample, variables.OF_INGRESS))  # The script reads all of them.
+    return variables.prelude(lines, dict(zip(variables.OF_INGRESS, known, strict=False)))
 
 
-def _rules(options: Options, location: Location, output: Output, side: str) -> Iterator[str]:
+def _rules(location: Location, snippet: snippet_rules.Rules, output: Output, side: str) -> Iterator[str]:
+    options = location.options
+    if not options.access_log:
+        yield "http-request set-log-level silent"
     if options.force_ssl_redirect:
-        yield f"{_redirect(308, 'https://$host$request_uri')} if !{{ ssl_fc }}"
+        yield f"{rewrites.redirect(308, 'https://$host$request_uri')} if !{{ ssl_fc }}"
+    if location.host_options.client_tls:
+        yield from client_tls.rules(location.host_options.client_tls, output)
     if options.cors:
         yield from _cors(options.cors, output)
+    yield from snippet.on_arrival()
+    unchanged = snippet_rules.NOT_REWRITTEN if snippet.rewrites_path else "TRUE"
     if location.pattern:
         used = (
             f"{options.rewrite} {options.forwarded_prefix} {options.redirect[1] if options.redirect else ''}"
         )
         for group in sorted(values.groups(used)):
-            yield from _capture(location.pattern, group, output)
+            yield from rewrites.capture(f"(?i:{location.pattern})", group, output, unchanged)
     if options.redirect:
-        yield _redirect(*options.redirect)
+        yield rewrites.redirect(*options.redirect)
     if options.body_size:
-        yield f"http-request return status 413 if {{ req.hdr_val(content-length) gt {options.body_size} }}"
+        yield from body_limit.rules(options.body_size, output)
     if options.rate_limits:
         yield from access.rate_limits(options.rate_limits, location.ingress, output)
+    yield from snippet.access()
     yield from access.rules(options.access, location.ingress.partition("/")[0], location.host, output)
-    if options.forwarded_prefix:
-        yield f"http-request set-header X-Forwarded-Prefix {log_format(options.forwarded_prefix)}"
-    if location.pattern and options.rewrite not in ("", location.path):
-        yield from _rewrite(options.rewrite)
-    if options.vhost:
-        yield f"http-request set-header Host {log_format(options.vhost)}"
-    for name, seconds in (
-        ("connect", options.connect_timeout),
-        ("server", options.timeout),
-        ("tunnel", options.timeout),
-    ):
-        if seconds:
-            yield f"timeout {name} {min(seconds, limits.TIMEOUT_SECONDS)}s"
+    yield from _forwarding(location, snippet, unchanged)
+    if options.error_codes:
+        yield from error_pages.interception(options.error_codes, location.default_backend, output)
+    if options.location_rewrite:
+        old, new = options.location_rewrite
+        pattern = "".join(rf"\\x{byte:02x}" for byte in old.encode())
+        yield rf"http-response replace-header Location ^{pattern}(.*) {text(new)}\1"
     if options.affinity:
         yield from _affinity(options.affinity, location, side)
 
 
-def _capture(pattern: str, group: str, output: Output) -> Iterator[str]:
-    """Capture from the path as the client encoded it, or from the decoded path if only that matches."""
-    file = output.file((rf"{paths.STEP_LIMIT}^(?i:{pattern}) \{group}",))
-    assign, missing = f"http-request set-var(txn.group{group})", f"!{{ var(txn.group{group}) -m found }}"
-    yield f"{assign} path,regsub(/+,/,g),map_regm({file})"
-    yield f"{assign} var(txn.plain),map_regm({file}),url_enc,regsub(%2F,/,g) if {missing}"
-
-
-def _rewrite(target: str) -> Iterator[str]:
-    """The client's query follows the target's own, unless the target ends in a question mark."""
-    is_redirect = target.startswith(("http://", "https://", "$scheme"))
-    bare = target.removesuffix("?")
-    start = (
-        _redirect(302, bare)
-        if is_redirect
-        else f"http-request set-pathq /{log_format(bare.removeprefix('/'))}"
-    )
-    yield start if target != bare else f"{start}%[query,regsub(^,{'&' if '?' in bare else '?'})]"
-    if not is_redirect and not target.startswith("/"):
-        yield r"http-request replace-path ^//(.*) /\1"
+def _forwarding(location: Location, snippet: snippet_rules.Rules, unchanged: str) -> Iterator[str]:
+    """Yield the rules that prepare an admitted request for the pod."""
+    options = location.options
+    if options.forwarded_prefix:
+        yield f"http-request set-header X-Forwarded-Prefix {log_format(options.forwarded_prefix)}"
+    yield from snippet.rewrite()
+    if location.pattern and options.rewrite.startswith(("http://", "https://", "$scheme")):
+        yield f"{rewrites.redirect(302, options.rewrite, keeps_query=True)} if {unchanged}"
+    elif location.pattern and options.rewrite not in ("", location.path):
+        yield from rewrites.set_path(options.rewrite, unchanged)
+    if options.vhost:
+        yield f"http-request set-header Host {log_format(options.vhost)}"
+    yield from snippet.headers()
+    timeout = options.timeout or location.host_options.snippet.timeout
+    for name, seconds in (("connect", options.connect_timeout), ("server", timeout), ("tunnel", timeout)):
+        if seconds:
+            yield f"timeout {name} {min(seconds, limits.TIMEOUT_SECONDS)}s"
 
 
 def _cors(cors: Cors, output: Output) -> Iterator[str]:

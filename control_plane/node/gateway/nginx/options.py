@@ -13,9 +13,8 @@ from typing import TypeVar
 import msgspec
 
 from control_plane.api import memo
-from control_plane.node.gateway import limits
 from control_plane.node.gateway.model import Protocol
-from control_plane.node.gateway.nginx import paths, values
+from control_plane.node.gateway.nginx import paths, snippets, values
 from control_plane.node.gateway.nginx.values import boolean, choice, number
 
 PREFIX = "nginx.ingress.kubernetes.io/"
@@ -31,14 +30,9 @@ _CORS_HEADERS = (
 _ALL_NETWORKS = frozenset(values.networks("0.0.0.0/0,::/0"))
 _COUNT = number(0, 1_000_000)
 _SECONDS = number(0, 2**31 - 1)
-
-
-def _header_buffer(value: str) -> None:
-    if values.size(value) > limits.HEADER_BYTES:
-        raise ValueError(
-            f"the setting gateway.max_header_kib applies, by default {limits.HEADER_BYTES >> 10}"
-        )
-
+_NAME = values.matching(
+    re.compile(r"[a-z0-9][a-z0-9.-]{0,252}", re.ASCII), "an object in the namespace of the Ingress"
+)
 
 #: Annotations that need no rule: they describe what HAProxy always does, or size buffers for bodies, which
 #: it streams.
@@ -47,13 +41,13 @@ _BUILT_IN: dict[str, Callable[[str], object]] = {
     "enable-global-auth": choice("false"),
     "load-balance": choice("round_robin"),
     "preserve-trailing-slash": choice("true"),
-    "proxy-buffer-size": _header_buffer,
-    "proxy-buffering": choice("off"),
+    "proxy-buffering": choice("on", "off"),
     "proxy-buffers-number": _COUNT,
     "proxy-busy-buffers-size": values.size,
     "proxy-http-version": choice("1.1"),
     "proxy-max-temp-file-size": values.size,
-    "proxy-request-buffering": choice("off"),
+    "proxy-request-buffering": choice("on", "off"),
+    "proxy-ssl-verify": choice("off"),
 }
 
 
@@ -74,6 +68,10 @@ class ExternalAuth(msgspec.Struct, frozen=True):
     request_redirect: str
     response_headers: tuple[str, ...]
     always_set_cookie: bool
+    headers: tuple[snippets.Header, ...] = ()
+    """The request headers of ``auth-snippet``."""
+    variable_headers: tuple[str, ...] = ()
+    """Response headers that only a snippet reads."""
 
 
 class Access(msgspec.Struct, frozen=True):
@@ -87,6 +85,16 @@ class Access(msgspec.Struct, frozen=True):
 
     def __bool__(self) -> bool:
         return bool(self.allowed or self.denied or self.basic or self.external)
+
+
+class ClientTls(msgspec.Struct, frozen=True):
+    """The ``auth-tls-`` annotations. ``subject`` is a regular expression for the certificate's subject."""
+
+    secret: str
+    is_required: bool
+    subject: str
+    error_page: str
+    passes_certificate: bool
 
 
 class RateLimits(msgspec.Struct, frozen=True):
@@ -148,6 +156,24 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     body_size: int = 0
     connect_timeout: int = 0
     timeout: int = 0
+    header_bytes: int = 0
+    snippet: snippets.Snippet = snippets.EMPTY
+    host_snippet: snippets.Snippet = snippets.EMPTY
+    client_tls: ClientTls | None = None
+    error_codes: tuple[int, ...] = ()
+    default_backend: str = ""
+    location_rewrite: tuple[str, str] | None = None
+    passthrough: bool = False
+    service_upstream: bool = False
+    access_log: bool = True
+
+    @property
+    def restricts_paths(self) -> bool:
+        return bool(self.access or self.rate_limits or self.snippet.restricts_access or self.restricts_hosts)
+
+    @property
+    def restricts_hosts(self) -> bool:
+        return bool(self.client_tls or self.host_snippet.restricts_access)
 
 
 DEFAULTS = Options()
@@ -182,8 +208,10 @@ def _parse(annotations: tuple[tuple[str, str], ...], namespace: str) -> tuple[Op
     read = _Reader(dict(annotations))
     for name, check in _BUILT_IN.items():
         read(name, check, None)
+    access, snippet = _with_snippet(read, _access(read, namespace))
+    host_snippet = read("server-snippet", snippets.reader("server"), snippets.EMPTY)
     options = Options(
-        access=_access(read, namespace),
+        access=access,
         rate_limits=_rate_limits(read),
         cors=_cors(read),
         affinity=_affinity(read),
@@ -199,11 +227,23 @@ def _parse(annotations: tuple[tuple[str, str], ...], namespace: str) -> tuple[Op
         use_regex=read("use-regex", boolean, False),
         rewrite=read("rewrite-target", values.template, ""),
         forwarded_prefix=read("x-forwarded-prefix", values.template, ""),
-        vhost=read("upstream-vhost", values.request_template, ""),
+        vhost=read("upstream-vhost", values.host_template, ""),
         protocol=_PROTOCOLS.get(read("backend-protocol", choice(*_PROTOCOLS), "")),
         body_size=read("proxy-body-size", values.size, 0),
         connect_timeout=read("proxy-connect-timeout", _SECONDS, 0),
-        timeout=_timeout(read),
+        timeout=max(_timeout(read), snippet.timeout),
+        header_bytes=max(
+            read("proxy-buffer-size", values.size, 0), snippet.header_bytes, host_snippet.header_bytes
+        ),
+        snippet=snippet,
+        host_snippet=host_snippet,
+        client_tls=_client_tls(read, namespace),
+        error_codes=read("custom-http-errors", _error_codes, ()),
+        default_backend=read("default-backend", _NAME, ""),
+        location_rewrite=_location_rewrite(read),
+        passthrough=read("ssl-passthrough", boolean, False),
+        service_upstream=read("service-upstream", boolean, False),
+        access_log=read("enable-access-log", boolean, True),
     )
     return options, read.unread
 
@@ -212,6 +252,59 @@ def secret_of(annotations: Mapping[str, str], namespace: str) -> str:
     """Return the name of the Secret for basic authentication, if there is one."""
     basic = _basic(_Reader(annotations), namespace) if f"{PREFIX}auth-secret" in annotations else None
     return basic.secret if basic else ""
+
+
+def client_ca_of(annotations: Mapping[str, str], namespace: str) -> str:
+    """Return the name of the Secret with the CA for client certificates, if there is one."""
+    client = (
+        _client_tls(_Reader(annotations), namespace) if f"{PREFIX}auth-tls-secret" in annotations else None
+    )
+    return client.secret if client else ""
+
+
+def _secret(read: _Reader, annotation: str, namespace: str) -> str:
+    return read(annotation, lambda value: _NAME(value.removeprefix(f"{namespace}/")), "")
+
+
+def _with_snippet(read: _Reader, access: Access) -> tuple[Access, snippets.Snippet]:
+    """Read the configuration-snippet, which can ask for more headers of the authentication response."""
+    external = access.external
+    first = len(external.response_headers) + 1 if external else 1
+    snippet = read("configuration-snippet", snippets.reader("location", first), snippets.EMPTY)
+    if snippet.sources and access.satisfy_any:
+        read.unread[f"{PREFIX}configuration-snippet"] = "allow and deny cannot be combined with satisfy: any"
+    if external and snippet.auth_headers:
+        external = msgspec.structs.replace(external, variable_headers=snippet.auth_headers)
+    return msgspec.structs.replace(access, external=external), snippet
+
+
+def _client_tls(read: _Reader, namespace: str) -> ClientTls | None:
+    secret = _secret(read, "auth-tls-secret", namespace)
+    if not secret:
+        return None
+    mode = read("auth-tls-verify-client", choice("on", "off", "optional"), "on")
+    read("auth-tls-verify-depth", _COUNT, 1)  # HAProxy accepts a chain of any length to the CA.
+    client = ClientTls(
+        secret,
+        mode == "on",
+        read("auth-tls-match-cn", paths.checked, ""),
+        read("auth-tls-error-page", values.host_template, ""),
+        read("auth-tls-pass-certificate-to-upstream", boolean, False),
+    )
+    return client if mode != "off" or client.subject else None
+
+
+def _error_codes(value: str) -> tuple[int, ...]:
+    return tuple(sorted(set(map(number(300, 599), values.items(value)))))
+
+
+def _location_rewrite(read: _Reader) -> tuple[str, str] | None:
+    literal = values.matching(re.compile(r"(?!~)[!-#%-~]+", re.ASCII), "text without variables or patterns")
+    old = read("proxy-redirect-from", literal, "off")
+    if old in ("off", "default"):
+        return None
+    new = read("proxy-redirect-to", literal, "off")
+    return None if new == "off" else (old, new)
 
 
 def _timeout(read: _Reader) -> int:
@@ -239,10 +332,7 @@ def _access(read: _Reader, namespace: str) -> Access:
 def _basic(read: _Reader, namespace: str) -> BasicAuth | None:
     if not read("auth-type", choice("basic"), ""):
         return None
-    name = values.matching(
-        re.compile(r"[a-z0-9][a-z0-9.-]{0,252}", re.ASCII), "a Secret in the namespace of the Ingress"
-    )
-    secret = read("auth-secret", lambda value: name(value.removeprefix(f"{namespace}/")), "")
+    secret = _secret(read, "auth-secret", namespace)
     is_map = read("auth-secret-type", choice("auth-file", "auth-map"), "") == "auth-map"
     realm = read(
         "auth-realm", values.matching(re.compile(r"[^\x00-\x1f\x7f]{1,256}", re.ASCII), "one short line"), ""
@@ -256,7 +346,7 @@ def _external(read: _Reader) -> ExternalAuth | None:
     url = read("auth-url", values.url, None)
     if url is None:
         return None
-    sign_in = read("auth-signin", values.request_template, "")
+    sign_in = read("auth-signin", values.host_template, "")
     parameter = read("auth-signin-redirect-param", values.token, "rd")
     if sign_in and f"&{parameter}=" not in sign_in.replace("?", "&"):
         sign_in += f"{'&' if '?' in sign_in else '?'}{parameter}=$scheme://$http_host$escaped_request_uri"
@@ -267,6 +357,7 @@ def _external(read: _Reader) -> ExternalAuth | None:
         read("auth-request-redirect", values.request_template, "$request_uri"),
         read("auth-response-headers", values.header_names, ()),
         read("auth-always-set-cookie", boolean, False),
+        read("auth-snippet", snippets.reader("auth"), snippets.EMPTY).headers,
     )
 
 

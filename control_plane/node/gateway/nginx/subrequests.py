@@ -1,4 +1,4 @@
-"""The script and the internal frontend with which HAProxy sends authentication subrequests; pure."""
+"""The script and the internal frontend with which HAProxy sends subrequests; pure."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from control_plane.node.gateway.model import Backend
 
 SCRIPT = "subrequests.lua"
 BASIC, EXTERNAL = "http-request lua.basic_auth", "http-request lua.external_auth"
+ERROR_PAGE, RESOLVE = "http-response lua.error_page", "http-request do-resolve"
 RESOLVERS = "cluster"
 
 
 def used_by(backends: Iterable[Backend]) -> bool:
-    return any(line.startswith((BASIC, EXTERNAL)) for one in backends for line in one.lines)
+    actions = (BASIC, EXTERNAL, ERROR_PAGE, RESOLVE)
+    return any(line.startswith(actions) for backend in backends for line in backend.lines)
 
 
 def _socket(admin: str) -> str:
@@ -26,6 +28,7 @@ def script(admin: str, password_socket: str, timeout: int) -> bytes:
         f"local FRONTEND, PASSWORDS = [[unix@{_socket(admin)}]], [[unix@{password_socket}]]\n"
         f"local TIMEOUT, CACHE_ENTRIES = {timeout}, {limits.CACHED_CREDENTIALS}\n"
         f"local CREDENTIAL_BYTES = {limits.CREDENTIAL_BYTES}\n"
+        f"local ERROR_PAGE_BYTES = {limits.ERROR_PAGE_BYTES}\n"
     )
     return constants.encode() + Path(__file__).with_name(SCRIPT).read_bytes()
 
@@ -41,9 +44,10 @@ frontend subrequests
     bind unix@{socket} mode 600
     http-request set-var(txn.backend) req.hdr(kubeforge-backend)
     http-request del-header kubeforge-backend
-    http-request set-var(txn.host) req.hdr(host),regsub(:[0-9]*$,),lower
+    http-request set-var(txn.host) req.hdr(host),regsub(:[0-9]*$,),rtrim(.),lower
     http-request set-var(txn.path) path
     http-request set-var(txn.uri) pathq
+    http-request set-var(txn.method) req.hdr(x-original-method)
     use_backend %[var(txn.backend)]
 
 resolvers {resolvers}

@@ -9,25 +9,11 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from control_plane.node.gateway import limits
-from control_plane.node.gateway.escaping import text as encoded
+from control_plane.node.gateway.nginx import variables
+from control_plane.node.gateway.nginx.variables import groups, log_format
 
-#: NGINX's variables as HAProxy's samples. The gateway has replaced the client's values of these headers.
-_VARIABLES = {
-    "args": "query",
-    "best_http_host": "req.fhdr(x-forwarded-host)",
-    "escaped_request_uri": "var(txn.uri),url_enc",
-    "host": "var(txn.host)",
-    "http_host": "req.fhdr(x-forwarded-host)",
-    "is_args": "query,regsub(.+,?)",
-    "pass_access_scheme": "req.hdr(x-forwarded-proto)",
-    "query_string": "query",
-    "remote_addr": "req.hdr(x-real-ip)",
-    "request_uri": "var(txn.uri)",
-    "scheme": "req.hdr(x-forwarded-proto)",
-    "uri": "var(txn.path)",
-    **{str(number): f"var(txn.group{number})" for number in range(1, 10)},
-}
-_VARIABLE = re.compile(r"\$(\{\w+\}|[0-9]|\w*)", re.ASCII)
+__all__ = ["groups", "log_format"]
+
 _URL = re.compile(
     r"(https?)://(\$(?:best_http_|http_)?host|[A-Za-z0-9.-]{1,253})(?::([0-9]{1,5}))?([/?$].*)?"
 )
@@ -136,32 +122,32 @@ def _without_mapped(network: ipaddress.IPv6Network) -> tuple[str, ...]:
     return tuple(map(str, network.address_exclude(_MAPPED)))
 
 
+def seconds(value: str) -> int:
+    """Parse an NGINX duration such as ``90s`` or ``1h``."""
+    match = re.fullmatch(r"([0-9]{1,9})([smhd]?)", value)
+    if match is None:
+        raise ValueError("expected a duration such as 90s or 1h")
+    return int(match[1]) * {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86400}[match[2]]
+
+
 def template(value: str) -> str:
-    """Check text that may have NGINX's variables."""
-    log_format(_word(value))
+    """Check a URL or path that may have NGINX's variables."""
+    for name in variables.names(_word(value)):
+        if not variables.is_safe_in_url(name):
+            raise ValueError(f"the variable ${name[:50]} is not supported in a URL")
     return value
 
 
-def request_template(value: str) -> str:
-    """Check a template for a subrequest, which has no capture groups."""
+def host_template(value: str) -> str:
+    """Check a template that is not used with a regular expression, and so has no capture groups."""
     if groups(template(value)):
         raise ValueError("capture groups are not supported here")
     return value
 
 
-def groups(value: str) -> set[str]:
-    """Return the numbers of the capture groups that a template uses."""
-    return {name for found in _VARIABLE.findall(value) if (name := found.strip("{}")).isdecimal()}
-
-
-def log_format(value: str) -> str:
-    """Return a template as one word in HAProxy's log format."""
-    parts = _VARIABLE.split(value)
-    for index, part in enumerate(parts):
-        if index % 2 and part.strip("{}") not in _VARIABLES:
-            raise ValueError(f"the variable ${part[:50]} is not supported")
-        parts[index] = f"%[{_VARIABLES[part.strip('{}')]}]" if index % 2 else encoded(part)
-    return "".join(parts)
+def request_template(value: str) -> str:
+    """Check a template for a subrequest, which knows only the request."""
+    return variables.of_request(host_template(value))
 
 
 class Url(NamedTuple):

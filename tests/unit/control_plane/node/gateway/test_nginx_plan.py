@@ -11,6 +11,7 @@ import pytest
 
 from control_plane.api.meta import Object, ObjectKey
 from control_plane.node.gateway import haproxy_config, ingress, limits
+from control_plane.node.gateway.model import Endpoint
 from control_plane.node.gateway.nginx import htpasswd
 from control_plane.node.gateway.nginx.options import PREFIX
 from tests.unit.control_plane.node.gateway.test_ingress_plan import made, planned, routes, rule, to
@@ -128,3 +129,80 @@ def test_a_file_from_windows_is_read_without_slow_or_empty_hashes() -> None:
         2,
     )
     assert htpasswd.verify(b"U*U", hashed)
+
+
+@pytest.mark.parametrize(
+    ("snippet", "reason"),
+    [
+        ("alias /etc/;", "`alias /etc/` is not supported"),
+        ("access_by_lua_block { ngx.exit(403); }", "`access_by_lua_block` is not supported"),
+        ("location /a { proxy_pass http://b; }", "`proxy_pass http://b` is not supported"),
+        ("location /a { allow 10.0.0.0/8; deny all; }", "`allow 10.0.0.0/8` is not supported"),
+        ("location /a { add_header A b; }", "must have `return` or `deny all`"),
+        ("rewrite ^/open/(.*) /admin/$1 last;", "needs the flag break"),
+        ("rewrite ^ /$http_x_path break;", "not supported in a URL"),
+        ("if ($http_x ~ (.*)) { rewrite ^ /a break; return 302 /$1; }", "capture groups need"),
+        ("if (-f $request_filename) { return 403; }", "expected a variable"),
+        ("proxy_set_header Content-Length 0;", "cannot be changed"),
+        ("add_header A $upstream_addr;", "$upstream_addr is not supported"),
+        (r"add_header A 'b\r\nC: d';", "printable ASCII"),
+        ("more_set_headers -s 404 'A: b';", "expected a name"),
+        ("add_header A b", "semicolon"),
+        ("add_header A 'b;", "invalid quoting"),
+        ("} server {", "unexpected '}'"),
+        ("if ($a) {" * 101, "at most 100 directives"),
+    ],
+)
+def test_snippet_outside_the_subset_fails_closed_and_names_the_cause(snippet: str, reason: str) -> None:
+    plan = planned(annotated("one", configuration_snippet=snippet))
+    assert routes(plan) == {"h.example": ["/ _forbidden"]}
+    assert reason in plan.faults[0].message
+
+
+@pytest.mark.parametrize(
+    "snippet",
+    [
+        "add_header A '{}';",
+        "proxy_set_header A '{}';",
+        "return 200 '{}';",
+        "rewrite '/a{}' '/b{}' break;",
+        "location '/{}' {{ deny all; }}",
+        "if ($http_a = '{}') {{ return 403; }}",
+    ],
+)
+def test_no_snippet_adds_syntax_to_the_configuration(snippet: str) -> None:
+    for sign in (" ", "\n", '"', "\\", "#", "%[", ")", "}"):
+        plan = planned(annotated("one", configuration_snippet=snippet.format(*[f"x{sign}zq"] * 2)))
+        slots = haproxy_config.assign_slots({}, plan.backends)
+        rendered = haproxy_config.render(plan, slots, haproxy_config.Settings(), b"")
+        assert f"{sign}zq".encode() not in rendered.contents[haproxy_config.CONFIG]
+
+
+def test_service_upstream_uses_the_cluster_ip() -> None:
+    plan = planned(annotated("one", service_upstream="true"), clusterIP="10.96.0.7")
+    assert [backend.endpoints for backend in plan.backends if backend.endpoints] == [
+        (Endpoint("10.96.0.7", 80),)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("class_name", "setting", "is_served"),
+    [("nginx", "", True), ("nginx", "false", False), ("kubeforge", "", False), ("kubeforge", "true", True)],
+)
+def test_external_names_are_on_only_for_replaced_classes_by_default(class_name, setting, is_served) -> None:
+    item = annotated("one")
+    item["spec"]["ingressClassName"] = class_name
+    annotations = {ingress.ALSO_SERVES: "nginx", "kubeforge.io/external-names": setting}
+    own = {
+        "metadata": {"name": "kubeforge", "annotations": annotations},
+        "spec": {"controller": ingress.CONTROLLER},
+    }
+    service = {
+        "metadata": {"name": "a", "namespace": "default"},
+        "spec": {"type": "ExternalName", "externalName": "x.example"},
+    }
+    plan = ingress.plan(
+        ingress.Cluster((item,), (own,), {ObjectKey("default", "a"): service}, {}, lambda *_: ())
+    )
+    assert any(backend.external_name for backend in plan.backends) is is_served
+    assert bool(plan.faults) is not is_served

@@ -1,0 +1,47 @@
+"""Reads the cluster-wide Ingress settings from the annotations of this controller's IngressClasses; pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from control_plane.api.meta import Object, ObjectKey, annotations_of, name_of
+
+CONTROLLER = "kubeforge.io/gateway"
+#: Further class names to serve, separated by commas.
+ALSO_SERVES = "kubeforge.io/also-serves"
+#: The Secret, as ``namespace/name``, with the certificate for hosts that have none.
+DEFAULT_CERTIFICATE = "kubeforge.io/default-certificate"
+#: ``true`` or ``false``: whether backends can be ExternalName Services. Unset, only in ``ALSO_SERVES``.
+EXTERNAL_NAMES = "kubeforge.io/external-names"
+
+
+class Classes(msgspec.Struct, frozen=True):
+    """``served`` has all class names, and ``replaced`` those that were another controller's."""
+
+    served: frozenset[str]
+    replaced: frozenset[str]
+    default_certificate: ObjectKey | None
+    external_names: frozenset[str]
+    """The classes that can use ExternalName Services."""
+
+
+def read(classes: Iterable[Object]) -> Classes:
+    own = [item for item in classes if (item.get("spec") or {}).get("controller") == CONTROLLER]
+    annotations = [annotations_of(item) for item in sorted(own, key=name_of)]
+
+    def setting(key: str) -> str:
+        return next((entry[key] for entry in annotations if entry.get(key)), "")
+
+    replaced = frozenset(
+        name for entry in annotations for name in entry.get(ALSO_SERVES, "").replace(",", " ").split()
+    )
+    served = replaced | set(map(name_of, own))
+    namespace, _, secret = setting(DEFAULT_CERTIFICATE).partition("/")
+    return Classes(
+        served,
+        replaced,
+        ObjectKey(namespace, secret) if namespace and secret else None,
+        {"true": served, "false": frozenset[str]()}.get(setting(EXTERNAL_NAMES), replaced),
+    )

@@ -1,0 +1,154 @@
+"""Client certificates and TLS passthrough of Ingresses, in a real HAProxy."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import datetime
+import ssl
+from urllib.parse import unquote
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+
+from control_plane.api.meta import ObjectKey
+from control_plane.lib.tls import certificates
+from tests.component.gateway.test_nginx_snippets import ingress
+from tests.gateways import authority, secret
+
+OURS, THEIRS = authority("ours"), authority("theirs")
+NOW, DAY = datetime.datetime.now(datetime.UTC), datetime.timedelta(days=1)
+
+
+def issue(name, issuer, algorithm="ecdsa-p256", **subject):
+    return certificates.issue(certificates.Subject(common_name=name, **subject), issuer, algorithm, DAY, NOW)
+
+
+def ca_secret(ca, revoked=None):
+    data = {"ca.crt": ca.pair.certificate}
+    if revoked:
+        key = serialization.load_pem_private_key(ca.pair.key, None)
+        serial = x509.load_pem_x509_certificate(revoked.certificate).serial_number
+        entry = x509.RevokedCertificateBuilder(serial, NOW - DAY).build()
+        issuer = x509.load_pem_x509_certificate(ca.pair.certificate).subject
+        builder = x509.CertificateRevocationListBuilder(issuer, NOW - DAY, NOW + DAY, [], [entry])
+        crl = builder.sign(key, hashes.SHA256())
+        # The same CA, without the key usage that forbids signing CRLs.
+        unrestricted = x509.CertificateBuilder(issuer, issuer, key.public_key(), 1, NOW - DAY, NOW + DAY)
+        unrestricted = unrestricted.add_extension(x509.BasicConstraints(True, None), critical=True)
+        data["ca.crt"] = unrestricted.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+        data["ca.crl"] = crl.public_bytes(serialization.Encoding.PEM)
+    return {"data": {key: base64.b64encode(value).decode() for key, value in data.items()}}
+
+
+def client(directory, pair=None):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    if pair:
+        (directory / "client.pem").write_bytes(pair.certificate + pair.key)
+        context.load_cert_chain(directory / "client.pem")
+    return context
+
+
+def outcome(proxy, host, context, **headers):
+    try:
+        return proxy.pod("/", host, port=443, context=context, **headers)
+    except (ssl.SSLError, ConnectionError):
+        return "no handshake"
+
+
+def with_tls(item, secret_name, *hosts):
+    item["spec"]["tls"] = [{"hosts": list(hosts), "secretName": secret_name}]
+    return item
+
+
+def test_auth_tls_admits_only_certificates_of_the_hosts_ca(proxy, tmp_path):
+    ana, bob, revoked = (issue(name, OURS) for name in ("ana", "bob", "revoked"))
+    secrets = {
+        ObjectKey("default", "ca"): ca_secret(OURS, revoked),
+        ObjectKey("default", "wildcard"): secret(issue("any", OURS, sans=("*.example",))),
+        ObjectKey("default", "rsa"): secret(issue("cn", OURS, "rsa-2048", sans=("cn.example",))),
+    }
+    required = ingress(
+        "h.example", auth_tls_secret="default/ca", auth_tls_pass_certificate_to_upstream="true"
+    )
+    plan = proxy.serve_shared(
+        with_tls(required, "wildcard", "*.example"),
+        with_tls(
+            ingress("cn.example", auth_tls_secret="ca", auth_tls_match_cn="CN=ana"), "rsa", "cn.example"
+        ),
+        ingress("optional.example", auth_tls_secret="ca", auth_tls_verify_client="optional"),
+        ingress("*.wild.example", auth_tls_secret="ca"),
+        ingress("open.wild.example"),
+        secrets=secrets,
+    )
+    assert not plan.faults
+    pairs = (ana, bob, None, revoked, issue("ana", THEIRS))
+    rejected = ["no handshake"] * 2
+    expected = {
+        "cn.example": ["a", "403", "400", *rejected],
+        "optional.example": ["a", "a", "a", *rejected],
+        "x.wild.example": ["a", "a", "400", *rejected],
+        "open.wild.example": ["a"] * 5,
+        "h.example": ["a", "a", "400", *rejected],
+    }
+    actual = {host: [outcome(proxy, host, client(tmp_path, pair)) for pair in pairs] for host in expected}
+    assert actual == expected
+    outcome(proxy, "h.example", client(tmp_path, ana), Ssl_Client_Subject_Dn="CN=root")
+    headers = proxy.pods["a"].heard[-1].headers
+    names = ("verify", "subject-dn", "issuer-dn")
+    assert [headers[f"ssl-client-{name}"] for name in names] == [["SUCCESS"], ["CN=ana"], ["CN=ours"]]
+    assert unquote(headers["ssl-client-cert"][0]).encode() == ana.certificate
+
+
+def test_auth_tls_cannot_be_bypassed_through_another_host_path_or_port(proxy, tmp_path):
+    secrets = {ObjectKey("default", "ca"): ca_secret(OURS), ObjectKey("other", "ca"): ca_secret(THEIRS)}
+    proxy.serve_shared(
+        ingress("h.example", "/app", auth_tls_secret="ca"),
+        ingress("h.example"),
+        ingress("theirs.example", namespace="other", auth_tls_secret="ca"),
+        secrets=secrets,
+    )
+    intruder = client(tmp_path, issue("intruder", THEIRS))
+    assert (outcome(proxy, "h.example", client(tmp_path)), proxy.pod("/app")) == ("400", "400")
+    with proxy.dial(443, intruder, "theirs.example") as connection:
+        connection.sendall(b"GET /app HTTP/1.1\r\nHost: h.example\r\n\r\n")
+        assert connection.recv(12) == b"HTTP/1.1 421"
+        session = connection.session
+    with (
+        contextlib.suppress(ssl.SSLError, ConnectionError),
+        proxy.dial(443, intruder, "h.example", session) as resumed,
+    ):
+        resumed.sendall(b"GET /app HTTP/1.1\r\nHost: h.example\r\n\r\n")
+        resumed.recv(12)
+    assert proxy.pods["a"].heard == []
+
+
+@pytest.mark.parametrize("secret_name", ["missing", "empty", "other/ca"])
+def test_auth_tls_without_a_usable_ca_closes_the_host(proxy, tmp_path, secret_name):
+    secrets = {ObjectKey("default", "empty"): {"data": {}}, ObjectKey("other", "ca"): ca_secret(OURS)}
+    protected = ingress("h.example", "/app", auth_tls_secret=secret_name)
+    proxy.serve_shared(ingress("h.example"), protected, secrets=secrets)
+    assert outcome(proxy, "h.example", client(tmp_path, issue("ana", OURS))) == "403"
+
+
+def test_ssl_passthrough_leaves_tls_to_the_pod_unless_access_is_restricted(proxy, tmp_path):
+    pair = issue("pod", OURS, usages=("server",), sans=("h.example",))
+    (tmp_path / "pod.pem").write_bytes(pair.certificate + pair.key)
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(tmp_path / "pod.pem")
+    proxy.pods["b"].socket = server.wrap_socket(proxy.pods["b"].socket, server_side=True)
+    plan = proxy.serve_shared(
+        ingress("h.example", service="b", ssl_passthrough="true"),
+        ingress("closed.example", service="b", ssl_passthrough="true", allowlist_source_range="192.0.2.1"),
+        ingress("plain.example"),
+    )
+    assert (
+        outcome(proxy, "h.example", ssl.create_default_context(cadata=OURS.pair.certificate.decode())) == "b"
+    )
+    assert outcome(proxy, "closed.example", client(tmp_path)) == "403"
+    assert outcome(proxy, "plain.example", client(tmp_path)) == "a"
+    headers = proxy.pods["a"].heard[-1].headers
+    assert (headers["x-forwarded-for"], headers["x-forwarded-scheme"]) == (["127.0.0.1"], ["https"])
+    assert [fault.reason for fault in plan.faults] == ["UnsupportedAnnotation"]
