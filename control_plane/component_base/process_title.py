@@ -7,17 +7,23 @@ Tools such as ``pidof``, and checks written for upstream's binaries, read only t
 from __future__ import annotations
 
 import ctypes
+import itertools
 import os
+import re
 from typing import Final
 
 _PR_SET_MM: Final = 35
 _PR_SET_MM_ARG_END: Final = 9
+#: The interpreter's options without a value. Installed programs start with `python3 -I`.
+_SWITCHES: Final = re.compile(rb"-[BEIOPSbsu]+")
 
 
 def without_interpreter(words: list[bytes]) -> list[bytes]:
     """Drops the interpreter from a command line that runs a script file."""
-    called_python = os.path.basename(words[0]).startswith(b"python")
-    return words[1:] if called_python and len(words) > 1 and not words[1].startswith(b"-") else words
+    if not os.path.basename(words[0]).startswith(b"python"):
+        return words
+    rest = list(itertools.dropwhile(_SWITCHES.fullmatch, words[1:]))
+    return rest if rest and not rest[0].startswith(b"-") else words
 
 
 def hide_interpreter() -> None:

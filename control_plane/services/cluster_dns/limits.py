@@ -7,6 +7,8 @@ QUERY_BYTES: Final = 4 * 1024
 QUERY_RECORDS: Final = 4
 #: Records in one section of a response. No more fit into the 64 KiB of a message.
 RESPONSE_RECORDS: Final = 4096
+#: ExternalName Services that lead to one another.
+CNAME_CHAIN: Final = 8
 
 #: Each cache (one for cluster names, two for forwarded names), measured in wire format.
 DNS_CACHE_BYTES: Final = 4 * 1024 * 1024

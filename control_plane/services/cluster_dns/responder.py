@@ -190,12 +190,17 @@ class Responder:
         """Answers for an ExternalName Service with the CNAME and its target's records."""
         response = self._authoritative(query, answer)
         target = next(record.value for record in answer.records if record.type == "CNAME")
-        inner = dns.message.make_query(target, kind)
-        if self._zone.covers(target.lower()):
-            found = _limited(self._zone.answer(target.lower(), kind), most)
-            _add(response.answer, found.records, None)
-            return response
-        forwarded = await self._forward(inner)
+        visited = {query.question[0].name.to_text().lower()}
+        while self._zone.covers(target.lower()):
+            if target.lower() in visited or len(visited) > limits.CNAME_CHAIN:
+                return _status(query, dns.rcode.SERVFAIL)
+            visited.add(target.lower())
+            records = _limited(self._zone.answer(target.lower(), kind), most).records
+            _add(response.answer, records, None)
+            target = next((record.value for record in records if record.type == "CNAME"), "")
+            if not target:
+                return response
+        forwarded = await self._forward(dns.message.make_query(target, kind))
         if forwarded is not None:
             response.answer.extend(forwarded.answer)
         return response

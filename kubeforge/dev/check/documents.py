@@ -85,6 +85,7 @@ def read(source: Text) -> Iterator[Manifest | Finding]:
         message = told[place.end() :] if place else told.removeprefix(": ")
         yield Finding(path=source.path, line=line, rule="syntax", message=message)
         return
+    text = text.replace("\r\n", "\n").replace("\r", "\n")
     found = [one for part, before in _parts(text) for one in _document(source, part, before)]
     # Directories also contain YAML files that are not manifests.
     if source.named or any(isinstance(one, Manifest) for one in found) or _MEANT.search(text):
@@ -93,7 +94,6 @@ def read(source: Text) -> Iterator[Manifest | Finding]:
 
 def _parts(text: str) -> Iterator[tuple[str, int]]:
     """Each document that is not empty, and the number of lines before it."""
-    text = text.replace("\r\n", "\n")
     start = before = 0
     for separator in (*_SEPARATOR.finditer(text), None):
         part = text[start : separator.start() if separator else len(text)]

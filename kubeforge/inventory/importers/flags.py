@@ -14,6 +14,16 @@ _OF_ONE_MACHINE = (
     *("advertise-address", "advertise-client-urls", "initial-advertise-peer-urls", "initial-cluster"),
     *("listen-client-urls", "listen-peer-urls", "name", "hostname-override", "provider-id"),
 )
+#: Flags that several components, or the installer, have to agree on.
+_SETTINGS = {
+    ("kube-apiserver", "service-cluster-ip-range"): "service_cidr",
+    ("kube-apiserver", "service-node-port-range"): "node_port_range",
+    ("kube-controller-manager", "cluster-cidr"): "pod_cidr",
+    ("kube-controller-manager", "node-cidr-mask-size"): "node_cidr_mask_size",
+    ("kube-controller-manager", "node-cidr-mask-size-ipv4"): "node_cidr_mask_size",
+    ("kube-controller-manager", "node-cidr-mask-size-ipv6"): "node_cidr_mask_size_ipv6",
+    ("kube-controller-manager", "service-cluster-ip-range"): "service_cidr",
+}
 
 
 class Argument(NamedTuple):
@@ -84,9 +94,24 @@ def accepted(component: str, arguments: Iterable[Argument]) -> dict[str, Argumen
     return found
 
 
+def _as_setting(result: Imported, component: str, argument: Argument) -> bool:
+    """Set the setting for a flag, and return whether there is one."""
+    setting = _SETTINGS.get((component, argument.name))
+    if setting is None:
+        return False
+    cidrs = str(result.get("pod_cidr") or "")
+    if argument.name == "node-cidr-mask-size" and ":" in cidrs and "." not in cidrs:
+        setting = "node_cidr_mask_size_ipv6"
+    result.set(
+        setting, int(argument.value) if argument.value.isdecimal() else argument.value, argument.source
+    )
+    return True
+
+
 def carry(result: Imported, component: str, arguments: Iterable[Argument]) -> None:
-    """Add arguments to `component_flags`."""
-    for name, argument in accepted(component, arguments).items():
+    """Add arguments to `component_flags`, or to the settings that stand for them."""
+    others = [argument for argument in arguments if not _as_setting(result, component, argument)]
+    for name, argument in accepted(component, others).items():
         present = result.settings.setdefault("component_flags", {}).setdefault(component, {})
         if present.setdefault(name, argument.value) != argument.value:
             argument.reject("the flag already has another value, and applies to the whole cluster")

@@ -85,6 +85,8 @@ def import_documents(documents: Sequence[Any]) -> Imported:
         put(result.variables, "kubelet", kubelet.configuration(document, result))
     for document in by_kind["KubeProxyConfiguration"]:
         _proxy(document, result)
+    for document in by_kind["InitConfiguration"]:
+        _skipped_phases(document["skipPhases"], result)
     machines = [_machine(one, one, result) for one in by_kind["InitConfiguration"]]
     machines += [_machine(one, one["controlPlane"], result) for one in by_kind["JoinConfiguration"]]
     kubelet.arguments(machines, result)
@@ -147,6 +149,15 @@ def _cluster(document: Tracked, result: Imported) -> None:
         members[f"etcd{len(members) + 1}"] = {"ansible_host": host}
         if port != 2379:
             url.reject("the machine was imported, but etcd always serves HTTPS on port 2379")
+
+
+def _skipped_phases(phases: Tracked, result: Imported) -> None:
+    for phase in phases.items():
+        name = phase.scalar(only=("addon", "addon/kube-proxy", "addon/coredns"))
+        if name in ("addon", "addon/kube-proxy"):
+            put(result.settings, "kube_proxy", False)
+        if name in ("addon", "addon/coredns"):
+            put(result.settings, "dns.provider", "external")
 
 
 def _machine(document: Tracked, control_plane: Tracked, result: Imported) -> kubelet.Machine:

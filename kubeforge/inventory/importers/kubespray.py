@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from kubeforge.config import metal, schema
-from kubeforge.inventory.importers import corefile, flags, proxy
+from kubeforge.inventory.importers import corefile, flags, kubespray_defaults, proxy
 from kubeforge.inventory.importers.result import PROXY_MODES, VERSION, Imported, put
 from kubeforge.inventory.importers.tracking import Tracked
 
@@ -90,6 +90,17 @@ def convert(variables: Tracked) -> Imported:
         if name in ADVICE:
             entry.expect(False, "false", "containerd", "/var/lib/etcd")
     result.list_unread(variables, ADVICE)
+    defaults = [
+        name
+        for name, advice in result.unsupported.items()
+        if not advice and kubespray_defaults.is_default(name, variables.value)
+    ]
+    for name in defaults:
+        del result.unsupported[name]
+    if defaults:
+        result.unsupported[f"other variables ({len(defaults)})"] = (
+            "they have kubespray's defaults, or belong to features that this inventory does not use"
+        )
     return result
 
 

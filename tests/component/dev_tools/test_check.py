@@ -321,3 +321,10 @@ def test_ingress_annotations_that_the_gateway_would_not_honor_are_warnings(tmp_p
     snippet, timeout = (one.message for one in found.findings)
     assert not found.errors and "403" in snippet and "server-snippet" in snippet
     assert "without a unit" in timeout and "rewrite-target" not in timeout
+
+
+def test_manifest_with_cr_line_ends_is_checked(tmp_path: Path) -> None:
+    document = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: %s}\n"
+    text = f"# A comment.\n{document % 'good'}---\n{document % 'BAD'}"
+    (tmp_path / "maps.yaml").write_bytes(text.replace("\n", "\r").encode())
+    assert [finding.line for finding in run.check([tmp_path]).findings] == [8]

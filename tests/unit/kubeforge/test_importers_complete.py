@@ -377,3 +377,40 @@ def test_a_malformed_corefile_is_listed_with_its_line(text: str) -> None:
 def test_released_module_paths_still_import(name: str) -> None:
     module, attribute = name.split(".")
     assert callable(getattr(importlib.import_module(f"kubeforge.inventory.{module}"), attribute))
+
+
+def test_kubespray_defaults_are_counted_and_changed_values_are_listed() -> None:
+    variables = {
+        "kube_network_plugin": "calico",
+        "kube_ovn_tunnel_type": "geneve",
+        "kube_cert_dir": "{{ kube_config_dir }}/ssl",
+        "argocd_enabled": False,
+        "ndots": 2,
+        "registry_enabled": True,
+        "kube_api_anonymous_auth": False,
+    }
+    listed = ["kube_network_plugin", "registry_enabled", "kube_api_anonymous_auth", "other variables (4)"]
+    assert list(kubespray.convert(Tracked(variables)).unsupported) == listed
+
+
+@pytest.mark.parametrize(
+    ("subnet", "setting"),
+    [("10.244.0.0/25", "node_cidr_mask_size"), ("fd00::/24", "node_cidr_mask_size_ipv6")],
+)
+def test_kubeadm_flags_and_skipped_phases_become_settings(subnet: str, setting: str) -> None:
+    cluster = {
+        "kind": "ClusterConfiguration",
+        "networking": {"podSubnet": subnet},
+        "apiServer": {"extraArgs": {"service-node-port-range": "20000-22767"}},
+        "controllerManager": {"extraArgs": [{"name": "node-cidr-mask-size", "value": "27"}]},
+    }
+    result = kubeadm.import_documents(
+        [cluster, {"kind": "InitConfiguration", "skipPhases": ["addon/kube-proxy", "etcd"]}]
+    )
+    assert result.settings == {
+        "pod_cidr": subnet,
+        setting: 27,
+        "node_port_range": "20000-22767",
+        "kube_proxy": False,
+    }
+    assert list(result.unsupported) == ["InitConfiguration.skipPhases[2]"]

@@ -20,6 +20,7 @@ from control_plane.component_base import process_title
             [b"python3", b"-m", b"control_plane.node.kubelet"],
         ),
         ([b"/opt/bin/kubelet", b"--v=2"], [b"/opt/bin/kubelet", b"--v=2"]),
+        ([b"python3", b"-I", b"-m", b"kubelet"], [b"python3", b"-I", b"-m", b"kubelet"]),
         ([b"python3"], [b"python3"]),
     ],
 )
@@ -27,17 +28,15 @@ def test_a_program_is_shown_without_its_interpreter(words: list[bytes], shown: l
     assert process_title.without_interpreter(words) == shown
 
 
-def test_the_kernel_tells_the_programs_name_first(tmp_path: Path) -> None:
+def test_process_title_of_an_installed_program_starts_with_its_name(tmp_path: Path) -> None:
     program = tmp_path / "kubelet"
     program.write_text(
         "from control_plane.component_base import command_line\n"
         "command_line.hide_interpreter()\n"
         "print(open('/proc/self/cmdline').read())\n"
     )
-    root = Path(process_title.__file__).parents[2]
     done = subprocess.run(
-        [sys.executable, str(program), "--v=2"],
-        env={"PYTHONPATH": str(root)},
+        [sys.executable, "-I", str(program), "--v=2"],
         capture_output=True,
         text=True,
         check=True,

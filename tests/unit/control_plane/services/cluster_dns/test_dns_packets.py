@@ -155,3 +155,20 @@ async def test_a_change_drops_only_the_responses_that_can_depend_on_it():
             False,
             True,
         ]
+
+
+@pytest.mark.parametrize(
+    ("target", "rcode", "answer"),
+    [
+        ("alias", "NOERROR", ["CNAME", "CNAME", "A"]),
+        ("outside", "NOERROR", [*["CNAME"] * 3, "A"]),
+        ("first", "SERVFAIL", []),
+    ],
+)
+async def test_external_name_chain_is_followed_to_an_address(monkeypatch, target, rcode, answer):
+    for name, value in (("first", f"{target}.default.svc.cluster.local"), ("outside", "www.example.org")):
+        monkeypatch.setitem(SPECS, name, {"type": "ExternalName", "externalName": value})
+    query = dns.message.make_query("first.default.svc.cluster.local.", "A").to_wire()
+    server = responder(Upstream(("127.0.0.1",), FakeClock()))
+    response = dns.message.from_wire(await server.respond(query, tcp=False))
+    assert (response.rcode().name, [records.rdtype.name for records in response.answer]) == (rcode, answer)
