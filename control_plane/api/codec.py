@@ -226,9 +226,9 @@ def _walk_object(raw: Any, kind: meta.GroupVersionKind, definition: str | None, 
         if definition is None:
             obj = typecheck.plain(raw)
             free = typecheck.duplicates(raw)
-            walker.duplicate += [path for path in free if not path.startswith("metadata.")]
             if obj.get("metadata") is not None:
                 obj["metadata"] = walker.object(raw["metadata"], schema.OBJECT_META, "metadata", "")
+            walker.duplicate[:] = free
         else:
             obj = walker.object(raw, definition, "", "")
     except RecursionError as error:

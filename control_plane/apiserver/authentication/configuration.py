@@ -16,7 +16,7 @@ from control_plane.component_base import configfile
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.tls import trust as tls_trust
 
-VERSIONS = ("apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1")
+VERSIONS = tuple(f"apiserver.config.k8s.io/{version}" for version in ("v1", "v1beta1", "v1alpha1"))
 KIND = "AuthenticationConfiguration"
 _MAX_JWT = 64
 _RESERVED = "k8s.io, kubernetes.io and their subdomains are reserved for Kubernetes use"

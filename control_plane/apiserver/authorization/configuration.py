@@ -15,7 +15,7 @@ from control_plane.component_base import configfile
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.duration import parse_duration
 
-VERSIONS = ("apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1")
+VERSIONS = tuple(f"apiserver.config.k8s.io/{version}" for version in ("v1", "v1beta1", "v1alpha1"))
 KIND = "AuthorizationConfiguration"
 TYPES = ("ABAC", "AlwaysAllow", "AlwaysDeny", "Node", "RBAC", "Webhook")
 _MAX_CONDITIONS = 64

@@ -46,7 +46,7 @@ async def transform(
             bodies.check_depth(merged, old)
         if repeated and chosen.field_validation == "Strict":
             problem = yamltext.unmarshal_error(repeated)
-            raise errors.bad_request(f"error strict decoding patch: error converting YAML to JSON: {problem}")
+            raise errors.bad_request(f"error strict decoding YAML: error converting YAML to JSON: {problem}")
         if repeated and not warned:
             context.warnings += repeated
             warned = True

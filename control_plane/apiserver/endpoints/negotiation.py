@@ -90,6 +90,8 @@ def negotiate(
         if form is not None:
             return form
     if stream:
+        # Upstream negotiates a list first, so its error comes first.
+        negotiate(accept, is_list, protobuf, False, transforms)
         raise errors.not_acceptable((JSON + STREAM, PROTOBUF + STREAM) if protobuf else (JSON + STREAM,))
     raise errors.not_acceptable((*MEDIA_TYPES, PROTOBUF) if protobuf else MEDIA_TYPES)
 
@@ -143,6 +145,8 @@ def _acceptable(clause: _Clause, is_list: bool, protobuf: bool, stream: bool) ->
         return None
     pretty = parameters.get("pretty") == "1" and media == JSON and not stream
     kind = parameters.get("as", "")
+    if not kind and ("g" in parameters or "v" in parameters):
+        return None
     if not kind:
         return Form(media=media, pretty=pretty) if media != PROTOBUF or protobuf else None
     version = parameters.get("v", "")

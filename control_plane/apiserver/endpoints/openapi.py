@@ -39,6 +39,7 @@ _BEARER: Final = {
     }
 }
 _COMPONENTS: Final = "#/components/schemas/"
+_INT_OR_STRING = "io.k8s.apimachinery.pkg.util.intstr.IntOrString"
 _DEFINITIONS: Final = "#/definitions/"
 # Types that are always included, even if no path references them.
 _ALWAYS: Final = (schema.STATUS, schema.DELETE_OPTIONS, "io.k8s.apimachinery.pkg.apis.meta.v1.WatchEvent")
@@ -228,7 +229,11 @@ def _reachable(names: Iterable[str]) -> list[str]:
 def _schemas(names: Iterable[str], prefix: str) -> dict[str, meta.Object]:
     """The definitions with their descriptions; `prefix` says where references point."""
     bare = schema.definitions()
-    return {name: _schema(bare[name], *descriptions.of(name), prefix) for name in names}
+    schemas = {name: _schema(bare[name], *descriptions.of(name), prefix) for name in names}
+    if _INT_OR_STRING in schemas:
+        # Clients recognize the type by this format, which the source of our definitions omits.
+        schemas[_INT_OR_STRING]["format"] = "int-or-string"
+    return schemas
 
 
 def _schema(bare: meta.Object, description: str, fields: dict[str, str], prefix: str) -> meta.Object:

@@ -140,6 +140,8 @@ def _transform(
             context.warnings.extend(unfit)
         warned = True
         obj = decoded.obj
+        if fields is not None:
+            managed_fields.keep_reset(patched, obj)
         write.ensure_namespace(obj, target, target.namespace(context))
         write.check_name(context, target, obj)
         registry.default(obj)

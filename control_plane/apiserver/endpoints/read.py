@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Iterable, Sequence
 
+from control_plane.api import errors
 from control_plane.api.meta import Object
 from control_plane.apiserver import http, offloading
 from control_plane.apiserver.endpoints import (
@@ -28,6 +29,8 @@ async def get(
     target: Target,
 ) -> http.Response:
     form = target.form(request, query)
+    if query and options.boolean(query, "export"):
+        raise errors.bad_request("the export parameter, deprecated since v1.14, is no longer supported")
     version = options.first(query, "resourceVersion") if query else ""
     reply = await target.registry.get(context, target.namespace(context), context.info.name, version)
     if isinstance(reply, Entry) and responses.is_costly(request, form, len(reply.data)):

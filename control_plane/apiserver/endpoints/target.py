@@ -10,7 +10,7 @@ from control_plane.api import errors, meta, scheme
 from control_plane.api.meta import Object
 from control_plane.apiserver import http
 from control_plane.apiserver.admission.interface import Admission, AdmissionAttributes, Operation
-from control_plane.apiserver.authorization.interface import Authorizer
+from control_plane.apiserver.authorization.interface import Authorizer, forbidden_error
 from control_plane.apiserver.endpoints import (
     extra_permissions,
     negotiation,
@@ -93,15 +93,15 @@ class Target(msgspec.Struct, frozen=True):
 
         Source: handlers/create.go (withAuthorization).
         """
-        info = context.info
         if self.authorizer is None:
             raise errors.internal("no authorizer provided, unable to authorize a create on update")
-        decision = await self.authorizer.authorize(extra_permissions.creating(context))
+        attributes = extra_permissions.creating(context)
+        decision = await self.authorizer.authorize(attributes)
         if decision.allowed:
             return
         if decision.error:
             raise errors.internal(decision.error)
-        raise errors.forbidden(info.resource, info.name, decision.reason, info.group)
+        raise forbidden_error(attributes, decision.reason)
 
     async def authorize_unsafe_delete(self, context: RequestContext) -> None:
         """Deleting an unreadable object skips finalizers and admission, so it needs its own permission.

@@ -8,7 +8,10 @@ Source: k8s.io/apiserver/pkg/endpoints/handlers (create.go, update.go, delete.go
 
 from __future__ import annotations
 
+import contextlib
 import re
+
+import msgspec
 
 from control_plane.api import errors, limits, meta
 from control_plane.api.meta import Object
@@ -58,6 +61,7 @@ _RETURN_DELETED = frozenset(
         "namespaces",
     )
 )
+_EMPTY_MANAGED_FIELDS = re.compile(rb'"managedFields":\s*\[\s*\]')
 
 
 def decode(
@@ -66,7 +70,11 @@ def decode(
     registry = target.registry
     media = request.headers.get("content-type", "")
     decoded = registry.decode(data, media, check_duplicates=field_validation != "Ignore")
-    return check_strictness(context, decoded, registry.kind, field_validation)
+    obj = check_strictness(context, decoded, registry.kind, field_validation)
+    if context.info.verb == "update" and target.fields is not None and _EMPTY_MANAGED_FIELDS.search(data):
+        with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):  # It is not JSON.
+            managed_fields.keep_reset(msgspec.json.decode(data), obj)
+    return obj
 
 
 async def read_object(

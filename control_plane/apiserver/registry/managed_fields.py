@@ -150,8 +150,7 @@ class FieldManager:
     ) -> tuple[managed_entries.Managed, list[Object]]:
         """Returns the client's managed fields if it sent valid ones, otherwise the live object's.
 
-        A subresource's are always the live object's; one empty entry resets them. An empty list does not: it
-        may be from a client that knows nothing of managed fields.
+        A subresource's are always the live object's; one empty entry resets them.
         """
         own: list[Object] = (live["metadata"].get("managedFields") or []) if live is not None else []
         sent = metadata.get("managedFields")
@@ -394,3 +393,10 @@ def _show_manager(identity: Hashable) -> str:
     if identity.subresource:
         text += f' with subresource "{identity.subresource}"'
     return f"{text} using {identity.api_version}" if identity.operation == "Update" else text
+
+
+def keep_reset(sent: object, decoded: Object) -> None:
+    """An empty list resets the managed fields too. Decoding drops it, so it becomes one empty entry."""
+    metadata = sent.get("metadata") if isinstance(sent, dict) else None
+    if isinstance(metadata, dict) and metadata.get("managedFields") == []:
+        decoded.setdefault("metadata", {})["managedFields"] = [{}]

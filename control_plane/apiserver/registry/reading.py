@@ -78,9 +78,9 @@ class ReadingRegistry(body_decoding.BuiltinCoding):
         key_prefix = f"/registry/{self.prefix}/{namespace}/" if namespace else f"/registry/{self.prefix}/"
         start_key, revision, exact = "", 0, False
         if options.continue_token:
+            start_key, revision = continue_tokens.decode_token(options.continue_token, key_prefix)
             if options.resource_version not in ("", "0"):
                 raise errors.bad_request("specifying resource version is not allowed when using continue")
-            start_key, revision = continue_tokens.decode_token(options.continue_token, key_prefix)
             exact = revision != continue_tokens.INCONSISTENT
             if not exact:
                 revision = 0

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from control_plane.api import scheme
 from control_plane.api.structured import fieldset
 from control_plane.api.structured.fieldset import LEAF, FieldSet
 
@@ -27,7 +28,16 @@ _EXCLUDED: Final[dict[tuple[str, str, str], FieldSet]] = {
     },
     ("", "namespaces", "finalize"): _STATUS,
     ("apps", "deployments", "status"): {"f:metadata": {"f:labels": LEAF}, "f:spec": LEAF},
+    ("admissionregistration.k8s.io", "validatingadmissionpolicies", "status"): _SPEC_AND_METADATA,
     ("apiextensions.k8s.io", "customresourcedefinitions", "status"): _SPEC_AND_METADATA,
+    ("apiregistration.k8s.io", "apiservices", "status"): _SPEC_AND_METADATA,
+    ("flowcontrol.apiserver.k8s.io", "flowschemas", "status"): _SPEC_AND_METADATA,
+    ("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations", "status"): _SPEC_AND_METADATA,
+    ("networking.k8s.io", "servicecidrs", "status"): _SPEC_AND_METADATA,
+    ("resource.k8s.io", "devicetaintrules", "status"): _SPEC_AND_METADATA,
+    ("resource.k8s.io", "resourceclaims", "status"): _SPEC_AND_METADATA,
+    ("scheduling.k8s.io", "podgroups", "status"): _SPEC_AND_METADATA,
+    ("storagemigration.k8s.io", "storageversionmigrations", "status"): _SPEC_AND_METADATA,
     ("storage.k8s.io", "csinodes", "status"): _SPEC_AND_METADATA,
     ("storage.k8s.io", "volumeattachments", "status"): _SPEC_AND_METADATA,
     ("certificates.k8s.io", "certificatesigningrequests", ""): {"f:spec": LEAF, "f:status": LEAF},
@@ -36,6 +46,7 @@ _EXCLUDED: Final[dict[tuple[str, str, str], FieldSet]] = {
         "f:status": {"f:certificate": LEAF},
     },
 }
+_BUILT_IN_GROUPS: Final = frozenset(resource.group for resource in (*scheme.RESOURCES, *scheme.BETA_ALONE))
 _RESIZED: Final[FieldSet] = {_ANY: {"f:resources": LEAF, "f:resizePolicy": LEAF}}
 _INCLUDED: Final[dict[tuple[str, str, str], FieldSet]] = {
     ("", "pods", "ephemeralcontainers"): {"f:spec": {"f:ephemeralContainers": LEAF}},
@@ -46,8 +57,8 @@ _INCLUDED: Final[dict[tuple[str, str, str], FieldSet]] = {
 def filter_of(group: str, resource: str, subresource: str, has_status: bool) -> Filter | None:
     """Returns a filter that removes the ignored fields from a set, or None if there are none.
 
-    Custom resources follow the rule that most built-in ones do: the resource writes no status, its
-    subresource ``status`` writes no spec.
+    By default a resource writes no status, and its subresource ``status`` writes no spec. That of a custom
+    resource writes no metadata either.
     """
     key = (group, resource, subresource)
     included = _INCLUDED.get(key)
@@ -57,7 +68,7 @@ def filter_of(group: str, resource: str, subresource: str, has_status: bool) -> 
     if excluded is None and not subresource and has_status:
         excluded = _STATUS
     elif excluded is None and subresource == "status":
-        excluded = _SPEC
+        excluded = _SPEC if group in _BUILT_IN_GROUPS else _SPEC_AND_METADATA
     return None if excluded is None else partial(_except, excluded)
 
 

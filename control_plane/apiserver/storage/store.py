@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import weakref
 from collections.abc import Callable, Mapping, Sequence
 
 from control_plane.api import errors
@@ -54,6 +55,8 @@ _BACKEND_PAGE = 64
 _KEPT_SECONDS = 1.0
 #: A fence expires long after every request that it has to stop.
 _FENCE_SECONDS = 3600
+#: Updates that keep losing take turns. Otherwise n updates of one object would cost n * n / 2 attempts.
+_CONFLICTS_BEFORE_QUEUEING = 2
 
 
 class CachedStore:
@@ -70,6 +73,7 @@ class CachedStore:
         self._freshness = Freshness(backend.revision)
         self._knows_revision = backend.knows_revision
         self._staleness = Staleness(self.fresh, self._end_watches)
+        self._contended = weakref.WeakValueDictionary[str, asyncio.Lock]()
         self._monitor: asyncio.Task[None] | None = None
         # A revision that was not compacted at the last check, and when that result expires.
         self._kept, self._kept_until = 0, 0.0
@@ -269,46 +273,58 @@ class CachedStore:
         certain = False  # whether ``current`` is known to be the newest
         if current is None:
             current, certain = await self._newest(resource, namespace, name), True
-        while True:
-            if current is None and not upsert:
-                raise KeyError(resource.key(namespace, name))
-            try:
-                obj = await transform(
-                    await offloading.run(current.decode) if current else None,
-                    current.revision if current else 0,
-                )
-            except Exception:
-                if certain:
-                    raise
-                newest = await self._newest(resource, namespace, name)
-                if newest is current:
-                    raise
-                current, certain = newest, True
-                continue
-            stored = await offloading.run(value.encode, obj)
-            attributes = resource.attributes_of(obj)
-            if (
-                current is not None
-                and not resource.differs_at_rest(current)
-                and await offloading.run(value.same, value.splice(stored, current.revision), current.data)
-            ):
-                newest = current if certain else await self._newest(resource, namespace, name)
-                if newest is not current:
+        conflicts = 0
+        turn: asyncio.Lock | None = None
+        try:
+            while True:
+                if current is None and not upsert:
+                    raise KeyError(resource.key(namespace, name))
+                try:
+                    obj = await transform(
+                        await offloading.run(current.decode) if current else None,
+                        current.revision if current else 0,
+                    )
+                except Exception:
+                    if certain:
+                        raise
+                    newest = await self._newest(resource, namespace, name)
+                    if newest is current:
+                        raise
                     current, certain = newest, True
                     continue
-                if not await self._stale(current):
-                    return current
-            try:
-                revision = await self._swap(
-                    resource, namespace, name, current, stored, attributes, ttl, guards
-                )
-            except RevisionMismatch as mismatch:
-                current, certain = await self._entry(resource, mismatch.current), True
-                continue
-            except KeyExists:
-                current, certain = await self._newest(resource, namespace, name), True
-                continue
-            return await self._written(resource, namespace, name, revision, stored, attributes)
+                stored = await offloading.run(value.encode, obj)
+                attributes = resource.attributes_of(obj)
+                if (
+                    current is not None
+                    and not resource.differs_at_rest(current)
+                    and await offloading.run(value.same, value.splice(stored, current.revision), current.data)
+                ):
+                    newest = current if certain else await self._newest(resource, namespace, name)
+                    if newest is not current:
+                        current, certain = newest, True
+                        continue
+                    if not await self._stale(current):
+                        return current
+                try:
+                    revision = await self._swap(
+                        resource, namespace, name, current, stored, attributes, ttl, guards
+                    )
+                except RevisionMismatch as mismatch:
+                    current, certain = await self._entry(resource, mismatch.current), True
+                    conflicts += 1
+                    if conflicts == _CONFLICTS_BEFORE_QUEUEING:
+                        lock = self._contended.setdefault(resource.key(namespace, name), asyncio.Lock())
+                        await lock.acquire()
+                        turn = lock
+                        current = await self._newest(resource, namespace, name)
+                    continue
+                except KeyExists:
+                    current, certain = await self._newest(resource, namespace, name), True
+                    continue
+                return await self._written(resource, namespace, name, revision, stored, attributes)
+        finally:
+            if turn is not None:
+                turn.release()
 
     async def _swap(
         self,

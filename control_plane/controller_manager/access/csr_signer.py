@@ -32,7 +32,7 @@ from control_plane.controller_manager.access.csr_rules import (
     why_not_kubelet_serving,
 )
 from control_plane.controller_manager.context import ControllerContext
-from control_plane.lib.tls import certificates
+from control_plane.lib.tls import certificates, signing_requests
 
 LEGACY_UNKNOWN = "kubernetes.io/legacy-unknown"
 SIGNERS = (CLIENT, KUBELET_CLIENT, KUBELET_SERVING, LEGACY_UNKNOWN)
@@ -105,7 +105,7 @@ class CsrSigner:
             request = parse_request(csr)
         except ValueError as error:
             return f"unable to parse csr: {error}"
-        if not request.is_signature_valid:
+        if not signing_requests.has_valid_signature(request):
             return "the request's signature is not valid"
         match spec["signerName"]:
             case "kubernetes.io/kube-apiserver-client-kubelet":

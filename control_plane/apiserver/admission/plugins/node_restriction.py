@@ -271,14 +271,21 @@ class NodeRestriction(plugin.Plugin):
         audience, *others = spec.get("audiences") or ("",)
         if others:
             raise plugin.forbidden(attributes, "node may only request 0 or 1 audiences")
-        if audience in self._audiences(pod):
+        missing: list[str] = []
+        if audience in self._audiences(pod, missing):
             return
+        if missing:
+            causes = list(dict.fromkeys(missing))
+            cause = causes[0] if len(causes) == 1 else f"[{', '.join(causes)}]"
+            raise plugin.forbidden(attributes, f'error validating audience "{audience}": {cause}')
         if not await self._may(
             "request-serviceaccounts-token-audience", audience, attributes.name, attributes
         ):
             user = attributes.context.user.name
             raise plugin.forbidden(
-                attributes, f'{user} is not authorized to request tokens for audience "{audience}"'
+                attributes,
+                f'audience "{audience}" not found in pod spec volume, {user} is not authorized to request '
+                "tokens for this audience",
             )
 
     async def _may(self, verb: str, resource: str, account: str, attributes: AdmissionAttributes) -> bool:
@@ -298,24 +305,35 @@ class NodeRestriction(plugin.Plugin):
         )
         return (await self._authorizer.authorize(asked)).allowed
 
-    def _audiences(self, pod: Object) -> Iterator[str]:
-        """Yields the token audiences that the pod's volumes or their CSI drivers request."""
+    def _audiences(self, pod: Object, missing: list[str]) -> Iterator[str]:
+        """Yields the token audiences that the pod's volumes or their CSI drivers request.
+
+        ``missing`` gets a message for each object that a volume names but that does not exist.
+        """
         for volume in (pod.get("spec") or {}).get("volumes") or ():
             for source in (volume.get("projected") or {}).get("sources") or ():
                 if source.get("serviceAccountToken") is not None:
                     yield source["serviceAccountToken"].get("audience") or ""
-            driver_name = (volume.get("csi") or {}).get("driver") or self._claimed_driver(pod, volume)
+            driver_name = (volume.get("csi") or {}).get("driver") or self._claimed_driver(
+                pod, volume, missing
+            )
             driver = self._objects.peek("csidrivers", "", driver_name) if driver_name else None
+            if driver_name and driver is None:
+                missing.append(f'csidriver.storage.k8s.io "{driver_name}" not found')
             for request in ((driver or {}).get("spec") or {}).get("tokenRequests") or ():
                 yield request.get("audience") or ""
 
-    def _claimed_driver(self, pod: Object, volume: Object) -> str:
+    def _claimed_driver(self, pod: Object, volume: Object, missing: list[str]) -> str:
         name = (volume.get("persistentVolumeClaim") or {}).get("claimName")
         if not name and "ephemeral" in volume:
             name = f"{meta.name_of(pod)}-{volume['name']}"
         claim = self._objects.peek("persistentvolumeclaims", meta.namespace_of(pod), name) if name else None
         volume_name = ((claim or {}).get("spec") or {}).get("volumeName")
         bound = self._objects.peek("persistentvolumes", "", volume_name) if volume_name else None
+        if name and claim is None:
+            missing.append(f'persistentvolumeclaim "{name}" not found')
+        elif name and bound is None:
+            missing.append(f'persistentvolume "{volume_name or ""}" not found')
         return str((((bound or {}).get("spec") or {}).get("csi") or {}).get("driver") or "")
 
     # -- Leases, CSINodes, ResourceSlices and certificate requests

@@ -20,6 +20,7 @@ from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import common
 from control_plane.apiserver.registry.validation.common import Found
+from control_plane.lib.tls import signing_requests
 
 # ---- certificate signing requests
 
@@ -68,7 +69,7 @@ def _request_problem(text: str) -> str:
         request = x509.load_pem_x509_csr(pem)
     except ValueError as error:
         return f"unable to parse certificate request: {error}"
-    if request.is_signature_valid:
+    if signing_requests.has_valid_signature(request):
         return ""
     match request.public_key():
         case rsa.RSAPublicKey():

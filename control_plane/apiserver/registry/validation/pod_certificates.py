@@ -15,7 +15,7 @@ from email.utils import parseaddr
 from typing import Final
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
@@ -24,6 +24,7 @@ from control_plane.api.errors import FieldError
 from control_plane.api.meta import Object
 from control_plane.apiserver.registry.validation import certificates, common, objectmeta
 from control_plane.apiserver.registry.validation.common import Found
+from control_plane.lib.tls import signing_requests
 
 _MAX_REQUEST: Final = 10 * 1024
 _MAX_CHAIN: Final = 100 * 1024
@@ -120,11 +121,7 @@ def _stub(encoded: str) -> Iterator[FieldError]:
             text = "unknown public key type; supported types are Ed25519, ECDSA, and RSA"
             yield errors.field_invalid_hidden(_REQUEST, text)
             return
-    try:
-        valid = asked.is_signature_valid
-    except (InvalidSignature, UnsupportedAlgorithm):
-        valid = False
-    if not valid:
+    if not signing_requests.has_valid_signature(asked):
         yield errors.field_invalid_hidden(_REQUEST, "invalid signature")
 
 

@@ -41,7 +41,7 @@ async def test_a_node_gets_no_api_token_for_a_pod_that_mounts_none(
     server: Server, volume: dict[str, Any], audiences: tuple[str, ...]
 ) -> None:
     scheduled(server, volume)
-    with pytest.raises(StatusError, match='not authorized to request tokens for audience ""'):
+    with pytest.raises(StatusError, match='audience "" not found in pod spec volume'):
         await request_token(server, *audiences)
 
 
