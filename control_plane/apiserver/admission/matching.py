@@ -51,6 +51,11 @@ def is_exempt(attributes: AdmissionAttributes) -> bool:
     return attributes.group == _REGISTRATION and attributes.kind.kind in _EXEMPT
 
 
+def is_exempt_from_policies(attributes: AdmissionAttributes) -> bool:
+    """Policies can protect webhook configurations, because a policy can always be deleted."""
+    return is_exempt(attributes) and not attributes.kind.kind.endswith("WebhookConfiguration")
+
+
 class MatchedResource(msgspec.Struct, frozen=True):
     """The resource that matched: the requested one, or an equivalent one with the same storage."""
 

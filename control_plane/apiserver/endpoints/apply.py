@@ -61,7 +61,7 @@ async def transform(
 
     async def apply(old: Object | None) -> Object:
         obj = await offloading.drive(merge(old))
-        return await write.admit(target, context, obj, old, chosen, "PatchOptions")
+        return await write.admit(target, context, obj, old, chosen)
 
     return apply
 

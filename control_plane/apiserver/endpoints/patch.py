@@ -64,7 +64,7 @@ async def serve(
         if media == JSON_PATCH:
             await _flag_costly_operations(context, data, document)
         transform = await offloading.run(_transform, context, target, chosen, media, data, document)
-    validating = write.validating_update(target, context, chosen, "PatchOptions")
+    validating = write.validating_update(target, context, chosen)
     namespace, name = target.namespace(context), context.info.name
     try:
         reply, created = await target.registry.update(
@@ -153,7 +153,7 @@ def _transform(
             raise errors.not_found(context.info.resource, context.info.name, context.info.group)
         obj = await offloading.run(apply_to, old)
         await write.update_managed_fields(target, context, old, obj, manager)
-        return await write.admit(target, context, obj, old, chosen, "PatchOptions")
+        return await write.admit(target, context, obj, old, chosen)
 
     return transform
 

@@ -61,6 +61,8 @@ _RETURN_DELETED = frozenset(
         "namespaces",
     )
 )
+#: Admission sees the options of its operation, whether the request was an update or a patch.
+_OPTIONS = {"CREATE": "CreateOptions", "UPDATE": "UpdateOptions"}
 _EMPTY_MANAGED_FIELDS = re.compile(rb'"managedFields":\s*\[\s*\]')
 
 
@@ -279,9 +281,9 @@ async def update(
             await offloading.run(bodies.check_depth, obj, old)
         await offloading.run(_complete, context, target, obj)
         await update_managed_fields(target, context, old, obj, manager)
-        return await admit(target, context, obj, old, chosen, "UpdateOptions")
+        return await admit(target, context, obj, old, chosen)
 
-    validating = validating_update(target, context, chosen, "UpdateOptions")
+    validating = validating_update(target, context, chosen)
     namespace, name = target.namespace(context), context.info.name
     try:
         reply, created = await registry.update(context, namespace, name, transform, validating)
@@ -329,31 +331,36 @@ async def admit(
     obj: Object,
     old: Object | None,
     chosen: options.WriteOptions,
-    kind: str,
+    kind: str = "",
 ) -> Object:
-    """Mutating admission of an update; one that creates is admitted as a creation."""
+    """Mutating admission of an update. One that creates is admitted as a creation. ``kind`` is unused."""
     operation: Operation = "UPDATE" if old is not None else "CREATE"
-    attributes = target.attributes(operation, context, obj, old, _shown(chosen, kind))
+    attributes = target.attributes(operation, context, obj, old, _shown(chosen, _OPTIONS[operation]))
     await mutate(target, attributes)
     assert attributes.object is not None
     return attributes.object
 
 
 def validating_update(
-    target: Target, context: RequestContext, chosen: options.WriteOptions, kind: str
+    target: Target, context: RequestContext, chosen: options.WriteOptions, kind: str = ""
 ) -> Validating:
+    """Returns validating admission of an update or patch. ``kind`` is unused."""
+
     async def validating(new: Object | None, old: Object | None) -> None:
         operation: Operation = "UPDATE" if old is not None else "CREATE"
         if old is None:
             await target.authorize_creation(context)
-        await target.admission.validate(target.attributes(operation, context, new, old, _shown(chosen, kind)))
+        shown = _shown(chosen, _OPTIONS[operation])
+        await target.admission.validate(target.attributes(operation, context, new, old, shown))
 
     return validating
 
 
 def _validating_delete(target: Target, context: RequestContext, chosen: Object, name: str = "") -> Validating:
+    shown = {**chosen, "kind": "DeleteOptions", "apiVersion": "meta.k8s.io/v1"}
+
     async def validating(new: Object | None, old: Object | None) -> None:
-        attributes = target.attributes("DELETE", context, None, old, chosen)
+        attributes = target.attributes("DELETE", context, None, old, shown)
         attributes.name = name or attributes.name
         await target.admission.mutate(attributes)
         await target.admission.validate(attributes)

@@ -102,3 +102,34 @@ def test_status_manager_owns_no_metadata_that_it_cannot_write(resource):
 def test_openapi_gives_int_or_string_its_format(apiserver):
     schemas = apiserver.admin.get("/openapi/v3/apis/apps/v1").json["components"]["schemas"]
     assert schemas["io.k8s.apimachinery.pkg.util.intstr.IntOrString"]["format"] == "int-or-string"
+
+
+def test_policy_sees_upstreams_options_and_applies_to_webhook_configurations(apiserver, config_map):
+    base = "/apis/admissionregistration.k8s.io/v1"
+    resources = ["configmaps", "namespaces", "validatingwebhookconfigurations"]
+    rule = {"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": resources}
+    message = "request.options.apiVersion + ' ' + request.options.kind + ' ' + request.?namespace.orValue('')"
+    spec = {
+        "matchConstraints": {"resourceRules": [rule]},
+        "matchConditions": [{"name": "dry", "expression": "request.dryRun"}],
+        "validations": [{"expression": "false", "messageExpression": message}],
+    }
+    admin, name = apiserver.admin, {"name": "options"}
+    assert admin.post(f"{base}/validatingadmissionpolicies", {"metadata": name, "spec": spec}).status == 201
+    binding = {"metadata": name, "spec": {"policyName": "options", "validationActions": ["Deny"]}}
+    assert admin.post(f"{base}/validatingadmissionpolicybindings", binding).status == 201
+
+    def seen(method, path, body=None, media="application/json"):
+        response = admin.request(method, f"{path}?dryRun=All", body, {"Content-Type": media})
+        return response.json.get("message", "").rpartition(": ")[2].split()
+
+    assert seen("POST", f"{base}/validatingwebhookconfigurations", {"metadata": name})[:2] == [
+        "meta.k8s.io/v1",
+        "CreateOptions",
+    ]
+    assert (
+        seen("PATCH", config_map, {"data": {"a": "c"}}, "application/merge-patch+json")[1] == "UpdateOptions"
+    )
+    assert seen("DELETE", config_map)[:2] == ["meta.k8s.io/v1", "DeleteOptions"]
+    assert seen("POST", "/api/v1/namespaces", {"metadata": name})[2] == "options"
+    assert admin.request("DELETE", f"{base}/validatingadmissionpolicybindings/options").status == 200

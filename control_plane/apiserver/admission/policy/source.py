@@ -65,7 +65,7 @@ class Source:
         """Returns the policies that can apply to the request."""
         if not self._all:
             return ()
-        return self._of_files if matching.is_exempt(attributes) else self._all
+        return self._of_files if matching.is_exempt_from_policies(attributes) else self._all
 
     def replace_files(self, policies: Iterable[Object], bindings: Iterable[Object]) -> None:
         self._of_files = _bound(

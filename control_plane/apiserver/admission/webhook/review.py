@@ -85,6 +85,8 @@ def request(
         result["name"] = attributes.name
     if attributes.namespace:
         result["namespace"] = attributes.namespace
+    elif attributes.name and (attributes.group, attributes.resource) == ("", "namespaces"):
+        result["namespace"] = attributes.name
     return result | {
         "operation": attributes.operation,
         "userInfo": info,
