@@ -148,7 +148,9 @@ class Compiled:
             if "metadata" in obj:
                 obj["metadata"] = embedded.coerced_metadata(obj["metadata"], "metadata", unknown)
             if self._prune is not None:
-                self._prune(obj, "", unknown)
+                pruned: list[str] = []
+                self._prune(obj, "", pruned)
+                unknown += sorted(pruned)
             if self._coerce is not None:
                 self._coerce(obj, unknown)
         except RecursionError as error:

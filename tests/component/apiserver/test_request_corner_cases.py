@@ -11,6 +11,7 @@ import pytest
 
 from control_plane.api import codec, meta
 from control_plane.apiserver.registry import reset_fields
+from tests.component.apiserver.running_server import Authority
 
 
 @pytest.fixture
@@ -133,3 +134,9 @@ def test_policy_sees_upstreams_options_and_applies_to_webhook_configurations(api
     assert seen("DELETE", config_map)[:2] == ["meta.k8s.io/v1", "DeleteOptions"]
     assert seen("POST", "/api/v1/namespaces", {"metadata": name})[2] == "options"
     assert admin.request("DELETE", f"{base}/validatingadmissionpolicybindings/options").status == 200
+
+
+def test_logs_can_skip_the_verification_of_the_kubelets_certificate(apiserver, scheduled, kubelet, tmp_path):
+    kubelet.context.load_cert_chain(*Authority(tmp_path, "other").issue("stranger", usage="server"))
+    assert apiserver.admin.get(f"{scheduled}/log").status == 500
+    assert apiserver.admin.get(f"{scheduled}/log?insecureSkipTLSVerifyBackend=true").status == 200

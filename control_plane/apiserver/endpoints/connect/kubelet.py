@@ -48,8 +48,8 @@ class Kubelets:
         self._store = store
         build_context(settings)
 
-    def locate(self, node_name: str) -> Location:
-        """Returns the location of a node's kubelet.
+    def locate(self, node_name: str, *, verify: bool = True) -> Location:
+        """Returns the location of a node's kubelet. Without ``verify``, any serving certificate is accepted.
 
         Raises: StatusError 404 (no such node) or 500 (no usable address).
         """
@@ -57,9 +57,10 @@ class Kubelets:
         if entry is None:
             raise errors.not_found("nodes", node_name)
         node = entry.decode()
-        return Location(
-            preferred_address(node, self.settings.preferred_address_types), port_of(node), self.context()
-        )
+        context = self.context()
+        if not verify:
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        return Location(preferred_address(node, self.settings.preferred_address_types), port_of(node), context)
 
     def context(self) -> ssl.SSLContext:
         # Connections to kubelets are few: reading two small files for each keeps renewal trivial.

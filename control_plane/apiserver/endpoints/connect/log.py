@@ -64,7 +64,7 @@ async def serve(
     node = (pod.get("spec") or {}).get("nodeName") or ""
     if not node:
         return http.Response(204, content_type="")
-    where = kubelets.locate(node)
+    where = kubelets.locate(node, verify=not options.boolean(query, "insecureSkipTLSVerifyBackend"))
     metadata = pod["metadata"]
     path = "/".join(quote(part, safe="") for part in (metadata["namespace"], metadata["name"], container))
     target = f"/containerLogs/{path}" + ("?" + urlencode(asked) if asked else "")
