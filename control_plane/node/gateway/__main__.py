@@ -75,7 +75,9 @@ def settings_of(values: Values) -> haproxy_config.Settings:
     except ValueError as error:
         raise UsageError(f"--name-servers: {error}") from error
     return haproxy_config.Settings(
-        **addresses,
+        http=addresses["http"],
+        https=addresses["https"],
+        metrics=addresses["metrics"],
         header_bytes=values.integer("max-header-kib") << 10,
         name_servers=tuple(f"{address}:{number}" for address, number in servers),
         password_socket=str(Path(values.string("state-dir")).absolute() / "passwords.sock"),

@@ -181,7 +181,7 @@ class Backends:
         if not name:
             return None
         service = self._services.get(ObjectKey(namespace_of(ingress), name)) or {}
-        first = next(iter((service.get("spec") or {}).get("ports") or ()), {})
+        first: Object = next(iter((service.get("spec") or {}).get("ports") or ()), {})
         wanted = {"service": {"name": name, "port": {"number": first.get("port")}}}
         resolved = self._service(ingress, wanted, options.DEFAULTS)
         if resolved.external_name:

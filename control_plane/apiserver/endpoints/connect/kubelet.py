@@ -60,7 +60,9 @@ class Kubelets:
         context = self.context()
         if not verify:
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        return Location(preferred_address(node, self.settings.preferred_address_types), port_of(node), context)
+        return Location(
+            preferred_address(node, self.settings.preferred_address_types), port_of(node), context
+        )
 
     def context(self) -> ssl.SSLContext:
         # Connections to kubelets are few: reading two small files for each keeps renewal trivial.
