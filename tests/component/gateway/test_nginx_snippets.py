@@ -166,19 +166,44 @@ def test_default_backend_replaces_a_missing_service_and_keeps_access_restriction
     assert [proxy.pod("/", host) for host in ("closed.example", "other.example")] == ["403", "503"]
 
 
-@pytest.mark.parametrize("protocol", ["--http1.1", "--http2"])
-def test_body_size_limits_bodies_of_unknown_length(proxy, protocol):
+def test_body_size_limits_chunked_bodies(proxy):
+    serve(proxy, ingress("h.example", proxy_body_size="1k"))
+
+    def upload(*sizes):
+        head = b"POST / HTTP/1.1\r\nHost: h.example\r\nTransfer-Encoding: chunked\r\n\r\n"
+        with proxy.dial(80) as connection:
+            connection.sendall(head + b"".join(b"%x\r\n%s\r\n" % (size, b"x" * size) for size in (*sizes, 0)))
+            return connection.recv(12)[9:]
+
+    assert (upload(1000, 24), upload(1000, 25)) == (b"200", b"413")
+    assert [len(request.body) for request in proxy.pods["a"].heard] == [1024]
+
+
+def test_body_size_limits_http2_bodies_of_unknown_length(proxy):
     serve(proxy, ingress("h.example", proxy_body_size="100k"))
     with proxy.dial(443) as connection:
-        port = connection.getpeername()[1]
+        url = f"https://127.0.0.1:{connection.getpeername()[1]}/upload"
 
-    def upload(size):
-        command = ["curl", "-sk", protocol, "--noproxy", "*", "-X", "POST", "-T", "-", "-H", "Expect:"]
-        command += ["-H", "Host: h.example", "-o", "/dev/null", "-w", "%{http_code}"]
-        url = f"https://127.0.0.1:{port}/upload"
-        return subprocess.run([*command, url], input=b"x" * size, capture_output=True, check=False).stdout
+    def is_accepted(size):
+        """curl reports no status if HAProxy resets the stream while it is still sending."""
+        command = [
+            "curl",
+            "-skf",
+            "--http2",
+            "--noproxy",
+            "*",
+            "-X",
+            "POST",
+            "-T",
+            "-",
+            "-H",
+            "Host: h.example",
+        ]
+        return not subprocess.run(
+            [*command, url], input=b"x" * size, capture_output=True, check=False
+        ).returncode
 
-    assert [upload(size) for size in (100 * 1024, 100 * 1024 + 1)] == [b"200", b"413"]
+    assert (is_accepted(100 * 1024), is_accepted(100 * 1024 + 1)) == (True, False)
     assert [len(request.body) for request in proxy.pods["a"].heard] == [100 * 1024]
 
 

@@ -25,7 +25,7 @@ INVENTORY = load.load(Path(__file__).parents[3] / "inventories/local.yml")
 def test_a_retry_keeps_the_backup_from_before_the_first_attempt(tmp_path, monkeypatch, attempts, kept):
     monkeypatch.setattr(upgrade.converge, "prepare", lambda *_: None)
     monkeypatch.setattr(upgrade.builtin_objects, "apply", lambda *_: None)
-    monkeypatch.setattr(upgrade.rollout, "run", lambda *_: None)
+    monkeypatch.setattr(upgrade.rollout, "run", lambda *_, **__: None)
     monkeypatch.setattr(upgrade.datastore, "save", lambda inventory, state, file, step: file.touch())
     state = ClusterState(tmp_path)
     for day, (running, to) in enumerate(attempts, 1):

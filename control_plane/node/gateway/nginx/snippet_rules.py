@@ -112,9 +112,10 @@ class Rules:
         check = self._output.file((f"(*LIMIT_MATCH={limits.PATTERN_STEPS // 2})^(?:{search}|)",))
         has_value = f"{{ {subject} -m len gt 0 }}"
         yield f"http-request return status 400 if {has_value} !{{ {subject} -m reg -f {check} }}"
-        yield f"{matched} if {{ {subject} -m reg -f {self._output.file((f'{STEP_LIMIT}^{search}',))} }}"
-        if condition.matches_empty:
-            yield f"{matched} if !{has_value}"
+        file = self._output.file((f"{STEP_LIMIT}^{search}",))
+        yield f"{matched} if {{ {subject} -m reg -f {file} }}"
+        # In NGINX, a missing value is the empty string.
+        yield f"{matched} if !{has_value} {{ str(x),regsub(x,) -m reg -f {file} }}"
 
     def _capture(self, condition: Condition, group: str, when: str) -> Iterator[str]:
         if condition.variable == "uri":

@@ -23,7 +23,6 @@ class Condition(msgspec.Struct, frozen=True):
 
     variable: str
     pattern: str
-    matches_empty: bool
     is_negated: bool = False
 
 
@@ -72,26 +71,26 @@ EMPTY = Snippet()
 
 #: Directives that describe what HAProxy does anyway, with a pattern for their arguments.
 _WITHOUT_EFFECT = {
-    "chunked_transfer_encoding": "on|off",
-    "client_body_buffer_size": r"\w+",
-    "client_body_timeout": r"\w+",
-    "client_header_timeout": r"\w+",
-    "keepalive_timeout": r"[\w ]+",
-    "log_not_found": "on|off",
-    "proxy_buffering": "on|off",
-    "proxy_buffers": r"[\w ]+",
-    "proxy_busy_buffers_size": r"\w+",
-    "proxy_cache": "off",
-    "proxy_cache_bypass": ".+",
-    "proxy_http_version": r"1\.1",
-    "proxy_intercept_errors": "off",
-    "proxy_max_temp_file_size": r"\w+",
-    "proxy_no_cache": ".+",
-    "proxy_pass_header": r"(?i:server|date|set-cookie)",
-    "proxy_redirect": "off",
-    "proxy_request_buffering": "on|off",
-    "send_timeout": r"\w+",
-    "server_tokens": "off",
+    "chunked_transfer_encoding": re.compile("on|off"),
+    "client_body_buffer_size": re.compile(r"\w+"),
+    "client_body_timeout": re.compile(r"\w+"),
+    "client_header_timeout": re.compile(r"\w+"),
+    "keepalive_timeout": re.compile(r"[\w ]+"),
+    "log_not_found": re.compile("on|off"),
+    "proxy_buffering": re.compile("on|off"),
+    "proxy_buffers": re.compile(r"[\w ]+"),
+    "proxy_busy_buffers_size": re.compile(r"\w+"),
+    "proxy_cache": re.compile("off"),
+    "proxy_cache_bypass": re.compile(".+"),
+    "proxy_http_version": re.compile(r"1\.1"),
+    "proxy_intercept_errors": re.compile("off"),
+    "proxy_max_temp_file_size": re.compile(r"\w+"),
+    "proxy_no_cache": re.compile(".+"),
+    "proxy_pass_header": re.compile(r"(?i:server|date|set-cookie)"),
+    "proxy_redirect": re.compile("off"),
+    "proxy_request_buffering": re.compile("on|off"),
+    "send_timeout": re.compile(r"\w+"),
+    "server_tokens": re.compile("off"),
 }
 #: HAProxy passes WebSocket upgrades on by itself.
 _WEBSOCKET = {
@@ -145,7 +144,7 @@ class _Reader:
             if block is not None:
                 is_supported = self._context != "auth" and self._block(directive, block, conditions)
             elif name in _WITHOUT_EFFECT:
-                is_supported = re.fullmatch(_WITHOUT_EFFECT[name], " ".join(arguments)) is not None
+                is_supported = _WITHOUT_EFFECT[name].fullmatch(" ".join(arguments)) is not None
             elif self._context == "auth":
                 is_supported = name == "proxy_set_header" and self._header(name, arguments, ())
             else:
@@ -277,8 +276,7 @@ def _condition(
     if variable.isdecimal() or variable.startswith(variables.AUTH_HEADER):
         raise ValueError(f"the variable ${variable} is not supported in a condition")
     checked = paths.checked(pattern)
-    matches_empty = re.search(pattern, "") is not None
-    return Condition(variable, f"(?{'i' if ignores_case else ''}:{checked})", matches_empty, negated)
+    return Condition(variable, f"(?{'i' if ignores_case else ''}:{checked})", negated)
 
 
 def _if(arguments: Sequence[str]) -> Condition:
