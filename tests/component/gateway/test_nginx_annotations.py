@@ -426,14 +426,14 @@ def test_documented_annotations_of_authelia_authentik_and_oauth2_proxy(gateway: 
 
 def test_external_name_backends_never_lead_to_the_nodes_own_services(gateway: Gateway) -> None:
     port = {"name": "web", "port": 80, "targetPort": 8080}
-    for name, target in (("outside", "auth.example.org."), ("loopback", "127.0.0.1")):
+    for name, target in (("outside", "auth.example.org."), ("own-node", "127.0.0.1")):
         spec = {"type": "ExternalName", "externalName": target, "ports": [port]}
         body = {"metadata": {"name": name}, "spec": spec}
         assert gateway.ways.admin.post("/api/v1/namespaces/default/services", body).status == 201
         gateway.add(name, service=name)
     gateway.settle()
     assert gateway.get("outside", Verdict="200").seen["pod"] == "auth"
-    assert gateway.get("loopback").status == 502
+    assert gateway.get("own-node").status == 502
 
 
 def test_further_classes_and_the_default_certificate(gateway: Gateway) -> None:

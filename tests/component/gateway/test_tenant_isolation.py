@@ -97,9 +97,9 @@ def test_protected_ingress_fails_closed_after_an_unexpected_error(
 ) -> None:
     resolve = ingress_backends.Backends._service
 
-    def fail_for_b(self: Any, owner: Object, wanted: Object) -> Any:
+    def fail_for_b(self: Any, owner: Object, wanted: Object, options: Any) -> Any:
         assert wanted["service"]["name"] != "b"
-        return resolve(self, owner, wanted)
+        return resolve(self, owner, wanted, options)
 
     monkeypatch.setattr(ingress_backends.Backends, "_service", fail_for_b)
     plan = proxy.serve_shared(OPEN, ingress("bad", to("b", "/one"), to("c", "/two"), annotations=PROTECTED))

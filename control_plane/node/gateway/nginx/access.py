@@ -64,8 +64,7 @@ def rules(access: Access, namespace: str, host: str, output: Output) -> Iterator
         key = password_key(namespace, access.basic)
         realm = re.sub(r'["\\]', r"\\\g<0>", access.basic.realm)
         challenge = "http-request return status 401 hdr WWW-Authenticate " + text(f'Basic realm="{realm}"')
-        # New passwords change the rule, and the reload empties the script's cache.
-        yield f"{subrequests.BASIC} {key} {digest(output.passwords[key])} if {pending}"
+        yield from _basic(key, pending, output)
         if needs_any and access.external:
             pending += f" !{_BASIC_OK}"
         else:
@@ -76,6 +75,17 @@ def rules(access: Access, namespace: str, host: str, output: Output) -> Iterator
         yield from _external(access.external, host, pending, challenge, output)
     if access.basic and not (access.external and "authorization" in access.external.response_headers):
         yield "http-request del-header Authorization"
+
+
+def _basic(key: str, pending: str, output: Output) -> Iterator[str]:
+    """Set ``txn.basic``. A table that all threads share remembers the hashes of accepted credentials."""
+    line = f"stick-table type binary len 32 size {limits.CACHED_CREDENTIALS}"
+    table = output.backend(Backend("_accepted_credentials", lines=(line,)))
+    version = digest((key, output.passwords[key]))
+    yield f"http-request set-var(txn.credentials) req.fhdr(authorization),concat({version}),sha2(256)"
+    yield f"http-request set-var(txn.basic) int(200) if {{ var(txn.credentials),in_table({table}) }}"
+    yield f"{subrequests.BASIC} {key} if {pending} !{_BASIC_OK}"
+    yield f"http-request track-sc1 var(txn.credentials) table {table} if {_BASIC_OK}"
 
 
 def _external(auth: ExternalAuth, host: str, pending: str, challenge: str, output: Output) -> Iterator[str]:

@@ -48,22 +48,13 @@ local function exchange(address, lines, body_limit)
   if line then return status, headers, body end
 end
 
-local accepted, accepted_count = {}, 0
-
-core.register_action("basic_auth", {"http-req"}, function(txn, passwords, _version)
-  local credentials = txn.sf:req_fhdr("authorization")
-  local key, status = passwords .. " " .. credentials, 200
-  if credentials == "" or #credentials > CREDENTIAL_BYTES then
-    status = 401
-  elseif not accepted[key] then
+core.register_action("basic_auth", {"http-req"}, function(txn, passwords)
+  local credentials, status = txn.sf:req_fhdr("authorization"), 401
+  if credentials ~= "" and #credentials <= CREDENTIAL_BYTES then
     status = exchange(PASSWORDS, {"GET /" .. passwords .. " HTTP/1.1", "authorization: " .. credentials})
-    if status == 200 then
-      if accepted_count >= CACHE_ENTRIES then accepted, accepted_count = {}, 0 end
-      accepted[key], accepted_count = true, accepted_count + 1
-    end
   end
   txn:set_var("txn.basic", status or 503)
-end, 2)
+end, 1)
 
 local not_copied = {}
 for name in ([[connection content-length expect kubeforge-backend te transfer-encoding upgrade

@@ -26,7 +26,7 @@ def _socket(admin: str) -> str:
 def script(admin: str, password_socket: str, timeout: int) -> bytes:
     constants = (
         f"local FRONTEND, PASSWORDS = [[unix@{_socket(admin)}]], [[unix@{password_socket}]]\n"
-        f"local TIMEOUT, CACHE_ENTRIES = {timeout}, {limits.CACHED_CREDENTIALS}\n"
+        f"local TIMEOUT = {timeout}\n"
         f"local CREDENTIAL_BYTES = {limits.CREDENTIAL_BYTES}\n"
         f"local ERROR_PAGE_BYTES = {limits.ERROR_PAGE_BYTES}\n"
     )
