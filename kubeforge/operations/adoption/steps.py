@@ -18,7 +18,7 @@ from kubeforge.operations.backup import restore_preparation
 from kubeforge.operations.backup import stage as datastore
 from kubeforge.operations.upgrade import config_rollout, rollout
 from kubeforge.operations.upgrade.waves import Wave
-from kubeforge.stages import pipeline
+from kubeforge.stages import pipeline, preparation
 from kubeforge.stages.converge import stage as converge
 from kubeforge.stages.pki import stage as pki
 from kubeforge.stages.software import stage as software
@@ -197,7 +197,7 @@ class Adoption:
             functools.partial(self._report_step, ""),
         )
         pki.run(inventory, state, context.now, joining=frozenset())
-        bundles = pipeline.build_bundles(
+        bundles = preparation.build_bundles(
             context, pipeline.Outcome(inventory=inventory, facts=facts_by_machine)
         ).bundles
         converge.write_ansible_inventory(inventory, state, bundles)

@@ -14,7 +14,7 @@ import yaml
 from kubeforge import progress
 from kubeforge.cli import equivalents, error_reporting, main
 from kubeforge.ssh import client as ssh
-from kubeforge.stages import pipeline
+from kubeforge.stages import installation, pipeline
 from kubeforge.state import local as states
 from tests import ssh_server
 
@@ -223,7 +223,7 @@ def test_legacy_stage_names_resolve_to_same_pipeline_stages() -> None:
     released = ["read", "provision", "preflight", "webhooks", "leave", "pki", "bundle", "etcd", "upgrade"]
     released += ["converge", "images", "addons", "packages", "network", "verify", "retire", "extensions"]
     assert [pipeline.stages_up_to(name)[-1] for name in released] == list(pipeline.STAGES)
-    assert pipeline.stages_up_to("addons")[-1].run is pipeline.apply_builtin_objects
+    assert pipeline.stages_up_to("addons")[-1].run is installation.apply_builtin_objects
     assert pipeline.ALIASES.keys().isdisjoint(stage.name for stage in pipeline.STAGES)
 
 

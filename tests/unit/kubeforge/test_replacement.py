@@ -13,7 +13,7 @@ from kubeforge import errors, progress
 from kubeforge.inventory import clouds, load, members, model
 from kubeforge.operations import control_plane_replacement
 from kubeforge.operations.membership import removal_plan
-from kubeforge.stages import pipeline
+from kubeforge.stages import installation, pipeline
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.stages.provision.stacks import provider
 from kubeforge.stages.verify import stage as verify
@@ -129,12 +129,12 @@ def test_retiring_pool_machine_publishes_updated_state(
     cluster.write(count=1, disk=40)
     cluster.up()
     cluster.path.write_text(cluster.path.read_text().replace("work, count: 1", "work, count: 0"))
-    monkeypatch.setattr(pipeline.drain, "drain_nodes", lambda *arguments: None)
+    monkeypatch.setattr(installation.drain, "drain_nodes", lambda *arguments: None)
     cluster_lock = FakeClusterLock(cluster.state)
     context = pipeline.Context(
         state=cluster.state, reporter=progress.SilentReporter(), now=None, held=cluster_lock
     )  # type: ignore[arg-type]
-    pipeline.retire_machines(
+    installation.retire_machines(
         context, pipeline.Outcome(inventory=load.load(cluster.path), leaving=("work-1",))
     )
     assert cluster_lock.told == [{"cp1"}]

@@ -17,7 +17,7 @@ from kubeforge import progress
 from kubeforge.cli import main
 from kubeforge.inventory import clouds, load, model
 from kubeforge.pulumi import credentials
-from kubeforge.stages import pipeline
+from kubeforge.stages import pipeline, preparation
 from kubeforge.stages.plan import stage
 from kubeforge.stages.provision import interface
 from kubeforge.stages.provision import stage as provisioning
@@ -304,7 +304,7 @@ def test_provision_stage_shows_cost_and_completes_inventory(
 ) -> None:
     monkeypatch.setattr(provider, "wait_for_login", operator._login)
     context = pipeline.Context(state=operator.state, reporter=progress.PlainReporter(sys.stdout), now=None)  # type: ignore[arg-type]
-    outcome = pipeline.provision_machines(context, pipeline.Outcome(inventory=operator.inventory))
+    outcome = preparation.provision_machines(context, pipeline.Outcome(inventory=operator.inventory))
     assert all(machine.address for machine in outcome.inventory.machines)
     assert "estimated cost: " in capsys.readouterr().out
     assert "ProxyCommand" in outcome.inventory.machines[0].variables["ansible_ssh_common_args"]

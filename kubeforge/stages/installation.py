@@ -1,0 +1,236 @@
+"""The stages that change the cluster: its members, its services and its objects."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Sequence
+from concurrent import futures
+
+import msgspec
+
+from kubeforge.inventory import members, model
+from kubeforge.operations.images import stage as archives
+from kubeforge.operations.membership import stage as membership
+from kubeforge.operations.upgrade import config_rollout as rollouts
+from kubeforge.operations.upgrade import draining, etcd, os_updates, upgrade
+from kubeforge.stages import limited_runs
+from kubeforge.stages.addons import stage as addon_stage
+from kubeforge.stages.addons import webhook_cleanup as webhooks
+from kubeforge.stages.builtin_objects import drain
+from kubeforge.stages.builtin_objects import stage as builtin_objects
+from kubeforge.stages.context import Context, Outcome, update_outcome
+from kubeforge.stages.converge import backups
+from kubeforge.stages.converge import stage as converge
+from kubeforge.stages.pki import stage as pki
+from kubeforge.stages.preflight import immutable_settings, ownership
+from kubeforge.stages.preflight import stage as preflight
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.stages.verify import stage as verify
+from kubeforge.state import encryption, identity
+
+
+def clear_webhooks(context: Context, outcome: Outcome) -> Outcome:
+    """Remove the admission webhooks of add-ons that would fail this run before it reaches the add-ons."""
+    removed = webhooks.delete_broken_webhooks(outcome.webhooks, context.state)
+    for line in removed:
+        context.reporter.note(line)
+    return update_outcome(outcome, webhooks_removed=len(removed))
+
+
+def remove_members(context: Context, outcome: Outcome) -> Outcome:
+    """Remove machines that were dropped from the inventory, or whose roles or address changed."""
+    _remove_from_cluster(context, outcome, outcome.departing)
+    # Machines that rejoin have been reset, so their facts are stale.
+    fresh_facts = {
+        member.name: preflight.gather_facts(machine, context.state.known_hosts)
+        for member in outcome.departing
+        if (machine := outcome.inventory.find_machine(member.name))
+    }
+    removed = {member.name for member in outcome.departing}
+    leaving = tuple(name for name in outcome.leaving if name not in removed)
+    return update_outcome(outcome, facts=outcome.facts | fresh_facts, leaving=leaving)
+
+
+def _remove_from_cluster(context: Context, outcome: Outcome, leaving: tuple[members.Member, ...]) -> None:
+    if context.held:
+        context.held.release_locks(*(member.name for member in leaving))
+    remaining = {machine.name for machine in outcome.inventory.machines}
+    step = context.reporter.step
+    for warning in membership.remove_machines(
+        outcome.inventory, context.state, leaving, step, rejoining=remaining
+    ):
+        context.reporter.note(f"warning: {warning}")
+
+
+def upgrade_etcd(context: Context, outcome: Outcome) -> Outcome:
+    """Take etcd to its new minor version, before any other stage writes its unit."""
+    _publish_state(context, outcome)
+    # Members may have left since preflight.
+    if steps := etcd.plan_etcd_upgrade_steps(
+        outcome.inventory, outcome.facts, lambda text: context.reporter.step("", text)
+    ):
+        etcd.run(outcome.inventory, context.state, outcome.bundles, steps, context.reporter, context.now)
+    return outcome
+
+
+def run_upgrade(context: Context, outcome: Outcome) -> Outcome:
+    """Roll out this release to the machines that run another one."""
+    assert outcome.upgrade is not None
+    _publish_state(context, outcome)
+    changed = upgrade.run(
+        outcome.inventory, context.state, outcome.bundles, outcome.upgrade, context.reporter, context.now
+    )
+    return update_outcome(outcome, converge=converge.Result(changed=changed))
+
+
+def run_converge(context: Context, outcome: Outcome) -> Outcome:
+    """Apply the roles. Built-in objects are applied once the API responds, because kubelets need them."""
+    _publish_state(context, outcome)
+    _migrate_datastore(context, outcome)
+    stop = threading.Event()
+    token = outcome.pki.bootstrap_token if outcome.pki else ""
+    with futures.ThreadPoolExecutor(max_workers=1, thread_name_prefix="builtin_objects") as pool:
+        early_apply = pool.submit(
+            builtin_objects.apply_when_api_ready, outcome.inventory, context.state, token, stop
+        )
+        try:
+            result = _roll_out_roles(context, outcome)
+        finally:
+            stop.set()
+    return update_outcome(outcome, converge=result, addons=early_apply.result())
+
+
+def _roll_out_roles(context: Context, outcome: Outcome) -> converge.Result:
+    inventory, state, fingerprint = (
+        outcome.inventory,
+        context.state,
+        identity.cluster_fingerprint(context.state),
+    )
+    # Before the API has first responded, members that have started still wait for the others.
+    has_etcd = not state.uninitialized_marker.exists() and any(
+        outcome.facts[machine.name].has_etcd_data for machine in inventory.etcd
+    )
+    return rollouts.run(
+        inventory,
+        state,
+        outcome.bundles,
+        context.reporter.step,
+        has_etcd=has_etcd,
+        switch=outcome.software.switch,
+        scope=context.scope,
+        opens_firewalls=any(
+            context.scope.includes_machine(name) and not ownership.belongs_to_cluster(fact, fingerprint)
+            for name, fact in outcome.facts.items()
+        )
+        if context.scope.limit
+        else False,
+    )
+
+
+def _publish_state(context: Context, outcome: Outcome) -> None:
+    """Copy the state to the control plane before its keys are used, so they are never only local."""
+    members.record_members(context.state, outcome.inventory)
+    backups.encrypt_keys(outcome.inventory.settings, context.state)
+    if backups.backups_lack_encryption_keys(outcome.inventory.settings, context.state):
+        context.reporter.note(
+            "warning: scheduled backups do not contain the encryption key of Secrets; set a "
+            f"passphrase: {encryption.HINT}"
+        )
+    if context.held:
+        context.held.acquire_locks(outcome.inventory.control_plane)  # includes machines that rejoin
+        context.held.publish(outcome.inventory.settings.name, new=True)
+
+
+def _migrate_datastore(context: Context, outcome: Outcome) -> None:
+    """Migrate the control-plane machine from SQLite to etcd before other members join."""
+    inventory, fingerprint = outcome.inventory, identity.cluster_fingerprint(context.state)
+    if not any(immutable_settings.migrates_to_etcd(inventory, fact) for fact in outcome.facts.values()):
+        return
+    before = tuple(
+        machine
+        for machine in inventory.machines
+        if ownership.belongs_to_cluster(outcome.facts[machine.name], fingerprint)
+    )
+    converge.run(
+        msgspec.structs.replace(inventory, machines=before),
+        context.state,
+        outcome.bundles,
+        context.reporter.step,
+        playbook="playbooks/datastore.yml",
+        log_name="datastore",
+    )
+
+
+def update_packages(context: Context, outcome: Outcome) -> Outcome:
+    """Install the distribution's updates."""
+    return update_outcome(
+        outcome,
+        updated=os_updates.run(outcome.inventory, context.state, context.reporter.step, context.scope.limit),
+    )
+
+
+def load_images(context: Context, outcome: Outcome) -> Outcome:
+    """Load the archives' images on the nodes that lack them."""
+    inventory = limited_runs.machines_within_limit(outcome.inventory, context.scope)
+    return update_outcome(outcome, images=archives.run(inventory, context.state, context.reporter.step))
+
+
+def apply_builtin_objects(context: Context, outcome: Outcome) -> Outcome:
+    """Apply the built-in objects and label the nodes."""
+    token = outcome.pki.bootstrap_token if outcome.pki else ""
+    changed = builtin_objects.run(
+        outcome.inventory, context.state, token, context.reporter.step, context.scope.limit
+    )
+    pki.remove_bootstrap_token(context.state)
+    if emptied := draining.uncordon_drained_nodes(context.state):
+        context.reporter.note(f"uncordoned after a failed run: {', '.join(emptied)}")
+    extended = addon_stage.has_addon_records(context.state)
+    return update_outcome(outcome, addons=(*outcome.addons, *changed), extended=extended)
+
+
+def run_verify(context: Context, outcome: Outcome) -> Outcome:
+    """Verify that the cluster works."""
+    return update_outcome(
+        outcome,
+        verify=verify.run(outcome.inventory, context.state, context.reporter.step, context.scope.limit),
+    )
+
+
+def retire_machines(context: Context, outcome: Outcome) -> Outcome:
+    """Drain surplus and outdated nodes, and delete their machines.
+
+    This runs late, so that their replacements are already working.
+    """
+    if outcome.departing_last:
+        _remove_from_cluster(context, outcome, outcome.departing_last)
+        # The remaining machines still allow traffic from the removed ones.
+        _roll_out_roles(context, outcome)
+    removed = {member.name for member in outcome.departing_last}
+    if leaving := [name for name in outcome.leaving if name not in removed]:
+        _delete_machines(context, outcome.inventory, leaving)
+    if context.held:
+        # Publish the new membership for other administrators.
+        context.held.publish(outcome.inventory.settings.name, new=False)
+    return outcome
+
+
+def _delete_machines(context: Context, inventory: model.Inventory, leaving: Sequence[str]) -> None:
+    provider = provisioning.provider(inventory, context.state)
+    if provider is None:
+        return
+    drain.drain_nodes(inventory, context.state, leaving, context.reporter.step)
+    try:
+        provider.delete_machines(context.reporter.step)
+    except interface.ProvisionError as error:
+        raise provisioning.to_provision_failure(error) from error
+    drain.delete_nodes(context.state, leaving)
+    members.remove_members(context.state, leaving)
+
+
+def reconcile_addons(context: Context, outcome: Outcome) -> Outcome:
+    """Reconcile the configured add-ons."""
+    result = addon_stage.run(outcome.sources, context.state, context.reporter.step)
+    for warning in result.notes:
+        context.reporter.note(f"warning: {warning}")
+    return update_outcome(outcome, extensions=result)

@@ -1,0 +1,172 @@
+"""The stages that get machines, facts, keys and bundles ready, before any service is changed."""
+
+from __future__ import annotations
+
+from kubeforge import errors
+from kubeforge.inventory import example_addresses, members
+from kubeforge.operations.backup import lost_datastore
+from kubeforge.operations.images import stage as archives
+from kubeforge.operations.membership import lost_volumes, removal_plan
+from kubeforge.operations.upgrade import software, upgrade
+from kubeforge.stages import admin_host, limited_runs
+from kubeforge.stages.addons import sources as addon_sources
+from kubeforge.stages.addons import webhook_cleanup as webhooks
+from kubeforge.stages.builtin_objects import drain
+from kubeforge.stages.bundle import python_dependencies, scheduler_plugins
+from kubeforge.stages.bundle import stage as bundle
+from kubeforge.stages.context import Context, Outcome, update_outcome
+from kubeforge.stages.converge import ansible
+from kubeforge.stages.pki import stage as pki
+from kubeforge.stages.preflight import checks, kubelet_certificates, ownership
+from kubeforge.stages.preflight import stage as preflight
+from kubeforge.stages.provision import interface
+from kubeforge.stages.provision import stage as provisioning
+from kubeforge.state import identity
+from kubeforge.state import local as states
+from kubeforge.state.remote import renewals
+
+
+def prepare(context: Context, outcome: Outcome) -> Outcome:
+    """Load the add-ons, locate the image archives and prepare the admin host before anything is changed."""
+    inventory = outcome.inventory
+    archives.archive_paths(inventory)
+    sources = addon_sources.read(inventory)
+    if admin_host.has_new_machines(inventory, context.state):
+        admin_host.prepare_admin_host(
+            inventory, context.state, context.now, lambda text: context.reporter.step("", text)
+        )
+    return update_outcome(outcome, sources=sources)
+
+
+def provision_machines(context: Context, outcome: Outcome) -> Outcome:
+    """Create or start the machines."""
+    provider = provisioning.provider(outcome.inventory, context.state)
+    if provider is None:
+        return outcome
+    try:
+        existing = provider.describe()
+        if outcome.inventory.settings.provider == "local" and not context.start_empty:
+            names = [machine.name for machine in existing]
+            if reason := lost_datastore.detect_loss_from_machines(outcome.inventory, context.state, names):
+                raise lost_datastore.lost_datastore_error(outcome.inventory, reason)
+        before = {machine.name: machine.identity for machine in existing if machine.running}
+        specs = provisioning.machine_specs(outcome.inventory)
+        new = {spec.name for spec in specs} - set(before)
+        fewer = any(machine.leaving for machine in existing)
+        if (new or fewer) and (cost := provisioning.describe_cost(outcome.inventory, context.state)):
+            context.reporter.note(cost)
+        machines = provider.ensure(specs, context.reporter.step)
+        machine_states = provider.describe()
+    except interface.ProvisionError as error:
+        raise provisioning.to_provision_failure(error) from error
+    remade = [machine.name for machine in machine_states if before.get(machine.name, "") != machine.identity]
+    if new or remade:
+        ansible.drop_ssh_connections(context.state)
+    # Delete the Nodes of recreated machines, which would keep the old machine's identity.
+    drain.delete_nodes(context.state, [name for name in remade if name in before])
+    return update_outcome(
+        outcome,
+        inventory=provisioning.add_connection_details(outcome.inventory, machines, context.state),
+        leaving=tuple(machine.name for machine in machine_states if machine.leaving),
+    )
+
+
+def check_machines(context: Context, outcome: Outcome) -> Outcome:
+    """Gather facts and run the preflight checks."""
+    example_addresses.reject_example_addresses(outcome.inventory)  # before locking would connect to them
+    if context.held:
+        context.held.acquire_locks(outcome.inventory.control_plane)  # includes newly created machines
+    fingerprint = identity.cluster_fingerprint(context.state)
+    excluded = preflight.cached_facts_outside_limit(outcome.inventory, context.state, context.scope.limit)
+    facts_by_name = preflight.run(
+        outcome.inventory, context.state.known_hosts, context.reporter.step, fingerprint, excluded
+    )
+    cluster_id = next((fact.identity.cluster for fact in facts_by_name.values() if fact.identity), None)
+    identity.ensure_cluster_identity(context.state, outcome.inventory.settings.name, context.now, cluster_id)
+    if blocking_machines := kubelet_certificates.enable_verification(
+        outcome.inventory, facts_by_name, context.state, context.now
+    ):
+        context.reporter.note(
+            "warning: the API servers cannot verify the kubelet certificates of "
+            f"{', '.join(blocking_machines)} yet, so verification stays off; run kubeforge up once more"
+        )
+    current_members = members.read(context.state)
+    if problems := removal_plan.removal_problems(outcome.inventory, current_members):
+        raise errors.ConfigError(problems, hint="nothing was changed")
+    new_machines = {
+        name for name, fact in facts_by_name.items() if not ownership.belongs_to_cluster(fact, fingerprint)
+    }
+    if reason := lost_datastore.detect_loss_from_facts(outcome.inventory, context.state, facts_by_name):
+        if not context.start_empty:
+            raise lost_datastore.lost_datastore_error(outcome.inventory, reason)
+        context.reporter.note(f"warning: starting with an empty datastore, because {reason}")
+        installed = sorted(facts_by_name.keys() - new_machines)
+        lost_datastore.allow_empty_datastore(
+            outcome.inventory, context.state, installed, context.reporter.step
+        )
+    for warning in lost_volumes.lost_volume_warnings(outcome.inventory, context.state, new_machines):
+        context.reporter.note(f"warning: {warning}")
+    first, last = removal_plan.split_before_and_after_converge(outcome.inventory, current_members)
+    inventory = checks.with_second_addresses(outcome.inventory, facts_by_name)
+    outcome = update_outcome(
+        outcome, inventory=inventory, facts=facts_by_name, departing=first, departing_last=last
+    )
+    pending = software.prepare_software_changes(
+        inventory, facts_by_name, context.state, lambda text: context.reporter.step("", text)
+    )
+    leaving = [*(member.name for member in (*first, *last)), *outcome.leaving]
+    limited_runs.check(
+        inventory, context.scope, new=new_machines, leaving=leaving, upgrades_etcd=bool(pending.etcd_steps)
+    )
+    preflight.cache_facts(context.state, facts_by_name)
+    if pending.switch.risks and not context.risks_confirmed:
+        raise errors.UnconfirmedChange(
+            pending.switch.risks, hint="confirm these risks with: kubeforge up --yes"
+        )
+    return update_outcome(
+        outcome, software=pending, webhooks=webhooks.find_stale_webhooks(outcome.sources, context.state)
+    )
+
+
+def ensure_pki(context: Context, outcome: Outcome) -> Outcome:
+    """Create and renew keys and certificates."""
+    if context.state.is_new_cluster:
+        states.write_atomic(context.state.uninitialized_marker, "")
+    renewals.import_renewed_certificates(outcome.inventory, context.state, context.now)
+    joining = kubelet_certificates.nodes_needing_bootstrap(
+        outcome.inventory, outcome.facts, context.state, context.now
+    )
+    result = pki.run(outcome.inventory, context.state, context.now, joining=joining)
+    for warning in result.warnings:
+        context.reporter.note(f"warning: {warning}")
+    return update_outcome(outcome, pki=result)
+
+
+def build_bundles(context: Context, outcome: Outcome) -> Outcome:
+    """Build the bundles that let nodes install offline."""
+    target_of = node_targets(outcome)
+    built = bundle.run(
+        list(target_of.values()),
+        outcome.inventory.settings.images,
+        context.state,
+        lambda text: context.reporter.step("", text),
+        extras=outcome.inventory.node_extras,
+    )
+    settings, home = outcome.inventory.settings.scheduler, outcome.inventory.path.parent
+    scheduler_plugins.run(settings, home, context.state, lambda text: context.reporter.step("", text))
+    pending_upgrade = upgrade.plan_upgrade(
+        outcome.inventory, outcome.facts, identity.cluster_fingerprint(context.state)
+    )
+    pending_upgrade = limited_runs.upgrade_within_limit(outcome.inventory, context.scope, pending_upgrade)
+    return update_outcome(
+        outcome, bundles={name: built[target] for name, target in target_of.items()}, upgrade=pending_upgrade
+    )
+
+
+def node_targets(outcome: Outcome) -> dict[str, python_dependencies.Target]:
+    """Return each node's Python and CPU."""
+    facts_by_name = outcome.facts
+    return {
+        m.name: python_dependencies.Target(facts_by_name[m.name].python_version, facts_by_name[m.name].arch)
+        for m in outcome.inventory.cluster
+    }
