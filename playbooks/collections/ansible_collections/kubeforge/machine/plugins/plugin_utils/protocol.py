@@ -31,16 +31,23 @@ import json, os, traceback
 os.umask(0o022)  # sudo and PAM may have set a stricter one, and services must read what we install
 compiled = vars(sys.modules["__main__"]).setdefault("compiled", {})  # by earlier requests to this process
 def load(name, source):
+    def execute():
+        vars(module).pop("__getattr__", None)
+        if source not in compiled:
+            compiled[source] = compile(source, name, "exec")
+        exec(compiled[source], module.__dict__)
+        return module
     parts = name.split(".")
     for end in range(1, len(parts)):
         sys.modules.setdefault(".".join(parts[:end]), type(sys)(".".join(parts[:end])))
     module = type(sys)(name)
     sys.modules[name] = module
     setattr(sys.modules[".".join(parts[:-1])], parts[-1], module)
-    if source not in compiled:
-        compiled[source] = compile(source, name, "exec")
-    exec(compiled[source], module.__dict__)
-    return module
+    # A check needs few of its imports. Any other request may upgrade or remove Python's library as it runs.
+    if request["check"]:
+        module.__getattr__ = lambda attribute: getattr(execute(), attribute)
+        return module
+    return execute()
 request = json.loads(REQUEST)
 modules = [load(name, source) for name, source in request["programs"]]
 try:

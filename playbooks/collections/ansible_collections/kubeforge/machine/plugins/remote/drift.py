@@ -10,7 +10,7 @@ import hashlib
 import sys
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote import systemd, undo
+from ansible_collections.kubeforge.machine.plugins.remote import packages, systemd, undo
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 
@@ -43,12 +43,25 @@ def _describe_drift(call: dict[str, Any]) -> str:
     return ""
 
 
+def _prefetch(calls: list[dict[str, Any]]) -> None:
+    """Ask systemd and dpkg once for everything that the calls will look at."""
+    units, names = [], []
+    for call in calls:
+        if call["programs"][-1] == "unit":
+            units.append(call["params"]["name"])
+        elif call["programs"][-1] == "packages":
+            names += [name for choices in call["params"]["names"] for name in choices.split("|")]
+    systemd.PREFETCHED.update(systemd.show_all(list(dict.fromkeys(units))))
+    if names:
+        packages.PREFETCHED.update(dict.fromkeys(names) | packages.present(names))
+
+
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Return the first difference as `drift`, which is empty if there is none."""
-    units = [call["params"]["name"] for call in params["calls"] if call["programs"][-1] == "unit"]
-    systemd.PREFETCHED.update(systemd.show_all(list(dict.fromkeys(units))))
+    _prefetch(params["calls"])
     try:
         differences = filter(None, map(_describe_drift, params["calls"]))
         return {"changed": False, "drift": next(differences, "")}
     finally:
         systemd.PREFETCHED.clear()
+        packages.PREFETCHED.clear()

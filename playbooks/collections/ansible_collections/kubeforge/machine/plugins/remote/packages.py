@@ -25,10 +25,14 @@ APT_TIMEOUT = 900
 LISTS_LOCK = "/var/lib/apt/lists/lock"
 """Held during a list update, as on first boot. apt fails instead of waiting for it."""
 LISTS_TIMEOUT = 300.0
+PREFETCHED: dict[str, str | None] = {}
+"""The versions of packages, while a program that changes nothing asks for many."""
 
 
 def present(names: list[str]) -> dict[str, str]:
     """Return the version of each package that is installed."""
+    if names and all(name in PREFETCHED for name in names):
+        return {name: version for name in names if (version := PREFETCHED[name])}
     completed = subprocess.run(
         ["dpkg-query", "--show", "--showformat=${Package} ${db:Status-Status} ${Version}\n", *names],
         capture_output=True,
