@@ -27,8 +27,13 @@ MIN_LOGGED_SECONDS: Final = 0.25
 #: Seconds between two timers. A stall is measured too short by at most this much.
 _BUSY_INTERVAL: Final = 0.01
 _IDLE_INTERVAL: Final = 0.1
+_QUIET_INTERVAL: Final = 0.5
 #: The share of one CPU from which the process counts as busy.
 _BUSY: Final = 0.1
+#: A process is quiet if it has used less than this share for this long. Most node services are, and at the
+#: idle interval the monitor would be nearly all of their CPU time.
+_QUIET: Final = 0.01
+_QUIET_WINDOW_SECONDS: Final = 10.0
 _LOG_INTERVAL: Final = 1.0
 _MAX_LOGGED_FRAMES: Final = 4
 _BUCKETS: Final = (0.025, 0.05, 0.075, 0.1, 0.15, 0.25, 0.5, 1, 2.5, 5, 10)
@@ -59,6 +64,8 @@ class Monitor:
         self._clock, self._cpu_clock = clock, cpu_clock
         self._last_heartbeat_at = self._heartbeat_due_at = clock()
         self._last_cpu_seconds = cpu_clock()
+        self._window_started_at, self._window_cpu_seconds = self._last_heartbeat_at, 0.0
+        self._is_quiet = False
         #: When the timer was due for which the watchdog recorded a cause, and that cause.
         self._stall_cause = (0.0, "")
         self._next_log_at = 0.0
@@ -82,9 +89,19 @@ class Monitor:
             log.warning(
                 "The event loop stalled for %.3f s (%.3f s of CPU): %s", delay, min(delay, cpu_seconds), cause
             )
-        interval = _BUSY_INTERVAL if cpu_seconds > _BUSY * (now - self._last_heartbeat_at) else _IDLE_INTERVAL
+        interval = self._next_interval(now, cpu_seconds)
         self._last_heartbeat_at, self._heartbeat_due_at, self._last_cpu_seconds = now, now + interval, cpu
         return interval
+
+    def _next_interval(self, now: float, cpu_seconds: float) -> float:
+        self._window_cpu_seconds += cpu_seconds
+        if (window := now - self._window_started_at) >= _QUIET_WINDOW_SECONDS:
+            self._is_quiet = self._window_cpu_seconds < _QUIET * window
+            self._window_started_at, self._window_cpu_seconds = now, 0.0
+        if cpu_seconds > _BUSY * (now - self._last_heartbeat_at):
+            self._is_quiet = False
+            return _BUSY_INTERVAL
+        return _QUIET_INTERVAL if self._is_quiet else _IDLE_INTERVAL
 
     def capture_stall_cause(self) -> float:
         """Records the cause of a stall that is under way. Returns the seconds until the next inspection."""

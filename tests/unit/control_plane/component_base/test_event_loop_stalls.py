@@ -48,3 +48,22 @@ async def test_long_event_loop_stall_is_logged_with_running_request(
     watchdog.join()
     monitor.record_heartbeat()
     assert "stalled for 2.000 s (0.000 s of CPU): GET '/api/v1/pods' user='noisy' at " in caplog.text
+
+
+async def test_event_loop_monitor_wakes_a_quiet_service_less_often_until_it_has_work() -> None:
+    clocks = Clocks()
+    monitor = clocks.monitor()
+
+    def interval_after(seconds: float, cpu_share: float) -> float:
+        end = clocks.wall + seconds
+        while clocks.wall < end:
+            interval = monitor.record_heartbeat()
+            clocks.wall += interval
+            clocks.cpu += interval * cpu_share
+        return interval
+
+    assert interval_after(5, 0.005) == 0.1
+    assert interval_after(20, 0.005) == 0.5
+    assert interval_after(1, 0.5) == 0.01
+    assert interval_after(1, 0.005) == 0.1
+    assert interval_after(60, 0.03) == 0.1
