@@ -132,7 +132,7 @@ class Report:
         }
         self.figures.append({"name": name, **valid})
         print(
-            f"{name:<28}" + "  ".join(f"{key}={_format_value(value)}" for key, value in valid.items()),
+            f"{name:<27} " + "  ".join(f"{key}={_format_value(value)}" for key, value in valid.items()),
             flush=True,
         )
 
