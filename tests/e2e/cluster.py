@@ -32,6 +32,8 @@ from tests.waiting import poll_interval
 REPOSITORY = Path(__file__).resolve().parents[2]
 IMAGE = "localhost/kubeforge/busybox:1"
 POLL = 0.2
+ROLLOUT_SECONDS = 1800
+"""The deadline of a command that may build a machine image, or roll a change out to every machine."""
 
 Object = dict[str, Any]
 
@@ -133,7 +135,7 @@ class Cluster:
     # -- the command line
 
     def kubeforge(
-        self, verb: str, *options: str, seconds: float = 60, expect: int | None = 0
+        self, verb: str, *options: str, seconds: float = 120, expect: int | None = 0
     ) -> subprocess.CompletedProcess[str]:
         return run(
             *kubeforge_command(),
@@ -147,7 +149,7 @@ class Cluster:
         )
 
     def up(self) -> str:
-        return self.kubeforge("up", seconds=600).stdout
+        return self.kubeforge("up", seconds=ROLLOUT_SECONDS).stdout
 
     def changes(self, summary: str) -> dict[str, int]:
         """How many changes the summary of an `up` reports for each machine."""

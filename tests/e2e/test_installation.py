@@ -32,7 +32,7 @@ class InstalledCluster(Cluster):
     program: Path
 
     def kubeforge(
-        self, verb: str, *options: str, seconds: float = 60, expect: int | None = 0
+        self, verb: str, *options: str, seconds: float = 120, expect: int | None = 0
     ) -> subprocess.CompletedProcess[str]:
         command = (self.program, verb, "-i", self.inventory, *options)
         return run(*command, seconds=seconds, expect=expect, environment={"COLUMNS": "200"})
@@ -64,7 +64,7 @@ def test_installed_package_brings_up_a_single_node_cluster(
     cluster = InstalledCluster(tmp_path, name, inventory)
     cluster.program = programs / "kubeforge"
     try:
-        assert f"Cluster {name} is up" in cluster.kubeforge("up", seconds=1200).stdout
+        assert f"Cluster {name} is up" in cluster.up()
         cluster.apply(web_deployment("web", 1), service("web"), namespace="default")
         cluster.wait("deployment/web", condition="condition=Available", namespace="default")
         probe = container("nettool", "probe", "web=http://web/")

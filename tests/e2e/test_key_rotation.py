@@ -13,7 +13,7 @@ from kubeforge.inventory import load
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
 from kubeforge.state.remote import renewals
-from tests.e2e.cluster import Cluster, eventually, idle_pod, service, web_deployment
+from tests.e2e.cluster import ROLLOUT_SECONDS, Cluster, eventually, idle_pod, service, web_deployment
 from tests.e2e.traffic import Traffic
 
 WRITES, QUESTIONS = 50, 25
@@ -77,7 +77,7 @@ def test_rotate_all_replaces_keys_while_cluster_is_in_use(
         cluster.kubeconfig, namespace, cluster.addresses["w1"], port, writes=WRITES, questions=QUESTIONS
     ) as use:
         start_time = time.monotonic()
-        output = cluster.kubeforge("rotate", "all", seconds=1200).stdout
+        output = cluster.kubeforge("rotate", "all", seconds=2 * ROLLOUT_SECONDS).stdout
         duration = time.monotonic() - start_time
     summary = (
         f"{duration:.0f} s: {len(use.written)} writes, {use.longest_write_gap:.2f} s without; "

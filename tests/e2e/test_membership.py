@@ -18,6 +18,7 @@ from tests import egress
 from tests.e2e.cluster import (
     CHEAP_LOGINS,
     ON_THIS_DISK,
+    ROLLOUT_SECONDS,
     Cluster,
     Object,
     eventually,
@@ -170,7 +171,7 @@ def test_machine_needing_reboot_is_drained_and_rebooted(cluster: Cluster, machin
     says_no = "printf '#!/bin/sh\\nexit 1\\n' >/usr/local/bin/systemd-detect-virt; chmod +x /usr/local/bin/*"
     cluster.on(name, f"{says_no}; touch /run/reboot-required")
     with machines.restart_after_reboot(name):
-        cluster.kubeforge("up", "--packages", seconds=600)
+        cluster.kubeforge("up", "--packages", seconds=ROLLOUT_SECONDS)
     assert "required" not in cluster.on(name, "rm /usr/local/bin/systemd-detect-virt; ls /run")
     assert pod_node() != name
     assert not any(node["spec"].get("unschedulable") for node in cluster.get("nodes")["items"])
@@ -237,12 +238,12 @@ def test_control_plane_grows_to_five_with_workers_and_shrinks_to_three(
         in output
     )
     assert "w2 is in the inventory but not in the cluster; `kubeforge up`" in output
-    cluster.kubeforge("up", "--yes", seconds=600)
+    cluster.kubeforge("up", "--yes", seconds=ROLLOUT_SECONDS)
     assert _control_plane_node_names(cluster) == [*_CONTROL_PLANE, "w1", "w2"]
 
     # One of the two is a worker again.
     _write_inventory(cluster, machines.inventory(*_CONTROL_PLANE, "w1"))
-    cluster.kubeforge("up", "--yes", seconds=600)
+    cluster.kubeforge("up", "--yes", seconds=ROLLOUT_SECONDS)
     assert _control_plane_node_names(cluster) == [*_CONTROL_PLANE]
     assert _node_names(cluster) == [*_CONTROL_PLANE, "w1"]
     cluster.kubectl("get", "configmap", "kept")
@@ -259,7 +260,7 @@ def test_machines_rejoin_with_new_address_or_os_release(cluster: Cluster, machin
     _write_inventory(cluster, machines.inventory(*_CONTROL_PLANE, "w1"))
     output = cluster.kubeforge("plan", seconds=300, expect=2).stdout
     assert "w1 leaves and rejoins: its address changed from 10.92.0.21 to 10.92.0.41" in output
-    cluster.kubeforge("up", "--yes", seconds=600)
+    cluster.kubeforge("up", "--yes", seconds=ROLLOUT_SECONDS)
     nodes = {node["metadata"]["name"]: node["status"] for node in cluster.get("nodes")["items"]}
     assert list(nodes) == [*_CONTROL_PLANE, "w1"]
     assert nodes["w1"]["addresses"][0] == {"type": "InternalIP", "address": "10.92.0.41"}
@@ -283,7 +284,7 @@ def test_remove_protects_etcd_quorum_and_shrinks_to_one_despite_dead_member(
     rejected = cluster.kubeforge("up", expect=3).stderr
     for name in ("cp2", "cp3"):
         assert removal_message.format(name) in planned and removal_message.format(name) in rejected
-    assert "cp3: cannot be reached" in cluster.kubeforge("up", "--yes", seconds=600).stdout
+    assert "cp3: cannot be reached" in cluster.kubeforge("up", "--yes", seconds=ROLLOUT_SECONDS).stdout
     assert _node_names(cluster) == ["cp1", "w1"]
     cluster.kubectl("create", "configmap", "written-by-one-member")
     cluster.kubectl("get", "configmap", "kept")

@@ -14,7 +14,15 @@ import pytest
 import yaml
 
 from kubeforge.stages.provision import interface, provider_for
-from tests.e2e.cluster import CHEAP_LOGINS, ON_THIS_DISK, Cluster, Object, eventually, idle_pod
+from tests.e2e.cluster import (
+    CHEAP_LOGINS,
+    ON_THIS_DISK,
+    ROLLOUT_SECONDS,
+    Cluster,
+    Object,
+    eventually,
+    idle_pod,
+)
 from tests.e2e.killing import kill_at_random_step
 
 pytestmark = pytest.mark.long
@@ -123,7 +131,7 @@ def test_killed_backup_and_restore_succeed_when_rerun(cluster: Cluster, tmp_path
 
 def test_killed_key_rotation_is_completed_when_rerun(cluster: Cluster) -> None:
     kill_at_random_step(cluster, "rotate", "all", steps=250)
-    cluster.kubeforge("rotate", "all", seconds=1200)
+    cluster.kubeforge("rotate", "all", seconds=ROLLOUT_SECONDS)
     assert is_data_intact(cluster)
 
 

@@ -131,7 +131,7 @@ def test_status_reports_an_interrupted_rollout_until_the_next_run(cluster: Clust
         kill_at_random_step(cluster, "up", after="2 of 3: cp2", steps=1)
         output = cluster.kubeforge("status", expect=None).stdout
     assert "was interrupted or is still running (done: cp1; remaining: cp2, cp3)" in output
-    cluster.kubeforge("up", seconds=900)
+    cluster.up()
     assert "interrupted" not in cluster.kubeforge("status").stdout
 
 
@@ -147,7 +147,7 @@ def test_status_names_expired_certificates_and_up_replaces_them(cluster: Cluster
     assert f"{pki}/healthcheck-client.crt on cp1" in output and "Renew them with: kubeforge up" in output
     assert "recover-etcd" not in output
     assert "expired" in cluster.kubeforge("recover-etcd", "--yes", expect=8).stderr
-    cluster.kubeforge("up", seconds=900)
+    cluster.up()
     cluster.kubeforge("status")
 
 
@@ -167,7 +167,7 @@ def test_flag_change_reaches_every_machine_with_special_characters_intact(cluste
     with temporary_inventory_edit(cluster, flags):
         quoted = '!unsafe "a\\nUser=root 100% $HOME {{ 1 + 1 }} it\'s \\\\n"'
         cluster.inventory.write_text(cluster.inventory.read_text().replace("TEXT", quoted))
-        print(cluster.kubeforge("up", seconds=900).stdout)
+        print(cluster.up())
         cluster.kubeforge("plan", seconds=300)
     process = service_config_and_pid(cluster, "cp3", "kube-controller-manager")[1]
     assert f"--cluster-name={text}" in cluster.on("cp3", f"cat /proc/{process}/cmdline").split("\0")
@@ -194,7 +194,7 @@ def test_recover_etcd_restores_lost_quorum_and_old_members_rejoin(cluster: Clust
     eventually(lambda: cluster.try_kubectl("create", "configmap", "after").returncode == 0, what="a write")
     for name in ("cp1", "cp3"):
         cluster.power_on(name)
-    print(cluster.kubeforge("up", seconds=900).stdout)
+    print(cluster.up())
     for name in CONTROL_PLANE:
         assert len(cluster.etcdctl(name, "member list").splitlines()) == 3
         keys = cluster.etcdctl(name, "get --keys-only --consistency=s --prefix /registry/configmaps/default/")

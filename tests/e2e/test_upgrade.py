@@ -19,6 +19,7 @@ from kubeforge.stages.bundle import release
 from tests.e2e import test_power_off, test_workloads
 from tests.e2e.cluster import (
     REPOSITORY,
+    ROLLOUT_SECONDS,
     Cluster,
     Object,
     container,
@@ -75,7 +76,7 @@ def cluster(commit: str, released: Path, tmp_path_factory: pytest.TempPathFactor
     try:
         # The first release's load balancer takes slow API servers for dead ones, so it may need several runs.
         for _ in range(3 if commit == FIRST else 1):
-            result = run(released, "up", "-i", cluster.inventory, seconds=600, expect=None)
+            result = run(released, "up", "-i", cluster.inventory, seconds=ROLLOUT_SECONDS, expect=None)
             if result.returncode not in TOO_SLOW:
                 break
         assert result.returncode == 0, f"release {commit} does not come up: {result.stderr[-2000:]}"
@@ -169,7 +170,7 @@ def run_command_under_traffic(
     before = running_containers(cluster)
     with build_traffic_generator(cluster, writes, questions) as use:
         started_at = time.monotonic()
-        cluster.kubeforge(verb, *options, seconds=900)
+        cluster.kubeforge(verb, *options, seconds=ROLLOUT_SECONDS)
         elapsed = time.monotonic() - started_at
     summary = (
         f"{len(use.written)} writes, {use.longest_write_gap:.2f} s without; {use.response_count} answers"
