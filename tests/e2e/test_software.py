@@ -11,6 +11,7 @@ from tests.e2e.cluster import Cluster
 from tests.e2e.restoring import restore_and_expire_watches
 
 VERSIONS = software.Versions()
+ETCD_3_5 = f"etcd-{software.etcd_versions()[3, 5]}-{releases.ARCH}"
 
 
 @pytest.fixture(scope="module")
@@ -22,7 +23,9 @@ def archives():
 class TestRunningCluster:
     @pytest.fixture(scope="class")
     @classmethod
-    def running(cls, tmp_path_factory):
+    def running(cls, tmp_path_factory, archives):
+        if "mirror" in archives:
+            assert ETCD_3_5 in archives["checksums"], f"RELEASE_BUILDS lacks {ETCD_3_5}, a step from 3.4"
         inventory = busy.ha_inventory("e2e-software", "10.71.0.0/24")
         new_cluster = Cluster(tmp_path_factory.mktemp("software"), "e2e-software", inventory)
         try:
@@ -33,7 +36,7 @@ class TestRunningCluster:
             new_cluster.down()
 
     def test_a_wrong_checksum_stops_the_run_before_any_change(self, running, archives):
-        bad_checksum = {f"etcd-{software.etcd_versions()[3, 5]}-{releases.ARCH}": "0" * 64}
+        bad_checksum = {ETCD_3_5: "0" * 64}
         busy.update_settings(
             running, software=archives | {"checksums": archives.get("checksums", {}) | bad_checksum}
         )
