@@ -120,7 +120,7 @@ def test_the_first_up_reports_a_power_cut_while_dpkg_runs(created: VmCluster) ->
         try:
             eventually(
                 lambda: process.poll() is not None or created.run_shell(frozen, expect=None),
-                seconds=SLOW,
+                seconds=3 * SLOW,  # Most of the installation comes first.
                 what="dpkg",
             )
             assert process.poll() is None, process.communicate()[0]
@@ -227,7 +227,8 @@ def test_project_quotas_enforce_the_size_of_a_pvc(vm: VmCluster) -> None:
 @pytest.mark.parametrize(
     ("resource", "medium", "fill"),
     [
-        ("memory", "Memory", "fallocate -l 2000M /data/file"),
+        # One volume cannot be larger than the node's allocatable memory, which is about 1350 MiB.
+        ("memory", "Memory", "fallocate -l 1000M /data/file && fallocate -l 1000M /more/file"),
         ("ephemeral-storage", "", "fallocate -l 25G /data/file"),
         # containerd measures writable layers periodically, so this one grows in two steps.
         ("ephemeral-storage", "", "fallocate -l 1G /first && sleep 40 && fallocate -l 24G /second"),
@@ -238,8 +239,11 @@ def test_node_pressure_evicts_only_the_pod_that_causes_it(
     vm: VmCluster, resource: str, medium: str, fill: str
 ) -> None:
     vm.start(idle_pod("bystander"))
-    script = f"{fill} && sleep infinity"
-    vm.apply(_script_pod("hog", script, {"emptyDir": {"medium": medium}}), namespace="default")
+    names = ("data", "more")
+    mounts = [{"name": name, "mountPath": f"/{name}"} for name in names]
+    volumes = [{"name": name, "emptyDir": {"medium": medium}} for name in names]
+    main = container("sh", "-c", f"{fill} && sleep infinity", volumeMounts=mounts)
+    vm.apply(pod("hog", main, restartPolicy="Never", volumes=volumes), namespace="default")
     status = vm.wait_for_pod_failure("hog")
     assert status.get("reason") == "Evicted", status
     assert f"The node was low on resource: {resource}." in status["message"]
