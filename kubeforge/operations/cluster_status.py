@@ -32,7 +32,7 @@ from kubeforge.state import local as states
 
 _MAX_CONNECTIONS = 64
 STARTUP_GRACE_SECONDS = 30.0
-"""Seconds after its start for which a service that does not work yet is waited for."""
+"""Seconds after its start for which a failing service is waited for, on an ordinary machine."""
 
 
 class ApiStatus(msgspec.Struct, frozen=True):
@@ -156,14 +156,15 @@ def _check_services(
 ) -> dict[str, service_health.Report]:
     """Check the machines' services. If it `waits`, those that have just started get time to catch up."""
     reports = service_health.read_service_reports(inventory, names, state)
-    deadline = time.monotonic() + STARTUP_GRACE_SECONDS
+    deadline = time.monotonic() + STARTUP_GRACE_SECONDS * service_health.max_slowdown(reports)
     while waits and time.monotonic() < deadline:
         starting = [
             name
             for name, report in reports.items()
             if any(
-                service.running and service.problem and service.uptime < STARTUP_GRACE_SECONDS
+                service.uptime < STARTUP_GRACE_SECONDS * report.slowdown
                 for service in report.services.values()
+                if service.running and service.problem
             )
         ]
         if not starting:

@@ -7,7 +7,7 @@ they do not depend on the release that a machine runs.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from concurrent import futures
 
 import msgspec
@@ -44,12 +44,13 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """A machine's installed services by unit. `error` says why they could not be checked.
 
     `etcd_disk` says that etcd's disk is full. `half_changed` means that a rollout has begun to change the
-    machine, and has not finished.
+    machine, and has not finished. `slowdown` is the factor by which deadlines grow for a slow CPU.
     """
 
     services: dict[str, Service] = {}
     etcd_disk: str = ""
     half_changed: bool = False
+    slowdown: float = 1.0
     error: str = ""
 
 
@@ -95,6 +96,11 @@ def read_service_reports(
     with futures.ThreadPoolExecutor(max_workers=_MAX_CONNECTIONS) as pool:
         reports = pool.map(lambda machine: read(inventory, machine, state), selected)
         return {machine.name: report for machine, report in zip(selected, reports, strict=True)}
+
+
+def max_slowdown(reports: Mapping[str, Report]) -> float:
+    """Return the factor for a deadline that all these machines have to meet."""
+    return max((report.slowdown for report in reports.values()), default=1.0)
 
 
 def describe_failure(machine: str, unit: str, service: Service) -> str:

@@ -18,10 +18,11 @@ from kubeforge.state import local as states
 
 NAMESPACE = "kube-system"
 DEADLINE = 30.0
+"""Seconds that the pod may take on an ordinary machine."""
 POLL = 0.25
 
 
-def canary_pod(settings: schema.ClusterSettings, node: str) -> Object:
+def canary_pod(settings: schema.ClusterSettings, node: str, seconds: float) -> Object:
     name = f"kubernetes.default.svc.{settings.cluster_domain}"
     family = "ipv6:" if settings.service_cidr.first.version == 6 else ""
     with_busybox = f"for try in 1 2 3 4 5; do nslookup {name} && exit; sleep 1; done; exit 1"
@@ -39,7 +40,7 @@ def canary_pod(settings: schema.ClusterSettings, node: str) -> Object:
         "spec": {
             "nodeName": node,
             "restartPolicy": "Never",
-            "activeDeadlineSeconds": 120,
+            "activeDeadlineSeconds": round(seconds) + 90,  # in case this run is killed
             "automountServiceAccountToken": False,
             "terminationGracePeriodSeconds": 0,
             "tolerations": [{"operator": "Exists"}],
@@ -48,20 +49,23 @@ def canary_pod(settings: schema.ClusterSettings, node: str) -> Object:
     }
 
 
-def check_node_with_canary(settings: schema.ClusterSettings, state: states.ClusterState, node: str) -> str:
+def check_node_with_canary(
+    settings: schema.ClusterSettings, state: states.ClusterState, node: str, slowdown: float
+) -> str:
     """Return why a new pod on the node cannot resolve a name in the cluster, or an empty string."""
+    seconds = DEADLINE * slowdown
     try:
-        return asyncio.run(_run_canary_pod(canary_pod(settings, node), state))
+        return asyncio.run(_run_canary_pod(canary_pod(settings, node, seconds), state, seconds))
     except rest.Unavailable as error:
         return f"the API is unavailable: {admin_client.failure_reason(error)}"
     except api_errors.StatusError as error:
         return error.message
 
 
-async def _run_canary_pod(manifest: Object, state: states.ClusterState) -> str:
+async def _run_canary_pod(manifest: Object, state: states.ClusterState, seconds: float) -> str:
     async with admin_client.client(state) as api:
         current: Object = await api.create(PODS, manifest, NAMESPACE)
-        name, deadline = current["metadata"]["name"], time.monotonic() + DEADLINE
+        name, deadline = current["metadata"]["name"], time.monotonic() + seconds
         try:
             while (phase := current["status"].get("phase")) not in ("Succeeded", "Failed"):
                 if time.monotonic() > deadline:

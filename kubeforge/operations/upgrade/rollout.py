@@ -24,7 +24,7 @@ from kubeforge.state import local as states
 Progress = Callable[[str, str], None]
 Change = Callable[[Wave], None]
 DEADLINE = 120.0
-"""Seconds that the API, nodes and services may take to work again."""
+"""Seconds that the API, nodes and services may take to work again, on an ordinary machine."""
 POLL = 0.5
 OBSERVE_SECONDS = 10.0
 WATCH_KUBELET = 20.0
@@ -121,6 +121,7 @@ class _HealthGate:
         )
         self._health_before_wave = read_health(state, self._machine_names)
         self._services_before_wave = self._read_services()
+        self._slowdown = service_health.max_slowdown(self._services_before_wave)
         node = self._machine_names[0]
         # A node may be unable to run the pod for other reasons, such as being full.
         self._runs_canary = bool(
@@ -128,7 +129,7 @@ class _HealthGate:
             and checks.runs_canary
             and new_units & _POD_CRITICAL_UNITS
             and node in self._health_before_wave.heartbeats.keys() - self._health_before_wave.not_ready.keys()
-            and not canary.check_node_with_canary(checks.inventory.settings, state, node)
+            and not canary.check_node_with_canary(checks.inventory.settings, state, node, self._slowdown)
         )
 
     def full_datastore_problems(self) -> set[tuple[str, str]]:
@@ -174,10 +175,11 @@ class _HealthGate:
                 findings = findings or self._canary_findings()
                 if not findings:
                     return
-            if findings and (findings[0].is_final or time.monotonic() - started > DEADLINE):
+            if findings and (findings[0].is_final or time.monotonic() - started > DEADLINE * self._slowdown):
                 message = "\n".join(finding.message for finding in findings)
                 raise errors.VerifyError(message, hint=findings[0].hint)
-            time.sleep(POLL if elapsed < 2 else 2 * POLL)
+            # On a slow machine, the checks take CPU time from the services that are starting.
+            time.sleep((POLL if elapsed < 2 else 2 * POLL) * self._slowdown)
 
     def _node_findings(
         self, at_start: health_gate.Health, stale: Mapping[str, str]
@@ -204,8 +206,8 @@ class _HealthGate:
     def _canary_findings(self) -> list[health_gate.Finding]:
         if not (self._rollout_checks and self._runs_canary):
             return []
-        node = self._machine_names[0]
-        problem = canary.check_node_with_canary(self._rollout_checks.inventory.settings, self._state, node)
+        node, settings = self._machine_names[0], self._rollout_checks.inventory.settings
+        problem = canary.check_node_with_canary(settings, self._state, node, self._slowdown)
         message = f"a test pod no longer works on {node}: {problem}"
         return [health_gate.Finding(message, f"see: kubeforge logs -m {node}")] if problem else []
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Iterator
+from concurrent import futures
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -145,6 +146,7 @@ class Machines:
         )
         self.inventory = load.load(write(directory, "", groups))
         self.problems = dict.fromkeys(("w1", "w2", "w3"), "")
+        self.slowdown = 1.0
         self.changed: list[str] = []
         self.reverted: list[str] = []
         monkeypatch.setattr(service_health, "read", self._read_service_report)
@@ -153,7 +155,7 @@ class Machines:
 
     def _read_service_report(self, _: object, machine: model.Machine, __: object) -> service_health.Report:
         service = service_health.Service(problem=self.problems[machine.name], log="dial: refused")
-        return service_health.Report(services={"kube-proxy": service})
+        return service_health.Report(services={"kube-proxy": service}, slowdown=self.slowdown)
 
     def roll_out(self, effect: Callable[[str], object], **options: bool) -> None:
         def change(wave: Wave) -> None:
@@ -274,3 +276,33 @@ def test_rollout_stops_when_node_cannot_run_test_pod(machines: Machines) -> None
         machines.roll_out(lambda _: None, runs_canary=True)
     thread.join()
     assert (machines.changed, pods()) == (["w1"], [])
+
+
+def test_rollout_waits_longer_for_services_and_test_pod_of_slow_machine(
+    machines: Machines, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machines.slowdown = 1e6
+    machines.create_service_account(canary.NAMESPACE)
+    monkeypatch.setattr(canary, "DEADLINE", 1e-4)
+    monkeypatch.setattr(rollout, "DEADLINE", 1e-4)
+    monkeypatch.setattr(rollout, "POLL", 1e-7)
+
+    def pending_pods() -> list[Any]:
+        pods = machines.operator.call_api(lambda api: api.list(PODS, canary.NAMESPACE)).items
+        return [pod for pod in pods if pod["status"]["phase"] == "Pending"]
+
+    def kubelet() -> None:
+        for moment in ("before", "after"):
+            (pod,) = eventually(pending_pods, f"the test pod {moment} the change")
+            machines.set_pod_status(pod["metadata"]["name"], canary.NAMESPACE, {"phase": "Succeeded"})
+
+    def restart_proxy(name: str) -> None:
+        if name == "w1":
+            machines.problems[name] = "it has not programmed any Services yet"
+            threading.Timer(0.5, machines.problems.update, [{name: ""}]).start()
+
+    with futures.ThreadPoolExecutor() as pool:
+        pods_finished = pool.submit(kubelet)
+        machines.roll_out(restart_proxy, runs_canary=True)
+        pods_finished.result()
+    assert (machines.changed, machines.reverted) == (["w1", "w2", "w3"], [])

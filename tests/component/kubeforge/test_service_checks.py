@@ -221,6 +221,7 @@ def test_service_checks_run_standalone_on_machine_python(machine: Machine, tmp_p
         input=resources.path(service_health.PROGRAM).read_bytes(),
         env={"PATH": str(tmp_path)},
     )
+    assert 1 <= json.loads(output)["slowdown"] <= service_checks.MAX_SLOWDOWN
     services = msgspec.json.decode(output, type=service_health.Report).services
     assert list(services) == ["containerd", "kubelet", "gateway"]
     assert (services["containerd"].problem, services["containerd"].restarts) == ("", 3)

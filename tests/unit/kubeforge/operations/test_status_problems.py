@@ -72,6 +72,18 @@ def test_running_but_broken_service_makes_cluster_unhealthy(cluster: Cluster) ->
     assert "kube-scheduler on cp2 does not work: it cannot use the Lease. See `kubeforge logs -m cp2" in text
 
 
+@pytest.mark.parametrize(("slowdown", "is_healthy"), [(1.0, False), (5.0, True)])
+def test_status_waits_longer_for_starting_service_on_slow_machine(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, slowdown: float, is_healthy: bool
+) -> None:
+    starting = service_health.Service(problem="it has not programmed any Services", uptime=90)
+    reports = {"cp2": service_health.Report(services={"kube-proxy": starting}, slowdown=slowdown)}
+    monkeypatch.setattr(
+        service_health, "read", lambda _, machine, __: reports.pop(machine.name, service_health.Report())
+    )
+    assert cluster.status()[0] is is_healthy
+
+
 def test_node_pressure_makes_the_cluster_unhealthy(cluster: Cluster) -> None:
     cluster.conditions.append({"type": "DiskPressure", "status": "True"})
     healthy, text = cluster.status()

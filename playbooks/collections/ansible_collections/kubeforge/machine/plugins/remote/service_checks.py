@@ -32,7 +32,11 @@ ETCD_DATA = "/var/lib/etcd"
 ETCD_ENDPOINT = "https://127.0.0.1:2379"
 UNDO_LOG = "/run/kubeforge-rollout/log.json"
 TIMEOUT = 4.0
-"""Seconds for each request."""
+"""Seconds for each request, on an ordinary machine."""
+ORDINARY_STARTUP = 0.2
+"""CPU seconds that starting this program takes at most on an ordinary machine."""
+MAX_SLOWDOWN = 5.0
+"""With this factor, the requests of one check still end before the admin host stops waiting for them."""
 LEASE_TOLERANCE = 60
 """Seconds after a Lease has expired before it counts as abandoned. It allows for clock skew."""
 FIRST_SCRAPE = 120.0
@@ -48,12 +52,17 @@ class Problem(Exception):
 
 
 class Service(NamedTuple):
-    """A running service. `address` is the machine's, and `uptime` is in seconds."""
+    """A running service. `uptime` is in seconds. `address` and `slowdown` are the machine's."""
 
     name: str
     arguments: list[str]
     address: str
     uptime: float = 0.0
+    slowdown: float = 1.0
+
+    @property
+    def timeout(self) -> float:
+        return TIMEOUT * self.slowdown
 
     def flag(self, name: str, default: str = "") -> str:
         values = [word.partition("=")[2] for word in self.arguments if word.startswith(f"--{name}=")]
@@ -73,6 +82,15 @@ class Response(NamedTuple):
         return f"{self.status}, failed checks: {', '.join(failed)}" if failed else str(self.status)
 
 
+def slowdown_factor(startup_seconds: float) -> float:
+    """Return the factor for this machine's deadlines, given the CPU time that starting this program took.
+
+    An emulated VM needs over ten seconds for some requests. CPU time hardly grows with the load, so an
+    overloaded machine still fails its checks.
+    """
+    return min(MAX_SLOWDOWN, max(1.0, startup_seconds / ORDINARY_STARTUP))
+
+
 def _client_context(credentials: bytes = b"") -> ssl.SSLContext:
     """Return TLS settings for this machine's own ports, whose certificates may come from any CA."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -84,12 +102,14 @@ def _client_context(credentials: bytes = b"") -> ssl.SSLContext:
     return context
 
 
-def _http_get(host: str, port: int, path: str, context: ssl.SSLContext | None = None) -> Response:
+def _http_get(
+    host: str, port: int, path: str, timeout: float, context: ssl.SSLContext | None = None
+) -> Response:
     host = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}.get(host.strip("[]"), host.strip("[]"))
     connection = (
-        http.client.HTTPSConnection(host, port, timeout=TIMEOUT, context=context)
+        http.client.HTTPSConnection(host, port, timeout=timeout, context=context)
         if context
-        else http.client.HTTPConnection(host, port, timeout=TIMEOUT)
+        else http.client.HTTPConnection(host, port, timeout=timeout)
     )
     try:
         with closing(connection):
@@ -101,9 +121,11 @@ def _http_get(host: str, port: int, path: str, context: ssl.SSLContext | None = 
         raise Problem(f"no response on port {port} of {host}: {error}") from error
 
 
-def _require_healthy_endpoint(host: str, port: int, path: str, context: ssl.SSLContext | None = None) -> None:
+def _require_healthy_endpoint(
+    host: str, port: int, path: str, timeout: float, context: ssl.SSLContext | None = None
+) -> None:
     """Check a health endpoint. Port 0 turns it off, and a server may reject anonymous requests."""
-    if port and (response := _http_get(host, port, path, context)).status not in (200, 401, 403):
+    if port and (response := _http_get(host, port, path, timeout, context)).status not in (200, 401, 403):
         raise Problem(f"{path} returns {response.summary()}")
 
 
@@ -121,13 +143,13 @@ def _read_yaml_scalar(path: str, key: str, default: str = "") -> str:
     return match[1] if match else default
 
 
-def etcd_write_problem() -> str:
+def etcd_write_problem(timeout: float = TIMEOUT) -> str:
     """Return why the local member rejects writes, or "". The transaction's condition is never true."""
     pki = f"{KUBERNETES}/pki/etcd"
     access = ("cacert", "ca.crt"), ("cert", "healthcheck-client.crt"), ("key", "healthcheck-client.key")
     options = [f"--{flag}={pki}/{file}" for flag, file in access]
     result = subprocess.run(
-        ["etcdctl", *options, f"--endpoints={ETCD_ENDPOINT}", f"--command-timeout={TIMEOUT}s", "txn"],
+        ["etcdctl", *options, f"--endpoints={ETCD_ENDPOINT}", f"--command-timeout={timeout}s", "txn"],
         input=f'version("health") = "-1"\n\nput health {"x" * 1024}\n\n\n',
         capture_output=True,
         text=True,
@@ -151,7 +173,7 @@ def etcd_disk_problem() -> str:
 
 
 def _check_etcd(service: Service) -> None:
-    if problem := etcd_write_problem():
+    if problem := etcd_write_problem(service.timeout):
         raise Problem(problem)
 
 
@@ -159,20 +181,21 @@ def _check_api_server(service: Service) -> None:
     host, port = service.address, int(service.flag("secure-port", "6443"), 0)
     client = f"{KUBERNETES}/pki/apiserver-kubelet-client"
     context = _client_context(_read_files(f"{client}.crt", f"{client}.key"))
-    _require_healthy_endpoint(host, port, "/readyz", context)
+    _require_healthy_endpoint(host, port, "/readyz", service.timeout, context)
     for api in _REQUIRED_APIS:
-        if (response := _http_get(host, port, f"/apis/{api}", context)).status == 404:
+        if (response := _http_get(host, port, f"/apis/{api}", service.timeout, context)).status == 404:
             raise Problem(f"it does not serve {api}, which the cluster needs")
     with suppress(FileNotFoundError):  # the kubelet has not joined yet
         kubelet = _client_context(_read_files(f"{KUBELET}/pki/kubelet-client-current.pem"))
-        if (response := _http_get(host, port, "/api/v1/services?limit=1", kubelet)).status in (401, 403):
+        response = _http_get(host, port, "/api/v1/services?limit=1", service.timeout, kubelet)
+        if response.status in (401, 403):
             raise Problem(f"it rejects the requests of this machine's kubelet with {response.summary()}")
 
 
 def _leader_elected_service_check(kubeconfig: str, port: int) -> Callable[[Service], None]:
     def check(service: Service) -> None:
-        secure_port = int(service.flag("secure-port", str(port)), 0)
-        _require_healthy_endpoint(service.flag("bind-address"), secure_port, "/healthz", _client_context())
+        host, secure_port = service.flag("bind-address"), int(service.flag("secure-port", str(port)), 0)
+        _require_healthy_endpoint(host, secure_port, "/healthz", service.timeout, _client_context())
         if service.flag("leader-elect", "true").lower() not in ("false", "f", "0"):
             _check_lease_access(service, service.flag("kubeconfig", f"{KUBERNETES}/{kubeconfig}"))
 
@@ -193,7 +216,7 @@ def _check_lease_access(service: Service, kubeconfig: str) -> None:
     server = urllib.parse.urlsplit(service.flag("master") or _read_yaml_scalar(kubeconfig, "server"))
     path = urllib.parse.quote(f"/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases/{name}")
     try:
-        response = _http_get(server.hostname or "", server.port or 443, path, context)
+        response = _http_get(server.hostname or "", server.port or 443, path, service.timeout, context)
     except Problem as problem:
         raise Problem(f"it cannot reach the API: {problem}") from problem
     if response.status != 200:
@@ -222,16 +245,16 @@ def _check_kube_proxy(service: Service) -> None:
         service, "healthz-bind-address", "healthzBindAddress", "0.0.0.0:10256"
     )
     # Unlike /healthz, /livez passes on a node that is being removed. The first release lacks it.
-    response = _http_get(host, port, "/livez")
+    response = _http_get(host, port, "/livez", service.timeout)
     if response.status == 404:
-        response = _http_get(host, port, "/healthz")
+        response = _http_get(host, port, "/healthz", service.timeout)
     # Health checks also pass with the rules of an earlier process. Only this metric tells the difference.
     address = _kube_proxy_bind_address(
         service, "metrics-bind-address", "metricsBindAddress", "127.0.0.1:10249"
     )
     metrics = ""
     with suppress(Problem):  # they can be turned off
-        metrics = _http_get(*address, "/metrics").text
+        metrics = _http_get(*address, "/metrics", service.timeout).text
     has_synced = _LAST_SYNC not in metrics or re.search(rf"^{_LAST_SYNC}\S* [1-9]", metrics, re.MULTILINE)
     if not has_synced or re.search(r'^\{\s*"lastUpdated": ?"(0001|1970)-', response.text):
         raise Problem("it has not programmed any Services since it started")
@@ -240,15 +263,14 @@ def _check_kube_proxy(service: Service) -> None:
 
 
 def _check_kubelet(service: Service) -> None:
-    _require_healthy_endpoint(
-        service.flag("healthz-bind-address"), int(service.flag("healthz-port", "10248"), 0), "/healthz"
-    )
+    host, port = service.flag("healthz-bind-address"), int(service.flag("healthz-port", "10248"), 0)
+    _require_healthy_endpoint(host, port, "/healthz", service.timeout)
 
 
 def _build_healthz_check(default_port: int, path: str = "/healthz") -> Callable[[Service], None]:
     def check(service: Service) -> None:
         host, _, port = service.flag("healthz-bind-address", f":{default_port}").rpartition(":")
-        _require_healthy_endpoint(host, int(port), path)
+        _require_healthy_endpoint(host, int(port), path, service.timeout)
 
     return check
 
@@ -263,7 +285,7 @@ def _check_cluster_dns(service: Service) -> None:
     with socket.socket(
         socket.AF_INET6 if ":" in service.address else socket.AF_INET, socket.SOCK_DGRAM
     ) as udp:
-        udp.settimeout(TIMEOUT)
+        udp.settimeout(service.timeout)
         try:
             udp.connect((service.address, port))
             udp.send(query)
@@ -278,20 +300,19 @@ def _check_cluster_dns(service: Service) -> None:
 
 
 def _check_metrics_server(service: Service) -> None:
-    path = "/readyz" if service.uptime > FIRST_SCRAPE else "/healthz"
-    _require_healthy_endpoint(
-        service.flag("bind-address"), int(service.flag("secure-port", "4443"), 0), path, _client_context()
-    )
+    path = "/readyz" if service.uptime > FIRST_SCRAPE * service.slowdown else "/healthz"
+    host, port = service.flag("bind-address"), int(service.flag("secure-port", "4443"), 0)
+    _require_healthy_endpoint(host, port, path, service.timeout, _client_context())
 
 
 def _check_metrics_relay(service: Service) -> None:
-    port = int(service.flag("secure-port", "10269"), 0)
-    _require_healthy_endpoint(service.flag("bind-address"), port, "/healthz", _client_context())
+    host, port = service.flag("bind-address"), int(service.flag("secure-port", "10269"), 0)
+    _require_healthy_endpoint(host, port, "/healthz", service.timeout, _client_context())
 
 
-def _check_haproxy(_: Service) -> None:
+def _check_haproxy(service: Service) -> None:
     with socket.socket(socket.AF_UNIX) as admin:
-        admin.settimeout(TIMEOUT)
+        admin.settimeout(service.timeout)
         admin.connect(HAPROXY_SOCKET)
         admin.sendall(b"show stat -1 2 -1\n")
         text = b"".join(iter(lambda: admin.recv(65536), b"")).decode()
@@ -336,7 +357,7 @@ def _command_output(*command: str) -> str:
     return subprocess.run(command, capture_output=True, errors="replace", check=False, timeout=60).stdout
 
 
-def _inspect_unit(name: str, properties: dict[str, str], address: str) -> dict[str, Any]:
+def _inspect_unit(name: str, properties: dict[str, str], address: str, slowdown: float) -> dict[str, Any]:
     uptime = time.monotonic() - int(properties.get("ActiveEnterTimestampMonotonic") or 0) / 1e6
     arguments: list[str] = []
     if properties.get("ActiveState") in ("active", "reloading"):
@@ -344,7 +365,8 @@ def _inspect_unit(name: str, properties: dict[str, str], address: str) -> dict[s
             arguments = (
                 _read_files(f"/proc/{properties['MainPID']}/cmdline").decode(errors="replace").split("\0")
             )
-    problem = problem_of(Service(name, arguments, address, uptime)) if arguments else "it is not running"
+    service = Service(name, arguments, address, uptime, slowdown)
+    problem = problem_of(service) if arguments else "it is not running"
     log = (
         _command_output("journalctl", "-q", "-ocat", "-n1", f"_SYSTEMD_UNIT={name}.service")
         if problem
@@ -367,7 +389,7 @@ def _has_unfinished_rollout() -> bool:
     return False
 
 
-def report(address: str, names: list[str]) -> dict[str, Any]:
+def report(address: str, names: list[str], slowdown: float) -> dict[str, Any]:
     """Check the units that are installed on this machine."""
     property_names = "LoadState,ActiveState,MainPID,NRestarts,ActiveEnterTimestampMonotonic"
     blocks = _command_output("systemctl", "show", f"--property={property_names}", *names).split("\n\n")
@@ -376,11 +398,16 @@ def report(address: str, names: list[str]) -> dict[str, Any]:
         for name, block in zip(names, blocks, strict=False):
             properties = dict(line.partition("=")[::2] for line in block.splitlines())
             if properties.get("LoadState") == "loaded":
-                pending[name] = pool.submit(_inspect_unit, name, properties, address)
+                pending[name] = pool.submit(_inspect_unit, name, properties, address, slowdown)
     services = {name: future.result() for name, future in pending.items()}
     disk = etcd_disk_problem() if "etcd" in services else ""
-    return {"services": services, "etcd_disk": disk, "half_changed": _has_unfinished_rollout()}
+    return {
+        "services": services,
+        "etcd_disk": disk,
+        "half_changed": _has_unfinished_rollout(),
+        "slowdown": slowdown,
+    }
 
 
 if __name__ == "__main__":
-    print(json.dumps(report(sys.argv[1], sys.argv[2:])))
+    print(json.dumps(report(sys.argv[1], sys.argv[2:], slowdown_factor(time.process_time()))))
