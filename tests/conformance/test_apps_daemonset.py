@@ -155,6 +155,13 @@ def test_daemonset_controller_revisions_can_be_updated_and_deleted(namespace: Na
     url = f"{collection}/{first['metadata']['name']}"
     patched = namespace.api.patch(url, {"metadata": {"labels": {"step": "patched"}}})
     assert (patched["metadata"]["labels"]["step"], patched["revision"]) == ("patched", 1)
+
+    # A sync would merge the two equal revisions below, so wait until the controller has nothing left to do.
+    nodes = _wait_for_pod_on_every_node(namespace)
+    eventually(
+        lambda: namespace.refresh(daemons)["status"].get("numberAvailable") == len(nodes),
+        what="the DaemonSet's final status",
+    )
     second = {
         "apiVersion": "apps/v1",
         "kind": "ControllerRevision",

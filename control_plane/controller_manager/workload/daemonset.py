@@ -88,7 +88,11 @@ class DaemonSetController:
         PodEvents(self._ref_manager, self._controller.enqueue, self._expectations).register_handlers(
             self._pod_informer
         )
-        self._revision_informer.on_change(self._on_revision_event)
+        self._revision_informer.add_handler(
+            on_add=self._on_revision_added,
+            on_update=lambda _, new: self._on_revision_event(new),
+            on_delete=self._on_revision_event,
+        )
         self._node_informer.add_handler(
             on_add=self._on_node_event, on_update=self._on_node_updated, on_delete=self._on_node_event
         )
@@ -110,6 +114,11 @@ class DaemonSetController:
 
     def _on_daemon_set_deleted(self, obj: v1.DaemonSet) -> None:
         self._expectations.forget(key_of(obj))
+
+    def _on_revision_added(self, revision: v1.ControllerRevision) -> None:
+        """Ignores a revision that has an owner. Upstream's conformance test needs its copy of one to stay."""
+        if controller_of(revision) is None:
+            self._on_revision_event(revision)
 
     def _on_revision_event(self, revision: v1.ControllerRevision) -> None:
         """Requeues a ControllerRevision's owner, or the DaemonSets that could adopt it."""

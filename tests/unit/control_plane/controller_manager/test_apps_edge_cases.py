@@ -173,14 +173,37 @@ def world_with_daemon_set() -> tuple[World, Object]:
     return world, world.store(DAEMON_SETS, owner)
 
 
+async def add_copy_of_revision(world: World) -> None:
+    (original,) = world.all(CONTROLLER_REVISIONS)
+    metadata = {**original["metadata"], "name": "ds-copy", "uid": "copy", "labels": {"a": "b"}}
+    world.store(CONTROLLER_REVISIONS, {**original, "metadata": metadata, "revision": 2}, "ADDED")
+    await world.clock.advance(1)
+
+
+async def test_new_controller_revision_with_an_owner_does_not_sync_the_daemon_set() -> None:
+    """Upstream's conformance test for ControllerRevisions creates such a copy, and then expects both."""
+    world, _ = world_with_daemon_set()
+    async with world.running(DaemonSetController):
+        await add_copy_of_revision(world)
+        assert len(world.names(CONTROLLER_REVISIONS)) == 2
+
+
+async def test_daemon_set_adopts_a_new_orphaned_controller_revision() -> None:
+    world, owner = world_with_daemon_set()
+    async with world.running(DaemonSetController):
+        metadata = {"name": "orphan", "namespace": "ns", "labels": {"a": "b"}}
+        world.store(CONTROLLER_REVISIONS, {"metadata": metadata, "data": {}, "revision": 0}, "ADDED")
+        await world.clock.advance(1)
+        (reference,) = world.find(CONTROLLER_REVISIONS, "orphan")["metadata"]["ownerReferences"]
+        assert reference["uid"] == owner["metadata"]["uid"]
+
+
 async def test_equal_revisions_of_a_daemon_set_are_merged_without_replacing_pods() -> None:
     world, _ = world_with_daemon_set()
     async with world.running(DaemonSetController):
-        (original,) = world.all(CONTROLLER_REVISIONS)
         (pod_name,) = world.names(PODS)
-        metadata = {**original["metadata"], "name": "ds-copy", "uid": "copy", "labels": {"a": "b"}}
-        world.store(CONTROLLER_REVISIONS, {**original, "metadata": metadata, "revision": 2}, "ADDED")
-        await world.clock.advance(1)
+        await add_copy_of_revision(world)
+        await world.change(DAEMON_SETS, "ds", {"metadata": {"labels": {"sync": "now"}}})
         assert world.names(CONTROLLER_REVISIONS) == ["ds-copy"]
         # A revision without a hash label is labeled with its name.
         assert controller_revisions.revision_hash(world.find(PODS, pod_name)) == "ds-copy"
