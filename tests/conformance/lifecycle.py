@@ -11,7 +11,14 @@ from tests.conformance.api import Api, ApiError, Object
 from tests.conformance.conftest import fresh
 from tests.e2e.cluster import eventually
 
-_STATUS_WITHOUT_METADATA = ("volumeattachments", "servicecidrs", "validatingadmissionpolicies")
+#: Resources whose status subresource ignores changes to metadata.
+_STATUS_WITHOUT_METADATA = (
+    "flowschemas",
+    "prioritylevelconfigurations",
+    "servicecidrs",
+    "validatingadmissionpolicies",
+    "volumeattachments",
+)
 
 
 def assert_discoverable(api: Api, api_version: str, *resources: str) -> None:

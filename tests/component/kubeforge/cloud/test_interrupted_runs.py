@@ -33,6 +33,15 @@ _PATIENCE = 900.0
 """Seconds for a run, which takes a few where nothing else does."""
 _ENV, _SETSID = (shutil.which(name, path=os.defpath) or name for name in ("env", "setsid"))
 _ON_A_TERMINAL = (_ENV, "--default-signal=HUP", _SETSID, "--ctty")
+#: The program without the admin host's preparation. That would download and build the machines' software,
+#: and it requires ssh, which `conftest.engine` keeps off the PATH.
+_KUBEFORGE = """
+from unittest import mock
+from kubeforge.cli import entry
+
+with mock.patch("kubeforge.stages.admin_host.prepare_admin_host"):
+    entry.main()
+"""
 
 
 def hook_on_first_create(phase: str, part: str, action: Callable[[], None]) -> plugin.Hook:
@@ -56,20 +65,10 @@ class UpProcess:
     def __init__(self, inventory: Path) -> None:
         self._terminal, end = pty.openpty()
         self._ends, self._end = os.pipe()
-        verb = (
-            sys.executable,
-            "-m",
-            "kubeforge",
-            "up",
-            "--yes",
-            "--until",
-            "provision",
-            "-i",
-            str(inventory),
-        )
+        command = (sys.executable, "-c", _KUBEFORGE, "up", "--yes", "--until=provision", "-i", str(inventory))
         # The terminal is its own: keys and a closed window are signals there, also where the tests ignore it.
         self._process = subprocess.Popen(
-            [*_ON_A_TERMINAL, *verb], stdin=end, stdout=end, stderr=end, env={**os.environ, "TERM": "dumb"}
+            [*_ON_A_TERMINAL, *command], stdin=end, stdout=end, stderr=end, env={**os.environ, "TERM": "dumb"}
         )
         os.close(end)
         self.output = ""
