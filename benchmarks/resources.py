@@ -34,6 +34,7 @@ UNITS = (
     "cloud-controller-manager",
     "cluster-dns",
     "metrics-server",
+    "metrics-relay",
     "kubelet",
     "kube-proxy",
     "kube-network",

@@ -45,14 +45,9 @@ class Watcher:
 
 class Soak(apiserver.Bench):
     async def run(self) -> None:
-        for path, name in (
-            ("/api/v1/namespaces", apiserver.NAMESPACE),
-            (f"/api/v1/namespaces/{apiserver.NAMESPACE}/serviceaccounts", "default"),
-        ):
-            status, body = await self.one("POST", path, {"metadata": {"name": name}})
-            assert status in (201, 409), body
+        await self.prepare()
         await self.create()
-        await self.blast(
+        await self.send_concurrently(
             "changed once",
             [
                 self._patch_request(index)
@@ -67,13 +62,13 @@ class Soak(apiserver.Bench):
         self.report.write()
 
     async def _open_watches(self) -> list[Watcher]:
-        response = await self.one("GET", f"{apiserver.PODS}?limit=1")
+        response = await self.send_request("GET", f"{apiserver.PODS}?limit=1")
         version = json.loads(response[1])["metadata"]["resourceVersion"]
         seconds = int(self.options.minutes * 60 + 10 * _DRAIN_SECONDS)
         path = f"{apiserver.PODS}?watch=1&resourceVersion={version}&timeoutSeconds={seconds}"
         watchers = []
         self._watch_connections = []
-        with self.measured("watchers opened", self.options.watchers):
+        with self.measure_block("watchers opened", self.options.watchers):
             for _ in range(self.options.watchers):
                 connection = await self.connect()
                 watcher = Watcher()
