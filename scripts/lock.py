@@ -42,6 +42,9 @@ def requirements_by_lock_file(project: Mapping[str, Any]) -> dict[str, list[str]
     }
 
 
+wanted = requirements_by_lock_file  # The released name.
+
+
 def main() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = itertools.chain.from_iterable(project["optional-dependencies"].values())

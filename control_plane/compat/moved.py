@@ -560,6 +560,7 @@ NAMES = {
         "TLS_CLOSE_TIMEOUT": "control_plane.lib.http.core.acceptor.TLS_CLOSE_TIMEOUT",
     },
     "control_plane.apiserver.server.tls": {
+        "_sent_chain": "control_plane.lib.tls.peer_certificate._unverified_chain",
         "presented_certificate": "control_plane.lib.tls.peer_certificate.presented_certificate",
     },
     "control_plane.apiserver.storage.cache_sync": {"OwnChange": "LocalChange", "OwnWrite": "PendingWrite"},

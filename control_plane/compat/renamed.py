@@ -2598,6 +2598,7 @@ NAMES: dict[str, dict[str, str]] = {
         "Envelope.learn": "prefetch_seed",
         "Envelope.open": "decrypt",
         "Envelope.seal": "encrypt",
+        "Plugin._asked": "_last_probe_time",
         "Plugin.expires": "seed_expires_at",
         "Plugin.missed": "decryption_failed",
         "Plugin.probe": "probe_health",
@@ -2791,7 +2792,11 @@ NAMES: dict[str, dict[str, str]] = {
         "ObjectWatches.wait": "wait_for_sync",
     },
     "control_plane.client.responses": {"decoded": "decode_body", "error_of": "error_from_response"},
-    "control_plane.client.rest": {"Client.with_tokens": "with_token_source", "_body": "_read_body"},
+    "control_plane.client.rest": {
+        "Client.with_tokens": "with_token_source",
+        "_body": "_read_body",
+        "error_of": "error_from_response",
+    },
     "control_plane.client.streams": {
         "StreamResponse.begun": "on_headers",
         "StreamResponse.body": "read_body",
@@ -4421,6 +4426,7 @@ NAMES: dict[str, dict[str, str]] = {
         "WriteBuffer.unsent": "unsent_bytes",
     },
     "control_plane.lib.http.protocol": {
+        "ClientProtocol._wait": "_wait_for_data",
         "ClientProtocol.begin": "begin_response",
         "ClientProtocol.body": "read_body",
         "ClientProtocol.broken": "is_broken",

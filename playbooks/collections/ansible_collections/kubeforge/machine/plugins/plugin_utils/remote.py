@@ -19,6 +19,7 @@ from typing import Any, ClassVar
 from ansible.errors import AnsibleActionFail
 from ansible.plugins.action import ActionBase
 from ansible_collections.kubeforge.machine.plugins.plugin_utils import resident, threads
+from ansible_collections.kubeforge.machine.plugins.plugin_utils.protocol import PROGRAMS as PROGRAMS
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.protocol import START, answer, request
 
 
