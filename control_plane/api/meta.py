@@ -190,9 +190,9 @@ def set_condition(conditions: Iterable[ObjectT], condition: ObjectT, now: dateti
     return result
 
 
-def format_time(timestamp: datetime) -> str:
-    """metav1.Time: RFC 3339, UTC, whole seconds. ``timestamp`` has a time zone."""
-    return _format_second(timestamp.timestamp() // 1)
+def format_time(moment: datetime) -> str:
+    """metav1.Time: RFC 3339, UTC, whole seconds. ``moment`` has a time zone."""
+    return _format_second(moment.timestamp() // 1)
 
 
 @memo.register_cache
@@ -209,10 +209,10 @@ def new_uid() -> str:
     return f"{digits[:8]}-{digits[8:12]}-4{digits[13:16]}-{variant}{digits[17:20]}-{digits[20:]}"
 
 
-def format_micro_time(timestamp: datetime) -> str:
+def format_micro_time(moment: datetime) -> str:
     """metav1.MicroTime: RFC 3339, UTC, six decimals."""
     # strftime writes the year 1, which Go's times begin with, in one digit.
-    return timestamp.astimezone(UTC).isoformat(timespec="microseconds")[:26] + "Z"
+    return moment.astimezone(UTC).isoformat(timespec="microseconds")[:26] + "Z"
 
 
 def parse_time(text: str) -> datetime:

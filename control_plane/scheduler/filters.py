@@ -223,9 +223,9 @@ def spread_counts_by_domain(view: View, info: PodInfo, item: Spread, eligible: M
     return np.bincount(codes[included], weights=counter.counts[included], minlength=domains).astype(np.int64)
 
 
-def domains_with_nodes(codes: Ints, domain_count: int, among: Mask | None) -> Mask:
+def domains_with_nodes(codes: Ints, known: int, among: Mask | None) -> Mask:
     """Returns which domains contain a node. The last element is for nodes without the label."""
-    has_node = np.zeros(domain_count + 1, dtype=np.bool_)
+    has_node = np.zeros(known + 1, dtype=np.bool_)
     has_node[codes if among is None else codes[among]] = True
     return has_node
 
@@ -398,18 +398,14 @@ class FilterResult(msgspec.Struct, frozen=True):
     plugins: frozenset[str]
 
 
-def run_filters(
-    view: View, info: PodInfo, enabled: Sequence[str], candidates: Mask | None = None
-) -> FilterResult:
-    """Runs the enabled filters on all nodes, or on those in ``candidates``.
+def run_filters(view: View, info: PodInfo, enabled: Sequence[str], only: Mask | None = None) -> FilterResult:
+    """Runs the enabled filters on all nodes, or on those in ``only``.
 
     As in upstream, a node reports the reasons of the first filter that it fails.
 
     Raises: PluginError if a plugin fails or the pod's request is invalid.
     """
-    feasible = (
-        view.table.live_rows_mask.copy() if candidates is None else view.table.live_rows_mask & candidates
-    )
+    feasible = view.table.live_rows_mask.copy() if only is None else view.table.live_rows_mask & only
     unresolvable = ~view.table.live_rows_mask
     reasons: dict[str, int] = {}
     plugins: set[str] = set()

@@ -56,24 +56,24 @@ class DryRun:
                 self.cluster_view.filters[name](self.cluster_view, self.info) for name in self._other_filters
             )
 
-    def matters(self, pod_info: PodInfo) -> bool:
+    def matters(self, other: PodInfo) -> bool:
         """Returns whether another pod affects the preemptor beyond resources and ports."""
         info, labels_of = self.info, self.cluster_view.namespace_labels
-        if (info.claims and pod_info.claims) or (info.disks and pod_info.disks):
+        if (info.claims and other.claims) or (info.disks and other.disks):
             return True
         if any(
-            item.hard and pod_info.namespace == info.namespace and item.selector.matches(pod_info.labels)
+            item.hard and other.namespace == info.namespace and item.selector.matches(other.labels)
             for item in info.spread
         ):
             return True
         terms = (*info.affinity, *info.anti_affinity)
         if terms and any(
-            term.matches(pod_info.namespace, pod_info.labels, labels_of(pod_info.namespace)) for term in terms
+            term.matches(other.namespace, other.labels, labels_of(other.namespace)) for term in terms
         ):
             return True
         return any(
             term.matches(info.namespace, info.labels, labels_of(info.namespace))
-            for term in pod_info.anti_affinity
+            for term in other.anti_affinity
         )
 
 

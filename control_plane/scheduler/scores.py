@@ -214,15 +214,15 @@ SCORES: dict[str, Score] = {
 }
 
 
-def run_scores(view: View, info: PodInfo, feasible: Mask, weights: Mapping[str, int]) -> Ints:
+def run_scores(view: View, info: PodInfo, fits: Mask, weights: Mapping[str, int]) -> Ints:
     """Returns each node's weighted total score, or -1 if it is infeasible."""
-    total = np.zeros(len(feasible), dtype=np.int64)
+    total = np.zeros(len(fits), dtype=np.int64)
     for name, weight in weights.items():
-        score = SCORES[name](view, info, feasible)
+        score = SCORES[name](view, info, fits)
         if weight != 1:
             score = score * weight
         total += score
-    return np.where(feasible, total, -1)
+    return np.where(fits, total, -1)
 
 
 def best_scoring_row(totals: Ints, random_choice: Callable[[Ints], int]) -> int:

@@ -221,12 +221,12 @@ def _value_sort_key(value: Any) -> tuple[int, Any]:
 # ---- algebra
 
 
-def union(left: FieldSet, right: FieldSet) -> FieldSet:
-    if not left:
-        return right
-    if not right:
-        return left
-    return _union_children(left, right)
+def union(one: FieldSet, other: FieldSet) -> FieldSet:
+    if not one:
+        return other
+    if not other:
+        return one
+    return _union_children(one, other)
 
 
 def _union_children(left: FieldSet, right: FieldSet) -> FieldSet:
@@ -258,23 +258,20 @@ def _union_of_nodes(left: FieldSet, right: FieldSet) -> FieldSet:
     return _union_children(left, right)
 
 
-def intersection(left: FieldSet, right: FieldSet) -> FieldSet:
+def intersection(one: FieldSet, other: FieldSet) -> FieldSet:
     result: FieldSet = {}
-    if len(left) <= len(right):
-        for element, left_child in left.items():
-            right_child = right.get(element)
+    if len(one) <= len(other):
+        for element, child in one.items():
+            other_child = other.get(element)
             if (
-                right_child is not None
-                and (children := _intersection_of_nodes(left_child, right_child)) is not None
+                other_child is not None
+                and (children := _intersection_of_nodes(child, other_child)) is not None
             ):
                 result[element] = children
     else:
-        for element, right_child in right.items():
-            left_child = left.get(element)
-            if (
-                left_child is not None
-                and (children := _intersection_of_nodes(left_child, right_child)) is not None
-            ):
+        for element, other_child in other.items():
+            child = one.get(element)
+            if child is not None and (children := _intersection_of_nodes(child, other_child)) is not None:
                 result[element] = children
     return result
 
@@ -286,24 +283,20 @@ def _intersection_of_nodes(left: FieldSet, right: FieldSet) -> FieldSet | None:
     return _normalize_node(intersection(left, right))
 
 
-def difference(left: FieldSet, right: FieldSet) -> FieldSet:
-    """The members of `left` that are not in `right`; what is below a common member stays."""
+def difference(one: FieldSet, other: FieldSet) -> FieldSet:
+    """The members of `one` that are not in `other`; what is below a common member stays."""
     result: FieldSet | None = None
-    if len(right) <= len(left):
-        for element, right_child in right.items():
-            left_child = left.get(element)
-            if left_child is not None:
-                result = _replace_child(
-                    left, result, element, left_child, _difference_of_nodes(left_child, right_child)
-                )
+    if len(other) <= len(one):
+        for element, other_child in other.items():
+            child = one.get(element)
+            if child is not None:
+                result = _replace_child(one, result, element, child, _difference_of_nodes(child, other_child))
     else:
-        for element, left_child in left.items():
-            right_child = right.get(element)
-            if right_child is not None:
-                result = _replace_child(
-                    left, result, element, left_child, _difference_of_nodes(left_child, right_child)
-                )
-    return left if result is None else result
+        for element, child in one.items():
+            other_child = other.get(element)
+            if other_child is not None:
+                result = _replace_child(one, result, element, child, _difference_of_nodes(child, other_child))
+    return one if result is None else result
 
 
 def _replace_child(
@@ -328,22 +321,22 @@ def _difference_of_nodes(left: FieldSet, right: FieldSet) -> FieldSet | None:
     return left if children is left else _normalize_node(children)
 
 
-def recursive_difference(left: FieldSet, right: FieldSet) -> FieldSet:
-    """The members of `left` that are neither in `right` nor below one of its members."""
+def recursive_difference(one: FieldSet, other: FieldSet) -> FieldSet:
+    """The members of `one` that are neither in `other` nor below one of its members."""
     result: FieldSet | None = None
-    for element, right_child in right.items():
-        left_child = left.get(element)
-        if left_child is None:
+    for element, other_child in other.items():
+        child = one.get(element)
+        if child is None:
             continue
-        if not right_child or MEMBER in right_child:
+        if not other_child or MEMBER in other_child:
             after = None
-        elif not left_child:
-            after = left_child
+        elif not child:
+            after = child
         else:
-            children = recursive_difference(left_child, right_child)
+            children = recursive_difference(child, other_child)
             after = _normalize_node(children)
-        result = _replace_child(left, result, element, left_child, after)
-    return left if result is None else result
+        result = _replace_child(one, result, element, child, after)
+    return one if result is None else result
 
 
 def _normalize_node(node: FieldSet) -> FieldSet | None:

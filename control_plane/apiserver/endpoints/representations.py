@@ -74,19 +74,19 @@ class ListLayout(msgspec.Struct, frozen=True):
             return opening, b",\n", closing
         return b'%b,"%b":[' % (_encode(self.head)[:-1], self.field.encode()), b",", b"]}\n"
 
-    def items(self, prefix: bytes, group: Sequence[Entry]) -> bytes:
-        """Renders a group of items, prefixed with ``prefix``."""
+    def items(self, lead: bytes, group: Sequence[Entry]) -> bytes:
+        """Renders a group of items, prefixed with ``lead``."""
         first, *remaining = self.render(group)
         separator = b"," + self.opening
         if self.form.media != negotiation.YAML and not self.form.pretty:
             # A piece is large, so it is copied only once.
-            return separator.join((b"".join((prefix, self.opening, first)), *remaining))
+            return separator.join((b"".join((lead, self.opening, first)), *remaining))
         convert = (
             pretty_output.to_yaml_list_items
             if self.form.media == negotiation.YAML
             else pretty_output.to_pretty_json_items
         )
-        return prefix + convert(separator.join((self.opening + first, *remaining)))
+        return lead + convert(separator.join((self.opening + first, *remaining)))
 
 
 def batch_entries(entries: Sequence[Entry]) -> Iterator[tuple[Sequence[Entry], int]]:

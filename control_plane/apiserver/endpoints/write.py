@@ -336,13 +336,13 @@ async def admit(
     context: RequestContext,
     obj: Object,
     old: Object | None,
-    write_options: options.WriteOptions,
+    chosen: options.WriteOptions,
     kind: str = "",
 ) -> Object:
     """Mutating admission of an update. One that creates is admitted as a creation. ``kind`` is unused."""
     operation: Operation = "UPDATE" if old is not None else "CREATE"
     attributes = target.admission_attributes(
-        operation, context, obj, old, _admission_options(write_options, _OPTIONS[operation])
+        operation, context, obj, old, _admission_options(chosen, _OPTIONS[operation])
     )
     await run_mutating_admission(target, attributes)
     assert attributes.object is not None

@@ -109,8 +109,8 @@ class Tracing:
             },
         )
 
-    def finish(self, span: Span, status: int, sent_bytes: int) -> None:
-        span.set_attributes({"http.response.status_code": status, "http.response.body.size": sent_bytes})
+    def finish(self, span: Span, status: int, sent: int) -> None:
+        span.set_attributes({"http.response.status_code": status, "http.response.body.size": sent})
         if status >= 500:
             span.set_status(self._trace_module.StatusCode.ERROR)
         span.end()

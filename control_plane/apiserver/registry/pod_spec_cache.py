@@ -53,7 +53,7 @@ class PassedSpecs:
     def __contains__(self, digest: int) -> bool:
         return digest in self._spec_hashes
 
-    def add(self, digest: int) -> None:
+    def add(self, found: int) -> None:
         if len(self._spec_hashes) >= _MAX_ENTRIES:
             self._spec_hashes.clear()
-        self._spec_hashes.add(digest)
+        self._spec_hashes.add(found)

@@ -104,17 +104,17 @@ class VolumeCache:
         self._conflicts_by_volume: dict[str, list[Conflict]] = {}
         self._volumes_by_pod: dict[ObjectKey, set[str]] = {}
 
-    def put(self, volume: str, pod: ObjectKey, new_use: VolumeUse) -> list[Conflict]:
+    def put(self, volume: str, pod: ObjectKey, wanted: VolumeUse) -> list[Conflict]:
         """Records a pod's use of a volume and returns the new conflicts for both sides."""
         pods = self._uses_by_volume.setdefault(volume, {})
-        if pods.get(pod) == new_use:
+        if pods.get(pod) == wanted:
             return []
-        pods[pod] = new_use
+        pods[pod] = wanted
         self._volumes_by_pod.setdefault(pod, set()).add(volume)
         new_conflicts = [
             conflict
             for other_pod, other_use in pods.items()
-            for conflict in _conflicts_between(pod, new_use, other_pod, other_use)
+            for conflict in _conflicts_between(pod, wanted, other_pod, other_use)
         ]
         self._forget_pod_conflicts(volume, pod)
         if new_conflicts:

@@ -74,8 +74,8 @@ def job_from_template(cron_job: v1.CronJob, scheduled_time: datetime, zone: tzin
     }
 
 
-def job_name(cron_job: v1.CronJob, scheduled_time: datetime) -> str:
-    return f"{name_of(cron_job)}-{int(scheduled_time.timestamp()) // 60}"
+def job_name(cron_job: v1.CronJob, at: datetime) -> str:
+    return f"{name_of(cron_job)}-{int(at.timestamp()) // 60}"
 
 
 def _format_rfc3339(timestamp: datetime) -> str:

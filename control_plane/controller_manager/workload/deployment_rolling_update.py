@@ -100,11 +100,11 @@ def find_new_replica_set(deployment: v1.Deployment, sets: Iterable[v1.ReplicaSet
     return None
 
 
-def is_saturated(item: v1.ReplicaSet, desired: int) -> bool:
+def is_saturated(item: v1.ReplicaSet, wanted: int) -> bool:
     """Returns whether the ReplicaSet has all desired replicas and they are all available."""
-    return replicas_of(item) == status_replica_count(item, "availableReplicas") == desired and annotations_of(
+    return replicas_of(item) == status_replica_count(item, "availableReplicas") == wanted and annotations_of(
         item
-    ).get(DESIRED_REPLICAS) == str(desired)
+    ).get(DESIRED_REPLICAS) == str(wanted)
 
 
 def new_replica_set_size(deployment: v1.Deployment, sets: Sequence[v1.ReplicaSet], new: v1.ReplicaSet) -> int:

@@ -71,7 +71,7 @@ def seconds_past_deadline(job: v1.Job, now: datetime) -> float | None:
 
 
 def terminal_condition(
-    job: v1.Job, counts: JobCounts, pods: Sequence[v1.Pod], now: datetime
+    job: v1.Job, counted: JobCounts, pods: Sequence[v1.Pod], now: datetime
 ) -> TerminalCondition | None:
     """Returns the Job's terminal condition, if any. As in upstream, failure takes precedence."""
     interim = next(
@@ -92,12 +92,12 @@ def terminal_condition(
             verdict = match_failure_policy(job, pod)
             if verdict.action == "FailJob":
                 return TerminalCondition("Failed", "PodFailurePolicy", verdict.message)
-    uncounted = {*counts.uncounted_failed}
+    uncounted = {*counted.uncounted_failed}
     unreplaced_failures = sum(
         uid_of(pod) not in uncounted and match_failure_policy(job, pod).action != "Ignore"
-        for pod in counts.waiting.values()
+        for pod in counted.waiting.values()
     )
-    failed = counts.failed + len(uncounted) + unreplaced_failures
+    failed = counted.failed + len(uncounted) + unreplaced_failures
     limit = job["spec"].get("backoffLimit")
     limit = 6 if limit is None else int(limit)
     on_failure = (job["spec"]["template"].get("spec") or {}).get("restartPolicy") == "OnFailure"
@@ -111,20 +111,20 @@ def terminal_condition(
         return TerminalCondition(
             "Failed", "DeadlineExceeded", "Job was active longer than specified deadline"
         )
-    if job["spec"].get("backoffLimitPerIndex") is not None and counts.failed_indexes:
+    if job["spec"].get("backoffLimitPerIndex") is not None and counted.failed_indexes:
         max_failed = job["spec"].get("maxFailedIndexes")
-        if max_failed is not None and len(counts.failed_indexes) > int(max_failed):
+        if max_failed is not None and len(counted.failed_indexes) > int(max_failed):
             return TerminalCondition(
                 "Failed",
                 "MaxFailedIndexesExceeded",
                 "Job has exceeded the specified maximal number of failed indexes",
             )
-        if len(counts.failed_indexes | counts.completed) >= (job_pods.completions_of(job) or 0):
+        if len(counted.failed_indexes | counted.completed) >= (job_pods.completions_of(job) or 0):
             return TerminalCondition("Failed", "FailedIndexes", "Job has failed indexes")
-    by_policy = match_success_policy(job, counts.completed) if job_pods.is_indexed(job) else None
+    by_policy = match_success_policy(job, counted.completed) if job_pods.is_indexed(job) else None
     if by_policy is not None:
         return by_policy
-    return complete_condition_if_reached(job, counts, sum(job_pods.is_pod_active(pod) for pod in pods))
+    return complete_condition_if_reached(job, counted, sum(job_pods.is_pod_active(pod) for pod in pods))
 
 
 def complete_condition_if_reached(job: v1.Job, counts: JobCounts, active: int) -> TerminalCondition | None:

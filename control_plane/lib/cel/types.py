@@ -120,12 +120,12 @@ def map_of(key: Type, value: Type) -> Type:
     return Type("map", "map", (key, value))
 
 
-def optional_of(value_type: Type) -> Type:
-    return Type("opaque", "optional_type", (value_type,))
+def optional_of(inner: Type) -> Type:
+    return Type("opaque", "optional_type", (inner,))
 
 
-def type_of(subject: Type) -> Type:
-    return Type("type", "type", (subject,))
+def type_of(inner: Type) -> Type:
+    return Type("type", "type", (inner,))
 
 
 def type_parameter(name: str) -> Type:

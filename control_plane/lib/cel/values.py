@@ -82,8 +82,8 @@ class Lazy:
 
     __slots__ = ("_compute", "_error", "_value")
 
-    def __init__(self, compute: Callable[[], Any]) -> None:
-        self._compute: Callable[[], Any] | None = compute
+    def __init__(self, make: Callable[[], Any]) -> None:
+        self._compute: Callable[[], Any] | None = make
         self._value: Any = None
         self._error: errors.EvaluationError | None = None
 

@@ -138,18 +138,18 @@ class References(msgspec.Struct, frozen=True):
             raise Problem("InvalidCACertificateRef", f"ConfigMap {'/'.join(key)}: {error}") from error
 
 
-def service_key(namespace: str, ref: Object) -> ObjectKey:
+def service_key(namespace: str, wanted: Object) -> ObjectKey:
     """Returns the Service key of a ``backendRef`` in ``namespace``."""
-    return ObjectKey(ref.get("namespace") or namespace, ref["name"])
+    return ObjectKey(wanted.get("namespace") or namespace, wanted["name"])
 
 
-def secret_key(owner: Owner, ref: Object) -> ObjectKey | None:
-    if ref.get("group") or ref.get("kind", "Secret") != "Secret":
+def secret_key(owner: Owner, wanted: Object) -> ObjectKey | None:
+    if wanted.get("group") or wanted.get("kind", "Secret") != "Secret":
         return None
-    return ObjectKey(ref.get("namespace") or owner.key.namespace, ref["name"])
+    return ObjectKey(wanted.get("namespace") or owner.key.namespace, wanted["name"])
 
 
-def config_map_key(namespace: str, ref: Object) -> ObjectKey | None:
-    if ref.get("group") or ref["kind"] != "ConfigMap":
+def config_map_key(namespace: str, wanted: Object) -> ObjectKey | None:
+    if wanted.get("group") or wanted["kind"] != "ConfigMap":
         return None
-    return ObjectKey(ref.get("namespace") or namespace, ref["name"])
+    return ObjectKey(wanted.get("namespace") or namespace, wanted["name"])

@@ -207,7 +207,7 @@ class CertificateAuthorities:
             # The file is being replaced. Keep the previous certificates until the next check.
             return
 
-    def verify(self, peer: PeerCertificate) -> ClientCertificate:
+    def verify(self, presented: PeerCertificate) -> ClientCertificate:
         """Verifies a client certificate and returns its contents.
 
         Raises: ValueError if the chain is untrusted, outside its validity period or not for client
@@ -215,9 +215,9 @@ class CertificateAuthorities:
         """
         now = self._now()
         self._reload_if_changed(now)
-        cached = self._verification_cache.get(peer.fingerprint)
+        cached = self._verification_cache.get(presented.fingerprint)
         if cached is None or not _is_cached_result_valid(cached, now):
-            cached = self._verify_and_cache(peer, now)
+            cached = self._verify_and_cache(presented, now)
         if isinstance(cached, str):
             raise ValueError(cached)
         return cached

@@ -175,19 +175,19 @@ def pod_cgroup_limits(
     )
 
 
-def max_limits(left: CgroupLimits, right: CgroupLimits) -> CgroupLimits:
+def max_limits(one: CgroupLimits, other: CgroupLimits) -> CgroupLimits:
     """Returns the larger of each limit, so that no container exceeds its pod during a resize."""
 
     def larger_limit(first: int | None, second: int | None) -> int | None:
         return None if first is None or second is None else max(first, second)
 
     return CgroupLimits(
-        cpu_shares=larger_limit(left.cpu_shares, right.cpu_shares),
-        cpu_quota=larger_limit(left.cpu_quota, right.cpu_quota),
-        cpu_period=left.cpu_period,
-        memory=larger_limit(left.memory, right.memory),
-        pids=left.pids,
-        huge_pages=left.huge_pages,
+        cpu_shares=larger_limit(one.cpu_shares, other.cpu_shares),
+        cpu_quota=larger_limit(one.cpu_quota, other.cpu_quota),
+        cpu_period=one.cpu_period,
+        memory=larger_limit(one.memory, other.memory),
+        pids=one.pids,
+        huge_pages=one.huge_pages,
     )
 
 

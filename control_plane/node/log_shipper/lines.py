@@ -34,7 +34,7 @@ class Reader(Protocol):
     @property
     def partial_line_start(self) -> LogPosition | None: ...
 
-    def feed(self, raw: bytes, position: LogPosition) -> Line | None: ...
+    def feed(self, raw: bytes, place: LogPosition) -> Line | None: ...
 
     def flush(self) -> list[Line]:
         """Returns the unfinished lines when no more input will come."""
@@ -58,19 +58,19 @@ class CriLines:
     def partial_line_start(self) -> LogPosition | None:
         return min((parts.begin for parts in self._partial_lines.values()), default=None)
 
-    def feed(self, raw: bytes, position: LogPosition) -> Line | None:
+    def feed(self, raw: bytes, place: LogPosition) -> Line | None:
         """Parses a raw line. One that is not in CRI format is passed through, so that nothing is lost."""
         try:
             stamp, stream, tags, content = raw.split(b" ", 3)
             time, name = records.parse_rfc3339_nanos(stamp.decode("ascii")), stream.decode("ascii")
         except ValueError:
-            return Line(0, "", raw, position)
+            return Line(0, "", raw, place)
         is_part = tags.split(b":", 1)[0] == b"P"
         before = self._partial_lines.pop(name, None)
         if before is None:
             if not is_part:
-                return Line(time, name, content, position)
-            before = _Parts(time, position, [], 0)
+                return Line(time, name, content, place)
+            before = _Parts(time, place, [], 0)
         before.parts.append(content)
         parts = before._replace(size=before.size + len(content))
         if not is_part or parts.size >= MAX_LINE_BYTES:
@@ -94,13 +94,13 @@ class AuditLines:
     def partial_line_start(self) -> LogPosition | None:
         return None
 
-    def feed(self, raw: bytes, position: LogPosition) -> Line | None:
+    def feed(self, raw: bytes, place: LogPosition) -> Line | None:
         match = _STAGE.search(raw)
         try:
             time = records.parse_rfc3339_nanos(match[1].decode("ascii")) if match else 0
         except ValueError:
             time = 0
-        return Line(time, "", raw, position)
+        return Line(time, "", raw, place)
 
     def flush(self) -> list[Line]:
         return []

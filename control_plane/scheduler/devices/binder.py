@@ -168,7 +168,7 @@ class DeviceBinder:
         return cached if cached is not None and uid_of(cached) == uid_of(claim) else None
 
     async def bind(
-        self, plan: DevicePlan, info: PodInfo, is_still_assumed: Callable[[], bool], timeout: float
+        self, plan: DevicePlan, info: PodInfo, still_wanted: Callable[[], bool], timeout: float
     ) -> None:
         """Writes the allocations and reservations, then waits until the devices are ready.
 
@@ -182,7 +182,7 @@ class DeviceBinder:
         try:
             async with asyncio.timeout(timeout):
                 while not all([self._is_claim_ready(claim) for claim in self._claims_of(info)]):
-                    if not is_still_assumed():
+                    if not still_wanted():
                         raise DevicesNotBound("the pod does not exist any more")
                     self._claim_changed_event.clear()
                     await self._claim_changed_event.wait()

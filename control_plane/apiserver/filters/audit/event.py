@@ -106,9 +106,9 @@ class Caller:
 
     __slots__ = ("received_timestamp", "request_fields", "source_fields")
 
-    def __init__(self, request: http.Request, verb: str, user_info: UserInfo, received: datetime) -> None:
+    def __init__(self, request: http.Request, verb: str, who: UserInfo, received: datetime) -> None:
         uri = request.raw_path + ("?" + request.query if request.query else "")
-        self.request_fields: Object = {"requestURI": uri, "verb": verb, "user": user_fields(user_info)}
+        self.request_fields: Object = {"requestURI": uri, "verb": verb, "user": user_fields(who)}
         self.source_fields: Object = {}
         addresses = source_addresses(request)
         if addresses:

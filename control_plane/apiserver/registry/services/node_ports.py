@@ -44,12 +44,12 @@ class PortAllocator:
         self.last_port = last
         self.port_count = last - first + 1
 
-    async def allocate(self, requested: Iterable[int], any_count: int, *, dry_run: bool) -> list[int]:
-        """Atomically allocates the ``requested`` ports and ``any_count`` more, and returns the latter.
+    async def allocate(self, wanted: Iterable[int], any_count: int, *, dry_run: bool) -> list[int]:
+        """Atomically allocates the ``wanted`` ports and ``any_count`` more, and returns the latter.
 
         Raises: PortError.
         """
-        requested_ports = list(requested)
+        requested_ports = list(wanted)
         for port in requested_ports:
             if not self.first_port <= port <= self.last_port:
                 text = (

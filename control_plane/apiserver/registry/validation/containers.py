@@ -142,13 +142,13 @@ def _validate_container_common(
         )
 
 
-def validate_images(containers: list[Object] | None, path: str, field_errors: FieldErrors) -> None:
+def validate_images(containers: list[Object] | None, path: str, found: FieldErrors) -> None:
     """Rejects whitespace around a pod's images. Templates may have it as a placeholder."""
     for index, container in enumerate(containers or ()):
         image = container.get("image") or ""
         if image != image.strip():
             text = "must not have leading or trailing whitespace"
-            field_errors.append(errors.field_invalid(f"{path}[{index}].image", image, text))
+            found.append(errors.field_invalid(f"{path}[{index}].image", image, text))
 
 
 def _validate_resize_policy(
@@ -221,31 +221,29 @@ def validate_containers(spec: Object, pod: PodContext, path: str, field_errors: 
 _NOT_IN_INIT: Final = ("lifecycle", "livenessProbe", "readinessProbe", "startupProbe")
 
 
-def validate_init_containers(spec: Object, pod: PodContext, path: str, field_errors: FieldErrors) -> None:
+def validate_init_containers(spec: Object, pod: PodContext, path: str, found: FieldErrors) -> None:
     names = {container.get("name") or "" for container in spec.get("containers") or ()}
     for index, container in enumerate(spec.get("initContainers") or ()):
         container_path = f"{path}.initContainers[{index}]"
-        _validate_container_common(container, pod, container_path, field_errors)
+        _validate_container_common(container, pod, container_path, found)
         if container.get("restartPolicy") is not None:
-            _validate_restart_policy(container, container_path, field_errors)
+            _validate_restart_policy(container, container_path, found)
         elif container.get("restartPolicyRules"):
-            field_errors.append(errors.field_required(f"{container_path}.restartPolicy", _NO_POLICY))
-        _check_unique_name(container, names, container_path, field_errors)
-        _validate_host_port_conflicts([container], f"{path}.initContainers", field_errors)
+            found.append(errors.field_required(f"{container_path}.restartPolicy", _NO_POLICY))
+        _check_unique_name(container, names, container_path, found)
+        _validate_host_port_conflicts([container], f"{path}.initContainers", found)
         if container.get("restartPolicy") == "Always":
-            probes.validate_lifecycle_and_probes(
-                container, pod.grace, pod.system, container_path, field_errors
-            )
+            probes.validate_lifecycle_and_probes(container, pod.grace, pod.system, container_path, found)
             continue
         for name in _NOT_IN_INIT:
             if container.get(name) is not None:
                 text = "may not be set for init containers without restartPolicy=Always"
-                field_errors.append(errors.field_forbidden(f"{container_path}.{name}", text))
+                found.append(errors.field_forbidden(f"{container_path}.{name}", text))
         for number, policy in enumerate(container.get("resizePolicy") or ()):
             if policy.get("restartPolicy") == "RestartContainer":
                 text = "must not be set to 'RestartContainer' for non-sidecar initContainers"
                 field_path = f"{container_path}.resizePolicy[{number}].restartPolicy"
-                field_errors.append(errors.field_invalid(field_path, "RestartContainer", text))
+                found.append(errors.field_invalid(field_path, "RestartContainer", text))
 
 
 def _check_unique_name(container: Object, names: set[str], path: str, field_errors: FieldErrors) -> None:
@@ -271,9 +269,7 @@ _EPHEMERAL_FORBIDDEN: Final = (
 )
 
 
-def validate_ephemeral_containers(
-    spec: Object, pod: PodContext, path: str, field_errors: FieldErrors
-) -> None:
+def validate_ephemeral_containers(spec: Object, pod: PodContext, path: str, found: FieldErrors) -> None:
     used_names = {
         item.get("name") or "" for field in ("containers", "initContainers") for item in spec.get(field) or ()
     }
@@ -281,17 +277,17 @@ def validate_ephemeral_containers(
     ephemeral = spec.get("ephemeralContainers") or []
     for index, container in enumerate(ephemeral):
         container_path = f"{path}.ephemeralContainers[{index}]"
-        _validate_container_common(container, pod, container_path, field_errors)
-        _check_unique_name(container, names, container_path, field_errors)
+        _validate_container_common(container, pod, container_path, found)
+        _check_unique_name(container, names, container_path, found)
         target = container.get("targetContainerName")
         if target and target not in used_names:
-            field_errors.append(errors.field_not_found(f"{container_path}.targetContainerName", target))
+            found.append(errors.field_not_found(f"{container_path}.targetContainerName", target))
         for name in _EPHEMERAL_FORBIDDEN:
             if container.get(name):
-                field_errors.append(errors.field_forbidden(f"{container_path}.{name}", _NOT_EPHEMERAL))
+                found.append(errors.field_forbidden(f"{container_path}.{name}", _NOT_EPHEMERAL))
         for number, mount in enumerate(container.get("volumeMounts") or ()):
             for name in ("subPath", "subPathExpr"):
                 if mount.get(name):
                     field_path = f"{container_path}.volumeMounts[{number}].{name}"
-                    field_errors.append(errors.field_forbidden(field_path, _NOT_EPHEMERAL))
-    validate_images(ephemeral, f"{path}.ephemeralContainers", field_errors)
+                    found.append(errors.field_forbidden(field_path, _NOT_EPHEMERAL))
+    validate_images(ephemeral, f"{path}.ephemeralContainers", found)

@@ -197,38 +197,38 @@ def _validate_value_from(variable: Object, source: Object, path: str, field_erro
     return source.get("fileKeyRef") is not None
 
 
-def validate_environment(container: Object, path: str, field_errors: FieldErrors) -> bool:
+def validate_environment(container: Object, path: str, found: FieldErrors) -> bool:
     """Validates ``env`` and ``envFrom``, and returns whether a variable uses ``fileKeyRef``."""
     of_file = False
     for index, variable in enumerate(container.get("env") or ()):
         name = variable.get("name") or ""
         if not name:
-            field_errors.append(errors.field_required(f"{path}.env[{index}].name"))
+            found.append(errors.field_required(f"{path}.env[{index}].name"))
         else:
             for message in _env_name_problems(name):
-                field_errors.append(errors.field_invalid(f"{path}.env[{index}].name", name, message))
+                found.append(errors.field_invalid(f"{path}.env[{index}].name", name, message))
         source = variable.get("valueFrom")
         if source is not None:
-            of_file |= _validate_value_from(variable, source, f"{path}.env[{index}].valueFrom", field_errors)
+            of_file |= _validate_value_from(variable, source, f"{path}.env[{index}].valueFrom", found)
     for index, source in enumerate(container.get("envFrom") or ()):
         base = f"{path}.envFrom[{index}]"
         prefix = source.get("prefix")
         if prefix:
             for message in _env_name_problems(prefix):
-                field_errors.append(errors.field_invalid(f"{base}.prefix", prefix, message))
+                found.append(errors.field_invalid(f"{base}.prefix", prefix, message))
         kinds = [name for name in ("configMapRef", "secretRef") if source.get(name) is not None]
         for name in kinds:
             reference = source[name].get("name") or ""
             if not reference:
-                field_errors.append(errors.field_required(f"{base}.{name}.name"))
+                found.append(errors.field_required(f"{base}.{name}.name"))
             else:
                 # It is validated as a prefix, so it may end in a dash.
                 for message in validation_names.name_is_dns_subdomain(reference, True):
-                    field_errors.append(errors.field_invalid(f"{base}.{name}.name", reference, message))
+                    found.append(errors.field_invalid(f"{base}.{name}.name", reference, message))
         if not kinds:
             text = "must specify one of: `configMapRef` or `secretRef`"
-            field_errors.append(errors.field_invalid(f"{path}.envFrom", "", text))
+            found.append(errors.field_invalid(f"{path}.envFrom", "", text))
         elif len(kinds) > 1:
             text = "may not have more than one field specified at a time"
-            field_errors.append(errors.field_invalid(f"{path}.envFrom", "", text))
+            found.append(errors.field_invalid(f"{path}.envFrom", "", text))
     return of_file

@@ -21,9 +21,7 @@ _NONE: Final = frozenset[str]()
 _BASIC_MOUNT_FIELDS: Final = frozenset(("name", "mountPath", "readOnly"))
 
 
-def validate_mounts(
-    container: Object, volumes: Mapping[str, Object], path: str, field_errors: FieldErrors
-) -> None:
+def validate_mounts(container: Object, volumes: Mapping[str, Object], path: str, found: FieldErrors) -> None:
     """Validates a container's mounts and devices against the pod's valid ``volumes``."""
     mounts, devices = container.get("volumeMounts") or (), container.get("volumeDevices") or ()
     device_names, device_paths = (
@@ -36,24 +34,24 @@ def validate_mounts(
         name, mount_path = mount.get("name") or "", mount.get("mountPath") or ""
         item_path = f"{path}.volumeMounts[{index}]"
         if not name:
-            field_errors.append(errors.field_required(f"{item_path}.name"))
+            found.append(errors.field_required(f"{item_path}.name"))
         if name not in volumes:
-            field_errors.append(errors.field_not_found(f"{item_path}.name", name))
+            found.append(errors.field_not_found(f"{item_path}.name", name))
         if not mount_path:
-            field_errors.append(errors.field_required(f"{item_path}.mountPath"))
+            found.append(errors.field_required(f"{item_path}.mountPath"))
         if mount_path in mount_paths:
-            field_errors.append(errors.field_invalid(f"{item_path}.mountPath", mount_path, "must be unique"))
+            found.append(errors.field_invalid(f"{item_path}.mountPath", mount_path, "must be unique"))
         mount_paths.add(mount_path)
         if name in device_names:
             text = "must not already exist in volumeDevices"
-            field_errors.append(errors.field_invalid(f"{item_path}.name", name, text))
+            found.append(errors.field_invalid(f"{item_path}.name", name, text))
         if mount_path in device_paths:
             text = "must not already exist as a path in volumeDevices"
-            field_errors.append(errors.field_invalid(f"{item_path}.mountPath", mount_path, text))
+            found.append(errors.field_invalid(f"{item_path}.mountPath", mount_path, text))
         if not mount.keys() <= _BASIC_MOUNT_FIELDS:
-            _validate_mount_options(container, mount, f"{path}.volumeMounts", index, field_errors)
+            _validate_mount_options(container, mount, f"{path}.volumeMounts", index, found)
     if devices:
-        _validate_volume_devices(devices, mounts, volumes, f"{path}.volumeDevices", field_errors)
+        _validate_volume_devices(devices, mounts, volumes, f"{path}.volumeDevices", found)
 
 
 def _validate_mount_options(

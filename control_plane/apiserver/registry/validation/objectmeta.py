@@ -37,29 +37,27 @@ def finalizer_problems(name: str) -> tuple[str, ...]:
     return tuple(validation_names.is_qualified_name(name))
 
 
-def validate_labels(labels: Mapping[str, str] | None, path: str, field_errors: list[FieldError]) -> None:
+def validate_labels(labels: Mapping[str, str] | None, path: str, found: list[FieldError]) -> None:
     if not labels:
         return
     for key, value in labels.items():
         for text, message in label_problems(key, value):
-            field_errors.append(errors.field_invalid(path, text, message))
+            found.append(errors.field_invalid(path, text, message))
 
 
-def validate_annotations(
-    annotations: Mapping[str, str] | None, path: str, field_errors: list[FieldError]
-) -> None:
+def validate_annotations(annotations: Mapping[str, str] | None, path: str, found: list[FieldError]) -> None:
     if not annotations:
         return
     size = 0
     for key, value in annotations.items():
         size += len(key) + len(value)
         for message in annotation_key_problems(key):
-            field_errors.append(errors.field_invalid(path, key, message))
+            found.append(errors.field_invalid(path, key, message))
     # Characters are at least one byte: only sizes near the limit need the exact count.
     if size > TOTAL_ANNOTATION_SIZE_LIMIT // 4:
         size = sum(len(key.encode()) + len(value.encode()) for key, value in annotations.items())
         if size > TOTAL_ANNOTATION_SIZE_LIMIT:
-            field_errors.append(errors.field_too_long(path, TOTAL_ANNOTATION_SIZE_LIMIT))
+            found.append(errors.field_too_long(path, TOTAL_ANNOTATION_SIZE_LIMIT))
 
 
 def _validate_owner_reference(reference: Object, path: str, field_errors: list[FieldError]) -> None:

@@ -42,19 +42,19 @@ _LINUX_ONLY_CONTAINER_FIELDS: Final = (
 )
 
 
-def validate(spec: Object, path: str, field_errors: FieldErrors) -> None:
+def validate(spec: Object, path: str, found: FieldErrors) -> None:
     system = spec.get("os")
     if system is None:
         return
     name = system.get("name") or ""
     if not name:
-        field_errors.append(errors.field_required(f"{path}.os.name"))
+        found.append(errors.field_required(f"{path}.os.name"))
     elif name == "linux":
-        _validate_linux_pod(spec, path, field_errors)
+        _validate_linux_pod(spec, path, found)
     elif name == "windows":
-        _validate_windows_pod(spec, path, field_errors)
+        _validate_windows_pod(spec, path, found)
     else:
-        field_errors.append(errors.field_not_supported(f"{path}.os", name, ("linux", "windows")))
+        found.append(errors.field_not_supported(f"{path}.os", name, ("linux", "windows")))
 
 
 def _validate_linux_pod(spec: Object, path: str, field_errors: FieldErrors) -> None:
@@ -86,7 +86,7 @@ def _host_process_setting(context: Object | None) -> bool | None:
     return host_process
 
 
-def validate_host_process(spec: Object, path: str, field_errors: FieldErrors) -> None:
+def validate_host_process(spec: Object, path: str, found: FieldErrors) -> None:
     """Requires either all or none of a pod's containers to be Windows HostProcess containers."""
     of_pod = _host_process_setting(spec.get("securityContext"))
     containers = list(security.containers_with_paths(spec, path))
@@ -96,16 +96,16 @@ def validate_host_process(spec: Object, path: str, field_errors: FieldErrors) ->
         if of_pod is not None and host_process is not None and host_process != of_pod:
             text = f"pod hostProcess value must be identical if both are specified, was {str(of_pod).lower()}"
             field_path = f"{base}.securityContext.windowsOptions.hostProcess"
-            field_errors.append(errors.field_invalid(field_path, host_process, text))
+            found.append(errors.field_invalid(field_path, host_process, text))
         count += bool(of_pod if host_process is None else host_process)
     if not count:
         return
     if count != len(containers):
         text = "If pod contains any hostProcess containers then all containers must be HostProcess containers"
-        field_errors.append(errors.field_invalid(path, "", text))
+        found.append(errors.field_invalid(path, "", text))
     if not spec.get("hostNetwork"):
         text = "hostNetwork must be true if pod contains any hostProcess containers"
-        field_errors.append(errors.field_invalid(f"{path}.hostNetwork", False, text))
+        found.append(errors.field_invalid(f"{path}.hostNetwork", False, text))
     if not security.is_privileged_allowed():
         text = "hostProcess containers are disallowed by cluster policy"
-        field_errors.append(errors.field_forbidden(path, text))
+        found.append(errors.field_forbidden(path, text))

@@ -16,7 +16,7 @@ from control_plane.apiserver.registry.validation.common import FieldErrors
 _DNS_POLICIES: Final = ("ClusterFirstWithHostNet", "ClusterFirst", "Default", "None")
 
 
-def validate_host_ports(spec: Object, path: str, field_errors: FieldErrors, *, template: bool) -> None:
+def validate_host_ports(spec: Object, path: str, found: FieldErrors, *, template: bool) -> None:
     """Requires host ports to equal container ports with ``hostNetwork``. Templates may omit them."""
     if not spec.get("hostNetwork"):
         return
@@ -26,38 +26,38 @@ def validate_host_ports(spec: Object, path: str, field_errors: FieldErrors, *, t
             if host != (port.get("containerPort") or 0) and not (template and not host):
                 text = "must match `containerPort` when `hostNetwork` is true"
                 field_path = f"{path}.containers[{number}].ports[{index}].hostPort"
-                field_errors.append(errors.field_invalid(field_path, host, text))
+                found.append(errors.field_invalid(field_path, host, text))
 
 
-def validate_dns_policy(spec: Object, path: str, field_errors: FieldErrors) -> None:
+def validate_dns_policy(spec: Object, path: str, found: FieldErrors) -> None:
     policy = spec.get("dnsPolicy")
     if policy not in _DNS_POLICIES:
-        common.validate_required_enum(policy, _DNS_POLICIES, f"{path}.dnsPolicy", field_errors)
+        common.validate_required_enum(policy, _DNS_POLICIES, f"{path}.dnsPolicy", found)
 
 
-def validate_dns_config(spec: Object, path: str, field_errors: FieldErrors) -> None:
+def validate_dns_config(spec: Object, path: str, found: FieldErrors) -> None:
     config, base = spec.get("dnsConfig"), f"{path}.dnsConfig"
     if spec.get("dnsPolicy") == "None":
         if config is None:
             text = "must provide `dnsConfig` when `dnsPolicy` is None"
-            field_errors.append(errors.field_required(base, text))
+            found.append(errors.field_required(base, text))
             return
         if not config.get("nameservers"):
             text = "must provide at least one DNS nameserver when `dnsPolicy` is None"
-            field_errors.append(errors.field_required(f"{base}.nameservers", text))
+            found.append(errors.field_required(f"{base}.nameservers", text))
             return
     if not config:
         return
     servers = config.get("nameservers") or ()
     if len(servers) > 3:
         text = "must not have more than 3 nameservers"
-        field_errors.append(errors.field_invalid(f"{base}.nameservers", servers, text))
+        found.append(errors.field_invalid(f"{base}.nameservers", servers, text))
     for index, server in enumerate(servers):
-        common.validate_ip_address(server, f"{base}.nameservers[{index}]", field_errors)
-    _validate_dns_searches(config.get("searches") or (), f"{base}.searches", field_errors)
+        common.validate_ip_address(server, f"{base}.nameservers[{index}]", found)
+    _validate_dns_searches(config.get("searches") or (), f"{base}.searches", found)
     for index, option in enumerate(config.get("options") or ()):
         if not option.get("name"):
-            field_errors.append(errors.field_required(f"{base}.options[{index}]", "must not be empty"))
+            found.append(errors.field_required(f"{base}.options[{index}]", "must not be empty"))
 
 
 def _validate_dns_searches(
@@ -74,16 +74,14 @@ def _validate_dns_searches(
             field_errors.append(errors.field_invalid(f"{path}[{index}]", name, message))
 
 
-def validate_host_name_override(spec: Object, path: str, field_errors: FieldErrors) -> None:
+def validate_host_name_override(spec: Object, path: str, found: FieldErrors) -> None:
     name = spec.get("hostnameOverride")
     if name is None:
         return
     field_path = f"{path}.hostnameOverride"
     for field in ("setHostnameAsFQDN", "hostNetwork"):
         if spec.get(field):
-            field_errors.append(
-                errors.field_forbidden(field_path, f"may not be specified when {field} is true")
-            )
+            found.append(errors.field_forbidden(field_path, f"may not be specified when {field} is true"))
     if len(name) > 64:
-        field_errors.append(errors.field_too_long(field_path, 64))
-    common.validate_dns_subdomain(name, field_path, field_errors)
+        found.append(errors.field_too_long(field_path, 64))
+    common.validate_dns_subdomain(name, field_path, found)

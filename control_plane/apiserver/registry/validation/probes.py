@@ -108,21 +108,21 @@ def _validate_probe(
 
 
 def validate_lifecycle_and_probes(
-    container: Object, grace: int | None, system: str | None, path: str, field_errors: FieldErrors
+    container: Object, grace: int | None, system: str | None, path: str, found: FieldErrors
 ) -> None:
     """Validates a container's hooks and probes. ``system`` is the pod's OS, if set."""
     lifecycle = container.get("lifecycle")
     if lifecycle:
         for name in ("postStart", "preStop"):
             if lifecycle.get(name) is not None:
-                validate_handler(lifecycle[name], grace, f"{path}.lifecycle.{name}", field_errors)
+                validate_handler(lifecycle[name], grace, f"{path}.lifecycle.{name}", found)
         signal = lifecycle.get("stopSignal")
         if signal is not None:
-            _validate_stop_signal(signal, system, f"{path}.lifecycle.stopSignal", field_errors)
+            _validate_stop_signal(signal, system, f"{path}.lifecycle.stopSignal", found)
     for name in ("livenessProbe", "readinessProbe", "startupProbe"):
         probe = container.get(name)
         if probe is not None:
-            _validate_probe(probe, name, grace, f"{path}.{name}", field_errors)
+            _validate_probe(probe, name, grace, f"{path}.{name}", found)
 
 
 def _validate_stop_signal(signal: str, system: str | None, path: str, field_errors: FieldErrors) -> None:

@@ -20,27 +20,25 @@ _ONE_POLICY: Final = (
 _BOUNDS: Final = ("default", "min", "max", "step")
 
 
-def validate(capacity: Object, shared: bool, path: str, field_errors: FieldErrors) -> None:
+def validate(capacity: Object, shared: bool, path: str, found: FieldErrors) -> None:
     """Validates a capacity's request policy, which requires a ``shared`` device."""
     policy, total = capacity.get("requestPolicy"), capacity.get("value") or "0"
     if policy is None:
         return
     if not shared:
-        field_errors.append(errors.field_forbidden(path, "allowMultipleAllocations must be true"))
+        found.append(errors.field_forbidden(path, "allowMultipleAllocations must be true"))
         return
     values, span, default = policy.get("validValues"), policy.get("validRange"), policy.get("default")
     if values and span is not None:
-        field_errors.append(errors.field_forbidden(path, _ONE_POLICY))
+        found.append(errors.field_forbidden(path, _ONE_POLICY))
     elif default is None:
         for field in ("validValues", "validRange"):
             if policy.get(field):
-                field_errors.append(
-                    errors.field_required(f"{path}.default", f"required when {field} is defined")
-                )
+                found.append(errors.field_required(f"{path}.default", f"required when {field} is defined"))
     elif values:
-        _validate_valid_values(values, default, total, f"{path}.validValues", field_errors)
+        _validate_valid_values(values, default, total, f"{path}.validValues", found)
     elif span is not None:
-        _validate_valid_range({**span, "default": default}, total, f"{path}.validRange", field_errors)
+        _validate_valid_range({**span, "default": default}, total, f"{path}.validRange", found)
 
 
 def _validate_valid_values(

@@ -30,7 +30,7 @@ def validate_resources(
     resources: Object | None,
     claims: Collection[str],
     path: str,
-    field_errors: FieldErrors,
+    found: FieldErrors,
     *,
     of_pod: bool = False,
 ) -> None:
@@ -42,17 +42,17 @@ def validate_resources(
         for name, text in amounts.items():
             sound, field_path = _is_valid_resource(name, text, of_pod), f"{path}.{section}[{name}]"
             if not sound:
-                _validate_resource_name(name, field_path, field_errors, of_pod)
-                resource_names.validate_resource_quantity(name, text, field_path, field_errors)
+                _validate_resource_name(name, field_path, found, of_pod)
+                resource_names.validate_resource_quantity(name, text, field_path, found)
             if section == "requests":
-                _validate_request_against_limit(name, text, limits.get(name), path, field_errors)
+                _validate_request_against_limit(name, text, limits.get(name), path, found)
             if not sound:
-                _validate_huge_pages_multiple(name, text, field_path, field_errors)
+                _validate_huge_pages_multiple(name, text, field_path, found)
     lacks_main = _CPU_AND_MEMORY.isdisjoint(requests) and _CPU_AND_MEMORY.isdisjoint(limits)
     if lacks_main and any(map(resource_names.is_huge_pages, (*limits, *requests))):
-        field_errors.append(errors.field_forbidden(path, "HugePages require cpu or memory"))
+        found.append(errors.field_forbidden(path, "HugePages require cpu or memory"))
     if resources.get("claims"):
-        _validate_claim_references(resources["claims"], claims, f"{path}.claims", field_errors)
+        _validate_claim_references(resources["claims"], claims, f"{path}.claims", found)
 
 
 @memo.bounded_cache(16_384)
@@ -136,21 +136,19 @@ def _validate_claim_references(
 # ---- resources of the whole pod
 
 
-def validate_pod_resources(
-    spec: Object, claims: Collection[str], path: str, field_errors: FieldErrors
-) -> None:
+def validate_pod_resources(spec: Object, claims: Collection[str], path: str, found: FieldErrors) -> None:
     resources = spec.get("resources")
     if resources is None:
         return
     field_path = f"{path}.resources"
     if (spec.get("os") or {}).get("name") == "windows":
-        field_errors.append(errors.field_forbidden(field_path, "may not be set for a windows pod"))
+        found.append(errors.field_forbidden(field_path, "may not be set for a windows pod"))
         return
     if resources.get("claims") is not None:
         text = "claims may not be set for Resources at pod-level"
-        field_errors.append(errors.field_forbidden(f"{field_path}.claims", text))
-    validate_resources(resources, claims, field_path, field_errors, of_pod=True)
-    _validate_pod_covers_containers(spec, resources, field_path, field_errors)
+        found.append(errors.field_forbidden(f"{field_path}.claims", text))
+    validate_resources(resources, claims, field_path, found, of_pod=True)
+    _validate_pod_covers_containers(spec, resources, field_path, found)
 
 
 def aggregate_container_resources(spec: Object, section: str) -> dict[str, str]:

@@ -201,23 +201,21 @@ def validate_container_security_context(
 # ---- legacy seccomp and AppArmor annotations
 
 
-def validate_annotations(
-    annotations: Mapping[str, str], spec: Object, path: str, field_errors: FieldErrors
-) -> None:
+def validate_annotations(annotations: Mapping[str, str], spec: Object, path: str, found: FieldErrors) -> None:
     security = {key: value for key, value in annotations.items() if "kubernetes.io/" in key}
     if not security:
         return
     names = {container.get("name") for container, _ in containers_with_paths(spec, path)}
     for key, value in security.items():
         if key == SECCOMP_POD or key.startswith(SECCOMP_CONTAINER):
-            _validate_seccomp_annotation(value, f"{path}.{key}", field_errors)
+            _validate_seccomp_annotation(value, f"{path}.{key}", found)
         elif key.startswith(APPARMOR_CONTAINER):
             name = key.removeprefix(APPARMOR_CONTAINER)
             if name not in names:
-                field_errors.append(errors.field_invalid(f"{path}[{key}]", name, "container not found"))
+                found.append(errors.field_invalid(f"{path}[{key}]", name, "container not found"))
             if value not in ("", "runtime/default", "unconfined") and not value.startswith("localhost/"):
                 text = f'invalid AppArmor profile name: "{value}"'
-                field_errors.append(errors.field_invalid(f"{path}[{key}]", value, text))
+                found.append(errors.field_invalid(f"{path}[{key}]", value, text))
 
 
 def validate_annotations_match_fields(

@@ -296,34 +296,30 @@ def _validate_ephemeral_source(source: Object, path: str, field_errors: FieldErr
 
 
 def validate_volumes(
-    volumes: list[Object] | None, path: str, field_errors: FieldErrors, *, pod_name: str = ""
+    volumes: list[Object] | None, path: str, found: FieldErrors, *, pod_name: str = ""
 ) -> dict[str, Object]:
     """Validates the volumes and returns the valid ones by name. Templates have no ``pod_name``."""
     volumes_by_name: dict[str, Object] = {}
     for index, volume in enumerate(volumes or ()):
         name, base = volume.get("name") or "", f"{path}[{index}]"
-        before = len(field_errors)
-        volume_sources.validate_single_source(
-            volume, _SOURCE_ORDER, _validate_volume_source, base, field_errors
-        )
+        before = len(found)
+        volume_sources.validate_single_source(volume, _SOURCE_ORDER, _validate_volume_source, base, found)
         if volume.get("iscsi") is not None:
-            volume_sources.validate_iscsi_portal_length(volume["iscsi"], name, base, field_errors)
+            volume_sources.validate_iscsi_portal_length(volume["iscsi"], name, base, found)
         if volume.get("ephemeral") is not None and pod_name and name:
             claim = f"{pod_name}-{name}"
             for message in common.dns_subdomain_problems(claim):
-                field_errors.append(
-                    errors.field_invalid(f"{base}.name", name, f'PVC name "{claim}": {message}')
-                )
+                found.append(errors.field_invalid(f"{base}.name", name, f'PVC name "{claim}": {message}'))
         if not name:
-            field_errors.append(errors.field_required(f"{base}.name"))
+            found.append(errors.field_required(f"{base}.name"))
         elif common.dns_label_problems(name):
-            common.validate_dns_label(name, f"{base}.name", field_errors)
+            common.validate_dns_label(name, f"{base}.name", found)
         if name in volumes_by_name:
-            field_errors.append(errors.field_duplicate(f"{base}.name", name))
-        if len(field_errors) == before:
+            found.append(errors.field_duplicate(f"{base}.name", name))
+        if len(found) == before:
             volumes_by_name[name] = volume
     if pod_name:
-        _validate_no_ephemeral_pvc_reference(volumes or [], pod_name, path, field_errors)
+        _validate_no_ephemeral_pvc_reference(volumes or [], pod_name, path, found)
     return volumes_by_name
 
 

@@ -39,7 +39,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     facts: NodeFacts
     devices: DeviceManager | None = None
 
-    def admit(self, pod: v1.Pod, other_pods: Sequence[v1.Pod]) -> admission.Rejection | None:
+    def admit(self, pod: v1.Pod, others: Sequence[v1.Pod]) -> admission.Rejection | None:
         if self.shutdown.is_shutting_down:
             return shutdown.REJECTION
         unsupported = admission.check_security_support(
@@ -52,7 +52,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
             # ``prepare`` checks these two fields.
             {**pod, "spec": {**spec, "nodeSelector": {}, "affinity": {}}},
             self.base.cached_node(),
-            other_pods,
+            others,
             self._allocatable_resources(),
             self.storage.eviction.pressure_conditions,
             self.base.host.options.config.allowed_unsafe_sysctls,

@@ -39,14 +39,14 @@ _RESOURCE_ORDER = {"cpu": 0, "memory": 1, "ephemeral-storage": 2}
 def check(
     pod: v1.Pod,
     node: v1.Node | None,
-    other_pods: Sequence[v1.Pod],
+    others: Sequence[v1.Pod],
     allocatable: Mapping[str, str],
     pressure: Mapping[str, bool],
     unsafe_sysctls: Sequence[str] = (),
 ) -> Rejection | None:
     """Returns why a pod is rejected, or None.
 
-    ``other_pods`` are the pods already admitted. ``unsafe_sysctls`` lists further allowed names, or prefixes
+    ``others`` are the pods already admitted. ``unsafe_sysctls`` lists further allowed names, or prefixes
     ending in ``*``.
     """
     critical = pod_util.is_critical(pod)
@@ -54,9 +54,9 @@ def check(
         _check_node_pressure(pod, pressure)
         or _check_sysctls(pod, unsafe_sysctls)
         or _check_pod_os(pod)
-        or (None if critical else check_resources(pod, other_pods, allocatable))
+        or (None if critical else check_resources(pod, others, allocatable))
         or (check_node_affinity(pod, node) if node else None)
-        or _check_host_port_conflicts(pod, other_pods)
+        or _check_host_port_conflicts(pod, others)
         or (check_no_execute_taints(pod, node) if node and not pod_util.is_static(pod) else None)
     )
 
@@ -149,15 +149,15 @@ def check_no_execute_taints(pod: v1.Pod, node: v1.Node) -> Rejection | None:
 
 
 def check_resources(
-    pod: v1.Pod, other_pods: Sequence[v1.Pod], allocatable: Mapping[str, str]
+    pod: v1.Pod, others: Sequence[v1.Pod], allocatable: Mapping[str, str]
 ) -> Rejection | None:
     limits = {name: quantity.parse(text) for name, text in allocatable.items()}
-    if len(other_pods) + 1 > limits.get("pods", Fraction(110)):
+    if len(others) + 1 > limits.get("pods", Fraction(110)):
         return _insufficient_resource_rejection(
-            "pods", Fraction(1), Fraction(len(other_pods)), limits.get("pods", Fraction(110))
+            "pods", Fraction(1), Fraction(len(others)), limits.get("pods", Fraction(110))
         )
     used_resources: dict[str, Fraction] = {}
-    for other_pod in other_pods:
+    for other_pod in others:
         for name, amount in held_requests(other_pod).items():
             used_resources[name] = used_resources.get(name, Fraction(0)) + amount
     requests = resource_conversion.pod_requests(pod_util.without_dra_resources(pod))

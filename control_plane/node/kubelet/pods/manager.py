@@ -39,7 +39,7 @@ _ORPHANS_GRACE_SECONDS: Final = 1
 class Node(Protocol):
     """The admission checks that the pod manager needs."""
 
-    def admit(self, pod: v1.Pod, other_pods: Sequence[v1.Pod]) -> admission.Rejection | None: ...
+    def admit(self, pod: v1.Pod, others: Sequence[v1.Pod]) -> admission.Rejection | None: ...
 
     async def prepare(self, pod: v1.Pod) -> admission.Rejection | None:
         """Waits until an admitted pod can start, or returns a late rejection."""

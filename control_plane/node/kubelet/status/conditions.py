@@ -137,15 +137,15 @@ def _readiness_gates_condition(pod: v1.Pod) -> v1.PodCondition:
 
 
 def merge_conditions(
-    old: list[v1.PodCondition], desired: list[v1.PodCondition], now: datetime, generation: int | None = None
+    old: list[v1.PodCondition], wanted: list[v1.PodCondition], now: datetime, generation: int | None = None
 ) -> list[v1.PodCondition]:
-    """Merges ``desired`` into ``old``.
+    """Merges ``wanted`` into ``old``.
 
     Unchanged transition times and other components' conditions are kept.
     """
     by_type = {condition["type"]: condition for condition in old}
     result = []
-    for condition in desired:
+    for condition in wanted:
         before = by_type.pop(condition["type"], None)
         unchanged = before is not None and before.get("status") == condition["status"]
         since = before.get("lastTransitionTime") if unchanged and before is not None else None

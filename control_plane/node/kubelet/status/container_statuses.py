@@ -167,8 +167,8 @@ def _waiting_state(reason: str, message: str) -> v1.ContainerStateWaiting:
     return {"reason": reason, "message": message} if message else {"reason": reason}
 
 
-def previous_status(inputs: StatusInputs, name: str) -> v1.ContainerStatus | None:
-    return pod_util.find_container_status(inputs.old, name)
+def previous_status(given: StatusInputs, name: str) -> v1.ContainerStatus | None:
+    return pod_util.find_container_status(given.old, name)
 
 
 def _to_api_container_state(status: ContainerStatus, old: v1.ContainerStatus) -> v1.ContainerState:

@@ -16,11 +16,11 @@ TERMINAL: Final = ("Succeeded", "Failed")
 
 
 def pod_phase(
-    inputs: StatusInputs, containers: list[v1.ContainerStatus], inits: list[v1.ContainerStatus]
+    given: StatusInputs, containers: list[v1.ContainerStatus], inits: list[v1.ContainerStatus]
 ) -> str:
     """Returns the phase. A pod that was terminated before all its containers had run has failed."""
-    phase = observed_phase(inputs, containers, inits)
-    return "Failed" if inputs.terminal and phase not in TERMINAL else phase
+    phase = observed_phase(given, containers, inits)
+    return "Failed" if given.terminal and phase not in TERMINAL else phase
 
 
 def observed_phase(
