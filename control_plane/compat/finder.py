@@ -1,4 +1,4 @@
-"""The import hook that applies the tables in `moved` and `renamed`.
+"""The import hook that applies the tables in `moved`, `renamed` and `interfaces`.
 
 An old path yields the same module object as the current one, so classes and module state exist only once.
 """
@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
 
-from control_plane.compat import moved, renamed
+from control_plane.compat import interfaces, keywords, moved, renamed
 
 # Keyed by the current path of the parent, which is what `from old_package import old_module` asks for.
 _MOVES: dict[str, str] = {}
@@ -57,27 +57,60 @@ class _MemberAlias:
         setattr(instance, self._name, value)
 
 
+class _TranslatingAlias(_MemberAlias):
+    """The old name of a method whose parameters were renamed too."""
+
+    __slots__ = ("_current_keywords",)
+
+    def __init__(self, name: str, current_keywords: dict[str, str]) -> None:
+        super().__init__(name)
+        self._current_keywords = current_keywords
+
+    def __get__(self, instance: object, owner: type) -> object:
+        return keywords.accept_released_keywords(super().__get__(instance, owner), self._current_keywords)
+
+
 class _OldNamesLoader(SourceFileLoader):
-    """Loads a module, and adds its old names."""
+    """Loads a module, and adds its old names and keywords."""
 
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
         namespace = vars(module)
         # These are bound at once, because a `__getattr__` slows down every access to a module.
-        for old, current in renamed.NAMES.get(self.name, {}).items():
+        for old, current in renamed.names(self.name).items():
             owner, _, member = old.rpartition(".")
             if owner:
                 setattr(namespace[owner], member, _MemberAlias(current))
             else:
                 namespace.setdefault(old, namespace[current])
-        if self.name in moved.NAMES:
+        if self.name in interfaces.ADAPTERS:
+            owner, adapt = interfaces.ADAPTERS[self.name]
+            adapt(namespace[owner])
+        moved_names = moved.NAMES.get(self.name, {})
+        for name, current_keywords in renamed.parameters(self.name).items():
+            owner, _, member = name.rpartition(".")
+            if owner:
+                _wrap_method(namespace[owner], member, current_keywords)
+            elif name not in moved_names:
+                namespace[name] = keywords.accept_released_keywords(namespace[name], current_keywords)
+        if moved_names:
             namespace["__getattr__"] = self._resolve
 
     def _resolve(self, name: str) -> object:
         if name not in moved.NAMES[self.name]:
             raise AttributeError(f"module {self.name!r} has no attribute {name!r}")
         module, _, attribute = moved.NAMES[self.name][name].rpartition(".")
-        return getattr(importlib.import_module(module or self.name), attribute)
+        value = getattr(importlib.import_module(module or self.name), attribute)
+        current_keywords = renamed.parameters(self.name).get(name)
+        return keywords.accept_released_keywords(value, current_keywords) if current_keywords else value
+
+
+def _wrap_method(cls: type, name: str, current_keywords: dict[str, str]) -> None:
+    method = next(vars(base)[name] for base in cls.__mro__ if name in vars(base))
+    if isinstance(method, _MemberAlias):
+        setattr(cls, name, _TranslatingAlias(method._name, current_keywords))
+    else:
+        setattr(cls, name, keywords.accept_released_keywords(method, current_keywords))
 
 
 class Finder:
@@ -94,8 +127,8 @@ class Finder:
             return None
         if (current := current_path(name)) != name:
             return _alias(name, current)
-        has_old_names = name in moved.NAMES or name in renamed.NAMES
-        spec = PathFinder.find_spec(name, path) if has_old_names else None
+        tables = (moved.NAMES, interfaces.ADAPTERS, renamed.PARAMETERS, renamed.NAMES)
+        spec = PathFinder.find_spec(name, path) if any(name in table for table in tables) else None
         if spec and isinstance(spec.loader, SourceFileLoader):
             spec.loader = _OldNamesLoader(name, spec.loader.path)
         return spec

@@ -1242,7 +1242,11 @@ NAMES = {
     "kubeforge.state.remote.archive": {"lasting": "irreplaceable_files"},
     "kubeforge.state.remote.exchange": {"is_there": "has_remote_state", "keep": "save_replaced_state"},
     "kubeforge.state.remote.lock": {"Broken": "LockLost", "Held": "MachineLock"},
-    "kubeforge.state.remote.machines": {"Found": "StoredState", "look": "read_status"},
+    "kubeforge.state.remote.machines": {
+        "Found": "StoredState",
+        "TIMEOUT": "kubeforge.ssh.client.SCRIPT_TIMEOUT_SECONDS",
+        "look": "read_status",
+    },
     "kubeforge.state.remote.renewals": {"take_over": "import_renewed_certificates"},
     "kubeforge.state.remote.revisions": {"Seen": "LastSync", "note": "write"},
     "kubeforge.testing.client": {"Refused": "ApiError"},

@@ -24,6 +24,7 @@ logging.getLogger("paramiko").propagate = False
 
 TIMEOUT = 10.0
 """Seconds for the TCP connection. A machine that has accepted it gets longer, because it may be slow."""
+SCRIPT_TIMEOUT_SECONDS = 120.0
 
 
 class Unreachable(Exception):
@@ -149,7 +150,7 @@ def run_as_root(
     script: str,
     stdin: str = "",
     *,
-    timeout: float = 120.0,
+    timeout: float = SCRIPT_TIMEOUT_SECONDS,
 ) -> str:
     """Run a script as root and return what it prints.
 

@@ -55,14 +55,17 @@ def test_every_legacy_name_still_resolves():
 
 
 def test_every_renamed_function_and_member_keeps_its_old_name():
-    for path, names in renamed.NAMES.items():
+    for path in renamed.NAMES.modules():
         module = importlib.import_module(path)
-        for old, current in names.items():
+        for old, current in renamed.names(path).items():
             owner, _, member = old.rpartition(".")
             if owner:
                 assert member in vars(getattr(module, owner)), f"{path}.{old}"
             else:
-                assert getattr(module, old) is getattr(module, current), f"{path}.{old}"
+                value = getattr(module, old)
+                if old in renamed.parameters(path):
+                    value = value.__wrapped__
+                assert value is getattr(module, current), f"{path}.{old}"
 
 
 def test_legacy_member_names_forward_reads_writes_and_calls():

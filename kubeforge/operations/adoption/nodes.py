@@ -198,11 +198,15 @@ def _kubelet_host_variable(
 
 
 def proxy_settings(
-    config: Mapping[str, Any] | None, pod_cidr: str | None, service_cidr: str, findings: Findings
+    config: Mapping[str, Any] | None,
+    pod_cidr: str | None,
+    service_cidr: str = "",
+    findings: Findings | None = None,
 ) -> dict[str, Any]:
     """Return the settings for a KubeProxyConfiguration, or for a cluster without kube-proxy."""
     if config is None:
         return {"kube_proxy": False}
+    findings = findings or Findings()
     mode = config.get("mode") or "iptables"
     cleaned = _without_unset_values(config, (*_UNSET, 0, "0"))
     for key in ("apiVersion", "kind", "clientConnection", "hostnameOverride", "mode", "clusterCIDR"):
