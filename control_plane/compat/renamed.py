@@ -15,21 +15,25 @@ class Table:
     def __init__(self, file_name: str) -> None:
         with open(os.path.join(os.path.dirname(__file__), file_name), encoding="utf-8") as file:
             self._text = file.read()
+        self._section_starts: dict[str, int] = {}
+        position = 0
+        while (header := self._text.find("\n[", position)) >= 0:
+            position = self._text.index("]\n", header)
+            self._section_starts[self._text[header + 2 : position]] = position + 2
 
     def __contains__(self, module: str) -> bool:
-        return f"[{module}]\n" in self._text
+        return module in self._section_starts
 
     def modules(self) -> list[str]:
-        return [line[1:-1] for line in self._text.splitlines() if line.startswith("[")]
+        return list(self._section_starts)
 
     def rows(self, module: str) -> list[list[str]]:
         """Return the words of each line in a module's section."""
-        header = f"[{module}]\n"
-        start = self._text.find(header)
-        if start < 0:
+        if module not in self._section_starts:
             return []
+        start = self._section_starts[module]
         end = self._text.find("\n\n", start)
-        section = self._text[start + len(header) : end if end >= 0 else None]
+        section = self._text[start : end if end >= 0 else None]
         return [line.split() for line in section.splitlines()]
 
 
