@@ -53,21 +53,24 @@ def parse(text: str) -> AddressRange:
     try:
         if "/" in text:
             network = ipaddress.ip_network(text)
-            first, last = network.network_address, network.broadcast_address
-            if network.version == 6 and first != last:
-                first += 1  # The lowest address is the subnet-router anycast address.
+            first_address, last_address = network.network_address, network.broadcast_address
+            if network.version == 6 and first_address != last_address:
+                first_address += 1  # The lowest address is the subnet-router anycast address.
         else:
-            low, dash, high = (bound.strip() for bound in text.partition("-"))
-            first, last = ipaddress.ip_address(low), ipaddress.ip_address(high if dash else low)
+            low_address, dash, high_address = (bound.strip() for bound in text.partition("-"))
+            first_address, last_address = (
+                ipaddress.ip_address(low_address),
+                ipaddress.ip_address(high_address if dash else low_address),
+            )
     except ValueError as error:
         reason = "its host bits are set" if "host bits" in str(error) else "it does not parse"
         raise ValueError(
             f"{text!r} is not a range like 10.0.0.10-10.0.0.20, 10.0.0.32/28 or 10.0.0.7: {reason}"
         ) from error
-    address_range = AddressRange(int(first), int(last))
-    if first.version != last.version:
+    address_range = AddressRange(int(first_address), int(last_address))
+    if first_address.version != last_address.version:
         raise ValueError(f"{text}: the addresses are of two IP families")
-    if first.version == 6 and not address_range.is_ipv6:
+    if first_address.version == 6 and not address_range.is_ipv6:
         raise ValueError(f"{text}: these addresses of IPv6 are for other uses")
     if address_range.first > address_range.last:
         raise ValueError(f"{text}: the first address is above the last")
@@ -79,9 +82,9 @@ def parse_all(texts: Iterable[str]) -> tuple[AddressRange, ...]:
     ranges: list[AddressRange] = []
     for text in texts:
         address_range = parse(text)
-        for other in ranges:
-            if address_range.overlaps(other):
-                raise ValueError(f"{address_range} overlaps {other}")
+        for other_range in ranges:
+            if address_range.overlaps(other_range):
+                raise ValueError(f"{address_range} overlaps {other_range}")
         ranges.append(address_range)
     return tuple(ranges)
 

@@ -21,10 +21,10 @@ _RULES: Final = "f:rules"
 def aggregate_rules(role: Mapping[str, Any], roles: Iterable[Mapping[str, Any]]) -> list[Object]:
     """Returns the distinct rules of the selected roles, ordered by selector and then by role name."""
     rules: list[Object] = []
-    ordered = sorted(roles, key=meta.name_of)
+    sorted_roles = sorted(roles, key=meta.name_of)
     for raw_selector in (role.get("aggregationRule") or {}).get("clusterRoleSelectors") or ():
         selector = selectors.from_label_selector(raw_selector)
-        for candidate in ordered:
+        for candidate in sorted_roles:
             if meta.name_of(candidate) != meta.name_of(role) and selector.matches(meta.labels_of(candidate)):
                 rules.extend(rule for rule in candidate.get("rules") or () if rule not in rules)
     return rules

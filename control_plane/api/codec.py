@@ -71,8 +71,10 @@ class Decoded(msgspec.Struct, frozen=True):
     @property
     def strict_error(self) -> str:
         """The combined error message for strict field validation."""
-        of_text = (yamltext.format_unmarshal_error(self.repeated_keys),) if self.repeated_keys else ()
-        return ", ".join((*of_text, *self._field_messages))
+        duplicate_errors = (
+            (yamltext.format_unmarshal_error(self.repeated_keys),) if self.repeated_keys else ()
+        )
+        return ", ".join((*duplicate_errors, *self._field_messages))
 
 
 def encode(obj: Any) -> bytes:
@@ -104,43 +106,43 @@ def decode(
         nesting.check(data)
         return _decode(data, kind, check_duplicates)
     if media_type not in (YAML, "text/yaml", "application/x-yaml"):
-        builtin = schema.definition_of(kind) is not None
+        is_builtin = schema.definition_of(kind) is not None
         raise errors.unsupported_media_type(
-            (*ACCEPTED_MEDIA_TYPES, _PROTOBUF) if builtin else ACCEPTED_MEDIA_TYPES
+            (*ACCEPTED_MEDIA_TYPES, _PROTOBUF) if is_builtin else ACCEPTED_MEDIA_TYPES
         )
     try:
-        value, repeated = yamltext.parse_body(data)
+        value, repeated_keys = yamltext.parse_body(data)
     except ValueError as error:
         raise _unrecognized_body_error(data, kind, str(error)) from error
     if schema.definition_of(kind) is None:
         _require_type_meta(value, data, kind)
     # Upstream also converts YAML to JSON, with sorted keys.
-    decoded = _decode(_sorted_encoder.encode(value), kind, False)
-    if not repeated or not check_duplicates:
-        return decoded
-    return msgspec.structs.replace(decoded, repeated_keys=tuple(repeated))
+    decoded_body = _decode(_sorted_encoder.encode(value), kind, False)
+    if not repeated_keys or not check_duplicates:
+        return decoded_body
+    return msgspec.structs.replace(decoded_body, repeated_keys=tuple(repeated_keys))
 
 
 def _decode(data: bytes, kind: meta.GroupVersionKind, check_duplicates: bool) -> Decoded:
-    if not data.endswith((b"}", b"}\n")) and (cut_off := jsontext.truncation_error(data)):
-        raise _unrecognized_body_error(data, kind, _NO_KIND_PREFIX + cut_off)
-    definition = schema.definition_of(kind)
-    if definition is not None and not schema.is_recursive(definition):
-        fast = _decode_with_struct(data, definition, check_duplicates)
-        if fast is not None:
-            return _check_and_default_kind(Decoded(fast), kind, definition, data)
-    valid = jsontext.repair_unicode(data)
-    if cut_off := jsontext.truncation_error(valid):
-        raise _unrecognized_body_error(data, kind, _NO_KIND_PREFIX + cut_off)
+    if not data.endswith((b"}", b"}\n")) and (truncation_error := jsontext.truncation_error(data)):
+        raise _unrecognized_body_error(data, kind, _NO_KIND_PREFIX + truncation_error)
+    definition_name = schema.definition_of(kind)
+    if definition_name is not None and not schema.is_recursive(definition_name):
+        fast_path_result = _decode_with_struct(data, definition_name, check_duplicates)
+        if fast_path_result is not None:
+            return _check_and_default_kind(Decoded(fast_path_result), kind, definition_name, data)
+    valid_utf8 = jsontext.repair_unicode(data)
+    if truncation_error := jsontext.truncation_error(valid_utf8):
+        raise _unrecognized_body_error(data, kind, _NO_KIND_PREFIX + truncation_error)
     try:
-        raw = _parse(valid)
+        raw = _parse(valid_utf8)
     except (ValueError, RecursionError) as error:
         raise _unrecognized_body_error(
             data, kind, _NO_KIND_PREFIX + (jsontext.syntax_error(data) or "exceeded max depth")
         ) from error
-    if definition is None:
+    if definition_name is None:
         _require_type_meta(raw, data, kind)
-    return _walk_object({} if raw is None else raw, kind, definition, data)
+    return _walk_object({} if raw is None else raw, kind, definition_name, data)
 
 
 def _parse(data: bytes) -> Any:
@@ -161,17 +163,17 @@ def check(obj: meta.Object, kind: meta.GroupVersionKind) -> Decoded:
 
     Raises: StatusError 400.
     """
-    definition = schema.definition_of(kind)
-    if definition is not None and not schema.is_recursive(definition):
+    definition_name = schema.definition_of(kind)
+    if definition_name is not None and not schema.is_recursive(definition_name):
         try:
             value = msgspec.convert(
-                obj, schema.struct_type(definition), dec_hook=typecheck.normalize_marker_value
+                obj, schema.struct_type(definition_name), dec_hook=typecheck.normalize_marker_value
             )
         except msgspec.ValidationError:
             pass
         else:
-            return _check_and_default_kind(Decoded(msgspec.to_builtins(value)), kind, definition)
-    return _walk_object(obj, kind, definition)
+            return _check_and_default_kind(Decoded(msgspec.to_builtins(value)), kind, definition_name)
+    return _walk_object(obj, kind, definition_name)
 
 
 def strict_error(decoded: Decoded, kind: meta.GroupVersionKind) -> errors.StatusError:
@@ -185,15 +187,17 @@ _decoder: Final = msgspec.json.Decoder()
 
 
 @cache
-def _struct_decoder(definition: str) -> "msgspec.json.Decoder[Any]":
-    return msgspec.json.Decoder(schema.struct_type(definition), dec_hook=typecheck.normalize_marker_value)
+def _struct_decoder(definition_name: str) -> "msgspec.json.Decoder[Any]":
+    return msgspec.json.Decoder(
+        schema.struct_type(definition_name), dec_hook=typecheck.normalize_marker_value
+    )
 
 
-def _decode_with_struct(data: bytes, definition: str, check_duplicates: bool) -> meta.Object | None:
+def _decode_with_struct(data: bytes, definition_name: str, check_duplicates: bool) -> meta.Object | None:
     """The object, or None when anything about the body needs the walker."""
     schema.zero_fill_counter.count = 0
     try:
-        value = _struct_decoder(definition).decode(data)
+        value = _struct_decoder(definition_name).decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
     if check_duplicates:
@@ -221,39 +225,43 @@ def normalize_stored(obj: meta.Object, definition: str) -> meta.Object:
             result: meta.Object = msgspec.to_builtins(value)
             return result
     try:
-        normalized: meta.Object = typecheck.Walker().check_object(obj, definition, "", "")
+        normalized_obj: meta.Object = typecheck.Walker().check_object(obj, definition, "", "")
     except typecheck.TypeMismatchError:
         return obj
-    return normalized
+    return normalized_obj
 
 
-def _walk_object(raw: Any, kind: meta.GroupVersionKind, definition: str | None, data: bytes = b"") -> Decoded:
+def _walk_object(
+    raw: Any, kind: meta.GroupVersionKind, definition_name: str | None, data: bytes = b""
+) -> Decoded:
     _check_type_meta(raw, kind)
     walker = typecheck.Walker()
     try:
-        if definition is None:
+        if definition_name is None:
             obj = typecheck.to_plain_containers(raw)
-            free = typecheck.duplicate_key_paths(raw)
+            duplicate_paths = typecheck.duplicate_key_paths(raw)
             if obj.get("metadata") is not None:
                 obj["metadata"] = walker.check_object(raw["metadata"], schema.OBJECT_META, "metadata", "")
-            walker.duplicate_paths[:] = free
+            walker.duplicate_paths[:] = duplicate_paths
         else:
-            obj = walker.check_object(raw, definition, "", "")
+            obj = walker.check_object(raw, definition_name, "", "")
     except RecursionError as error:
         raise _cannot_be_handled_error(kind, kind, "json: exceeded max depth") from error
     except typecheck.TypeMismatchError as error:
-        declared = meta.gvk_of(raw) if raw.get("kind") and raw.get("apiVersion") else kind
-        if declared != kind and declared not in (schema.kinds_of(definition) if definition else ()):
-            raise _wrong_kind_error(declared, kind) from error
-        raise _cannot_be_handled_error(declared, kind, str(error)) from error
-    decoded = Decoded(
+        declared_gvk = meta.gvk_of(raw) if raw.get("kind") and raw.get("apiVersion") else kind
+        if declared_gvk != kind and declared_gvk not in (
+            schema.kinds_of(definition_name) if definition_name else ()
+        ):
+            raise _wrong_kind_error(declared_gvk, kind) from error
+        raise _cannot_be_handled_error(declared_gvk, kind, str(error)) from error
+    decoded_body = Decoded(
         obj,
         tuple(walker.unknown_paths),
         tuple(walker.duplicate_paths),
         told=tuple(walker.told),
         off=tuple(walker.disabled_fields),
     )
-    return _check_and_default_kind(decoded, kind, definition, data)
+    return _check_and_default_kind(decoded_body, kind, definition_name, data)
 
 
 def _check_type_meta(raw: Any, kind: meta.GroupVersionKind) -> None:
@@ -286,13 +294,13 @@ def _require_type_meta(raw: Any, data: bytes, kind: meta.GroupVersionKind) -> No
 
 
 def _check_and_default_kind(
-    decoded: Decoded, kind: meta.GroupVersionKind, definition: str | None, data: bytes = b""
+    decoded_body: Decoded, kind: meta.GroupVersionKind, definition_name: str | None, data: bytes = b""
 ) -> Decoded:
     """Checks the object's apiVersion and kind, and fills them in if they are missing."""
-    obj = decoded.obj
+    obj = decoded_body.obj
     stated_version, stated_kind = obj.get("apiVersion"), obj.get("kind")
     if stated_kind == kind.kind and stated_version == kind.api_version:
-        return decoded
+        return decoded_body
     # Some types have no kind of their own (parts of objects); kinds that many groups share, such as
     # DeleteOptions, may name any of them.
     if stated_kind or stated_version:
@@ -300,51 +308,59 @@ def _check_and_default_kind(
         if "/" in group:
             detail = f"unexpected GroupVersion string: {stated_version}"
             raise _unrecognized_body_error(data or encode(obj), kind, detail)
-        declared = meta.GroupVersionKind(group, version, stated_kind or kind.kind)
-        is_known = definition is not None and (
+        declared_gvk = meta.GroupVersionKind(group, version, stated_kind or kind.kind)
+        is_known = definition_name is not None and (
             # DeleteOptions exists in every group, including custom groups and meta.k8s.io.
-            (declared.kind == kind.kind and definition == schema.DELETE_OPTIONS)
-            or declared in schema.kinds_of(definition)
+            (declared_gvk.kind == kind.kind and definition_name == schema.DELETE_OPTIONS)
+            or declared_gvk in schema.kinds_of(definition_name)
         )
-        if definition is None and (group, version) == (kind.group, kind.version) and declared != kind:
-            field_error = errors.field_invalid("kind", declared.kind, f"must be {kind.kind}")
-            raise errors.invalid(declared.kind, meta.name_of(obj), [field_error], group)
-        if declared != kind and not is_known:
-            raise _wrong_kind_error(declared, kind)
+        if (
+            definition_name is None
+            and (group, version) == (kind.group, kind.version)
+            and declared_gvk != kind
+        ):
+            field_error = errors.field_invalid("kind", declared_gvk.kind, f"must be {kind.kind}")
+            raise errors.invalid(declared_gvk.kind, meta.name_of(obj), [field_error], group)
+        if declared_gvk != kind and not is_known:
+            raise _wrong_kind_error(declared_gvk, kind)
         if stated_kind and stated_version:
-            return decoded
-    filled = {**obj, "kind": stated_kind or kind.kind, "apiVersion": stated_version or kind.api_version}
-    return msgspec.structs.replace(decoded, obj=filled)
+            return decoded_body
+    defaulted_obj = {
+        **obj,
+        "kind": stated_kind or kind.kind,
+        "apiVersion": stated_version or kind.api_version,
+    }
+    return msgspec.structs.replace(decoded_body, obj=defaulted_obj)
 
 
-def _wrong_kind_error(declared: meta.GroupVersionKind, kind: meta.GroupVersionKind) -> errors.StatusError:
-    registered = (
-        schema.definition_of(declared) is not None or _PRERELEASE_VERSION.search(declared.version) is not None
+def _wrong_kind_error(body_gvk: meta.GroupVersionKind, kind: meta.GroupVersionKind) -> errors.StatusError:
+    is_registered = (
+        schema.definition_of(body_gvk) is not None or _PRERELEASE_VERSION.search(body_gvk.version) is not None
     )
-    if declared.kind == kind.kind and (registered or schema.definition_of(kind) is None):
+    if body_gvk.kind == kind.kind and (is_registered or schema.definition_of(kind) is None):
         return errors.bad_request(
-            f"the API version in the data ({declared.api_version}) does not match the expected API version "
+            f"the API version in the data ({body_gvk.api_version}) does not match the expected API version "
             f"({kind.api_version})"
         )
-    if not registered or kind.kind == "DeleteOptions":
+    if not is_registered or kind.kind == "DeleteOptions":
         scheme_source = _OPTIONS_SCHEME if kind.kind == "DeleteOptions" else _SCHEME
         detail = (
-            f'no kind "{declared.kind}" is registered for version "{declared.api_version}" '
+            f'no kind "{body_gvk.kind}" is registered for version "{body_gvk.api_version}" '
             f'in scheme "{scheme_source}"'
         )
-        return _cannot_be_handled_error(declared, kind, detail)
+        return _cannot_be_handled_error(body_gvk, kind, detail)
     detail = (
-        f"converting ({declared.version}.{declared.kind}) to "
+        f"converting ({body_gvk.version}.{body_gvk.kind}) to "
         f"({kind.group.partition('.')[0] or 'core'}.{kind.kind}): unknown conversion"
     )
-    return _cannot_be_handled_error(declared, kind, detail)
+    return _cannot_be_handled_error(body_gvk, kind, detail)
 
 
 def _cannot_be_handled_error(
-    declared: meta.GroupVersionKind, kind: meta.GroupVersionKind, detail: str
+    body_gvk: meta.GroupVersionKind, kind: meta.GroupVersionKind, detail: str
 ) -> errors.StatusError:
     return errors.bad_request(
-        f'{declared.kind} in version "{declared.version}" cannot be handled as a {kind.kind}: {detail}'
+        f'{body_gvk.kind} in version "{body_gvk.version}" cannot be handled as a {kind.kind}: {detail}'
     )
 
 

@@ -39,17 +39,17 @@ def to_storage_version(obj: meta.Object, resource: scheme.Resource) -> meta.Obje
     """An object of the resource's own version in the version that is stored, with that version's defaults."""
     if not resource.needs_conversion:
         return obj
-    converted = _convert(obj, resource.api_version, resource.storage_version, resource.kind)
+    converted_obj = _convert(obj, resource.api_version, resource.storage_version, resource.kind)
     default = _STORED_DEFAULTS.get((resource.storage_version, resource.kind))
-    return converted if default is None else default(converted)
+    return converted_obj if default is None else default(converted_obj)
 
 
 def convert_version(obj: meta.Object, source: scheme.Resource, target: scheme.Resource) -> meta.Object:
     """An object of one version in another version of the same storage, with nothing added by defaults."""
-    stored = obj
+    stored_obj = obj
     if source.needs_conversion:
-        stored = _convert(obj, source.api_version, source.storage_version, source.kind)
-    return from_storage_version(stored, target)
+        stored_obj = _convert(obj, source.api_version, source.storage_version, source.kind)
+    return from_storage_version(stored_obj, target)
 
 
 def from_storage_version(obj: meta.Object, resource: scheme.Resource) -> meta.Object:
@@ -76,8 +76,8 @@ def storage_normalizer(resource: scheme.Resource) -> Callable[[meta.Object], met
 
 def _convert(obj: meta.Object, source: str, target: str, kind: str) -> meta.Object:
     converter = _CONVERTERS.get((source, target, kind))
-    converted = converter(obj) if converter else obj
-    return {**converted, "apiVersion": target}
+    converted_obj = converter(obj) if converter else obj
+    return {**converted_obj, "apiVersion": target}
 
 
 def _apply_hpa_defaults(scaler: meta.Object) -> meta.Object:
@@ -126,14 +126,14 @@ def _autoscaler_to_v2(scaler: meta.Object) -> meta.Object:
     if behavior:
         spec["behavior"] = behavior
 
-    current = _convert_items(_current_metric_to_v2, _pop_json(annotations, _CURRENT_METRICS))
-    current = _typecheck_v2_field("status", "currentMetrics", current) or []
+    current_metrics = _convert_items(_current_metric_to_v2, _pop_json(annotations, _CURRENT_METRICS))
+    current_metrics = _typecheck_v2_field("status", "currentMetrics", current_metrics) or []
     utilization = status.pop("currentCPUUtilizationPercentage", None)
-    if utilization is not None and not current:  # The annotation is more complete.
+    if utilization is not None and not current_metrics:  # The annotation is more complete.
         resource = {"name": "cpu", "current": {"averageUtilization": utilization}}
-        current = [{"type": "Resource", "resource": resource}]
-    if current:
-        status["currentMetrics"] = current
+        current_metrics = [{"type": "Resource", "resource": resource}]
+    if current_metrics:
+        status["currentMetrics"] = current_metrics
     conditions = _typecheck_v2_field("status", "conditions", _pop_json(annotations, _CONDITIONS))
     if conditions:
         status["conditions"] = conditions
@@ -164,12 +164,14 @@ def _autoscaler_to_v1(scaler: meta.Object) -> meta.Object:
             internal_types.to_internal_type("autoscaling.HorizontalPodAutoscalerBehavior", behavior),
         )
 
-    current = list(status.pop("currentMetrics", None) or ())
-    for metric in current:
+    current_metrics = list(status.pop("currentMetrics", None) or ())
+    for metric in current_metrics:
         utilization = _cpu_utilization(metric, "current")
         if utilization is not None:
             status["currentCPUUtilizationPercentage"] = utilization
-    _set_json_annotation(annotations, _CURRENT_METRICS, [_current_metric_to_v1(metric) for metric in current])
+    _set_json_annotation(
+        annotations, _CURRENT_METRICS, [_current_metric_to_v1(metric) for metric in current_metrics]
+    )
     if "desiredReplicas" in status:
         # The older version always shows both counts.
         status.setdefault("currentReplicas", 0)
@@ -317,37 +319,37 @@ def _nest_metric(metric: Any, table: Mapping[str, Mapping[str, tuple[str, ...]]]
         return metric
     result = {key: value for key, value in metric.items() if key not in table}
     for source, names in table.items():
-        flat = metric.get(source)
-        if flat is None:
+        flat_metric = metric.get(source)
+        if flat_metric is None:
             continue
-        if not isinstance(flat, dict):
-            result[source] = flat
+        if not isinstance(flat_metric, dict):
+            result[source] = flat_metric
             continue
-        nested: meta.Object = {}
+        nested_metric: meta.Object = {}
         for name, path in names.items():
-            if flat.get(name) is not None:
-                parent = nested
+            if flat_metric.get(name) is not None:
+                parent = nested_metric
                 for step in path[:-1]:
                     parent = parent.setdefault(step, {})
-                parent[path[-1]] = flat[name]
-        result[source] = nested
+                parent[path[-1]] = flat_metric[name]
+        result[source] = nested_metric
     return result
 
 
 def _flatten_metric(metric: meta.Object, table: Mapping[str, Mapping[str, tuple[str, ...]]]) -> meta.Object:
     result = {key: value for key, value in metric.items() if key not in table}
     for source, names in table.items():
-        nested = metric.get(source)
-        if nested is None:
+        nested_metric = metric.get(source)
+        if nested_metric is None:
             continue
-        flat: meta.Object = {}
+        flat_metric: meta.Object = {}
         for name, path in names.items():
-            value: Any = nested
+            value: Any = nested_metric
             for step in path:
                 value = (value or {}).get(step)
             if value is not None:
-                flat[name] = value
-        result[source] = flat
+                flat_metric[name] = value
+        result[source] = flat_metric
     return result
 
 

@@ -97,16 +97,17 @@ def restore_error(claim: Object, snapshot: Object, content: Object | None, drive
     status = snapshot.get("status") or {}
     if is_deleting(snapshot) and AS_SOURCE_FINALIZER not in (metadata(snapshot).get("finalizers") or ()):
         return f"snapshot {name} is being deleted"
-    bound = status.get("boundVolumeSnapshotContentName")
-    if not bound:
+    bound_content_name = status.get("boundVolumeSnapshotContentName")
+    if not bound_content_name:
         return f"snapshot {name} not bound"
     if content is None:
-        return f"error getting snapshotcontent {bound} for snapshot {name}"
+        return f"error getting snapshotcontent {bound_content_name} for snapshot {name}"
     if not is_content_bound_to(content, snapshot):
-        return f"snapshotcontent {bound} for snapshot {name} is bound to a different snapshot"
+        return f"snapshotcontent {bound_content_name} for snapshot {name} is bound to a different snapshot"
     if content["spec"].get("driver") != driver:
         return (
-            f"snapshotcontent {bound} for snapshot {name} is not handled by CSI driver of StorageClass "
+            f"snapshotcontent {bound_content_name} for snapshot "
+            f"{name} is not handled by CSI driver of StorageClass "
             f"{pvc_matching.storage_class_of(claim)}"
         )
     if not status.get("readyToUse"):
@@ -120,13 +121,13 @@ def restore_error(claim: Object, snapshot: Object, content: Object | None, drive
             f"requested volume size {requested_size} is less than the size {restore_size} "
             f"for the source snapshot {name}"
         )
-    mode, before = claim["spec"].get("volumeMode"), content["spec"].get("sourceVolumeMode")
+    mode, source_mode = claim["spec"].get("volumeMode"), content["spec"].get("sourceVolumeMode")
     may_change = (metadata(content).get("annotations") or {}).get(_ALLOW_MODE_CHANGE) == "true"
-    if mode and before and mode != before and not may_change:
+    if mode and source_mode and mode != source_mode and not may_change:
         return (
             f"requested volume {namespace_of(claim)}/{name_of(claim)} modifies the mode of the source volume "
             f"but does not have permission to do so. {_ALLOW_MODE_CHANGE} annotation is not present on "
-            f"snapshotcontent {bound}"
+            f"snapshotcontent {bound_content_name}"
         )
     return ""
 

@@ -19,9 +19,9 @@ _DEFAULT_CLASS_ANNOTATIONS: Final = (
 
 def newest_object(candidates: Iterable[ObjectT]) -> ObjectT | None:
     """Returns the most recently created object. Ties are broken by name."""
-    ordered = sorted(candidates, key=meta.name_of)
-    ordered.sort(key=lambda obj: str(meta.metadata(obj).get("creationTimestamp") or ""), reverse=True)
-    return ordered[0] if ordered else None
+    sorted_objects = sorted(candidates, key=meta.name_of)
+    sorted_objects.sort(key=lambda obj: str(meta.metadata(obj).get("creationTimestamp") or ""), reverse=True)
+    return sorted_objects[0] if sorted_objects else None
 
 
 def default_storage_class_name(classes: Iterable[Mapping[str, Any]]) -> str:

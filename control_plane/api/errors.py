@@ -38,9 +38,9 @@ class FieldError(msgspec.Struct, frozen=True):
     message: str
 
     def __post_init__(self) -> None:
-        collected = _collector.get()
-        if collected is not None:
-            collected.add(self)
+        collected_errors = _collector.get()
+        if collected_errors is not None:
+            collected_errors.add(self)
 
     @property
     def to_status_cause(self) -> Object:
@@ -89,8 +89,8 @@ def _format_value(value: object) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, str):
-        quoted = json.dumps(value[:_MAX_SHOWN_CHARS], ensure_ascii=False)
-        return quoted if len(value) <= _MAX_SHOWN_CHARS else quoted + "..."
+        quoted_value = json.dumps(value[:_MAX_SHOWN_CHARS], ensure_ascii=False)
+        return quoted_value if len(value) <= _MAX_SHOWN_CHARS else quoted_value + "..."
     if value is None:
         return "null"
     if isinstance(value, list) and len(value) > _SHOWN_ITEMS:
@@ -207,7 +207,7 @@ def qualified_resource(resource: str, group: str) -> str:
     return f"{resource}.{group}" if group else resource
 
 
-def _status_details(group: str, kind: str, name: str, **extra: Any) -> Object:
+def _status_details(group: str, kind: str, name: str, **extra_details: Any) -> Object:
     details: Object = {}
     if name:
         details["name"] = name
@@ -215,7 +215,7 @@ def _status_details(group: str, kind: str, name: str, **extra: Any) -> Object:
         details["group"] = group
     if kind:
         details["kind"] = kind
-    details.update(extra)
+    details.update(extra_details)
     return details
 
 
@@ -280,16 +280,16 @@ def invalid(kind: str, name: str, errors: Iterable[FieldError], group: str = "")
 def _aggregate_field_errors(errors: Iterable[FieldError]) -> tuple[str, list[Object]]:
     """The first distinct errors, as one text and as causes."""
     message_by_error: dict[FieldError, str] = {}
-    size, omitted = 0, []
+    size, omitted_notice = 0, []
     for error in errors:
         if error in message_by_error:
             continue
         if len(message_by_error) == limits.REPORTED_ERRORS or size > limits.MIB:
-            omitted = ["further errors are omitted"]
+            omitted_notice = ["further errors are omitted"]
             break
         message_by_error[error] = str(error)
         size += len(message_by_error[error])
-    messages = [*message_by_error.values(), *omitted]
+    messages = [*message_by_error.values(), *omitted_notice]
     return messages[0] if len(messages) == 1 else f"[{', '.join(messages)}]", [
         error.to_status_cause for error in message_by_error
     ]

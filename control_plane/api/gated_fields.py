@@ -90,10 +90,10 @@ def is_gate_enabled(gate: str) -> bool:
 @cache
 def _disabled_fields() -> frozenset[tuple[str, str]]:
     return frozenset(
-        (_PREFIX + definition, name)
+        (_PREFIX + definition_name, name)
         for gate, fields in _FIELDS_BY_GATE.items()
         if gate not in _enabled_gates
-        for definition, names in fields.items()
+        for definition_name, names in fields.items()
         for name in names.split()
     )
 

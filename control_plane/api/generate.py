@@ -31,13 +31,13 @@ _SERVED_BETA_TYPES: Final = tuple(
 def main() -> None:
     source = resources.files("kubernetes_validate") / "kubernetes-json-schema" / f"{VERSION}-local"
     all_definitions: dict[str, Any] = json.loads((source / "_definitions.json").read_text())["$defs"]
-    reachable = _reachable_definitions(all_definitions)
-    definitions = {
-        name: _without_kind_enums(_strip_schema(all_definitions[name])) for name in sorted(reachable)
+    reachable_names = _reachable_definitions(all_definitions)
+    schemas_by_name = {
+        name: _without_kind_enums(_strip_schema(all_definitions[name])) for name in sorted(reachable_names)
     }
-    descriptions = {name: _extract_descriptions(all_definitions[name]) for name in sorted(reachable)}
+    descriptions = {name: _extract_descriptions(all_definitions[name]) for name in sorted(reachable_names)}
     DATA.mkdir(exist_ok=True)
-    _write_gzipped_json(DATA / "definitions.json.gz", definitions)
+    _write_gzipped_json(DATA / "definitions.json.gz", schemas_by_name)
     _write_gzipped_json(DATA / "descriptions.json.gz", descriptions)
 
 
@@ -46,16 +46,16 @@ def _reachable_definitions(all_definitions: dict[str, Any]) -> set[str]:
 
     Other alpha and beta versions are not served.
     """
-    reachable: set[str] = set()
+    reachable_names: set[str] = set()
     pending_names = [*_SERVED_BETA_TYPES, *(name for name in all_definitions if not _PRERELEASE.search(name))]
     while pending_names:
         name = pending_names.pop()
-        if name in reachable:
+        if name in reachable_names:
             continue
-        reachable.add(name)
+        reachable_names.add(name)
         references = re.findall(r'"#/\$defs/([^"]+)"', json.dumps(all_definitions[name]))
         pending_names += references
-    return reachable
+    return reachable_names
 
 
 def _strip_schema(schema: Any) -> Any:

@@ -56,31 +56,33 @@ def build_type_table(program: Path) -> dict[str, list[Row]]:
         name = pending_names.pop()
         if _short_type_name(name) in rows:
             continue
-        wire = {
+        wire_tags = {
             field.name: _parse_json_tag(field)
             for field in fields_by_type[_versioned_type_name(name, fields_by_type)]
         }
         rows[_short_type_name(name)] = [
-            _field_row(field, *wire.get(field.name, ("-", False)), tagged=not name.startswith(_INTERNAL))
+            _field_row(field, *wire_tags.get(field.name, ("-", False)), tagged=not name.startswith(_INTERNAL))
             for field in fields_by_type[name]
             if field.name != "TypeMeta"
         ]
         shapes = (field.shape.lstrip("*[]{}") for field in fields_by_type[name])
         pending_names += (
-            shape for shape in shapes if shape in fields_by_type and shape not in _CUSTOM_JSON_TYPES
+            type_shape
+            for type_shape in shapes
+            if type_shape in fields_by_type and type_shape not in _CUSTOM_JSON_TYPES
         )
     return dict(sorted(rows.items()))
 
 
-def _field_row(field: go_types.GoField, wire: str, omitted: bool, *, tagged: bool) -> Row:
+def _field_row(field: go_types.GoField, wire_name: str, omit_empty: bool, *, tagged: bool) -> Row:
     element = field.shape.lstrip("*[]{}")
-    around = field.shape.removesuffix(element)
-    printed_name = "" if field.embedded else wire if tagged else field.name
+    shape_prefix = field.shape.removesuffix(element)
+    printed_name = "" if field.embedded else wire_name if tagged else field.name
     return (
         printed_name,
-        wire,
-        around + _CUSTOM_JSON_TYPES.get(element, _short_type_name(element)),
-        tagged and omitted,
+        wire_name,
+        shape_prefix + _CUSTOM_JSON_TYPES.get(element, _short_type_name(element)),
+        tagged and omit_empty,
     )
 
 

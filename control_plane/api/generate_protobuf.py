@@ -124,8 +124,12 @@ def extract_field_numbers(kubectl: Path) -> dict[str, dict[int, Row]]:
         is_api_type = go_struct.package.startswith(("k8s.io/api/", "k8s.io/apimachinery/"))
         if is_api_type and (rows := _struct_rows(go_struct)):
             table[_definition_name(go_struct.package, go_struct.name)] = rows
-    inlined = {name for rows in table.values() for name, flags in rows.values() if flags == field_tags.INLINE}
-    return {name: table[name] for name in sorted(table) if name in schema.definitions() or name in inlined}
+    inlined_names = {
+        name for rows in table.values() for name, flags in rows.values() if flags == field_tags.INLINE
+    }
+    return {
+        name: table[name] for name in sorted(table) if name in schema.definitions() or name in inlined_names
+    }
 
 
 #: Maps whose keys have a named type.
@@ -136,17 +140,17 @@ _SCALAR_SHAPE = re.compile(r"\*?(\[\]|\{\}(\[\])?)?(string|int|bool)")
 
 def extract_type_names(kubectl: Path) -> dict[str, dict[str, str]]:
     """Returns the named Go types of scalar fields, their lists and maps, and map keys."""
-    table = {definition: dict(type_names) for definition, type_names in EXTRA_TYPE_NAMES.items()}
+    table = {definition_name: dict(type_names) for definition_name, type_names in EXTRA_TYPE_NAMES.items()}
     field_numbers = extract_field_numbers(kubectl)
     for go_struct in go_types.GoProgram(kubectl).iter_struct_types():
-        definition = _definition_name(go_struct.package, go_struct.name)
-        for field in go_struct.fields if definition in field_numbers else ():
+        definition_name = _definition_name(go_struct.package, go_struct.name)
+        for field in go_struct.fields if definition_name in field_numbers else ():
             tag = re.search(r'json:"([^",]+)', field.tag)
             has_named_type = _NAMED_KEY_MAP.match(field.type) or (
                 "." in field.type and _SCALAR_SHAPE.fullmatch(field.shape)
             )
             if tag is not None and has_named_type:
-                table.setdefault(definition, {})[tag[1]] = field.type.removeprefix("*")
+                table.setdefault(definition_name, {})[tag[1]] = field.type.removeprefix("*")
     return dict(sorted(table.items()))
 
 
@@ -157,7 +161,7 @@ def _write_gzipped_json(path: Path, content: object) -> None:
 
 def main() -> None:
     field_numbers = extract_field_numbers(Path(sys.argv[1]))
-    missing = [
+    missing_fields = [
         f"{name}.{field}"
         for name in sorted(schema.definitions())
         if name != _VERSION
@@ -166,14 +170,14 @@ def main() -> None:
     ]
     _write_gzipped_json(DATA, field_numbers)
     _write_gzipped_json(NAMES, extract_type_names(Path(sys.argv[1])))
-    print(f"{len(field_numbers)} definitions; fields without a number: {', '.join(missing) or 'none'}")
+    print(f"{len(field_numbers)} definitions; fields without a number: {', '.join(missing_fields) or 'none'}")
 
 
 def _parse_extra_rows(text: str) -> dict[int, Row]:
     rows: dict[int, Row] = {}
     for item in text.split():
-        name, _, number = item.rstrip("*?").rpartition("=")
-        rows[int(number)] = (
+        name, _, field_number = item.rstrip("*?").rpartition("=")
+        rows[int(field_number)] = (
             name,
             ("*" in item and field_tags.POINTER) | ("?" in item and field_tags.OMITEMPTY),
         )
@@ -189,12 +193,12 @@ def _struct_rows(go_struct: go_types.GoStruct) -> dict[int, Row]:
     rows: dict[int, Row] = {}
     for field in go_struct.fields:
         json_tag = re.search(r'json:"([^"]*)"', field.tag)
-        number = re.search(r'protobuf:"\w+,(\d+)', field.tag)
-        if json_tag is None or number is None:
+        field_number = re.search(r'protobuf:"\w+,(\d+)', field.tag)
+        if json_tag is None or field_number is None:
             continue
         name, _, options = json_tag[1].partition(",")
         if not name:
-            rows[int(number[1])] = (
+            rows[int(field_number[1])] = (
                 _definition_name(field.package, field.type.rpartition(".")[2]),
                 field_tags.INLINE,
             )
@@ -202,13 +206,13 @@ def _struct_rows(go_struct: go_types.GoStruct) -> dict[int, Row]:
             flags = field_tags.POINTER if field.type.startswith("*") else 0
             flags |= field_tags.OMITEMPTY if "omitempty" in options or "omitzero" in options else 0
             flags |= field_tags.OMITZERO if "omitzero" in options else 0
-            rows[int(number[1])] = (name, flags)
+            rows[int(field_number[1])] = (name, flags)
     return rows
 
 
-def _json_field_names(definition: str, table: dict[str, dict[int, Row]]) -> set[str]:
+def _json_field_names(definition_name: str, table: dict[str, dict[int, Row]]) -> set[str]:
     names: set[str] = set()
-    for name, flags in table.get(definition, {}).values():
+    for name, flags in table.get(definition_name, {}).values():
         names |= _json_field_names(name, table) if flags == field_tags.INLINE else {name}
     return names
 

@@ -42,19 +42,19 @@ _PARTIAL_OBJECT_METADATA = "    apiVersion: str\n    kind: str\n    metadata: Ob
 _NO_FIELDS = "    pass\n"
 
 
-def _class_name(definition: str) -> str:
-    return _RENAMED.get(definition) or definition.rpartition(".")[2]
+def _class_name(definition_name: str) -> str:
+    return _RENAMED.get(definition_name) or definition_name.rpartition(".")[2]
 
 
-def _type_annotation(type_: schema.Type, definitions: list[str]) -> str:
+def _type_annotation(type_: schema.Type, definition_names: list[str]) -> str:
     """Return the Python type of a field, and append the definition that it refers to if that is new."""
     if type_.element is not None:
-        element = _type_annotation(type_.element, definitions)
+        element = _type_annotation(type_.element, definition_names)
         return f"list[{element}]" if type_.form == "list" else f"dict[str, {element}]"
     if type_.form != "object":
         return _SCALARS[type_.form]
-    if type_.definition not in definitions:
-        definitions.append(type_.definition)
+    if type_.definition not in definition_names:
+        definition_names.append(type_.definition)
     return _class_name(type_.definition)
 
 
@@ -63,13 +63,19 @@ def render() -> str:
 
     Raises: ValueError if two definitions have the same name and different fields.
     """
-    definitions = [f"io.k8s.api.{group}.{kind}" for group, kinds in _KINDS.items() for kind in kinds.split()]
+    definition_names = [
+        f"io.k8s.api.{group}.{kind}" for group, kinds in _KINDS.items() for kind in kinds.split()
+    ]
     bodies = {"PartialObjectMetadata": _PARTIAL_OBJECT_METADATA}
-    for definition in definitions:
-        fields = schema.fields_of_definition(definition).values()
-        body = "".join(f"    {field.name}: {_type_annotation(field.type, definitions)}\n" for field in fields)
-        if bodies.setdefault(_class_name(definition), body) != body:
-            raise ValueError(f"another definition has the name of {definition}; add one of them to _RENAMED")
+    for definition_name in definition_names:
+        fields = schema.fields_of_definition(definition_name).values()
+        body = "".join(
+            f"    {field.name}: {_type_annotation(field.type, definition_names)}\n" for field in fields
+        )
+        if bodies.setdefault(_class_name(definition_name), body) != body:
+            raise ValueError(
+                f"another definition has the name of {definition_name}; add one of them to _RENAMED"
+            )
     classes = (
         f"class {name}(TypedDict, total=False):\n{body or _NO_FIELDS}"
         for name, body in sorted(bodies.items())

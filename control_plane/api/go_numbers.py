@@ -20,8 +20,8 @@ def parse(text: str, bits: int = 64) -> int:
     """Parses a decimal integer like strconv.ParseInt. Raises: ValueError with Go's message."""
     if not _INTEGER.fullmatch(text):
         raise ValueError(f"strconv.ParseInt: parsing {json.dumps(text, ensure_ascii=False)}: invalid syntax")
-    is_short = len(text.lstrip("+-").lstrip("0")) <= _MAX_DIGITS
-    if not is_short or not -(2 ** (bits - 1)) <= (number := int(text)) < 2 ** (bits - 1):
+    fits_int64 = len(text.lstrip("+-").lstrip("0")) <= _MAX_DIGITS
+    if not fits_int64 or not -(2 ** (bits - 1)) <= (number := int(text)) < 2 ** (bits - 1):
         raise ValueError(
             f"strconv.ParseInt: parsing {json.dumps(text, ensure_ascii=False)}: value out of range"
         )
@@ -33,5 +33,5 @@ def format_float(value: float) -> str:
     if isinstance(value, int) or (value.is_integer() and abs(value) < _EXPONENT_FROM):
         return str(int(value))
     text = repr(value)
-    mantissa, e, exponent = text.partition("e")
-    return f"{mantissa}e{int(exponent):+03d}" if e else text
+    mantissa, separator, exponent = text.partition("e")
+    return f"{mantissa}e{int(exponent):+03d}" if separator else text

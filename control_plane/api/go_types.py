@@ -49,16 +49,18 @@ class GoProgram:
     def __init__(self, path: Path) -> None:
         """Loads a binary. Raises: ValueError if it has no recognizable type information."""
         self._elf_bytes = path.read_bytes()
-        programs, sections = struct.unpack_from("<QQ", self._elf_bytes, 32)
+        program_headers, sections = struct.unpack_from("<QQ", self._elf_bytes, 32)
         program_size, program_count, section_size, section_count, names = struct.unpack_from(
             "<5H", self._elf_bytes, 54
         )
         headers = [
-            struct.unpack_from("<IIQQQQ", self._elf_bytes, programs + index * program_size)
+            struct.unpack_from("<IIQQQQ", self._elf_bytes, program_headers + index * program_size)
             for index in range(program_count)
         ]
         self._segments: list[tuple[int, int, int]] = [
-            (address, offset, size) for kind, _, offset, address, _, size in headers if kind == _PT_LOAD
+            (address, offset, size)
+            for segment_type, _, offset, address, _, size in headers
+            if segment_type == _PT_LOAD
         ]
         section_headers = [
             struct.unpack_from("<IIQQQQ", self._elf_bytes, sections + index * section_size)
@@ -94,12 +96,12 @@ class GoProgram:
             if type_address in seen:
                 continue
             seen.add(type_address)
-            kind = self._type_kind(type_address)
-            if kind in (_ARRAY, _POINTER, _SLICE, _MAP):
+            type_kind = self._type_kind(type_address)
+            if type_kind in (_ARRAY, _POINTER, _SLICE, _MAP):
                 pending_types.append(self._read_pointer(type_address + _ELEMENT))
-            if kind == _MAP:
+            if type_kind == _MAP:
                 pending_types.append(self._read_pointer(type_address + _MAP_VALUE))
-            if kind == _STRUCT:
+            if type_kind == _STRUCT:
                 rows = self._read_pointer(type_address + 56)
                 records = [rows + 24 * index for index in range(self._read_pointer(type_address + 64))]
                 types = [self._read_pointer(record + 8) for record in records]
@@ -114,23 +116,23 @@ class GoProgram:
 
     def _read_field(self, record: int, type_: int) -> GoField:
         name, tag = self._read_name_and_tag(record)
-        embedded = bool(self._elf_bytes[self._file_offset(record)] & _EMBEDDED)
+        is_embedded = bool(self._elf_bytes[self._file_offset(record)] & _EMBEDDED)
         return GoField(
-            name, embedded, tag, self._type_name(type_), self._package_path(type_), self._type_shape(type_)
+            name, is_embedded, tag, self._type_name(type_), self._package_path(type_), self._type_shape(type_)
         )
 
     def _type_shape(self, address: int) -> str:
-        kind = self._type_kind(address)
-        if kind == _STRUCT:
+        type_kind = self._type_kind(address)
+        if type_kind == _STRUCT:
             return f"{self._package_path(address)}.{self._type_name(address).rpartition('.')[2]}"
-        if kind == _MAP:
+        if type_kind == _MAP:
             return "{}" + self._type_shape(self._read_pointer(address + _MAP_VALUE))
-        if kind not in (_POINTER, _SLICE):
-            return _SCALARS.get(kind, "any")
+        if type_kind not in (_POINTER, _SLICE):
+            return _SCALARS.get(type_kind, "any")
         element = self._read_pointer(address + _ELEMENT)
-        if kind == _SLICE and self._type_kind(element) == _BYTE:
+        if type_kind == _SLICE and self._type_kind(element) == _BYTE:
             return "bytes"
-        return ("*" if kind == _POINTER else "[]") + self._type_shape(element)
+        return ("*" if type_kind == _POINTER else "[]") + self._type_shape(element)
 
     def _file_offset(self, address: int) -> int:
         for start, offset, size in self._segments:
@@ -138,10 +140,10 @@ class GoProgram:
                 return address - start + offset
         return -1
 
-    def _read_section_words(self, section: str, form: str) -> tuple[int, ...]:
+    def _read_section_words(self, section: str, struct_format: str) -> tuple[int, ...]:
         offset, size = self._sections[section]
         words: tuple[int, ...] = struct.unpack_from(
-            f"<{size // struct.calcsize(form)}{form}", self._elf_bytes, offset
+            f"<{size // struct.calcsize(struct_format)}{struct_format}", self._elf_bytes, offset
         )
         return words
 

@@ -51,14 +51,16 @@ def to_internal_type(kind: str, value: Any) -> Any:
     return value
 
 
-def _struct_to_internal(kind: str, value: Object) -> Object:
+def _struct_to_internal(type_name: str, value: Object) -> Object:
     fields: Object = {}
-    for name, wire, shape, omitted in _load_type_table()[kind]:
-        converted = to_internal_type(shape, value.get(wire) if wire else value)
+    for name, wire_name, type_shape, omit_empty in _load_type_table()[type_name]:
+        converted_value = to_internal_type(type_shape, value.get(wire_name) if wire_name else value)
         if not name:
-            fields.update(converted)
-        elif not omitted or (converted is not None if shape.startswith("*") else converted):
-            fields[name] = converted
+            fields.update(converted_value)
+        elif not omit_empty or (
+            converted_value is not None if type_shape.startswith("*") else converted_value
+        ):
+            fields[name] = converted_value
     return fields
 
 
@@ -70,10 +72,10 @@ def unified_diff(kind: str, old: Any, new: Any) -> str:
     """Returns a unified diff of two values, or an empty string if they are too long."""
     if any(json.dumps(value).count("{") * _MIN_LINES > _MAX_LINES for value in (old, new)):
         return ""
-    before, after = (_json_lines(to_internal_type(kind, value)) for value in (old, new))
-    if max(len(before), len(after)) > _MAX_LINES:
+    old_lines, new_lines = (_json_lines(to_internal_type(kind, value)) for value in (old, new))
+    if max(len(old_lines), len(new_lines)) > _MAX_LINES:
         return ""
-    return "".join(list(difflib.unified_diff(before, after))[2:])
+    return "".join(list(difflib.unified_diff(old_lines, new_lines))[2:])
 
 
 def _json_lines(value: Any) -> list[str]:

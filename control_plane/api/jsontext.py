@@ -24,7 +24,7 @@ _LONG_TEXT_BYTES: Final = 16 * 1024
 _TOKEN_BYTES: Final = b"0123456789+-.Eaeflnrstu"
 _HEXADECIMAL: Final = re.compile(rb"[0-9a-fA-F]{0,4}")
 _DIGITS: Final = re.compile(rb"[0-9]*")
-_LITERALS: Final = {ord(word[:1]): word for word in (b"true", b"false", b"null")}
+_LITERALS: Final = {ord(literal[:1]): literal for literal in (b"true", b"false", b"null")}
 _VALUE_CONTEXT: Final = "looking for beginning of value"
 _KEY_CONTEXT: Final = "looking for beginning of object key string"
 
@@ -59,11 +59,11 @@ def truncation_error(data: bytes) -> str:
     else:
         return ""
     # Go's message depends only on the token in which the text ends.
-    unescaped = nesting.without_escapes(data)
-    if unescaped.count(b'"') % 2:
-        escape = unescaped.rfind(b"\\", -6)
-        return syntax_error(b'"' + (unescaped[escape:] if escape > unescaped.rfind(b'"') else b""))
-    return syntax_error(b"[" + unescaped[len(unescaped.rstrip(_TOKEN_BYTES)) :])
+    unescaped_data = nesting.without_escapes(data)
+    if unescaped_data.count(b'"') % 2:
+        escape = unescaped_data.rfind(b"\\", -6)
+        return syntax_error(b'"' + (unescaped_data[escape:] if escape > unescaped_data.rfind(b'"') else b""))
+    return syntax_error(b"[" + unescaped_data[len(unescaped_data.rstrip(_TOKEN_BYTES)) :])
 
 
 def syntax_error(data: bytes) -> str:
@@ -108,9 +108,9 @@ def _scan_document(text: bytes) -> None:
     closers: list[int] = []
     pos = _skip_whitespace(text, 0)
     while True:
-        pos, opened = _scan_value(text, pos, closers)
+        pos, has_opened = _scan_value(text, pos, closers)
         pos = _skip_whitespace(text, pos)
-        if opened:
+        if has_opened:
             continue
         while True:
             if not closers:
@@ -139,11 +139,11 @@ def _scan_value(text: bytes, pos: int, closers: list[int]) -> tuple[int, bool]:
     """Scans a value or opens a container. Returns the next offset and whether one was opened."""
     byte = _byte_at(text, pos)
     if byte == ord("{") or byte == ord("["):
-        closer = ord("}") if byte == ord("{") else ord("]")
+        closing_byte = ord("}") if byte == ord("{") else ord("]")
         pos = _skip_whitespace(text, pos + 1)
-        if _byte_at(text, pos) == closer:
+        if _byte_at(text, pos) == closing_byte:
             return pos + 1, False
-        closers.append(closer)
+        closers.append(closing_byte)
         return (_scan_key(text, pos) if byte == ord("{") else pos), True
     if byte == ord('"'):
         return _scan_string(text, pos + 1), False
@@ -179,11 +179,13 @@ def _scan_string(text: bytes, pos: int) -> int:
     raise _ScanError(digits.end(), "in \\u hexadecimal character escape")
 
 
-def _scan_literal(text: bytes, pos: int, word: bytes) -> int:
-    for offset, expected in enumerate(word):
-        if _byte_at(text, pos + offset) != expected:
-            raise _ScanError(pos + offset, f"in literal {word.decode()} (expecting '{chr(expected)}')")
-    return pos + len(word)
+def _scan_literal(text: bytes, pos: int, literal: bytes) -> int:
+    for offset, expected_byte in enumerate(literal):
+        if _byte_at(text, pos + offset) != expected_byte:
+            raise _ScanError(
+                pos + offset, f"in literal {literal.decode()} (expecting '{chr(expected_byte)}')"
+            )
+    return pos + len(literal)
 
 
 def _scan_digits(text: bytes, pos: int, context: str) -> int:
@@ -214,9 +216,9 @@ _IN_TOKEN_CONTEXTS: Final = frozenset(
         "in string escape code",
         "in \\u hexadecimal character escape",
         *(
-            f"in literal {word.decode()} (expecting '{chr(byte)}')"
-            for word in _LITERALS.values()
-            for byte in word
+            f"in literal {literal.decode()} (expecting '{chr(byte)}')"
+            for literal in _LITERALS.values()
+            for byte in literal
         ),
     )
 )

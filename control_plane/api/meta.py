@@ -174,17 +174,17 @@ def set_condition(conditions: Iterable[ObjectT], condition: ObjectT, now: dateti
     """
     result: list[Any] = []
     found = False
-    for current in conditions:
-        if current.get("type") != condition["type"]:
-            result.append(current)
+    for existing_condition in conditions:
+        if existing_condition.get("type") != condition["type"]:
+            result.append(existing_condition)
             continue
         found = True
-        merged = {**current, **condition}
-        if current.get("status") != condition.get("status"):
-            merged["lastTransitionTime"] = condition.get("lastTransitionTime") or format_time(now)
-        elif "lastTransitionTime" in current:
-            merged["lastTransitionTime"] = current["lastTransitionTime"]
-        result.append(merged)
+        merged_condition = {**existing_condition, **condition}
+        if existing_condition.get("status") != condition.get("status"):
+            merged_condition["lastTransitionTime"] = condition.get("lastTransitionTime") or format_time(now)
+        elif "lastTransitionTime" in existing_condition:
+            merged_condition["lastTransitionTime"] = existing_condition["lastTransitionTime"]
+        result.append(merged_condition)
     if not found:
         result.append({"lastTransitionTime": format_time(now), **condition})
     return result
@@ -217,5 +217,5 @@ def format_micro_time(moment: datetime) -> str:
 
 def parse_time(text: str) -> datetime:
     """Parses a metav1.Time or MicroTime. Raises: ValueError if it is not RFC 3339."""
-    parsed = datetime.fromisoformat(text)
-    return parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)
+    parsed_time = datetime.fromisoformat(text)
+    return parsed_time if parsed_time.tzinfo else parsed_time.replace(tzinfo=UTC)

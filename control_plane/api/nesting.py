@@ -76,19 +76,19 @@ def check(data: bytes) -> None:
     # Most objects in managed fields are empty, and those add only one level between them.
     if open_count <= containers and open_count - data.count(b"{}") < depth:
         return
-    shape = measure_shape(data)
-    if shape.depth > depth:
+    json_shape = measure_shape(data)
+    if json_shape.depth > depth:
         raise too_deep_error()
-    if shape.containers > containers:
+    if json_shape.containers > containers:
         raise too_many_containers_error()
 
 
 def measure_shape(data: bytes) -> Shape:
     """The shape of a JSON text. Brackets within strings do not count."""
-    marks = without_escapes(data).translate(_DEPTH_STEPS, _NOT_STRUCTURE)
+    depth_steps = without_escapes(data).translate(_DEPTH_STEPS, _NOT_STRUCTURE)
     level = depth = containers = in_string = 0
-    for start in range(0, len(marks), _CHUNK_BYTES):
-        parts = marks[start : start + _CHUNK_BYTES].replace(b'""', b"").split(b'"')
+    for start in range(0, len(depth_steps), _CHUNK_BYTES):
+        parts = depth_steps[start : start + _CHUNK_BYTES].replace(b'""', b"").split(b'"')
         steps = b"".join(parts[in_string::2])
         in_string = (in_string + len(parts) - 1) % 2
         open_count = steps.count(1)

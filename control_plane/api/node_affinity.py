@@ -36,7 +36,7 @@ def matches_required_affinity(spec: Mapping[str, Any], node: Mapping[str, Any]) 
     labels = labels_of(node)
     if any(labels.get(key) != value for key, value in (spec.get("nodeSelector") or {}).items()):
         return False
-    required = ((spec.get("affinity") or {}).get("nodeAffinity") or {}).get(REQUIRED)
-    return required is None or any(
-        matches_term(term, node) for term in required.get("nodeSelectorTerms") or ()
+    required_affinity = ((spec.get("affinity") or {}).get("nodeAffinity") or {}).get(REQUIRED)
+    return required_affinity is None or any(
+        matches_term(term, node) for term in required_affinity.get("nodeSelectorTerms") or ()
     )

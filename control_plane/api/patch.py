@@ -64,16 +64,16 @@ def apply_json_patch(document: Any, operations: Any) -> Any:
             f"The allowed maximum operations in a JSON patch is {MAX_JSON_PATCH_OPERATIONS}, "
             f"got {len(operations)}"
         )
-    copied = 0
+    copied_bytes = 0
     copier = _CopyOnWrite()
     try:
         for operation in operations:
             document, size = _apply_operation(document, operation or {}, copier)
-            copied += size
-            if copied > MAX_COPIED_BYTES:
+            copied_bytes += size
+            if copied_bytes > MAX_COPIED_BYTES:
                 # A few dozen copies of ever larger parts would otherwise fill any memory.
                 raise _Unprocessable(
-                    f"Unable to complete the copy, the accumulated size increase of copy is {copied}, "
+                    f"Unable to complete the copy, the accumulated size increase of copy is {copied_bytes}, "
                     f"exceeding the limit {MAX_COPIED_BYTES}"
                 )
     except RecursionError as error:
@@ -99,9 +99,9 @@ class _CopyOnWrite:
     def copy(self, container: Any) -> Any:
         if id(container) in self._copies:
             return container
-        copied = container.copy()
-        self._copies[id(copied)] = copied
-        return copied
+        container_copy = container.copy()
+        self._copies[id(container_copy)] = container_copy
+        return container_copy
 
 
 def _apply_operation(document: Any, operation: meta.Object, copier: _CopyOnWrite) -> tuple[Any, int]:
@@ -112,40 +112,47 @@ def _apply_operation(document: Any, operation: meta.Object, copier: _CopyOnWrite
     size = 0
     if name in ("move", "copy"):
         source = _parse_pointer(operation, "from", name)
-        missing = f"{name} operation does not apply: doc is missing from path: {operation['from']}"
+        missing_message = f"{name} operation does not apply: doc is missing from path: {operation['from']}"
         location = source[-1] if name == "move" else operation["from"]
-        failing = f"error in {name} for {'path' if name == 'move' else 'from'}: '{location}'"
-        value = _get_member(_resolve_parent(document, source, missing), source[-1], failing)
+        error_prefix = f"error in {name} for {'path' if name == 'move' else 'from'}: '{location}'"
+        value = _get_member(_resolve_parent(document, source, missing_message), source[-1], error_prefix)
         if name == "move":
-            document = _modify_at_path(document, source, _remove_member, missing, failing, copier)
+            document = _modify_at_path(
+                document, source, _remove_member, missing_message, error_prefix, copier
+            )
         else:
-            encoded = codec.encode(value)
-            size = len(encoded)
+            encoded_value = codec.encode(value)
+            size = len(encoded_value)
             # Later operations may change one place and not the other.
-            value = codec.decode_json(encoded)
+            value = codec.decode_json(encoded_value)
     if name in ("replace", "test") and operation.get("path") == "":
         return _apply_to_root(document, value, name), 0
     tokens = _parse_pointer(operation, "path", name)
-    missing = _missing_path_message(name, operation["path"])
-    failing = f"error in {'remove' if name == 'replace' else name} for path: '{operation['path']}'"
+    missing_message = _missing_path_message(name, operation["path"])
+    error_prefix = f"error in {'remove' if name == 'replace' else name} for path: '{operation['path']}'"
     if name == "test":
         if not _json_equal(
-            _get_member(_resolve_parent(document, tokens, missing), tokens[-1], failing), value
+            _get_member(_resolve_parent(document, tokens, missing_message), tokens[-1], error_prefix), value
         ):
             raise _TestFailed(f"testing value {operation['path']} failed: test failed")
         return document, 0
     if name == "remove":
-        return _modify_at_path(document, tokens, _remove_member, missing, failing, copier), 0
+        return _modify_at_path(document, tokens, _remove_member, missing_message, error_prefix, copier), 0
     if name == "replace":
         key = f"replace operation does not apply: doc is missing key: {operation['path']}: missing value"
-        _get_member(_resolve_parent(document, tokens, missing), tokens[-1], key, is_full_message=True)
+        _get_member(_resolve_parent(document, tokens, missing_message), tokens[-1], key, is_full_message=True)
     if name == "copy":
-        failing = "error while adding value during copy"
+        error_prefix = "error while adding value during copy"
     change = _replace_member if name == "replace" else _add_member
-    changed = _modify_at_path(
-        document, tokens, lambda parent, key: change(parent, key, value), missing, failing, copier
+    new_document = _modify_at_path(
+        document,
+        tokens,
+        lambda parent, key: change(parent, key, value),
+        missing_message,
+        error_prefix,
+        copier,
     )
-    return changed, size
+    return new_document, size
 
 
 def _apply_to_root(document: Any, value: Any, name: str) -> Any:
@@ -162,9 +169,9 @@ def _missing_path_message(name: str, path: str) -> str:
     """Returns upstream's message for a missing parent, which depends on the operation."""
     if name == "test":
         return f"test operation does not apply: is missing path: {path}"
-    kind = "destination path" if name in ("move", "copy") else "path"
+    path_label = "destination path" if name in ("move", "copy") else "path"
     path_text = f'"{path}"' if name in ("add", "remove") else path
-    return f"{name} operation does not apply: doc is missing {kind}: {path_text}"
+    return f"{name} operation does not apply: doc is missing {path_label}: {path_text}"
 
 
 def _parse_pointer(operation: meta.Object, field: str, name: str) -> tuple[str, ...]:
@@ -174,10 +181,10 @@ def _parse_pointer(operation: meta.Object, field: str, name: str) -> tuple[str, 
         raise _Unprocessable(f"{name} operation failed to decode {field}: missing value")
     _, slash, rest = path.partition("/")
     if not slash:
-        missing = _missing_path_message(name, path)
+        missing_message = _missing_path_message(name, path)
         if field == "from":
-            missing = f"{name} operation does not apply: doc is missing from path: {path}"
-        raise _Unprocessable(f"{missing}: missing value")
+            missing_message = f"{name} operation does not apply: doc is missing from path: {path}"
+        raise _Unprocessable(f"{missing_message}: missing value")
     return tuple(token.replace("~1", "/").replace("~0", "~") for token in rest.split("/"))
 
 
@@ -194,26 +201,26 @@ def _parse_index(token: str, length: int) -> int:
     return index % length
 
 
-def _get_member(parent: Any, key: str, failing: str, is_full_message: bool = False) -> Any:
+def _get_member(parent: Any, key: str, error_prefix: str, is_full_message: bool = False) -> Any:
     """Returns a member, or None for a missing map key.
 
-    With `is_full_message`, `failing` is the full error message.
+    With `is_full_message`, `error_prefix` is the full error message.
     """
     if isinstance(parent, dict):
         return parent.get(key)
     try:
         return parent[_parse_index(key, len(parent))]
     except _Unprocessable as error:
-        raise _Unprocessable(failing if is_full_message else f"{failing}: {error}") from error
+        raise _Unprocessable(error_prefix if is_full_message else f"{error_prefix}: {error}") from error
 
 
-def _resolve_parent(document: Any, tokens: tuple[str, ...], missing: str) -> Any:
+def _resolve_parent(document: Any, tokens: tuple[str, ...], missing_message: str) -> Any:
     """The map or list that holds the last token's member."""
     for token in (None, *tokens[:-1]):
         if token is not None:
-            document = _get_member(document, token, f"{missing}: missing value", is_full_message=True)
+            document = _get_member(document, token, f"{missing_message}: missing value", is_full_message=True)
         if not isinstance(document, (dict, list)):
-            raise _Unprocessable(f"{missing}: missing value")
+            raise _Unprocessable(f"{missing_message}: missing value")
     return document
 
 
@@ -221,26 +228,26 @@ def _modify_at_path(
     document: Any,
     tokens: tuple[str, ...],
     change: Callable[[Any, str], None],
-    missing: str,
-    failing: str,
+    missing_message: str,
+    error_prefix: str,
     copier: _CopyOnWrite,
 ) -> Any:
     """Applies `change` to the parent of the last token, copying the containers along the path."""
     if not isinstance(document, (dict, list)):
-        raise _Unprocessable(f"{missing}: missing value")
-    head, rest = tokens[0], tokens[1:]
-    if rest:
-        child = _get_member(document, head, f"{missing}: missing value", is_full_message=True)
-        changed = _modify_at_path(child, rest, change, missing, failing, copier)
-        if changed is not child:
+        raise _Unprocessable(f"{missing_message}: missing value")
+    first_token, other_tokens = tokens[0], tokens[1:]
+    if other_tokens:
+        child = _get_member(document, first_token, f"{missing_message}: missing value", is_full_message=True)
+        new_child = _modify_at_path(child, other_tokens, change, missing_message, error_prefix, copier)
+        if new_child is not child:
             document = copier.copy(document)
-            _replace_member(document, head, changed)
+            _replace_member(document, first_token, new_child)
         return document
     document = copier.copy(document)
     try:
-        change(document, head)
+        change(document, first_token)
     except _Unprocessable as error:
-        raise _Unprocessable(f"{failing}: {error}") from error
+        raise _Unprocessable(f"{error_prefix}: {error}") from error
     return document
 
 
@@ -339,14 +346,14 @@ def apply_strategic_merge_patch(
 
     Raises: StatusError 415 for kinds without a definition (custom resources), 400 for a malformed patch.
     """
-    definition = schema.definition_of(kind)
-    if definition is None:
+    definition_name = schema.definition_of(kind)
+    if definition_name is None:
         raise errors.unsupported_media_type((JSON_PATCH, MERGE_PATCH, APPLY_PATCH))
     if not isinstance(patch, dict):
         raise errors.bad_request(
             f"json: cannot unmarshal {_json_type(patch)} into Go value of type map[string]interface {{}}"
         )
     try:
-        return strategic_merge.merge(document, patch, definition)
+        return strategic_merge.merge(document, patch, definition_name)
     except RecursionError as error:
         raise _too_deep_error() from error

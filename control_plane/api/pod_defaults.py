@@ -33,13 +33,13 @@ def default_pull_policy(image: str) -> str:
     if len(image) > _MAX_IMAGE_LENGTH or not _IMAGE_REFERENCE.fullmatch(image):
         return "IfNotPresent"
     name, separator, _ = image.partition("@")
-    before, slash, last = name.rpartition("/")
-    last, colon, tag = last.partition(":")
-    host = before.partition("/")[0]
+    repository_prefix, slash, last_segment = name.rpartition("/")
+    last_segment, colon, tag = last_segment.partition(":")
+    host = repository_prefix.partition("/")[0]
     if host == "localhost" or "." in host or ":" in host:
-        path = f"{before}/{last}".removeprefix(f"{host}/")
+        path = f"{repository_prefix}/{last_segment}".removeprefix(f"{host}/")
     else:
-        path = f"{before}/{last}" if slash else f"library/{last}"
+        path = f"{repository_prefix}/{last_segment}" if slash else f"library/{last_segment}"
     if len(path) > _MAX_REPOSITORY_LENGTH:
         return "IfNotPresent"
     if not colon:
@@ -139,9 +139,9 @@ def _default_projected_volume(source: Object) -> None:
         token = projection.get("serviceAccountToken")
         if token is not None and token.get("expirationSeconds") is None:
             token["expirationSeconds"] = 3600
-        downward = projection.get("downwardAPI")
-        if downward is not None:
-            _default_downward_api_items(downward.get("items"))
+        downward_api = projection.get("downwardAPI")
+        if downward_api is not None:
+            _default_downward_api_items(downward_api.get("items"))
         certificate = projection.get("podCertificate")
         if certificate is not None and certificate.get("maxExpirationSeconds") is None:
             certificate["maxExpirationSeconds"] = 86400
@@ -294,10 +294,10 @@ def _default_pod_level_resources(spec: Object) -> None:
 
 def _aggregate_container_resources(spec: Object, field: str) -> dict[str, str]:
     """Returns the pod's effective resources: the larger of its running total and any init peak."""
-    running: dict[str, list[str]] = {}
+    running_amounts: dict[str, list[str]] = {}
     for item in spec.get("containers") or ():
         for name, amount in ((item.get("resources") or {}).get(field) or {}).items():
-            running.setdefault(name, []).append(amount)
+            running_amounts.setdefault(name, []).append(amount)
     result = {}
     sidecars: dict[str, list[str]] = {}
     peaks: dict[str, str] = {}
@@ -311,10 +311,12 @@ def _aggregate_container_resources(spec: Object, field: str) -> dict[str, str]:
                 amount = quantity.sum_quantities([*sidecars.get(name, ()), amount])
             if name not in peaks or quantity.compare(amount, peaks[name]) > 0:
                 peaks[name] = amount
-    for name in {*running, *sidecars, *peaks}:
-        amount = quantity.sum_quantities([*running.get(name, ()), *sidecars.get(name, ())])
-        peak = peaks.get(name)
-        result[name] = peak if peak is not None and quantity.compare(peak, amount) > 0 else amount
+    for name in {*running_amounts, *sidecars, *peaks}:
+        amount = quantity.sum_quantities([*running_amounts.get(name, ()), *sidecars.get(name, ())])
+        init_peak = peaks.get(name)
+        result[name] = (
+            init_peak if init_peak is not None and quantity.compare(init_peak, amount) > 0 else amount
+        )
     return result
 
 

@@ -64,15 +64,15 @@ def _metadata_type() -> Any:
 
 def _field_types(paths: Iterable[list[str]]) -> dict[str, Any]:
     subpaths: dict[str, list[list[str]]] = {}
-    for name, *rest in paths:
-        subpaths.setdefault(name, []).append(rest)
+    for name, *subpath in paths:
+        subpaths.setdefault(name, []).append(subpath)
     fields: dict[str, Any] = {}
-    for name, rests in subpaths.items():
-        if [] in rests:
+    for name, field_subpaths in subpaths.items():
+        if [] in field_subpaths:
             fields[name] = Any
-        elif rests == [[KEYS]]:
+        elif field_subpaths == [[KEYS]]:
             fields[name] = dict[str, msgspec.Raw]
         else:
-            nested_type = _typed_dict("Fields", _field_types(rests), total=False)
+            nested_type = _typed_dict("Fields", _field_types(field_subpaths), total=False)
             fields[name.removesuffix("[]")] = list[nested_type] if name.endswith("[]") else nested_type  # type: ignore[valid-type]
     return fields

@@ -37,8 +37,8 @@ _EVENT_TYPES: Final = ("ADDED", "MODIFIED", "DELETED", "BOOKMARK", "ERROR")
 
 def supports_kind(kind: meta.GroupVersionKind) -> bool:
     """Whether objects of a kind have a protobuf form."""
-    definition = schema.definition_of(kind)
-    return definition is not None and protobuf_table.has_layout(definition)
+    definition_name = schema.definition_of(kind)
+    return definition_name is not None and protobuf_table.has_layout(definition_name)
 
 
 # -- encoding
@@ -53,10 +53,10 @@ def encode(obj: meta.Object) -> bytes:
 
 def message(obj: meta.Object, kind: meta.GroupVersionKind) -> bytes:
     """The object without an envelope, as lists hold it. Raises KeyError."""
-    definition = schema.definition_of(kind)
-    if definition is None:
+    definition_name = schema.definition_of(kind)
+    if definition_name is None:
         raise KeyError(kind)
-    return protobuf_encoder.message_encoder(definition)(obj)
+    return protobuf_encoder.message_encoder(definition_name)(obj)
 
 
 def wrap_in_envelope(api_version: str, kind: str, raw: bytes) -> bytes:
@@ -71,35 +71,36 @@ def envelope_head(api_version: str, kind: str, size: int) -> bytes:
 @lru_cache(256)
 def envelope_type_prefix(api_version: str, kind: str) -> bytes:
     """The start of an envelope, up to the size of its message."""
-    sized = protobuf_encoder.encode_length_delimited
-    type_meta = b"\x0a" + sized(api_version.encode()) + b"\x12" + sized(kind.encode())
-    return MAGIC + b"\x0a" + sized(type_meta) + b"\x12"
+    length_delimited = protobuf_encoder.encode_length_delimited
+    type_meta = b"\x0a" + length_delimited(api_version.encode()) + b"\x12" + length_delimited(kind.encode())
+    return MAGIC + b"\x0a" + length_delimited(type_meta) + b"\x12"
 
 
 def list_message_parts(
     api_version: str, kind: str, metadata: meta.Object, items: Iterable[bytes]
 ) -> list[bytes]:
     """A list's parts, to be joined or written one after the other; items are bare messages."""
-    first, items_tag = b"\x0a", b"\x12"
+    metadata_tag, items_tag = b"\x0a", b"\x12"
     if api_version == "meta.k8s.io/v1beta1":  # numbered the other way round
-        first, items_tag = items_tag, first
+        metadata_tag, items_tag = items_tag, metadata_tag
     messages = list(items)
     sizes = list(map(len, messages))
     # The items of a list have few distinct sizes, so no Python code runs for each item.
     prefixes = {size: items_tag + protobuf_encoder.encode_length(size) for size in set(sizes)}
     parts = [
-        first
+        metadata_tag
         + protobuf_encoder.encode_length_delimited(
             protobuf_encoder.message_encoder(schema.LIST_META)(metadata)
         )
     ]
     parts += chain.from_iterable(zip(map(prefixes.__getitem__, sizes), messages, strict=True))
-    head = envelope_head(api_version, kind, sum(map(len, parts)))
-    return [head, *parts, ENVELOPE_TAIL]
+    envelope_prefix = envelope_head(api_version, kind, sum(map(len, parts)))
+    return [envelope_prefix, *parts, ENVELOPE_TAIL]
 
 
 _EVENT_PREFIXES: Final = {
-    kind: b"\x0a" + protobuf_encoder.encode_length_delimited(kind.encode()) + b"\x12" for kind in _EVENT_TYPES
+    event_type: b"\x0a" + protobuf_encoder.encode_length_delimited(event_type.encode()) + b"\x12"
+    for event_type in _EVENT_TYPES
 }
 
 
@@ -115,12 +116,12 @@ def encode_stored(obj: meta.Object) -> bytes | None:
     has no protobuf form."""
     group, _, version = str(obj["apiVersion"]).rpartition("/")
     kind = meta.GroupVersionKind(group, version, obj["kind"])
-    definition = stored_definition(kind)
-    if definition is None:
+    definition_name = stored_definition(kind)
+    if definition_name is None:
         return None
     body = {name: value for name, value in obj.items() if name not in ("kind", "apiVersion")}
     try:
-        raw = protobuf_encoder.message_encoder(definition, strict=True)(body)
+        raw = protobuf_encoder.message_encoder(definition_name, strict=True)(body)
     except protobuf_encoder.MissingFieldNumber:
         return None
     return wrap_in_envelope(kind.api_version, kind.kind, raw)
@@ -135,10 +136,10 @@ def decode(data: bytes, kind: meta.GroupVersionKind) -> meta.Object:
     Raises: StatusError 400 for malformed bytes, 415 for kinds without a protobuf form here.
     """
 
-    def find(declared: meta.GroupVersionKind) -> str | None:
+    def find(declared_gvk: meta.GroupVersionKind) -> str | None:
         # DeleteOptions exists in every group, including meta.k8s.io.
-        is_delete_options = declared.kind == kind.kind == "DeleteOptions"
-        return schema.definition_of(kind if is_delete_options else declared)
+        is_delete_options = declared_gvk.kind == kind.kind == "DeleteOptions"
+        return schema.definition_of(kind if is_delete_options else declared_gvk)
 
     obj = _decode_enveloped_object(data, kind, find, protobuf_decoder.read_body)
     if len(data) > limits.NESTING_DEPTH:
@@ -154,8 +155,8 @@ def decode_stored(data: bytes) -> meta.Object:
     )
 
 
-def _decode_stored_message(definition: str, raw: bytes) -> Any:
-    return protobuf_decoder.message_decoder(definition)(raw, 0, len(raw), 0)
+def _decode_stored_message(definition_name: str, raw: bytes) -> Any:
+    return protobuf_decoder.message_decoder(definition_name)(raw, 0, len(raw), 0)
 
 
 @cache
@@ -168,8 +169,8 @@ def stored_definition(kind: meta.GroupVersionKind) -> str | None:
     """Returns a kind's definition. An unserved version uses another's, as field numbers are stable."""
     if kind == meta.GroupVersionKind("", "v1", "RangeAllocation"):
         return protobuf_table.RANGE_ALLOCATION
-    definition = schema.definition_of(kind)
-    if definition is None:
+    definition_name = schema.definition_of(kind)
+    if definition_name is None:
         served_resource = next(
             (
                 resource
@@ -179,28 +180,32 @@ def stored_definition(kind: meta.GroupVersionKind) -> str | None:
             None,
         )
         if served_resource is not None:
-            definition = schema.definition_of(
+            definition_name = schema.definition_of(
                 meta.GroupVersionKind(served_resource.group, served_resource.version, served_resource.kind)
             )
-    return definition if definition is not None and protobuf_table.has_layout(definition) else None
+    return (
+        definition_name
+        if definition_name is not None and protobuf_table.has_layout(definition_name)
+        else None
+    )
 
 
 def _decode_enveloped_object(
     data: bytes,
     kind: meta.GroupVersionKind,
     find_definition: Callable[[meta.GroupVersionKind], str | None],
-    read: Callable[[str, bytes], Any],
+    read_value: Callable[[str, bytes], Any],
 ) -> meta.Object:
     if not data.startswith(MAGIC):
         raise errors.bad_request(
             "provided data does not appear to be a protobuf message, expected prefix k8s"
         )
     try:
-        declared, raw = _parse_envelope(data, kind)
-        definition = find_definition(declared)
-        if definition is None or not protobuf_table.has_layout(definition):
+        declared_gvk, raw = _parse_envelope(data, kind)
+        definition_name = find_definition(declared_gvk)
+        if definition_name is None or not protobuf_table.has_layout(definition_name):
             raise errors.unsupported_media_type(("application/json", "application/yaml"))
-        obj = read(definition, raw)
+        obj = read_value(definition_name, raw)
     except RecursionError as error:
         raise nesting.too_deep_error() from error
     except (
@@ -215,21 +220,21 @@ def _decode_enveloped_object(
         raise errors.bad_request(
             f"unable to decode {kind.kind} from protobuf: {str(error) or type(error).__name__}"
         ) from error
-    return {"kind": declared.kind, "apiVersion": declared.api_version, **obj}
+    return {"kind": declared_gvk.kind, "apiVersion": declared_gvk.api_version, **obj}
 
 
 def _parse_envelope(data: bytes, kind: meta.GroupVersionKind) -> tuple[meta.GroupVersionKind, bytes]:
     raw, api_version, name = b"", "", ""
-    for number, value in protobuf_decoder.iter_fields(data, len(MAGIC), len(data)):
-        if number == 1 and isinstance(value, bytes):
+    for field_number, value in protobuf_decoder.iter_fields(data, len(MAGIC), len(data)):
+        if field_number == 1 and isinstance(value, bytes):
             for subfield, text in protobuf_decoder.iter_fields(value, 0, len(value)):
                 if subfield == 1 and isinstance(text, bytes):
                     api_version = text.decode()
                 elif subfield == 2 and isinstance(text, bytes):
                     name = text.decode()
-        elif number == 2 and isinstance(value, bytes):
+        elif field_number == 2 and isinstance(value, bytes):
             raw = value
-        elif number == 3 and value:
+        elif field_number == 3 and value:
             raise protobuf_decoder.Malformed("content encodings are not supported")
     if not api_version and not name:
         return kind, raw

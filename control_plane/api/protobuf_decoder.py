@@ -81,26 +81,26 @@ def iter_fields(data: bytes, position: int, end: int) -> Iterator[tuple[int, int
     """Like `read_fields`, but one at a time: a client can repeat a field a million times."""
     while position < end:
         key, position = read_varint(data, position)
-        wire = key & 7
-        if wire == 0:
+        wire_type = key & 7
+        if wire_type == 0:
             value, position = read_varint(data, position)
             yield key >> 3, value
             continue
-        position, stop = _field_bounds(data, position, end, wire)
+        position, stop = _field_bounds(data, position, end, wire_type)
         yield key >> 3, data[position:stop]
         position = stop
     if position > end:
         raise Malformed("a field extends past the end of its message")
 
 
-def _field_bounds(data: bytes, position: int, end: int, wire: int) -> tuple[int, int]:
+def _field_bounds(data: bytes, position: int, end: int, wire_type: int) -> tuple[int, int]:
     """Where the bytes of a field begin and end."""
-    if wire == 2:
+    if wire_type == 2:
         size, position = read_varint(data, position)
-    elif wire in (1, 5):
-        size = 8 if wire == 1 else 4
+    elif wire_type in (1, 5):
+        size = 8 if wire_type == 1 else 4
     else:
-        raise Malformed(f"unknown wire type {wire}")
+        raise Malformed(f"unknown wire type {wire_type}")
     stop = position + size
     if stop > end:
         raise Malformed("a field extends past the end of its message")
@@ -122,19 +122,19 @@ class _Reader:
 
     def add(self, row: protobuf_table.Row) -> None:
         self.known_field_numbers.add(row.number)
-        of_bytes, of_numbers = _field_setters(row)
-        if of_bytes is not None:
-            self.bytes_setters[row.number << 3 | (1 if row.type.form == "double" else 2)] = of_bytes
-        if of_numbers is not None:
-            self.number_setters[row.number << 3] = of_numbers
+        bytes_fields, number_fields = _field_setters(row)
+        if bytes_fields is not None:
+            self.bytes_setters[row.number << 3 | (1 if row.type.form == "double" else 2)] = bytes_fields
+        if number_fields is not None:
+            self.number_setters[row.number << 3] = number_fields
 
     def read(self, data: bytes, position: int, end: int, depth: int) -> meta.Object:
-        budget = _budget.get()
-        budget.remaining_containers -= 1
-        if budget.remaining_containers < 0 or depth > budget.max_depth:
+        decode_budget = _budget.get()
+        decode_budget.remaining_containers -= 1
+        if decode_budget.remaining_containers < 0 or depth > decode_budget.max_depth:
             raise (
                 nesting.too_many_containers_error()
-                if budget.remaining_containers < 0
+                if decode_budget.remaining_containers < 0
                 else nesting.too_deep_error()
             )
         result: meta.Object = {}
@@ -145,25 +145,25 @@ class _Reader:
         return result
 
     def read_into(self, result: meta.Object, data: bytes, position: int, end: int, depth: int) -> None:
-        of_bytes, of_numbers = self.bytes_setters, self.number_setters
+        bytes_fields, number_fields = self.bytes_setters, self.number_setters
         while position < end:
             key = data[position]
             position += 1
             if key > 127:
                 key, position = read_varint(data, position - 1)
-            wire = key & 7
-            if wire == 0:
+            wire_type = key & 7
+            if wire_type == 0:
                 number = data[position]
                 position += 1
                 if number > 127:
                     number, position = read_varint(data, position - 1)
-                put_number = of_numbers.get(key)
+                put_number = number_fields.get(key)
                 if put_number is not None:
                     put_number(result, number)
                 else:
                     self._skip_unknown_field(key)
                 continue
-            if wire == 2:
+            if wire_type == 2:
                 size = data[position]
                 position += 1
                 if size > 127:
@@ -172,8 +172,8 @@ class _Reader:
                 if stop > end:
                     raise Malformed("a field extends past the end of its message")
             else:
-                position, stop = _field_bounds(data, position, end, wire)
-            setter = of_bytes.get(key)
+                position, stop = _field_bounds(data, position, end, wire_type)
+            setter = bytes_fields.get(key)
             if setter is not None:
                 setter(result, data, position, stop, depth)
             else:
@@ -184,9 +184,11 @@ class _Reader:
 
     def _skip_unknown_field(self, key: int) -> None:
         """Skips an unknown field, as upstream does. Clients before 1.24 always send clusterName."""
-        number, wire = key >> 3, key & 7
-        if number in self.known_field_numbers:
-            raise Malformed(f"field {number} of {schema.go_name(self.definition)} has wire type {wire}")
+        field_number, wire_type = key >> 3, key & 7
+        if field_number in self.known_field_numbers:
+            raise Malformed(
+                f"field {field_number} of {schema.go_name(self.definition)} has wire type {wire_type}"
+            )
 
 
 @cache
@@ -195,20 +197,24 @@ def message_decoder(definition: str) -> Read:
     return _build_reader(definition, protobuf_table.layout(definition)).read
 
 
-def _build_reader(definition: str, layout: protobuf_table.Layout) -> _Reader:
-    reader = _Reader(definition)
-    if definition in schema.definitions():
-        reader.required_fields = schema.never_omitted_fields(definition)
+def _build_reader(definition_name: str, layout: protobuf_table.Layout) -> _Reader:
+    reader = _Reader(definition_name)
+    if definition_name in schema.definitions():
+        reader.required_fields = schema.never_omitted_fields(definition_name)
     for row in layout.rows:
         reader.add(row)
-    for number, inner in layout.inlined.items():
-        reader.known_field_numbers.add(number)
-        reader.bytes_setters[number << 3 | 2] = _inlined_struct_setter(_build_reader(definition, inner))
+    for field_number, inner_layout in layout.inlined.items():
+        reader.known_field_numbers.add(field_number)
+        reader.bytes_setters[field_number << 3 | 2] = _inlined_struct_setter(
+            _build_reader(definition_name, inner_layout)
+        )
     return reader
 
 
-def _inlined_struct_setter(inner: _Reader) -> _BytesSetter:
-    return lambda result, data, position, end, depth: inner.read_into(result, data, position, end, depth)
+def _inlined_struct_setter(inner_reader: _Reader) -> _BytesSetter:
+    return lambda result, data, position, end, depth: inner_reader.read_into(
+        result, data, position, end, depth
+    )
 
 
 def _field_setters(row: protobuf_table.Row) -> tuple[_BytesSetter | None, _NumberSetter | None]:
@@ -220,33 +226,33 @@ def _field_setters(row: protobuf_table.Row) -> tuple[_BytesSetter | None, _Numbe
         assert type_.element is not None
         return _map_setter(row.name, type_.element), None
     # `omitempty` has no effect on Go structs.
-    drop = row.omitempty and not row.pointer and type_.form != "object"
+    drop_zero = row.omitempty and not row.pointer and type_.form != "object"
     if type_.form in _NUMBERS:
-        return None, _number_setter(row.name, type_.form, drop)
-    return _value_setter(row.name, _bytes_reader(type_), keep_none=row.pointer, drop=drop), None
+        return None, _number_setter(row.name, type_.form, drop_zero)
+    return _value_setter(row.name, _bytes_reader(type_), keep_none=row.pointer, drop=drop_zero), None
 
 
-def _value_setter(name: str, read: Read, *, keep_none: bool, drop: bool) -> _BytesSetter:
+def _value_setter(name: str, read_value: Read, *, keep_none: bool, drop: bool) -> _BytesSetter:
     def set_field(result: meta.Object, data: bytes, position: int, end: int, depth: int) -> None:
-        value = read(data, position, end, depth)
+        value = read_value(data, position, end, depth)
         if keep_none or not (value is None or (drop and not value)):
             result[name] = value
 
     return set_field
 
 
-def _number_setter(name: str, form: str, drop: bool) -> _NumberSetter:
-    read = _number_converter(form)
+def _number_setter(name: str, type_form: str, drop_zero: bool) -> _NumberSetter:
+    convert_number = _number_converter(type_form)
 
     def set_field(result: meta.Object, number: int) -> None:
-        if number or not drop:
-            result[name] = read(number)
+        if number or not drop_zero:
+            result[name] = convert_number(number)
 
     return set_field
 
 
-def _number_converter(form: str) -> Callable[[int], Any]:
-    return bool if form == "bool" else _to_signed_int64
+def _number_converter(type_form: str) -> Callable[[int], Any]:
+    return bool if type_form == "bool" else _to_signed_int64
 
 
 def _to_signed_int64(number: int) -> int:
@@ -267,10 +273,10 @@ def _list_setters(name: str, element: schema.Type) -> tuple[_BytesSetter, _Numbe
                 append_number(result, number)
 
         return append_packed, append_number
-    read = _bytes_reader(element)
+    read_value = _bytes_reader(element)
 
     def set_field(result: meta.Object, data: bytes, position: int, end: int, depth: int) -> None:
-        value = read(data, position, end, depth)
+        value = read_value(data, position, end, depth)
         items = result.get(name)
         if items is None:
             result[name] = [value]
@@ -281,18 +287,18 @@ def _list_setters(name: str, element: schema.Type) -> tuple[_BytesSetter, _Numbe
 
 
 def _map_setter(name: str, element: schema.Type) -> _BytesSetter:
-    missing = _ZERO_VALUE_FACTORIES.get(element.form, dict)
+    zero_value_factory = _ZERO_VALUE_FACTORIES.get(element.form, dict)
     if element.form in _NUMBERS:
         read_number = _number_converter(element.form)
     elif element.form == "list":
         assert element.element is not None
         # Go names the slice, and protobuf wraps it in a message of its own.
-        read = _wrapped_list_reader(_bytes_reader(element.element))
+        read_value = _wrapped_list_reader(_bytes_reader(element.element))
     else:
-        read = _bytes_reader(element)
+        read_value = _bytes_reader(element)
 
     def set_field(result: meta.Object, data: bytes, position: int, end: int, depth: int) -> None:
-        key, value = "", missing()
+        key, value = "", zero_value_factory()
         while position < end:
             field, position = read_varint(data, position)
             if field & 7 == 0:
@@ -304,7 +310,7 @@ def _map_setter(name: str, element: schema.Type) -> _BytesSetter:
             if field == 10:
                 key = data[position:stop].decode()
             elif field == 18 and element.form not in _NUMBERS:
-                value = read(data, position, stop, depth)
+                value = read_value(data, position, stop, depth)
             position = stop
         result.setdefault(name, {})[key] = value
 
@@ -317,12 +323,12 @@ _ZERO_VALUE_FACTORIES: Final[dict[str, Callable[[], Any]]] = {
 }  # fmt: skip
 
 
-def _wrapped_list_reader(read: Read) -> Read:
+def _wrapped_list_reader(read_value: Read) -> Read:
     def read_list(data: bytes, position: int, end: int, depth: int) -> list[Any]:
         items: list[Any] = []
-        for number, value in iter_fields(data, position, end):
-            if number == 1 and isinstance(value, bytes):
-                items.append(read(value, 0, len(value), depth))
+        for field_number, value in iter_fields(data, position, end):
+            if field_number == 1 and isinstance(value, bytes):
+                items.append(read_value(value, 0, len(value), depth))
         return items
 
     return read_list
@@ -331,46 +337,46 @@ def _wrapped_list_reader(read: Read) -> Read:
 def _bytes_reader(type_: schema.Type) -> Read:
     if type_.form == "object":
         return _object_reader(type_.definition)
-    read = _READERS.get(type_.form)
-    if read is None:
+    read_value = _READERS.get(type_.form)
+    if read_value is None:
         raise Malformed(f"{type_.go} has no protobuf form")
-    return read
+    return read_value
 
 
-def _object_reader(definition: str) -> Read:
-    if definition in schema.SCHEMA_UNIONS:
-        return _schema_union_reader(definition)
-    read: Read | None = None
+def _object_reader(definition_name: str) -> Read:
+    if definition_name in schema.SCHEMA_UNIONS:
+        return _schema_union_reader(definition_name)
+    read_value: Read | None = None
 
     def read_object(data: bytes, position: int, end: int, depth: int) -> Any:
-        nonlocal read
-        if read is None:
-            if not protobuf_table.has_layout(definition):
+        nonlocal read_value
+        if read_value is None:
+            if not protobuf_table.has_layout(definition_name):
                 raise errors.StatusError(
                     415,
                     "UnsupportedMediaType",
-                    f"{schema.go_name(definition)} is not known in its protobuf form; use JSON",
+                    f"{schema.go_name(definition_name)} is not known in its protobuf form; use JSON",
                 )
-            read = message_decoder(definition)
-        return read(data, position, end, depth + 1)
+            read_value = message_decoder(definition_name)
+        return read_value(data, position, end, depth + 1)
 
     return read_object
 
 
-def _schema_union_reader(definition: str) -> Read:
+def _schema_union_reader(definition_name: str) -> Read:
     def read(data: bytes, position: int, end: int, depth: int) -> Any:
-        inner = message_decoder(schema.JSON_SCHEMA_PROPS)
-        allows, alternatives = False, []
-        for number, value in iter_fields(data, position, end):
+        decode_schema = message_decoder(schema.JSON_SCHEMA_PROPS)
+        is_allowed, alternatives = False, []
+        for field_number, value in iter_fields(data, position, end):
             if isinstance(value, int):
-                allows = bool(value)
-            elif number == (2 if definition.endswith("OrBool") else 1):
-                return inner(value, 0, len(value), depth + 1)
-            elif definition.endswith("StringArray"):
+                is_allowed = bool(value)
+            elif field_number == (2 if definition_name.endswith("OrBool") else 1):
+                return decode_schema(value, 0, len(value), depth + 1)
+            elif definition_name.endswith("StringArray"):
                 alternatives.append(value.decode())
             else:
-                alternatives.append(inner(value, 0, len(value), depth + 1))
-        return allows if definition.endswith("OrBool") else alternatives
+                alternatives.append(decode_schema(value, 0, len(value), depth + 1))
+        return is_allowed if definition_name.endswith("OrBool") else alternatives
 
     return read
 
@@ -396,15 +402,15 @@ def _read_quantity(data: bytes, position: int, end: int, depth: int) -> str:
 
 
 def _read_int_or_string(data: bytes, position: int, end: int, depth: int) -> int | str:
-    kind, number, text = 0, 0, ""
+    value_type, int_value, text = 0, 0, ""
     for field, value in iter_fields(data, position, end):
         if field == 1 and isinstance(value, int):
-            kind = value
+            value_type = value
         elif field == 2 and isinstance(value, int):
-            number = _to_signed_int64(value)
+            int_value = _to_signed_int64(value)
         elif field == 3 and isinstance(value, bytes):
             text = value.decode()
-    return text if kind == 1 else number
+    return text if value_type == 1 else int_value
 
 
 def _read_timestamp(data: bytes, position: int, end: int) -> datetime | None:
@@ -440,16 +446,16 @@ def _read_raw_json(data: bytes, position: int, end: int, depth: int) -> Any:
 
 
 def _decode_embedded_json(text: bytes) -> Any:
-    budget = _budget.get()
-    if budget.max_depth < nesting.UNLIMITED.depth:
+    decode_budget = _budget.get()
+    if decode_budget.max_depth < nesting.UNLIMITED.depth:
         nesting.check(text)
         open_count = text.count(b"{") + text.count(b"[")
-        budget.remaining_containers -= (
+        decode_budget.remaining_containers -= (
             open_count
-            if open_count <= budget.remaining_containers
+            if open_count <= decode_budget.remaining_containers
             else nesting.measure_shape(text).containers
         )
-        if budget.remaining_containers < 0:
+        if decode_budget.remaining_containers < 0:
             raise nesting.too_many_containers_error()
     try:
         return _from_json(text)

@@ -71,12 +71,12 @@ class _LeafCache(dict[Any, bytes]):
         self._encoder = encoder
 
     def __missing__(self, value: Any) -> bytes:
-        encoded = self._encoder(value)
-        if len(encoded) <= _MAX_CACHED_LENGTH:
+        encoded_value = self._encoder(value)
+        if len(encoded_value) <= _MAX_CACHED_LENGTH:
             if len(self) >= _MAX_CACHED:
                 self.clear()
-            self[value] = encoded
-        return encoded
+            self[value] = encoded_value
+        return encoded_value
 
 
 class MissingFieldNumber(Exception):
@@ -95,11 +95,11 @@ def _layout_encoder(layout: protobuf_table.Layout, strict: bool) -> Encode:
     field_encoders = {row.name: field_encoder(row.number, row.type, strict) for row in layout.rows}
     if not layout.inlined:
         return fields_encoder(field_encoders)
-    inlined = [
-        (encode_tag(number), _field_names(inner), _layout_encoder(inner, strict))
-        for number, inner in layout.inlined.items()
+    inlined_encoders = [
+        (encode_tag(field_number), _field_names(inner_layout), _layout_encoder(inner_layout, strict))
+        for field_number, inner_layout in layout.inlined.items()
     ]
-    return inlined_fields_encoder(field_encoders, inlined)
+    return inlined_fields_encoder(field_encoders, inlined_encoders)
 
 
 def _with_field_number_check(encode: Encode, names: frozenset[str]) -> Encode:
@@ -112,7 +112,7 @@ def _with_field_number_check(encode: Encode, names: frozenset[str]) -> Encode:
 
 
 def _field_names(layout: protobuf_table.Layout) -> frozenset[str]:
-    inlined_names = (_field_names(inner) for inner in layout.inlined.values())
+    inlined_names = (_field_names(inner_layout) for inner_layout in layout.inlined.values())
     return frozenset(row.name for row in layout.rows).union(*inlined_names)
 
 
@@ -160,22 +160,22 @@ def field_encoder(number: int, type_: schema.Type, strict: bool) -> Encode:
     return _leaf_encoder(number, type_)
 
 
-def _leaf_encoder(number: int, type_: schema.Type) -> Encode:
-    form = type_.form
-    if form == "bool":
-        prefix = encode_tag(number, 0)
+def _leaf_encoder(field_number: int, type_: schema.Type) -> Encode:
+    type_form = type_.form
+    if type_form == "bool":
+        prefix = encode_tag(field_number, 0)
         return {True: prefix + b"\1", False: prefix + b"\0"}.__getitem__
-    if form in ("int32", "int64"):
-        prefix = encode_tag(number, 0)
+    if type_form in ("int32", "int64"):
+        prefix = encode_tag(field_number, 0)
         return _LeafCache(lambda value: prefix + encode_varint(value)).__getitem__
-    if form == "double":
-        prefix = encode_tag(number, 1)
+    if type_form == "double":
+        prefix = encode_tag(field_number, 1)
         return lambda value: prefix + struct.pack("<d", value)
-    prefix = encode_tag(number)
-    if form == "string":
+    prefix = encode_tag(field_number)
+    if type_form == "string":
         return _LeafCache(string_field_encoder(prefix)).__getitem__
-    encoder = _ENCODERS[form]
-    if form in ("any", "bytes"):
+    encoder = _ENCODERS[type_form]
+    if type_form in ("any", "bytes"):
         return lambda value: prefix + encode_length_delimited(encoder(value))
     return _LeafCache(lambda value: prefix + encode_length_delimited(encoder(value))).__getitem__
 
@@ -193,9 +193,9 @@ def _list_encoder(encoder: Encode) -> Encode:
     return lambda items: b"".join([encoder(item) for item in items])
 
 
-def _object_encoder(prefix: bytes, definition: str, strict: bool) -> Encode:
-    if definition in schema.SCHEMA_UNIONS:
-        return _schema_union_encoder(prefix, definition, strict)
+def _object_encoder(prefix: bytes, definition_name: str, strict: bool) -> Encode:
+    if definition_name in schema.SCHEMA_UNIONS:
+        return _schema_union_encoder(prefix, definition_name, strict)
     # Built on first use, which allows recursive types and skips unused fields.
     encode: Encode | None = None
 
@@ -203,8 +203,8 @@ def _object_encoder(prefix: bytes, definition: str, strict: bool) -> Encode:
         nonlocal encode
         if encode is None:
             encode = (
-                message_encoder(definition, strict)
-                if protobuf_table.has_layout(definition)
+                message_encoder(definition_name, strict)
+                if protobuf_table.has_layout(definition_name)
                 else _unknown_type_encoder(strict)
             )
         data = encode(value)
@@ -228,10 +228,10 @@ def _unknown_type_encoder(strict: bool) -> Encode:
 def _map_encoder(prefix: bytes, element: schema.Type, strict: bool) -> Encode:
     keys = _LeafCache(lambda key: b"\x0a" + encode_length_delimited(key.encode())).__getitem__
     # Go names slices in maps, and protobuf wraps them in a message of their own.
-    wrapped = element.form == "list"
+    is_wrapped = element.form == "list"
     put_value = (
         _map_value_encoder(field_encoder(1, element, strict))
-        if wrapped
+        if is_wrapped
         else field_encoder(2, element, strict)
     )
 
@@ -243,21 +243,21 @@ def _map_encoder(prefix: bytes, element: schema.Type, strict: bool) -> Encode:
     return encode_map
 
 
-def _map_value_encoder(inner: Encode) -> Encode:
-    return lambda value: b"\x12" + encode_length_delimited(inner(value))
+def _map_value_encoder(encode_inner: Encode) -> Encode:
+    return lambda value: b"\x12" + encode_length_delimited(encode_inner(value))
 
 
-def _schema_union_encoder(prefix: bytes, definition: str, strict: bool) -> Encode:
+def _schema_union_encoder(prefix: bytes, definition_name: str, strict: bool) -> Encode:
     """A schema, or a boolean, a list of schemas or a list of strings in the same place."""
 
     def encode_union(value: Any) -> bytes:
         encode = message_encoder(schema.JSON_SCHEMA_PROPS, strict)
         if isinstance(value, dict):
-            number = 2 if definition.endswith("OrBool") else 1
+            field_number = 2 if definition_name.endswith("OrBool") else 1
             # Where there is a schema, upstream's decoder sets `allows` as well.
             data = (
-                (b"\x08\x01" if number == 2 else b"")
-                + encode_tag(number)
+                (b"\x08\x01" if field_number == 2 else b"")
+                + encode_tag(field_number)
                 + encode_length_delimited(encode(value))
             )
         elif isinstance(value, list):

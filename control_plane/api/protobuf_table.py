@@ -60,20 +60,20 @@ def layout(definition: str) -> Layout:
     return _build_layout(definition, schema.fields_of_definition(definition))
 
 
-def _build_layout(definition: str, types: dict[str, schema.Field]) -> Layout:
+def _build_layout(definition_name: str, types: dict[str, schema.Field]) -> Layout:
     rows: list[Row] = []
-    inlined: dict[int, Layout] = {}
-    for number, (name, flags) in field_tags.protobuf_field_numbers()[definition].items():
+    inlined_layouts: dict[int, Layout] = {}
+    for field_number, (name, flags) in field_tags.protobuf_field_numbers()[definition_name].items():
         if flags == field_tags.INLINE:
-            inlined[int(number)] = _build_layout(name, types)
+            inlined_layouts[int(field_number)] = _build_layout(name, types)
         elif name in types:
             rows.append(
                 Row(
-                    int(number),
+                    int(field_number),
                     name,
                     types[name].type,
                     bool(flags & field_tags.POINTER),
                     bool(flags & field_tags.OMITEMPTY),
                 )
             )
-    return Layout(tuple(rows), inlined)
+    return Layout(tuple(rows), inlined_layouts)

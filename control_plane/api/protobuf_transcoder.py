@@ -92,11 +92,11 @@ def message_transcoder(definition: str, only_field: str = "") -> Callable[[bytes
         layout = protobuf_table.Layout(tuple(row for row in layout.rows if row.name == only_field), {})
     types, fields = _compile_layout(layout, top=True)
     encode = protobuf_encoder.fields_encoder(fields)
-    decode = msgspec.json.Decoder(_typed_dict("Fields", types, total=False)).decode
+    decode_fields = msgspec.json.Decoder(_typed_dict("Fields", types, total=False)).decode
 
     def transcode(data: bytes) -> bytes:
         try:
-            return encode(decode(data))
+            return encode(decode_fields(data))
         except msgspec.ValidationError:  # For example, base64 with line breaks.
             obj = _decode(data)
             return protobuf_encoder.message_encoder(definition)(
@@ -115,12 +115,12 @@ def _compile_layout(layout: protobuf_table.Layout, *, top: bool) -> tuple[dict[s
     fields: dict[str, Encode] = {}
     for row in layout.rows:
         types[row.name], fields[row.name] = _compile_field(row.number, row.type, top=top)
-    for number, inner in layout.inlined.items():
+    for field_number, inner_layout in layout.inlined.items():
         # Protobuf merges a message that occurs several times, so each field can have its own.
-        inner_types, inner_fields = _compile_layout(inner, top=False)
+        inner_types, inner_fields = _compile_layout(inner_layout, top=False)
         types |= inner_types
         fields |= {
-            name: _length_delimited_encoder(protobuf_encoder.encode_tag(number), encoder)
+            name: _length_delimited_encoder(protobuf_encoder.encode_tag(field_number), encoder)
             for name, encoder in inner_fields.items()
         }
     return types, fields
@@ -130,14 +130,14 @@ def _length_delimited_encoder(prefix: bytes, encoder: Encode) -> Encode:
     return lambda value: prefix + protobuf_encoder.encode_length_delimited(encoder(value))
 
 
-def _compile_field(number: int, type_: schema.Type, *, top: bool) -> tuple[Any, Encode]:
-    prefix, element = protobuf_encoder.encode_tag(number), type_.element
+def _compile_field(field_number: int, type_: schema.Type, *, top: bool) -> tuple[Any, Encode]:
+    prefix, element = protobuf_encoder.encode_tag(field_number), type_.element
     if type_.form == "object" and top and protobuf_table.has_layout(type_.definition):
-        decoded, encoder = _compile_nested_message(prefix, type_.definition)
-        return decoded | None, encoder
+        decoded_type, encoder = _compile_nested_message(prefix, type_.definition)
+        return decoded_type | None, encoder
     if type_.form == "list" and element is not None and element.definition in _PER_OBJECT_MESSAGES:
-        decoded, encoder = _compile_nested_message(prefix, element.definition)
-        list_type = list[decoded] | None  # type: ignore[valid-type]
+        decoded_type, encoder = _compile_nested_message(prefix, element.definition)
+        list_type = list[decoded_type] | None  # type: ignore[valid-type]
         return list_type, lambda items: b"".join(map(encoder, items, chain(_POSITIONS, repeat(-1))))
     if type_.form == "map" and element is not None and element.form == "bytes":
         return dict[str, bytes] | None, _binary_map_encoder(prefix)
@@ -145,33 +145,33 @@ def _compile_field(number: int, type_: schema.Type, *, top: bool) -> tuple[Any, 
         return msgspec.Raw, _embedded_json_encoder(prefix)
     if type_.form == "string":  # A string that differs from the previous object's is usually unique.
         return Any, protobuf_encoder.string_field_encoder(prefix)
-    encode = protobuf_encoder.field_encoder(number, type_, False)
+    encode = protobuf_encoder.field_encoder(field_number, type_, False)
     if type_.form in ("object", "list", "map") and not top:
         return msgspec.Raw, fragment_cache.cached_encoder(encode)
     return Any, encode
 
 
 @cache
-def _compile_nested_message(prefix: bytes, definition: str) -> tuple[Any, Callable[..., bytes]]:
-    types, fields = _compile_layout(protobuf_table.layout(definition), top=False)
+def _compile_nested_message(prefix: bytes, definition_name: str) -> tuple[Any, Callable[..., bytes]]:
+    types, fields = _compile_layout(protobuf_table.layout(definition_name), top=False)
     #: The last message at each position: its field names, their values, their encodings and the result.
-    previous: dict[int, tuple[list[str], list[Any], list[bytes], bytes]] = {}
-    fragment_cache.field_caches.append(previous)
+    cache_by_position: dict[int, tuple[list[str], list[Any], list[bytes], bytes]] = {}
+    fragment_cache.field_caches.append(cache_by_position)
 
     def encode_nested(obj: dict[str, Any], position: int = 0) -> bytes:
-        names, values, last = [*obj], [*obj.values()], previous.get(position)
-        if last is not None and last[0] == names:
-            if last[1] == values:
-                return last[3]
-            parts = last[2].copy()
-            for index in compress(count(), map(ne, values, last[1])):
+        names, values, cached_entry = [*obj], [*obj.values()], cache_by_position.get(position)
+        if cached_entry is not None and cached_entry[0] == names:
+            if cached_entry[1] == values:
+                return cached_entry[3]
+            parts = cached_entry[2].copy()
+            for index in compress(count(), map(ne, values, cached_entry[1])):
                 value = values[index]
                 parts[index] = b"" if value is None else fields[names[index]](value)
         else:
             parts = [b"" if value is None else fields[name](value) for name, value in obj.items()]
         data = b"".join(parts)
         data = prefix + encode_length(len(data)) + data
-        previous[position] = names, values, parts, data
+        cache_by_position[position] = names, values, parts, data
         return data
 
     return _typed_dict("Fields", types, total=False), encode_nested
@@ -194,13 +194,13 @@ def _binary_map_encoder(prefix: bytes) -> Encode:
     def encode_binary_map(items: dict[str, bytes]) -> bytes:
         parts: list[bytes] = []
         for key, value in items.items():
-            head = (
+            entry_prefix = (
                 b"\x0a"
                 + protobuf_encoder.encode_length_delimited(key.encode())
                 + b"\x12"
                 + encode_length(len(value))
             )
-            parts += (prefix, encode_length(len(head) + len(value)), head, value)
+            parts += (prefix, encode_length(len(entry_prefix) + len(value)), entry_prefix, value)
         return b"".join(parts)
 
     return encode_binary_map

@@ -30,8 +30,8 @@ CLASS_ANNOTATION = "volume.beta.kubernetes.io/storage-class"
 
 def storage_class_of(obj: Mapping[str, Any]) -> str:
     """Storage class of a claim or volume; the old annotation wins."""
-    beta = annotations_of(obj).get(CLASS_ANNOTATION)
-    return beta if beta is not None else str(obj["spec"].get("storageClassName") or "")
+    beta_class = annotations_of(obj).get(CLASS_ANNOTATION)
+    return beta_class if beta_class is not None else str(obj["spec"].get("storageClassName") or "")
 
 
 def requested_storage(claim: Mapping[str, Any]) -> str:
@@ -97,8 +97,14 @@ def available_volumes(claim: Mapping[str, Any], volumes: Iterable[ObjectT]) -> I
     selector_object = claim["spec"].get("selector")
     selector = selectors.from_label_selector(selector_object) if selector_object else None
     for volume in volumes:
-        free = (volume.get("status") or {}).get("phase") == "Available" and not volume["spec"].get("claimRef")
-        if free and matches_pvc(volume, claim) and (selector is None or selector.matches(labels_of(volume))):
+        is_available = (volume.get("status") or {}).get("phase") == "Available" and not volume["spec"].get(
+            "claimRef"
+        )
+        if (
+            is_available
+            and matches_pvc(volume, claim)
+            and (selector is None or selector.matches(labels_of(volume)))
+        ):
             yield volume
 
 
@@ -136,8 +142,8 @@ def volume_with_claim_ref(volume: ObjectT, claim: Mapping[str, Any]) -> ObjectT:
         "uid": uid_of(claim),
         "resourceVersion": resource_version_of(claim),
     }
-    changed = cast(ObjectT, {**volume, "spec": {**volume["spec"], "claimRef": reference}})
+    bound_volume = cast(ObjectT, {**volume, "spec": {**volume["spec"], "claimRef": reference}})
     if not claim_ref:
         annotations = {**annotations_of(volume), BOUND_BY_CONTROLLER: "yes"}
-        changed = with_metadata(changed, annotations=annotations)
-    return changed
+        bound_volume = with_metadata(bound_volume, annotations=annotations)
+    return bound_volume

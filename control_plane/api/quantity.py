@@ -85,8 +85,8 @@ def compare(left: str, right: str) -> int:
     """-1, 0 or 1 as `left` is smaller than, equal to or larger than `right`."""
     if left == right:
         return 0
-    a, b = parse(left), parse(right)
-    return (a > b) - (a < b)
+    left_amount, right_amount = parse(left), parse(right)
+    return (left_amount > right_amount) - (left_amount < right_amount)
 
 
 def add(left: str, right: str) -> str:
@@ -98,19 +98,22 @@ def add(left: str, right: str) -> str:
 
 def subtract(left: str, right: str) -> str:
     """The canonical difference, written in the left one's format unless that one is zero."""
-    (a, form), (b, other_form) = _parse_with_format(left), _parse_with_format(right)
-    return render(a - b, other_form if a == 0 else form)
+    (left_amount, quantity_format), (right_amount, other_form) = (
+        _parse_with_format(left),
+        _parse_with_format(right),
+    )
+    return render(left_amount - right_amount, other_form if left_amount == 0 else quantity_format)
 
 
 def sum_quantities(quantities: Iterable[str]) -> str:
     """The canonical sum of all; "0" for none."""
-    result, form = Fraction(0), Format.DECIMAL_SI
+    result, quantity_format = Fraction(0), Format.DECIMAL_SI
     for text in quantities:
         amount, other_form = _parse_with_format(text)
         if result == 0:
-            form = other_form
+            quantity_format = other_form
         result += amount
-    return render(result, form)
+    return render(result, quantity_format)
 
 
 def format_of(text: str) -> Format:
@@ -185,22 +188,22 @@ def _parse_with_format(text: str) -> tuple[Fraction, Format]:
         raise ValueError(NUMERIC_ERROR if match.group(3) is None or not suffix else FORMAT_ERROR)
     if len(integer) + len(fraction_digits) > _MAX_DIGITS:
         raise ValueError(NUMERIC_ERROR)
-    base, exponent, form = _parse_suffix(suffix)
+    base, exponent, quantity_format = _parse_suffix(suffix)
     digits = integer.lstrip("0") + fraction_digits
     amount = (
         Fraction(int(integer + fraction_digits or "0"), 10 ** len(fraction_digits))
         * Fraction(base) ** exponent
     )
     # Upstream keeps small numbers as a scaled int64 of any size and caps only binary ones beyond it.
-    fast = len(digits) < _FAST_PATH_DIGITS and (
+    use_fast_path = len(digits) < _FAST_PATH_DIGITS and (
         (base == 10 and exponent - len(fraction_digits) >= -9)
         or (base == 2 and not fraction_digits and amount <= _MAX_INT64)
     )
-    if not fast:
+    if not use_fast_path:
         amount = Fraction(_round_away_from_zero(amount * _NANO), _NANO)
-        if form is Format.BINARY_SI:
+        if quantity_format is Format.BINARY_SI:
             amount = min(amount, Fraction(_MAX_INT64))
-    return (-amount if sign == "-" else amount), form
+    return (-amount if sign == "-" else amount), quantity_format
 
 
 def _parse_suffix(suffix: str) -> tuple[int, int, Format]:

@@ -193,24 +193,24 @@ def fields_of_definition(definition: str) -> dict[str, Field]:
     }
 
 
-def _build_field(definition: str, name: str, schema: dict[str, Any], flags: int) -> Field:
+def _build_field(definition_name: str, name: str, schema: dict[str, Any], flags: int) -> Field:
     strategies = schema.get("x-kubernetes-patch-strategy", "")
     type_ = _type_from_schema(schema)
-    if go_type := field_tags.named_types(definition).get(name):
+    if go_type := field_tags.named_types(definition_name).get(name):
         type_ = _with_go_name(type_, go_type)
-    pointer = bool(flags & field_tags.POINTER)
+    is_pointer = bool(flags & field_tags.POINTER)
     # To `omitempty` a struct is never empty.
-    by_value = type_.form in _STRUCT_FORMS and not pointer
-    omitted = bool(flags & (field_tags.OMITZERO if by_value else field_tags.OMITEMPTY))
+    by_value = type_.form in _STRUCT_FORMS and not is_pointer
+    omit_empty = bool(flags & (field_tags.OMITZERO if by_value else field_tags.OMITEMPTY))
     # Upstream stores most kinds as protobuf, which knows no difference between an empty list and none.
-    drops_empty = type_.form in ("list", "map") and not definition.startswith((_EXTENSIONS, _AGGREGATOR))
+    drops_empty = type_.form in ("list", "map") and not definition_name.startswith((_EXTENSIONS, _AGGREGATOR))
     return Field(
         name=name,
         type=type_,
-        pointer=pointer,
-        omitted=omitted,
-        keeps_zero=pointer or by_value or not (omitted or drops_empty),
-        off=gated_fields.is_field_disabled(definition, name),
+        pointer=is_pointer,
+        omitted=omit_empty,
+        keeps_zero=is_pointer or by_value or not (omit_empty or drops_empty),
+        off=gated_fields.is_field_disabled(definition_name, name),
         list_type=schema.get("x-kubernetes-list-type", ""),
         list_map_keys=tuple(schema.get("x-kubernetes-list-map-keys", ())),
         map_type=schema.get("x-kubernetes-map-type", ""),
@@ -277,9 +277,9 @@ def is_recursive(definition: str) -> bool:
         if name not in seen:
             seen.add(name)
             pending_definitions += [
-                referenced
+                referenced_name
                 for field in fields_of_definition(name).values()
-                if (referenced := _referenced_definition(field.type))
+                if (referenced_name := _referenced_definition(field.type))
             ]
     return False
 
@@ -305,12 +305,12 @@ def struct_type(definition: str) -> type[msgspec.Struct]:
     """
     members: list[tuple[str, Any, Any]] = []
     # Upstream writes these three first; everything else follows by name.
-    first = ("kind", "apiVersion", "metadata")
-    ordered = sorted(
+    leading_fields = ("kind", "apiVersion", "metadata")
+    ordered_fields = sorted(
         fields_of_definition(definition).values(),
-        key=lambda f: (first.index(f.name) if f.name in first else 3, f.name),
+        key=lambda f: (leading_fields.index(f.name) if f.name in leading_fields else 3, f.name),
     )
-    for index, field in enumerate(ordered):
+    for index, field in enumerate(ordered_fields):
         members.append((f"f{index}", *_field_type_and_default(field)))
     return msgspec.defstruct(
         re.sub(r"\W", "_", go_name(definition)),
@@ -330,19 +330,21 @@ def _field_type_and_default(field: Field) -> tuple[Any, Any]:
     """
     if field.off:
         return DisabledField | None, msgspec.field(default=None, name=field.name)
-    type_, form = _python_type(field.type), field.type.form
+    type_, type_form = _python_type(field.type), field.type.form
     if not field.omitted:
-        factory = type_ if form == "object" and not field.pointer else zero_factory(field)
+        factory = type_ if type_form == "object" and not field.pointer else zero_factory(field)
         if factory() is None:
-            if form in ("list", "map") and not field.keeps_zero:
+            if type_form in ("list", "map") and not field.keeps_zero:
                 type_ = Annotated[type_, msgspec.Meta(min_length=1)]
             type_ |= None
         return type_, msgspec.field(default_factory=_counting_factory(factory), name=field.name)
-    if field.pointer or form in _STRUCT_FORMS:
+    if field.pointer or type_form in _STRUCT_FORMS:
         return type_ | None, msgspec.field(default=None, name=field.name)
-    if form in ("list", "map"):
-        return type_, msgspec.field(default_factory=list if form == "list" else dict, name=field.name)
-    return type_, msgspec.field(default="" if form == "bytes" else _ZERO_FACTORIES[form](), name=field.name)
+    if type_form in ("list", "map"):
+        return type_, msgspec.field(default_factory=list if type_form == "list" else dict, name=field.name)
+    return type_, msgspec.field(
+        default="" if type_form == "bytes" else _ZERO_FACTORIES[type_form](), name=field.name
+    )
 
 
 def _counting_factory(factory: Callable[[], Any]) -> Callable[[], Any]:

@@ -141,76 +141,76 @@ class _ResourceBuilder:
 
 
 def _core_resources() -> Iterable[Resource]:
-    r = _ResourceBuilder("", "v1")
-    yield r("bindings", "Binding", verbs=CREATE_ONLY, prefix="")
-    yield r(
+    resource = _ResourceBuilder("", "v1")
+    yield resource("bindings", "Binding", verbs=CREATE_ONLY, prefix="")
+    yield resource(
         "componentstatuses", "ComponentStatus", short="cs", namespaced=False, verbs=("get", "list"), prefix=""
     )
-    yield r("configmaps", "ConfigMap", short="cm")
-    yield r("endpoints", "Endpoints", short="ep", prefix="services/endpoints")
-    yield r("events", "Event", short="ev")
-    yield r("limitranges", "LimitRange", short="limits")
-    yield r(
-        "namespaces", "Namespace", r.subresource("finalize", "Namespace", ("update",)),
+    yield resource("configmaps", "ConfigMap", short="cm")
+    yield resource("endpoints", "Endpoints", short="ep", prefix="services/endpoints")
+    yield resource("events", "Event", short="ev")
+    yield resource("limitranges", "LimitRange", short="limits")
+    yield resource(
+        "namespaces", "Namespace", resource.subresource("finalize", "Namespace", ("update",)),
         short="ns", namespaced=False, status=True,
         verbs=tuple(verb for verb in STANDARD_VERBS if verb != "deletecollection"),
     )  # fmt: skip
-    yield r(
-        "nodes", "Node", r.subresource("proxy", "NodeProxyOptions", PROXY_VERBS),
+    yield resource(
+        "nodes", "Node", resource.subresource("proxy", "NodeProxyOptions", PROXY_VERBS),
         short="no", namespaced=False, status=True, prefix="minions",
     )  # fmt: skip
-    yield r("persistentvolumeclaims", "PersistentVolumeClaim", short="pvc", status=True)
-    yield r("persistentvolumes", "PersistentVolume", short="pv", namespaced=False, status=True)
-    yield r(
+    yield resource("persistentvolumeclaims", "PersistentVolumeClaim", short="pvc", status=True)
+    yield resource("persistentvolumes", "PersistentVolume", short="pv", namespaced=False, status=True)
+    yield resource(
         "pods", "Pod",
-        r.subresource("attach", "PodAttachOptions", STREAM_VERBS),
-        r.subresource("binding", "Binding", CREATE_ONLY),
-        r.subresource("ephemeralcontainers", "Pod"),
-        r.subresource("eviction", "Eviction", CREATE_ONLY, "policy/v1"),
-        r.subresource("exec", "PodExecOptions", STREAM_VERBS),
-        r.subresource("log", "Pod", ("get",)),
-        r.subresource("portforward", "PodPortForwardOptions", STREAM_VERBS),
-        r.subresource("proxy", "PodProxyOptions", PROXY_VERBS),
-        r.subresource("resize", "Pod"),
+        resource.subresource("attach", "PodAttachOptions", STREAM_VERBS),
+        resource.subresource("binding", "Binding", CREATE_ONLY),
+        resource.subresource("ephemeralcontainers", "Pod"),
+        resource.subresource("eviction", "Eviction", CREATE_ONLY, "policy/v1"),
+        resource.subresource("exec", "PodExecOptions", STREAM_VERBS),
+        resource.subresource("log", "Pod", ("get",)),
+        resource.subresource("portforward", "PodPortForwardOptions", STREAM_VERBS),
+        resource.subresource("proxy", "PodProxyOptions", PROXY_VERBS),
+        resource.subresource("resize", "Pod"),
         short="po", categories="all", status=True,
     )  # fmt: skip
-    yield r("podtemplates", "PodTemplate")
-    yield r(
+    yield resource("podtemplates", "PodTemplate")
+    yield resource(
         "replicationcontrollers", "ReplicationController",
         short="rc", categories="all", status=True, scale=True, prefix="controllers",
     )  # fmt: skip
-    yield r("resourcequotas", "ResourceQuota", short="quota", status=True)
-    yield r("secrets", "Secret")
-    yield r(
+    yield resource("resourcequotas", "ResourceQuota", short="quota", status=True)
+    yield resource("secrets", "Secret")
+    yield resource(
         "serviceaccounts", "ServiceAccount",
-        r.subresource("token", "TokenRequest", CREATE_ONLY, "authentication.k8s.io/v1"), short="sa",
+        resource.subresource("token", "TokenRequest", CREATE_ONLY, "authentication.k8s.io/v1"), short="sa",
     )  # fmt: skip
-    yield r(
-        "services", "Service", r.subresource("proxy", "ServiceProxyOptions", PROXY_VERBS),
+    yield resource(
+        "services", "Service", resource.subresource("proxy", "ServiceProxyOptions", PROXY_VERBS),
         short="svc", categories="all", status=True, prefix="services/specs",
     )  # fmt: skip
 
 
 def _workload_resources() -> Iterable[Resource]:
-    r = _ResourceBuilder("apps", "v1")
-    yield r("controllerrevisions", "ControllerRevision")
-    yield r("daemonsets", "DaemonSet", short="ds", categories="all", status=True)
-    yield r("deployments", "Deployment", short="deploy", categories="all", status=True, scale=True)
-    yield r("replicasets", "ReplicaSet", short="rs", categories="all", status=True, scale=True)
-    yield r("statefulsets", "StatefulSet", short="sts", categories="all", status=True, scale=True)
+    resource = _ResourceBuilder("apps", "v1")
+    yield resource("controllerrevisions", "ControllerRevision")
+    yield resource("daemonsets", "DaemonSet", short="ds", categories="all", status=True)
+    yield resource("deployments", "Deployment", short="deploy", categories="all", status=True, scale=True)
+    yield resource("replicasets", "ReplicaSet", short="rs", categories="all", status=True, scale=True)
+    yield resource("statefulsets", "StatefulSet", short="sts", categories="all", status=True, scale=True)
 
 
 def _event_and_review_resources() -> Iterable[Resource]:
-    r = _ResourceBuilder("events.k8s.io", "v1")
-    yield r("events", "Event", short="ev", storage_version="v1")
-    r = _ResourceBuilder("authentication.k8s.io", "v1")
-    yield r.review_resource("selfsubjectreviews", "SelfSubjectReview")
-    yield r.review_resource("tokenreviews", "TokenReview")
-    r = _ResourceBuilder("authorization.k8s.io", "v1")
-    yield r.review_resource("localsubjectaccessreviews", "LocalSubjectAccessReview", namespaced=True)
-    yield r.review_resource("selfsubjectaccessreviews", "SelfSubjectAccessReview")
-    yield r.review_resource("selfsubjectrulesreviews", "SelfSubjectRulesReview")
-    yield r.review_resource("subjectaccessreviews", "SubjectAccessReview")
+    resource = _ResourceBuilder("events.k8s.io", "v1")
+    yield resource("events", "Event", short="ev", storage_version="v1")
+    resource = _ResourceBuilder("authentication.k8s.io", "v1")
+    yield resource.review_resource("selfsubjectreviews", "SelfSubjectReview")
+    yield resource.review_resource("tokenreviews", "TokenReview")
+    resource = _ResourceBuilder("authorization.k8s.io", "v1")
+    yield resource.review_resource("localsubjectaccessreviews", "LocalSubjectAccessReview", namespaced=True)
+    yield resource.review_resource("selfsubjectaccessreviews", "SelfSubjectAccessReview")
+    yield resource.review_resource("selfsubjectrulesreviews", "SelfSubjectRulesReview")
+    yield resource.review_resource("subjectaccessreviews", "SubjectAccessReview")
 
 
 def _autoscaling_and_batch_resources() -> Iterable[Resource]:
@@ -219,82 +219,84 @@ def _autoscaling_and_batch_resources() -> Iterable[Resource]:
             "horizontalpodautoscalers", "HorizontalPodAutoscaler",
             short="hpa", categories="all", status=True, storage_version="autoscaling/v2",
         )  # fmt: skip
-    r = _ResourceBuilder("batch", "v1")
-    yield r("cronjobs", "CronJob", short="cj", categories="all", status=True)
-    yield r("jobs", "Job", categories="all", status=True)
+    resource = _ResourceBuilder("batch", "v1")
+    yield resource("cronjobs", "CronJob", short="cj", categories="all", status=True)
+    yield resource("jobs", "Job", categories="all", status=True)
 
 
 def _cluster_resources() -> Iterable[Resource]:
-    r = _ResourceBuilder("certificates.k8s.io", "v1")
-    yield r(
+    resource = _ResourceBuilder("certificates.k8s.io", "v1")
+    yield resource(
         "certificatesigningrequests", "CertificateSigningRequest",
-        r.subresource("approval", "CertificateSigningRequest"),
+        resource.subresource("approval", "CertificateSigningRequest"),
         short="csr", namespaced=False, status=True,
     )  # fmt: skip
-    yield r(
+    yield resource(
         "clustertrustbundles",
         "ClusterTrustBundle",
         namespaced=False,
         storage_version="certificates.k8s.io/v1beta1",
     )
-    yield r(
+    yield resource(
         "podcertificaterequests", "PodCertificateRequest",
         status=True, storage_version="certificates.k8s.io/v1beta1",
     )  # fmt: skip
-    r = _ResourceBuilder("networking.k8s.io", "v1")
-    yield r("ingressclasses", "IngressClass", namespaced=False)
-    yield r("ingresses", "Ingress", short="ing", status=True, prefix="ingress")
-    yield r("ipaddresses", "IPAddress", short="ip", namespaced=False)
-    yield r("networkpolicies", "NetworkPolicy", short="netpol")
-    yield r("servicecidrs", "ServiceCIDR", namespaced=False, status=True)
-    r = _ResourceBuilder("policy", "v1")
-    yield r("poddisruptionbudgets", "PodDisruptionBudget", short="pdb", status=True)
-    r = _ResourceBuilder("rbac.authorization.k8s.io", "v1")
-    yield r("clusterrolebindings", "ClusterRoleBinding", namespaced=False)
-    yield r("clusterroles", "ClusterRole", namespaced=False)
-    yield r("rolebindings", "RoleBinding")
-    yield r("roles", "Role")
-    r = _ResourceBuilder("storage.k8s.io", "v1")
-    yield r("csidrivers", "CSIDriver", namespaced=False)
-    yield r("csinodes", "CSINode", namespaced=False, status=True)
-    yield r("csistoragecapacities", "CSIStorageCapacity")
-    yield r("storageclasses", "StorageClass", short="sc", namespaced=False)
-    yield r("volumeattachments", "VolumeAttachment", namespaced=False, status=True)
-    yield r("volumeattributesclasses", "VolumeAttributesClass", short="vac", namespaced=False)
+    resource = _ResourceBuilder("networking.k8s.io", "v1")
+    yield resource("ingressclasses", "IngressClass", namespaced=False)
+    yield resource("ingresses", "Ingress", short="ing", status=True, prefix="ingress")
+    yield resource("ipaddresses", "IPAddress", short="ip", namespaced=False)
+    yield resource("networkpolicies", "NetworkPolicy", short="netpol")
+    yield resource("servicecidrs", "ServiceCIDR", namespaced=False, status=True)
+    resource = _ResourceBuilder("policy", "v1")
+    yield resource("poddisruptionbudgets", "PodDisruptionBudget", short="pdb", status=True)
+    resource = _ResourceBuilder("rbac.authorization.k8s.io", "v1")
+    yield resource("clusterrolebindings", "ClusterRoleBinding", namespaced=False)
+    yield resource("clusterroles", "ClusterRole", namespaced=False)
+    yield resource("rolebindings", "RoleBinding")
+    yield resource("roles", "Role")
+    resource = _ResourceBuilder("storage.k8s.io", "v1")
+    yield resource("csidrivers", "CSIDriver", namespaced=False)
+    yield resource("csinodes", "CSINode", namespaced=False, status=True)
+    yield resource("csistoragecapacities", "CSIStorageCapacity")
+    yield resource("storageclasses", "StorageClass", short="sc", namespaced=False)
+    yield resource("volumeattachments", "VolumeAttachment", namespaced=False, status=True)
+    yield resource("volumeattributesclasses", "VolumeAttributesClass", short="vac", namespaced=False)
 
 
 def _extension_resources() -> Iterable[Resource]:
-    r = _ResourceBuilder("admissionregistration.k8s.io", "v1")
+    resource = _ResourceBuilder("admissionregistration.k8s.io", "v1")
     extensions = "api-extensions"
-    yield r("mutatingadmissionpolicies", "MutatingAdmissionPolicy", namespaced=False, categories=extensions)
-    yield r(
+    yield resource(
+        "mutatingadmissionpolicies", "MutatingAdmissionPolicy", namespaced=False, categories=extensions
+    )
+    yield resource(
         "mutatingadmissionpolicybindings",
         "MutatingAdmissionPolicyBinding",
         namespaced=False,
         categories=extensions,
     )
-    yield r(
+    yield resource(
         "mutatingwebhookconfigurations",
         "MutatingWebhookConfiguration",
         namespaced=False,
         categories=extensions,
     )
-    yield r(
+    yield resource(
         "validatingadmissionpolicies", "ValidatingAdmissionPolicy",
         namespaced=False, categories=extensions, status=True,
     )  # fmt: skip
-    yield r(
+    yield resource(
         "validatingadmissionpolicybindings", "ValidatingAdmissionPolicyBinding",
         namespaced=False, categories=extensions,
     )  # fmt: skip
-    yield r(
+    yield resource(
         "validatingwebhookconfigurations",
         "ValidatingWebhookConfiguration",
         namespaced=False,
         categories=extensions,
     )
-    r = _ResourceBuilder("apiextensions.k8s.io", "v1")
-    yield r(
+    resource = _ResourceBuilder("apiextensions.k8s.io", "v1")
+    yield resource(
         "customresourcedefinitions", "CustomResourceDefinition",
         short="crd crds", namespaced=False, categories=extensions, status=True,
         prefix="apiextensions.k8s.io/customresourcedefinitions",
@@ -302,36 +304,36 @@ def _extension_resources() -> Iterable[Resource]:
 
 
 def _system_resources() -> Iterable[Resource]:
-    r = _ResourceBuilder("scheduling.k8s.io", "v1")
-    yield r("priorityclasses", "PriorityClass", short="pc", namespaced=False)
-    r = _ResourceBuilder("coordination.k8s.io", "v1")
-    yield r("leases", "Lease")
-    r = _ResourceBuilder("node.k8s.io", "v1")
-    yield r("runtimeclasses", "RuntimeClass", namespaced=False)
-    r = _ResourceBuilder("discovery.k8s.io", "v1")
-    yield r("endpointslices", "EndpointSlice")
-    r = _ResourceBuilder("resource.k8s.io", "v1")
-    yield r("deviceclasses", "DeviceClass", namespaced=False)
-    yield r(
+    resource = _ResourceBuilder("scheduling.k8s.io", "v1")
+    yield resource("priorityclasses", "PriorityClass", short="pc", namespaced=False)
+    resource = _ResourceBuilder("coordination.k8s.io", "v1")
+    yield resource("leases", "Lease")
+    resource = _ResourceBuilder("node.k8s.io", "v1")
+    yield resource("runtimeclasses", "RuntimeClass", namespaced=False)
+    resource = _ResourceBuilder("discovery.k8s.io", "v1")
+    yield resource("endpointslices", "EndpointSlice")
+    resource = _ResourceBuilder("resource.k8s.io", "v1")
+    yield resource("deviceclasses", "DeviceClass", namespaced=False)
+    yield resource(
         "devicetaintrules", "DeviceTaintRule",
         namespaced=False, status=True, storage_version="resource.k8s.io/v1beta2",
     )  # fmt: skip
-    yield r("resourceclaims", "ResourceClaim", status=True)
-    yield r("resourceclaimtemplates", "ResourceClaimTemplate")
-    yield r("resourceslices", "ResourceSlice", namespaced=False)
-    r = _ResourceBuilder("flowcontrol.apiserver.k8s.io", "v1")
-    yield r("flowschemas", "FlowSchema", namespaced=False, status=True)
-    yield r("prioritylevelconfigurations", "PriorityLevelConfiguration", namespaced=False, status=True)
-    r = _ResourceBuilder("storagemigration.k8s.io", "v1")
-    yield r(
+    yield resource("resourceclaims", "ResourceClaim", status=True)
+    yield resource("resourceclaimtemplates", "ResourceClaimTemplate")
+    yield resource("resourceslices", "ResourceSlice", namespaced=False)
+    resource = _ResourceBuilder("flowcontrol.apiserver.k8s.io", "v1")
+    yield resource("flowschemas", "FlowSchema", namespaced=False, status=True)
+    yield resource("prioritylevelconfigurations", "PriorityLevelConfiguration", namespaced=False, status=True)
+    resource = _ResourceBuilder("storagemigration.k8s.io", "v1")
+    yield resource(
         "storageversionmigrations", "StorageVersionMigration",
         namespaced=False, status=True, storage_version="storagemigration.k8s.io/v1beta1",
     )  # fmt: skip
 
 
 def _api_registration_resources() -> Iterable[Resource]:
-    r = _ResourceBuilder("apiregistration.k8s.io", "v1")
-    yield r(
+    resource = _ResourceBuilder("apiregistration.k8s.io", "v1")
+    yield resource(
         "apiservices", "APIService",
         namespaced=False, categories="api-extensions", status=True,
         prefix="apiregistration.k8s.io/apiservices",
@@ -350,7 +352,7 @@ RESOURCES: Final[tuple[Resource, ...]] = _build_resource_table()
 """All resources, grouped by group and version in the order in which discovery shows them."""
 
 GROUP_VERSIONS: Final[tuple[tuple[str, str], ...]] = tuple(
-    dict.fromkeys((r.group, r.version) for r in RESOURCES)
+    dict.fromkeys((resource.group, resource.version) for resource in RESOURCES)
 )
 """All served `(group, version)` pairs, the most important first; a group's first one is its preferred
 version."""
@@ -368,9 +370,9 @@ _BETA_VERSIONS: Final = {
 
 
 def _beta_only_resources() -> Iterable[Resource]:
-    r = _ResourceBuilder("scheduling.k8s.io", "v1beta1")
-    yield r("podgroups", "PodGroup", status=True)
-    yield r("workloads", "Workload")
+    resource = _ResourceBuilder("scheduling.k8s.io", "v1beta1")
+    yield resource("podgroups", "PodGroup", status=True)
+    yield resource("workloads", "Workload")
 
 
 BETA_ONLY_RESOURCES: Final[tuple[Resource, ...]] = tuple(_beta_only_resources())
@@ -397,10 +399,17 @@ OPT_IN_RESOURCES: Final[tuple[Resource, ...]] = (
 """The resources that are served only if `--runtime-config` enables them."""
 
 _STORAGE_RESOURCES_BY_KIND: Final = {
-    (r.group, r.version, r.kind): r for r in (*RESOURCES, *BETA_ONLY_RESOURCES)
+    (resource.group, resource.version, resource.kind): resource
+    for resource in (*RESOURCES, *BETA_ONLY_RESOURCES)
 }
-_BY_RESOURCE: Final = {(r.group, r.version, r.resource): r for r in (*RESOURCES, *OPT_IN_RESOURCES)}
-_BY_KIND: Final = {(r.group, r.version, r.kind): r for r in (*RESOURCES, *OPT_IN_RESOURCES)}
+_BY_RESOURCE: Final = {
+    (resource.group, resource.version, resource.resource): resource
+    for resource in (*RESOURCES, *OPT_IN_RESOURCES)
+}
+_BY_KIND: Final = {
+    (resource.group, resource.version, resource.kind): resource
+    for resource in (*RESOURCES, *OPT_IN_RESOURCES)
+}
 
 
 def lookup_resource(group: str, version: str, resource: str) -> Resource | None:
@@ -420,8 +429,8 @@ def served_versions(group: str) -> tuple[str, ...]:
 
 def resources_in_group_version(group: str, version: str) -> tuple[Resource, ...]:
     """What one group and version serves, sorted by plural name."""
-    matches = (r for r in RESOURCES if r.group == group and r.version == version)
-    return tuple(sorted(matches, key=lambda r: r.resource))
+    matches = (resource for resource in RESOURCES if resource.group == group and resource.version == version)
+    return tuple(sorted(matches, key=lambda resource: resource.resource))
 
 
 def storage_resource(resource: Resource) -> Resource | None:

@@ -116,9 +116,9 @@ class _LabelIndex:
                 )
 
     def matches(self, labels: Mapping[str, str]) -> bool:
-        missing = len(self._required_keys)
+        missing_count = len(self._required_keys)
         for key, value in labels.items():
-            missing -= key in self._required_keys
+            missing_count -= key in self._required_keys
             if value not in self._allowed_values_by_key.get(
                 key, (value,)
             ) or value in self._forbidden_values_by_key.get(key, ()):
@@ -127,7 +127,7 @@ class _LabelIndex:
                 number = _parse_integer(value)
                 if number is None or not bounds[0] < number < bounds[1]:
                     return False
-        return not missing
+        return not missing_count
 
 
 def _parse_integer(text: str) -> int | None:
@@ -147,16 +147,18 @@ class LabelSelector:
         self._match_nothing = nothing
         # Plain equality is nearly every selector there is: keep it out of the general loop.
         self._equality_terms = tuple(
-            (r.key, r.values[0])
-            for r in self.requirements
-            if r.operator in ("=", "In") and len(r.values) == 1
+            (requirement.key, requirement.values[0])
+            for requirement in self.requirements
+            if requirement.operator in ("=", "In") and len(requirement.values) == 1
         )
         self._other_requirements = tuple(
-            r for r in self.requirements if not (r.operator in ("=", "In") and len(r.values) == 1)
+            requirement
+            for requirement in self.requirements
+            if not (requirement.operator in ("=", "In") and len(requirement.values) == 1)
         )
         needs_index = len(requirements) > _MAX_LINEAR_TERMS or (
             self._other_requirements
-            and any(len(r.values) > _MAX_LINEAR_TERMS for r in self._other_requirements)
+            and any(len(requirement.values) > _MAX_LINEAR_TERMS for requirement in self._other_requirements)
         )
         self._label_index = _LabelIndex(requirements) if needs_index else None
 
@@ -166,8 +168,8 @@ class LabelSelector:
         label_map: Mapping[str, str] = labels or {}
         if self._label_index is not None:
             return self._label_index.matches(label_map)
-        for key, expected in self._equality_terms:
-            if label_map.get(key) != expected:
+        for key, expected_value in self._equality_terms:
+            if label_map.get(key) != expected_value:
                 return False
         return all(requirement.matches(label_map) for requirement in self._other_requirements)
 
@@ -183,7 +185,7 @@ class LabelSelector:
 
     def requires_exact_match(self, key: str) -> str | None:
         """The one value the label must have, if the selector says so."""
-        return next((expected for name, expected in self._equality_terms if name == key), None)
+        return next((expected_value for name, expected_value in self._equality_terms if name == key), None)
 
     @property
     def first_exact_match(self) -> tuple[str, str] | None:
@@ -300,49 +302,49 @@ def _tokenize(text: str) -> list[str]:
 
 
 def _parse_requirement(tokens: list[str], position: int) -> tuple[Requirement, int]:
-    negated = tokens[position] == "!"
-    position += negated
+    is_negated = tokens[position] == "!"
+    position += is_negated
     key = tokens[position] if position < len(tokens) else ""
     if not key or key in "=!<>(),==!=":
         raise SelectorError(f"found '{key}', expected: identifier")
     position += 1
-    following = tokens[position] if position < len(tokens) else ""
-    if negated:
+    next_token = tokens[position] if position < len(tokens) else ""
+    if is_negated:
         return _validated_requirement(key, "DoesNotExist", ()), position
-    if following in ("", ","):
+    if next_token in ("", ","):
         return _validated_requirement(key, "Exists", ()), position
-    if following in _SYMBOLS:
+    if next_token in _SYMBOLS:
         values, position = _parse_values(tokens, position + 1)
-        return _validated_requirement(key, _SYMBOLS[following], values), position
-    operator = {"=": "=", "==": "=", "!=": "!=", ">": "Gt", "gt": "Gt", "<": "Lt", "lt": "Lt"}.get(following)
+        return _validated_requirement(key, _SYMBOLS[next_token], values), position
+    operator = {"=": "=", "==": "=", "!=": "!=", ">": "Gt", "gt": "Gt", "<": "Lt", "lt": "Lt"}.get(next_token)
     if operator is None:
-        raise SelectorError(f"found '{following}', expected: in, notin, =, ==, !=, gt, lt")
+        raise SelectorError(f"found '{next_token}', expected: in, notin, =, ==, !=, gt, lt")
     position += 1
-    exact = tokens[position] if position < len(tokens) else ","
-    if exact == ",":
+    operator_token = tokens[position] if position < len(tokens) else ","
+    if operator_token == ",":
         return _validated_requirement(key, operator, ("",)), position
-    if exact in _SIGNS:
-        raise SelectorError(f"found '{exact}', expected: identifier")
-    return _validated_requirement(key, operator, (exact,)), position + 1
+    if operator_token in _SIGNS:
+        raise SelectorError(f"found '{operator_token}', expected: identifier")
+    return _validated_requirement(key, operator, (operator_token,)), position + 1
 
 
 def _parse_values(tokens: list[str], position: int) -> tuple[tuple[str, ...], int]:
     if position >= len(tokens) or tokens[position] != "(":
-        unexpected = tokens[position] if position < len(tokens) else ""
-        raise SelectorError(f"found '{unexpected}' expected: '('")
+        unexpected_token = tokens[position] if position < len(tokens) else ""
+        raise SelectorError(f"found '{unexpected_token}' expected: '('")
     values: list[str] = []
-    expecting = True
+    expects_value = True
     for index in range(position + 1, len(tokens)):
         token = tokens[index]
         if token == ")":
-            return tuple(dict.fromkeys([*values, ""] if expecting else values)), index + 1
+            return tuple(dict.fromkeys([*values, ""] if expects_value else values)), index + 1
         if token == ",":
-            if expecting:
+            if expects_value:
                 values.append("")
-            expecting = True
-        elif expecting:
+            expects_value = True
+        elif expects_value:
             values.append(token)
-            expecting = False
+            expects_value = False
         else:
             raise SelectorError(f"found '{token}', expected: ',' or ')'")
     raise SelectorError("found '', expected: ',' or ')'")
@@ -402,8 +404,8 @@ class FieldSelector:
 
     def matches(self, fields: Mapping[str, str]) -> bool:
         for requirement in self.requirements:
-            equal = fields.get(requirement.field, "") == requirement.value
-            if equal != (requirement.operator == "="):
+            is_equal = fields.get(requirement.field, "") == requirement.value
+            if is_equal != (requirement.operator == "="):
                 return False
         return True
 
@@ -414,7 +416,14 @@ class FieldSelector:
 
     def requires_exact_match(self, field: str) -> str | None:
         """The one value the field must have, if the selector says so."""
-        return next((r.value for r in self.requirements if r.field == field and r.operator == "="), None)
+        return next(
+            (
+                requirement.value
+                for requirement in self.requirements
+                if requirement.field == field and requirement.operator == "="
+            ),
+            None,
+        )
 
     def __str__(self) -> str:
         return ",".join(map(str, self.requirements))
@@ -455,8 +464,8 @@ def _unescape(text: str) -> str:
     """
     if "\\" not in text:
         if "=" in text or "," in text:
-            unescaped = "=" if "=" in text else ","
-            raise SelectorError(f"unescaped character in field selector: {unescaped}")
+            unescaped_char = "=" if "=" in text else ","
+            raise SelectorError(f"unescaped character in field selector: {unescaped_char}")
         return text
     bad_escape = re.search(r"\\(?:[^\\,=]|\Z)", re.sub(r"\\[\\,=]", "", text))
     if bad_escape:

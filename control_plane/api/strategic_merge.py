@@ -76,10 +76,10 @@ def _lookup_field(type_: schema.Type | None, key: str) -> schema.Field | None:
     if type_ is None:
         return None
     if type_.form == "object":
-        definition = type_.definition
-        if definition in schema.SCHEMA_UNIONS:
-            definition = schema.JSON_SCHEMA_PROPS
-        return schema.fields_of_definition(definition).get(key)
+        definition_name = type_.definition
+        if definition_name in schema.SCHEMA_UNIONS:
+            definition_name = schema.JSON_SCHEMA_PROPS
+        return schema.fields_of_definition(definition_name).get(key)
     if type_.form == "map" and type_.element is not None:
         return schema.Field(key, type_.element)
     return None
@@ -88,98 +88,105 @@ def _lookup_field(type_: schema.Type | None, key: str) -> schema.Field | None:
 def _retain_keys(result: meta.Object, patch: meta.Object) -> None:
     if _RETAIN_KEYS not in patch:
         return
-    retained = patch.pop(_RETAIN_KEYS)
-    if not isinstance(retained, list):
+    retained_keys = patch.pop(_RETAIN_KEYS)
+    if not isinstance(retained_keys, list):
         raise _bad_patch_error("invalid patch format of retainKeys")
-    retained = {name for name in retained if isinstance(name, str)}
+    retained_keys = {name for name in retained_keys if isinstance(name, str)}
     for key, value in patch.items():
-        if value is not None and not key.startswith("$") and key not in retained:
+        if value is not None and not key.startswith("$") and key not in retained_keys:
             raise _bad_patch_error("invalid patch format of retainKeys")
-    for key in [key for key in result if key not in retained]:
+    for key in [key for key in result if key not in retained_keys]:
         del result[key]
 
 
 def _merge_ordered_lists(result: meta.Object, patch: meta.Object, type_: schema.Type | None) -> None:
     """Handles every list that comes with `$setElementOrder`, and takes both out of the patch."""
     for directive in [key for key in patch if key.startswith(_SET_ORDER)]:
-        order = patch.pop(directive)
+        element_order = patch.pop(directive)
         name = directive.removeprefix(_SET_ORDER)
-        if not isinstance(order, list):
-            raise _internal_error(f"expected a []interface {{}}, but received a {go_type_name(order)}")
-        original, patched = result.get(name), patch.get(name)
+        if not isinstance(element_order, list):
+            raise _internal_error(
+                f"expected a []interface {{}}, but received a {go_type_name(element_order)}"
+            )
+        original_list, patched_list = result.get(name), patch.get(name)
         field = _lookup_field(type_, name)
         merge_key = field.patch_merge_key if field else ""
-        if isinstance(patched, list):
-            _validate_element_order(patched, order, merge_key)
-        if original is None and patched is None:
+        if isinstance(patched_list, list):
+            _validate_element_order(patched_list, element_order, merge_key)
+        if original_list is None and patched_list is None:
             continue
-        if patched is None and name in patch:
+        if patched_list is None and name in patch:
             continue
-        merged = _merge_value(original, patched, field) if patched is not None else original
+        merged_list = (
+            _merge_value(original_list, patched_list, field) if patched_list is not None else original_list
+        )
         patch.pop(name, None)
-        if isinstance(merged, list):
-            merged = _normalize_element_order(merged, order, original or [], merge_key)
-        result[name] = merged
+        if isinstance(merged_list, list):
+            merged_list = _normalize_element_order(merged_list, element_order, original_list or [], merge_key)
+        result[name] = merged_list
 
 
-def _validate_element_order(patched: list[Any], order: list[Any], merge_key: str) -> None:
+def _validate_element_order(patched_list: list[Any], element_order: list[Any], merge_key: str) -> None:
     """Checks that the patch's elements appear in `$setElementOrder`, in the same order."""
     identity = _identity_function(merge_key)
-    expected = [
+    expected_order = [
         identity(item)
-        for item in patched
+        for item in patched_list
         if not (isinstance(item, dict) and item.get(_PATCH) in ("delete", "replace"))
     ]
-    ordered = iter([identity(item) for item in order])
-    if not all(any(candidate == item for candidate in ordered) for item in expected):
+    order_iterator = iter([identity(item) for item in element_order])
+    if not all(any(candidate == item for candidate in order_iterator) for item in expected_order):
         raise _internal_error(
-            f"The order in patch list:\n{format_go_value(patched)}\n doesn't match {_SET_ORDER[:-1]} list:\n"
-            f"{format_go_value(order)}\n"
+            f"The order in patch list:\n{format_go_value(patched_list)}\n "
+            f"doesn't match {_SET_ORDER[:-1]} list:\n"
+            f"{format_go_value(element_order)}\n"
         )
 
 
 def _delete_from_primitive_list(result: meta.Object, name: str, values: Any) -> None:
     if isinstance(values, list) and isinstance(result.get(name), list):
-        deleted = {_to_hashable_key(value) for value in values}
-        result[name] = [item for item in result[name] if _to_hashable_key(item) not in deleted]
+        deleted_keys = {_to_hashable_key(value) for value in values}
+        result[name] = [item for item in result[name] if _to_hashable_key(item) not in deleted_keys]
 
 
-def _merge_list(original: list[Any], patch: list[Any], field: schema.Field) -> list[Any]:
-    if not any(isinstance(item, dict) for item in (*original, *patch)):
-        merged = list({_to_hashable_key(item): item for item in (*original, *patch)}.values())
-        return _normalize_element_order(merged, patch, original, "")
+def _merge_list(original_list: list[Any], patch: list[Any], field: schema.Field) -> list[Any]:
+    if not any(isinstance(item, dict) for item in (*original_list, *patch)):
+        merged_list = list({_to_hashable_key(item): item for item in (*original_list, *patch)}.values())
+        return _normalize_element_order(merged_list, patch, original_list, "")
     merge_key = field.patch_merge_key
     if not merge_key:
         raise _internal_error(f"cannot merge lists without merge key for {field.name}")
     element = field.type.element
-    additions, deleted, replaced = [], set(), False
+    additions, deleted_keys, should_replace = [], set(), False
     for item in patch:
         if not isinstance(item, dict):
             raise _internal_error(
-                f"list element types are not identical: {format_go_value([original, patch])}"
+                f"list element types are not identical: {format_go_value([original_list, patch])}"
             )
         match item.get(_PATCH, "merge"):
             case "delete":
-                deleted.add(_to_hashable_key(_merge_key_value(item, merge_key)))
+                deleted_keys.add(_to_hashable_key(_merge_key_value(item, merge_key)))
             case "replace":
-                replaced = True
+                should_replace = True
             case "merge" if _PATCH not in item:
                 additions.append(item)
             case "merge":
                 raise _internal_error("merging lists cannot yet be specified in the patch")
             case directive:
                 raise _internal_error(f"unknown patch type: {directive} in map: {format_go_value(item)}")
-    if replaced:
+    if should_replace:
         return [_without_directives(item) for item in additions]
-    merged = [item for item in original if _to_hashable_key(item.get(merge_key)) not in deleted]
-    positions = _index_by_identity(merged, lambda item: _to_hashable_key(item.get(merge_key)))
+    merged_list = [
+        item for item in original_list if _to_hashable_key(item.get(merge_key)) not in deleted_keys
+    ]
+    positions = _index_by_identity(merged_list, lambda item: _to_hashable_key(item.get(merge_key)))
     for item in additions:
-        index = positions.setdefault(_to_hashable_key(_merge_key_value(item, merge_key)), len(merged))
-        if index < len(merged):
-            merged[index] = _merge_map(merged[index], item, element)
+        index = positions.setdefault(_to_hashable_key(_merge_key_value(item, merge_key)), len(merged_list))
+        if index < len(merged_list):
+            merged_list[index] = _merge_map(merged_list[index], item, element)
         else:
-            merged.append(_without_directives(item))
-    return _normalize_element_order(merged, additions, original, merge_key)
+            merged_list.append(_without_directives(item))
+    return _normalize_element_order(merged_list, additions, original_list, merge_key)
 
 
 def _to_hashable_key(value: Any) -> Any:
@@ -196,28 +203,28 @@ def _merge_key_value(item: meta.Object, merge_key: str) -> Any:
 
 
 def _normalize_element_order(
-    merged: list[Any], order: list[Any], server: list[Any], merge_key: str
+    merged_list: list[Any], element_order: list[Any], server: list[Any], merge_key: str
 ) -> list[Any]:
     """The client's elements in the client's order, with the server's own kept where they stood before."""
     identity = _identity_function(merge_key)
-    client_order = _index_by_identity(order, identity)
+    client_order = _index_by_identity(element_order, identity)
     server_order = _index_by_identity(server, identity)
     client_items = sorted(
-        (item for item in merged if identity(item) in client_order),
+        (item for item in merged_list if identity(item) in client_order),
         key=lambda item: client_order[identity(item)],
     )
     server_items = sorted(
-        (item for item in merged if identity(item) not in client_order),
+        (item for item in merged_list if identity(item) not in client_order),
         key=lambda item: server_order.get(identity(item), len(server)),
     )
     result: list[Any] = []
     server_index, right = 0, 0
     while server_index < len(server_items) and right < len(client_items):
-        a, b = (
+        server_position, client_position = (
             server_order.get(identity(server_items[server_index])),
             server_order.get(identity(client_items[right])),
         )
-        if a is not None and b is not None and a < b:
+        if server_position is not None and client_position is not None and server_position < client_position:
             result.append(server_items[server_index])
             server_index += 1
         else:

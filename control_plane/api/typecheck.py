@@ -67,12 +67,12 @@ def _normalize_base64(value: Any) -> str:
     if not isinstance(value, str):
         raise ValueError("expected base64 text")
     # Line breaks, which ``base64`` prints, are accepted but not stored.
-    stripped = value.replace("\n", "").replace("\r", "")
+    stripped_text = value.replace("\n", "").replace("\r", "")
     try:
-        decoded = base64.b64decode(stripped, validate=True)
+        decoded_bytes = base64.b64decode(stripped_text, validate=True)
     except ValueError as error:
         raise ValueError(f"illegal base64 data at input byte {_invalid_base64_offset(value)}") from error
-    return base64.b64encode(decoded).decode()
+    return base64.b64encode(decoded_bytes).decode()
 
 
 def _invalid_base64_offset(text: str) -> int:
@@ -93,15 +93,17 @@ def _parse_time_value(value: Any, layout: Sequence[tuple[str, str]]) -> datetime
 @memo.bounded_cache(256)
 def _parse_time_cached(value: str, layout: Sequence[tuple[str, str]]) -> datetime:
     """Parses a time. It is cached because timestamps repeat within objects."""
-    rest = value
+    remaining_text = value
     for name, pattern in layout:
-        match = re.match(pattern, rest, re.ASCII)
+        match = re.match(pattern, remaining_text, re.ASCII)
         if match is None:
             layout_text = "".join(name for name, _ in layout)
-            raise ValueError(f'parsing time "{value}" as "{layout_text}": cannot parse "{rest}" as "{name}"')
-        rest = rest[match.end() :]
-    if rest:
-        raise ValueError(f'parsing time "{value}": extra text: "{rest}"')
+            raise ValueError(
+                f'parsing time "{value}" as "{layout_text}": cannot parse "{remaining_text}" as "{name}"'
+            )
+        remaining_text = remaining_text[match.end() :]
+    if remaining_text:
+        raise ValueError(f'parsing time "{value}": extra text: "{remaining_text}"')
     for unit, start, minimum, maximum in _TIME_FIELD_RANGES:
         if not minimum <= int(value[start : start + 2]) <= maximum:
             raise ValueError(f'parsing time "{value}": {unit} out of range')
@@ -170,20 +172,20 @@ class Walker:
             case "any":
                 return to_plain_containers(value)
             case "string":
-                valid = isinstance(value, str)
+                is_valid = isinstance(value, str)
             case "bool":
-                valid = isinstance(value, bool)
+                is_valid = isinstance(value, bool)
             case "int32":
-                valid = type(value) is int and -(2**31) <= value < 2**31
+                is_valid = type(value) is int and -(2**31) <= value < 2**31
             case "int64":
-                valid = type(value) is int and -(2**63) <= value < 2**63
+                is_valid = type(value) is int and -(2**63) <= value < 2**63
             case "double":
-                valid = type(value) in (int, float)
+                is_valid = type(value) in (int, float)
             case "int_or_string":
-                valid = isinstance(value, str) or (type(value) is int and -(2**31) <= value < 2**31)
+                is_valid = isinstance(value, str) or (type(value) is int and -(2**31) <= value < 2**31)
             case _:
                 return self.check_formatted_scalar(value, type_, path, owner)
-        if not valid:
+        if not is_valid:
             raise _mismatch_error(value, type_, path, owner)
         return value
 
@@ -215,7 +217,7 @@ class Walker:
         fields = schema.fields_of_definition(definition)
         struct, parent_path = schema.go_name(definition).partition(".")[2], owner.partition(".")[2]
         owner_prefix = f"{struct}.{parent_path}." if parent_path else f"{struct}."
-        embedded = field_tags.embedded_prefixes(definition)
+        embedded_prefixes = field_tags.embedded_prefixes(definition)
         result: meta.Object = {}
         for key, item, is_duplicate in _iter_members(value):
             child_path = f"{path}.{key}" if path else key
@@ -227,11 +229,15 @@ class Walker:
                 self.record_strict_error(child_path, known=True)
                 result.pop(key, None)
             if item is not None:
-                checked = self.value(item, field.type, child_path, owner_prefix + embedded.get(key, "") + key)
+                checked_value = self.value(
+                    item, field.type, child_path, owner_prefix + embedded_prefixes.get(key, "") + key
+                )
                 if field.off:
-                    self.disabled_fields.append((result, key, checked))
-                elif checked or (field.keeps_zero and (checked is not None or item == [])):
-                    result[key] = checked  # An empty schema list leaves a null, and a string leaves nothing.
+                    self.disabled_fields.append((result, key, checked_value))
+                elif checked_value or (field.keeps_zero and (checked_value is not None or item == [])):
+                    result[key] = (
+                        checked_value  # An empty schema list leaves a null, and a string leaves nothing.
+                    )
         for name, default_factory in schema.never_omitted_fields(definition):
             if name not in result:
                 result[name] = default_factory()
@@ -307,16 +313,18 @@ def _iter_members(value: Mapping[str, Any]) -> Iterator[tuple[str, Any, bool]]:
 
 
 def _mismatch_error(value: Any, type_: schema.Type, path: str, owner: str) -> TypeMismatchError:
-    name, expected = go_json_kind(value), type_.go
+    name, expected_type = go_json_kind(value), type_.go
     if type_.form == "int_or_string":
-        expected = "int32"
-    elif expected == "map[string]resource.Quantity":
-        expected = "v1.ResourceList"
+        expected_type = "int32"
+    elif expected_type == "map[string]resource.Quantity":
+        expected_type = "v1.ResourceList"
     if name == "number" and type_.form in ("int32", "int64", "int_or_string"):
         name = f"number {value}"
     if not path:
-        return TypeMismatchError(f"json: cannot unmarshal {name} into Go value of type {expected}")
-    return TypeMismatchError(f"json: cannot unmarshal {name} into Go struct field {owner} of type {expected}")
+        return TypeMismatchError(f"json: cannot unmarshal {name} into Go value of type {expected_type}")
+    return TypeMismatchError(
+        f"json: cannot unmarshal {name} into Go struct field {owner} of type {expected_type}"
+    )
 
 
 def _zero_value(type_: schema.Type) -> Any:

@@ -54,15 +54,15 @@ def resolve_scalar(tag: str | None, text: str) -> Any:
         )
     if tag == _BINARY:
         return _decode_binary(text)
-    expected = _TYPE_NAMES_BY_TAG.get(tag)
-    if expected is None or expected == "str":
+    expected_type = _TYPE_NAMES_BY_TAG.get(tag)
+    if expected_type is None or expected_type == "str":
         return text
-    if expected == "timestamp" and _DATE.fullmatch(text):
+    if expected_type == "timestamp" and _DATE.fullmatch(text):
         return text
     value = _resolve_plain_scalar(text)
-    actual = _TYPE_NAMES[type(value)]
-    if actual != expected and (actual, expected) != ("int", "float"):
-        raise ValueError(f"yaml: cannot decode !!{actual} `{text}` as a !!{expected}")
+    actual_type = _TYPE_NAMES[type(value)]
+    if actual_type != expected_type and (actual_type, expected_type) != ("int", "float"):
+        raise ValueError(f"yaml: cannot decode !!{actual_type} `{text}` as a !!{expected_type}")
     return _to_json_number(value)
 
 
@@ -131,12 +131,12 @@ def to_json_key(value: Any) -> str:
 def _format_float32(value: float) -> str:
     """Formats a number like Go's %g with 32-bit precision."""
     try:
-        single = struct.pack("f", value)
+        float32_bytes = struct.pack("f", value)
     except OverflowError:
         return ".inf" if value > 0 else "-.inf"
     for digits in range(9):
-        text = f"{struct.unpack('f', single)[0]:.{digits}e}"
-        if struct.pack("f", float(text)) == single:
+        text = f"{struct.unpack('f', float32_bytes)[0]:.{digits}e}"
+        if struct.pack("f", float(text)) == float32_bytes:
             break
     exponent = int(text.partition("e")[2])
     return (

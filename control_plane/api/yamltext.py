@@ -75,14 +75,14 @@ class _Reader:
         """Reads up to the document's end. Raises: ValueError, yaml.YAMLError."""
         while True:
             event: Any = loader.get_event()
-            kind = type(event)
-            if kind is yaml.ScalarEvent:
+            event_class = type(event)
+            if event_class is yaml.ScalarEvent:
                 self._read_scalar(event)
-            elif kind is yaml.MappingStartEvent or kind is yaml.SequenceStartEvent:
-                self._start_collection({} if kind is yaml.MappingStartEvent else [], event.anchor)
-            elif kind is yaml.MappingEndEvent or kind is yaml.SequenceEndEvent:
+            elif event_class is yaml.MappingStartEvent or event_class is yaml.SequenceStartEvent:
+                self._start_collection({} if event_class is yaml.MappingStartEvent else [], event.anchor)
+            elif event_class is yaml.MappingEndEvent or event_class is yaml.SequenceEndEvent:
                 self._end_collection(self._open_collections.pop())
-            elif kind is yaml.AliasEvent:
+            elif event_class is yaml.AliasEvent:
                 self._resolve_alias(event.anchor)
             else:
                 return self._root_value
@@ -98,19 +98,19 @@ class _Reader:
         if anchor:
             self._anchors[anchor] = None  # Not complete yet.
 
-    def _end_collection(self, closed: _OpenCollection) -> None:
-        depth = closed.child_depth + 1
+    def _end_collection(self, collection: _OpenCollection) -> None:
+        depth = collection.child_depth + 1
         self._count_nesting(0, depth)
-        if closed.anchor:
-            nodes, size, containers = closed.start_counts
-            self._anchors[closed.anchor] = _AnchoredValue(
-                closed.value,
+        if collection.anchor:
+            nodes, size, containers = collection.start_counts
+            self._anchors[collection.anchor] = _AnchoredValue(
+                collection.value,
                 self._node_count - nodes,
                 self._expanded_bytes - size,
                 self._collection_count - containers,
                 depth,
             )
-        self._add_value(closed.value)
+        self._add_value(collection.value)
 
     def _count_nesting(self, containers: int, depth: int) -> None:
         """Counts lists and maps that are `depth` levels deep at the current position."""
@@ -124,15 +124,15 @@ class _Reader:
 
     def _read_scalar(self, event: Any) -> None:
         self._node_count += 1
-        text, tag, plain = event.value, event.tag, event.implicit[0]
+        text, tag, is_plain = event.value, event.tag, event.implicit[0]
         # JSON needs up to six bytes for a character that is not printable ASCII.
-        simple = not event.anchor and (plain or (text.isascii() and text.isprintable()))
-        size = len(text) + 1 if simple else len(msgspec.json.encode(text)) - 1
+        is_simple = not event.anchor and (is_plain or (text.isascii() and text.isprintable()))
+        size = len(text) + 1 if is_simple else len(msgspec.json.encode(text)) - 1
         self._expanded_bytes += size
-        if text == "<<" and (plain or tag == yamlscalar.MERGE) and self._expects_key():
+        if text == "<<" and (is_plain or tag == yamlscalar.MERGE) and self._expects_key():
             self._open_collections[-1].pending_key = _MERGE
             return
-        value = text if tag is None and not plain else yamlscalar.resolve_scalar(tag, text)
+        value = text if tag is None and not is_plain else yamlscalar.resolve_scalar(tag, text)
         if event.anchor:
             self._anchors[event.anchor] = _AnchoredValue(value, 1, size)
         self._add_value(value)
@@ -147,13 +147,13 @@ class _Reader:
     def _resolve_alias(self, anchor: str) -> None:
         if anchor not in self._anchors:
             raise ValueError(f"yaml: unknown anchor '{anchor}' referenced")
-        anchored = self._anchors[anchor]
-        if anchored is None:
+        anchored_node = self._anchors[anchor]
+        if anchored_node is None:
             raise ValueError(f"yaml: anchor '{anchor}' value contains itself")
-        self._node_count += anchored.nodes + 1
-        self._aliased_node_count += anchored.nodes
-        self._expanded_bytes += anchored.size
-        self._aliased_bytes += anchored.size
+        self._node_count += anchored_node.nodes + 1
+        self._aliased_node_count += anchored_node.nodes
+        self._expanded_bytes += anchored_node.size
+        self._aliased_bytes += anchored_node.size
         if (
             self._node_count > _MAX_NODES
             or self._aliased_bytes > limits.YAML_ALIAS_BYTES
@@ -164,28 +164,28 @@ class _Reader:
             )
         ):
             raise ValueError("yaml: document contains excessive aliasing")
-        self._count_nesting(anchored.containers, anchored.depth)
-        self._add_value(anchored.value)
+        self._count_nesting(anchored_node.containers, anchored_node.depth)
+        self._add_value(anchored_node.value)
 
     def _add_value(self, value: Any) -> None:
         """Adds a complete value to the list or map that is open."""
         if not self._open_collections:
             self._root_value = value
             return
-        into = self._open_collections[-1]
-        if type(into.value) is list:
-            into.value.append(value)
-        elif into.pending_key is _NO_KEY:
-            into.pending_key = yamlscalar.to_json_key(value)
-        elif into.pending_key is _MERGE:
+        parent = self._open_collections[-1]
+        if type(parent.value) is list:
+            parent.value.append(value)
+        elif parent.pending_key is _NO_KEY:
+            parent.pending_key = yamlscalar.to_json_key(value)
+        elif parent.pending_key is _MERGE:
             for merged_map in _merge_key_maps(value):
-                self.has_duplicate_keys |= not into.value.keys().isdisjoint(merged_map)
-                into.value.update(merged_map)
-            into.pending_key = _NO_KEY
+                self.has_duplicate_keys |= not parent.value.keys().isdisjoint(merged_map)
+                parent.value.update(merged_map)
+            parent.pending_key = _NO_KEY
         else:
-            self.has_duplicate_keys |= into.pending_key in into.value
-            into.value[into.pending_key] = value
-            into.pending_key = _NO_KEY
+            self.has_duplicate_keys |= parent.pending_key in parent.value
+            parent.value[parent.pending_key] = value
+            parent.pending_key = _NO_KEY
 
 
 def _allowed_alias_ratio(count: int) -> float:
@@ -240,8 +240,8 @@ def parse(data: bytes) -> tuple[Any, list[str]]:
 
     Raises: ValueError.
     """
-    for value, repeated in _parse_documents(data):
-        return value, next(_duplicate_keys_per_document(data), []) if repeated else []
+    for value, has_duplicates in _parse_documents(data):
+        return value, next(_duplicate_keys_per_document(data), []) if has_duplicates else []
     return None, []
 
 
@@ -249,8 +249,8 @@ def parse_body(data: bytes) -> tuple[Any, list[str]]:
     """Like `parse`, for a request body. Raises: ValueError, nesting.Exceeded."""
     try:
         return parse(data)
-    except _LimitExceededError as exceeded:
-        raise exceeded.error from None
+    except _LimitExceededError as error:
+        raise error.error from None
 
 
 def load(data: bytes) -> Any:
@@ -266,7 +266,7 @@ def load_all(data: bytes) -> list[Any]:
 def duplicate_key_messages(data: bytes) -> list[str]:
     """Returns the duplicate key messages of all documents, or none if the YAML is invalid."""
     try:
-        if not any(repeated for _, repeated in _parse_documents(data)):
+        if not any(has_duplicates for _, has_duplicates in _parse_documents(data)):
             return []
     except ValueError:
         return []
@@ -304,8 +304,8 @@ def _compose_node(loader: Loader, anchors: dict[str, Any], *, is_key: bool = Fal
             return _MERGE
         node = yaml.ScalarNode("", event.value, mark, style=event.style)
     else:
-        kind = yaml.MappingNode if isinstance(event, yaml.MappingStartEvent) else yaml.SequenceNode
-        node = kind("", [], mark)
+        node_class = yaml.MappingNode if isinstance(event, yaml.MappingStartEvent) else yaml.SequenceNode
+        node = node_class("", [], mark)
     if event.anchor:
         anchors[event.anchor] = node
     if isinstance(node, yaml.MappingNode):

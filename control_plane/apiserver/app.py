@@ -227,9 +227,13 @@ class ApiServer:
         """Registers the metrics of the server and its requests. Series of deleted CRDs are dropped."""
         values = self._flag_values
         catalog = self.registries.catalog
-        enabled = options.FLAG_SET.feature_gates.enabled_by_gate(values.get_string_map("feature-gates"))
-        hidden = values.get_string_list("disabled-metrics")
-        REGISTRY.register(server_metrics.ServerMetrics(self.store, catalog, enabled, hidden))
+        enabled_by_gate = options.FLAG_SET.feature_gates.enabled_by_gate(
+            values.get_string_map("feature-gates")
+        )
+        disabled_metrics = values.get_string_list("disabled-metrics")
+        REGISTRY.register(
+            server_metrics.ServerMetrics(self.store, catalog, enabled_by_gate, disabled_metrics)
+        )
         request_metrics = RequestMetrics(self.filters.in_flight_counts, catalog.find_resource)
         catalog.subscribe(request_metrics.prune_unserved_series)
         catalog.subscribe(partial(watch_metrics.remove_stale_series, catalog.find_resource))
@@ -326,11 +330,11 @@ class ApiServer:
     def _build_non_resource_handlers(
         self, auth_options: authentication.AuthenticationOptions
     ) -> dict[str, router.Document]:
-        observed = self.metrics_endpoints
+        endpoints = self.metrics_endpoints
         documents: dict[str, router.Document] = {
             "/version": router.json_document(version.version_info()),
-            "/metrics": observed.render_metrics,
-            "/metrics/slis": observed.render_slis,
+            "/metrics": endpoints.render_metrics,
+            "/metrics/slis": endpoints.render_slis,
         }
         issuer = authentication.build_issuer_discovery(auth_options)
         if issuer is not None:
@@ -419,11 +423,11 @@ class ApiServer:
                 parts.append(("authorization configuration", self.authorizer.run))
             parts.append(("admission manifests", self.admission_directories.run))
             parts.append(("guards", self.filters.run))
-            poll = values.get_duration_seconds("etcd-db-metric-poll-interval")
-            parts.append(("size of the store", lambda: self.backend.run(poll)))
+            poll_interval = values.get_duration_seconds("etcd-db-metric-poll-interval")
+            parts.append(("size of the store", lambda: self.backend.run(poll_interval)))
             if self._worker is not None:
-                sharing = partial(self._worker.metrics.serve, self.metrics_endpoints.local_collectors)
-                parts.append(("metrics for the other workers", sharing))
+                serve_metrics = partial(self._worker.metrics.serve, self.metrics_endpoints.local_collectors)
+                parts.append(("metrics for the other workers", serve_metrics))
                 parts.append(("health for the other workers", self._worker.report_health))
             parts.append(("aggregator", lambda: self.aggregator.run(first=self._is_first_worker)))
             if self._is_first_worker:
@@ -436,12 +440,12 @@ class ApiServer:
                 parts.append(("storage version migration", migrator.run))
                 parts.append(("room in the store", self.quota_monitor.run))
             # The server keeps serving if a background task fails, for example on a full datastore.
-            enduring = [
+            restarting_tasks = [
                 (name, partial(tasks.run_with_restarts, name, run_task, RealClock()))
                 for name, run_task in parts
             ]
             await app.run_until_stopped(
-                asyncio.Event(), *enduring, ("stop", lambda: self._shut_down_gracefully(stop))
+                asyncio.Event(), *restarting_tasks, ("stop", lambda: self._shut_down_gracefully(stop))
             )
         finally:
             self._listen_socket.close()
@@ -499,8 +503,8 @@ def validate(values: Values) -> None:
     opens the datastore. Raises UsageError, OSError, ValueError."""
 
     async def build() -> None:
-        with listener.bind(values.get_string("bind-address"), 0) as unused:
-            ApiServer(options.check(values), first=True, listening=unused)
+        with listener.bind(values.get_string("bind-address"), 0) as probe_socket:
+            ApiServer(options.check(values), first=True, listening=probe_socket)
 
     asyncio.run(build())
 

@@ -32,8 +32,8 @@ def new_compressor() -> Compressor:
 
 
 def compress(data: bytes) -> bytes:
-    packed: bytes = _library.compress(data, _LEVEL, _GZIP)
-    return packed
+    compressed_data: bytes = _library.compress(data, _LEVEL, _GZIP)
+    return compressed_data
 
 
 def decompress(packed: bytes) -> bytes:

@@ -193,28 +193,28 @@ def run_coroutine(coroutine: Coroutine[Any, Any, T]) -> Awaitable[T]:
 
 
 async def _run_coroutine_in_worker(user: str, coroutine: Coroutine[Any, Any, T]) -> T:
-    started = False
+    has_started = False
 
     def step_coroutine(method: Callable[[Any], Any], argument: Any) -> tuple[bool, Any]:
-        nonlocal started
-        started = True
+        nonlocal has_started
+        has_started = True
         try:
             return False, method(argument)
         except StopIteration as stop:
             return True, stop.value
 
     try:
-        done, value = await offload(user, step_coroutine, coroutine.send, None)
-        while not done:
+        is_done, value = await offload(user, step_coroutine, coroutine.send, None)
+        while not is_done:
             assert isinstance(value, _OnLoop), "a coroutine in a worker may only wait through on_loop"
             try:
                 outcome = await value.awaitable
             except Exception as error:
-                done, value = await offload(user, step_coroutine, coroutine.throw, error)
+                is_done, value = await offload(user, step_coroutine, coroutine.throw, error)
             else:
-                done, value = await offload(user, step_coroutine, coroutine.send, outcome)
+                is_done, value = await offload(user, step_coroutine, coroutine.send, outcome)
     except asyncio.CancelledError:
-        if not started:
+        if not has_started:
             with contextlib.suppress(ValueError):  # A worker has just started it.
                 coroutine.close()
         raise

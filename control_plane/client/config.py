@@ -96,11 +96,11 @@ def load_kubeconfig(path: str, context: str = "") -> ClientConfig:
     for key in ("exec", "auth-provider", "username"):
         if user.get(key):
             raise ConfigError(f"kubeconfig {path}: user authentication by {key!r} is not supported")
-    base = os.path.dirname(os.path.abspath(path))
+    base_dir = os.path.dirname(os.path.abspath(path))
 
     def resolve_file_path(section: dict[str, Any], name: str) -> str:
         value = section.get(name) or ""
-        return os.path.join(base, value) if value else ""
+        return os.path.join(base_dir, value) if value else ""
 
     def decode_data_field(section: dict[str, Any], name: str) -> bytes:
         try:

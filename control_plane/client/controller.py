@@ -64,7 +64,7 @@ class Controller(Generic[Key]):
     async def process(self, key: Key) -> None:
         """Reconciles one key. A failure is logged and retried, and never stops the worker."""
         try:
-            after = await self._reconcile(key)
+            requeue_after = await self._reconcile(key)
         except (StatusError, Unavailable, TimeoutError) as error:
             if is_conflict(error) or is_not_found(error):
                 # The cache is stale. The retry will see the update or deletion.
@@ -77,5 +77,5 @@ class Controller(Generic[Key]):
             self.queue.add_rate_limited(key)
         else:
             self.queue.forget(key)
-            if after is not None:
-                self.queue.add_after(key, after)
+            if requeue_after is not None:
+                self.queue.add_after(key, requeue_after)

@@ -118,14 +118,14 @@ class EventRecorder:
         """After ten different messages for one reason, later ones are combined into one."""
         now = self._clock.monotonic()
         key = (str(reference.get("uid")), str(reference.get("fieldPath")), event_type, reason)
-        similar = self._similar_events.pop(key, None)
-        if similar is None or now - similar.at > _AGGREGATE_WINDOW:
-            similar = _SimilarEvents(set(), now)
-        self._similar_events[key] = similar
+        similar_events = self._similar_events.pop(key, None)
+        if similar_events is None or now - similar_events.at > _AGGREGATE_WINDOW:
+            similar_events = _SimilarEvents(set(), now)
+        self._similar_events[key] = similar_events
         if len(self._similar_events) > _CACHE_SIZE:
             self._similar_events.popitem(last=False)
-        similar.messages.add(message)
-        if len(similar.messages) < _AGGREGATE_AFTER:
+        similar_events.messages.add(message)
+        if len(similar_events.messages) < _AGGREGATE_AFTER:
             return message
         return f"(combined from similar events): {message}"
 
@@ -134,8 +134,8 @@ class EventRecorder:
     ) -> Object:
         timestamp = self._clock.now()
         now = format_time(timestamp)
-        nano = max(int(timestamp.timestamp() * 1e9), self._last_event_nanos + 1)
-        self._last_event_nanos = nano
+        event_nanos = max(int(timestamp.timestamp() * 1e9), self._last_event_nanos + 1)
+        self._last_event_nanos = event_nanos
         source: Object = {"component": self._source_component}
         if host:
             source["host"] = host
@@ -143,7 +143,10 @@ class EventRecorder:
         return {
             "apiVersion": "v1",
             "kind": "Event",
-            "metadata": {"name": f"{name}.{nano:x}", "namespace": reference.get("namespace") or "default"},
+            "metadata": {
+                "name": f"{name}.{event_nanos:x}",
+                "namespace": reference.get("namespace") or "default",
+            },
             "involvedObject": reference,
             "reason": reason,
             "message": message[:1024],
@@ -182,21 +185,21 @@ class EventRecorder:
             body["reason"],
             "" if body["message"].startswith("(combined") else body["message"],
         )
-        stored = self._stored_events.pop(key, None)
-        if stored is not None:
+        stored_event = self._stored_events.pop(key, None)
+        if stored_event is not None:
             patch = {
-                "count": stored.count + 1,
+                "count": stored_event.count + 1,
                 "lastTimestamp": body["lastTimestamp"],
                 "message": body["message"],
             }
             try:
-                await self._client.patch(EVENTS, stored.name, patch, stored.namespace)
+                await self._client.patch(EVENTS, stored_event.name, patch, stored_event.namespace)
             except StatusError as error:
                 if not is_not_found(error):
                     raise
             else:
-                stored.count += 1
-                self._stored_events[key] = stored
+                stored_event.count += 1
+                self._stored_events[key] = stored_event
                 return
         await self._client.create(EVENTS, body)
         self._stored_events[key] = _StoredEvent(body["metadata"]["name"], body["metadata"]["namespace"], 1)

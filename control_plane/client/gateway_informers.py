@@ -45,18 +45,18 @@ class Kinds:
 
     async def run(self) -> None:
         """Polls discovery until all kinds are served."""
-        pause = _FIRST
+        pause_seconds = _FIRST
         while len(self._informers_by_resource) < len(ALL):
             if await self._discover_served_kinds():
                 self._synced_event.set()
-                pause = min(2 * pause, _LAST)
-            await self._clock.sleep(pause)
+                pause_seconds = min(2 * pause_seconds, _LAST)
+            await self._clock.sleep(pause_seconds)
         await asyncio.Event().wait()
 
     async def _discover_served_kinds(self) -> bool:
         """Starts watching newly served kinds, and returns whether that succeeded."""
         try:
-            served = {
+            served_resources = {
                 (version, resource)
                 for version in ("v1", "v1beta1")
                 for resource in await self._served_resources(version)
@@ -66,8 +66,11 @@ class Kinds:
             return False
         for resource in ALL:
             # Older CRDs serve ReferenceGrants only as v1beta1, and newer ones may stop serving that version.
-            version = "v1" if ("v1", resource.resource) in served else resource.version
-            if resource in self._informers_by_resource or (version, resource.resource) not in served:
+            version = "v1" if ("v1", resource.resource) in served_resources else resource.version
+            if (
+                resource in self._informers_by_resource
+                or (version, resource.resource) not in served_resources
+            ):
                 continue
             informer = self._informer_factory.informer(msgspec.structs.replace(resource, version=version))
             await informer.wait_for_sync()
@@ -81,12 +84,12 @@ class Kinds:
         Raises: StatusError, Unavailable, msgspec.MsgspecError.
         """
         try:
-            answer = msgspec.json.decode(await self._client.raw("GET", f"/apis/{GROUP}/{version}"))
+            resource_list = msgspec.json.decode(await self._client.raw("GET", f"/apis/{GROUP}/{version}"))
         except StatusError as error:
             if is_not_found(error):
                 return set()
             raise
-        return {str(resource["name"]) for resource in answer["resources"]}
+        return {str(resource["name"]) for resource in resource_list["resources"]}
 
     def cache_own_write(self, resource: GroupVersionResource, item: Object) -> None:
         """Updates the cache with the result of a write."""

@@ -113,25 +113,25 @@ class Lister(Generic[ObjectT]):
     def put(self, obj: ObjectT) -> ObjectT | None:
         """Stores an object; returns the one it replaces."""
         key = key_of(obj)
-        old = self._objects.get(key)
+        old_obj = self._objects.get(key)
         for name in self._index_functions:
-            if old is not None:
-                self._remove_from_index(name, key, old)
+            if old_obj is not None:
+                self._remove_from_index(name, key, old_obj)
             self._add_to_index(name, key, obj)
         self._objects[key] = obj
         self._objects_by_namespace.setdefault(key.namespace, {})[key.name] = obj
-        return old
+        return old_obj
 
     def remove(self, key: ObjectKey) -> ObjectT | None:
-        old = self._objects.pop(key, None)
-        if old is not None:
+        old_obj = self._objects.pop(key, None)
+        if old_obj is not None:
             for name in self._index_functions:
-                self._remove_from_index(name, key, old)
+                self._remove_from_index(name, key, old_obj)
             entries = self._objects_by_namespace[key.namespace]
             entries.pop(key.name, None)
             if not entries:
                 del self._objects_by_namespace[key.namespace]
-        return old
+        return old_obj
 
 
 class Informer(Generic[ObjectT]):
@@ -199,7 +199,7 @@ class Informer(Generic[ObjectT]):
 
     async def run(self) -> None:
         failures = 0
-        relisted = False
+        has_relisted = False
         while True:
             try:
                 if not self._resource_version:
@@ -213,18 +213,18 @@ class Informer(Generic[ObjectT]):
                     field_selector=self._field_selector,
                     skip_routine=self._skip_routine_updates,
                 ):
-                    failures, relisted, no_events = 0, False, False
+                    failures, has_relisted, no_events = 0, False, False
                     self._apply_event(event.type, event.object)
                 if not no_events or self._clock.monotonic() - started_at >= _SHORT_WATCH_SECONDS:
-                    failures, relisted = 0, False
+                    failures, has_relisted = 0, False
                     continue
                 log.info("%s: the watch closed immediately; trying again", self.resource.resource)
             except StatusError as error:
                 if is_gone(error):
                     log.info("%s: watch is too old, listing again: %s", self.resource.resource, error)
                     self._resource_version = ""
-                    if not relisted:
-                        relisted = True
+                    if not has_relisted:
+                        has_relisted = True
                         continue
                 elif is_not_found(error) and self.resource.resource in _OPTIONAL_RESOURCES:
                     if not self.has_synced:
@@ -266,10 +266,10 @@ class Informer(Generic[ObjectT]):
     def _apply_event(self, event_type: str, obj: Any) -> None:
         if event_type != "BOOKMARK":
             obj = self._transform(obj)
-            cached = self.lister.get_by_key(key_of(obj))
+            cached_obj = self.lister.get_by_key(key_of(obj))
             if event_type != "DELETED":
                 self._store_and_notify(obj)
-            elif cached is None or uid_of(cached) == uid_of(obj):
+            elif cached_obj is None or uid_of(cached_obj) == uid_of(obj):
                 self._remove_and_notify(key_of(obj), obj)
         self._resource_version = resource_version_of(obj)
 
@@ -283,40 +283,40 @@ class Informer(Generic[ObjectT]):
             self._store_and_notify(self._transform({**obj, "metadata": dict(obj["metadata"])}))
 
     def _store_and_notify(self, obj: ObjectT) -> None:
-        cached = self.lister.get_by_key(key_of(obj))
-        if cached is not None:
-            cached_version, version = resource_version_of(cached), resource_version_of(obj)
+        cached_obj = self.lister.get_by_key(key_of(obj))
+        if cached_obj is not None:
+            cached_version, version = resource_version_of(cached_obj), resource_version_of(obj)
             # The watch repeats what ``cache_own_write`` has stored.
-            if _is_newer(cached_version, version) or (cached_version == version and cached == obj):
+            if _is_newer(cached_version, version) or (cached_version == version and cached_obj == obj):
                 return
-        old = self.lister.put(obj)
-        if old is not None and uid_of(old) != uid_of(obj):
+        old_obj = self.lister.put(obj)
+        if old_obj is not None and uid_of(old_obj) != uid_of(obj):
             # The object was recreated, and we missed its deletion.
-            replaced = old
-            self._notify_handlers(lambda handler: handler.on_delete and handler.on_delete(replaced))
-            old = None
-        if old is None:
+            replaced_obj = old_obj
+            self._notify_handlers(lambda handler: handler.on_delete and handler.on_delete(replaced_obj))
+            old_obj = None
+        if old_obj is None:
             self._notify_handlers(lambda handler: handler.on_add and handler.on_add(obj))
-        elif resource_version_of(old) != resource_version_of(obj):
-            self._notify_handlers(lambda handler: handler.on_update and handler.on_update(old, obj))
+        elif resource_version_of(old_obj) != resource_version_of(obj):
+            self._notify_handlers(lambda handler: handler.on_update and handler.on_update(old_obj, obj))
 
-    def _remove_and_notify(self, key: ObjectKey, final: ObjectT | None = None) -> None:
-        old = self.lister.remove(key)
-        if old is not None:
-            last = final or old
-            self._notify_handlers(lambda handler: handler.on_delete and handler.on_delete(last))
+    def _remove_and_notify(self, key: ObjectKey, final_obj: ObjectT | None = None) -> None:
+        old_obj = self.lister.remove(key)
+        if old_obj is not None:
+            last_obj = final_obj or old_obj
+            self._notify_handlers(lambda handler: handler.on_delete and handler.on_delete(last_obj))
 
-    def _notify_handlers(self, call: Callable[[Handler], object]) -> None:
+    def _notify_handlers(self, notify: Callable[[Handler], object]) -> None:
         for handler in self._handlers:
             try:
-                call(handler)
+                notify(handler)
             except Exception:
                 log.exception("%s: an event handler failed", self.resource.resource)
 
 
-def _is_newer(version: str, baseline: str) -> bool:
+def _is_newer(version: str, baseline_version: str) -> bool:
     """Resource versions are comparable as numbers. Source: KEP-5504."""
-    return version.isdigit() and baseline.isdigit() and int(version) > int(baseline)
+    return version.isdigit() and baseline_version.isdigit() and int(version) > int(baseline_version)
 
 
 class SharedInformerFactory:
@@ -346,9 +346,9 @@ class SharedInformerFactory:
     ) -> Informer[ObjectT]:
         """Returns a shared informer, with the first caller's ``transform`` and ``skip_routine``."""
         key = (resource, namespace, label_selector, field_selector)
-        existing = self._informers.get(key)
-        if existing is None:
-            existing = self._informers[key] = Informer(
+        existing_informer = self._informers.get(key)
+        if existing_informer is None:
+            existing_informer = self._informers[key] = Informer(
                 self._client,
                 resource,
                 namespace=namespace,
@@ -359,10 +359,10 @@ class SharedInformerFactory:
                 skip_routine=skip_routine,
             )
             if self._on_created is not None:
-                self._on_created(existing)
+                self._on_created(existing_informer)
             if self._task_group is not None:
-                self._start_informer(existing)
-        return existing
+                self._start_informer(existing_informer)
+        return existing_informer
 
     def _start_informer(self, informer: Informer) -> None:
         assert self._task_group is not None
@@ -386,8 +386,10 @@ class SharedInformerFactory:
                 for informer in list(self._informers.values()):
                     await informer.wait_for_sync()
         except TimeoutError:
-            missing = [i.resource.resource for i in self._informers.values() if not i.has_synced]
-            raise TimeoutError(f"informers did not sync in {timeout} s: {', '.join(missing)}") from None
+            unsynced_resources = [i.resource.resource for i in self._informers.values() if not i.has_synced]
+            raise TimeoutError(
+                f"informers did not sync in {timeout} s: {', '.join(unsynced_resources)}"
+            ) from None
 
 
 @contextlib.asynccontextmanager

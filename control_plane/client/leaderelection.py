@@ -78,9 +78,9 @@ class LeaderElector:
     def is_leader(self) -> bool:
         return self._is_leader
 
-    def _set_leader(self, leads: bool) -> None:
-        self._is_leader = leads
-        metrics.IS_LEADER.labels(self._config.name).set(leads)
+    def _set_leader(self, is_leader: bool) -> None:
+        self._is_leader = is_leader
+        metrics.IS_LEADER.labels(self._config.name).set(is_leader)
 
     @property
     def leader_identity(self) -> str:
@@ -101,19 +101,19 @@ class LeaderElector:
         await self._acquire()
         self._client.write_block_reason = self._write_block_reason
         worker = asyncio.create_task(_run_work(work), name=f"leader-{self._config.name}")
-        renewal = asyncio.create_task(self._renew_until_lost(), name=f"renew-{self._config.name}")
+        renewal_task = asyncio.create_task(self._renew_until_lost(), name=f"renew-{self._config.name}")
         try:
-            await asyncio.wait([worker, renewal], return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([worker, renewal_task], return_when=asyncio.FIRST_COMPLETED)
         finally:
             worker.cancel()
             await asyncio.gather(worker, return_exceptions=True)
-            renewal.cancel()
-            await asyncio.gather(renewal, return_exceptions=True)
+            renewal_task.cancel()
+            await asyncio.gather(renewal_task, return_exceptions=True)
             self._expires_at = math.inf
             if self.is_leader:
                 self._set_leader(False)
                 await self._release()
-        for task in (worker, renewal):
+        for task in (worker, renewal_task):
             if not task.cancelled() and (error := task.exception()) is not None:
                 raise error
 
@@ -128,22 +128,23 @@ class LeaderElector:
         log.info("attempting to acquire leader lease %s/%s...", self._config.namespace, self._config.name)
         retry_delay = _INITIAL_RETRY_SECONDS
         while not await self._try_acquire_or_renew():
-            pause = self._config.retry_period
+            pause_seconds = self._config.retry_period
             if self._lease is None:  # No Lease was seen: the API or the namespace is not up yet.
-                pause, retry_delay = min(retry_delay, pause), retry_delay * 2
-            await self._clock.sleep(pause * random.uniform(1.0, 1.2))
+                pause_seconds, retry_delay = min(retry_delay, pause_seconds), retry_delay * 2
+            await self._clock.sleep(pause_seconds * random.uniform(1.0, 1.2))
         self._set_leader(True)
         log.info("successfully acquired lease %s/%s", self._config.namespace, self._config.name)
         self._record_event("became leader")
 
     async def _renew_until_lost(self) -> None:
-        renewed = self._clock.monotonic()
+        renewed_at = self._clock.monotonic()
         while True:
             await self._clock.sleep(self._config.retry_period)
-            if await self._try_acquire_or_renew(deadline=renewed + self._config.renew_deadline):
-                renewed = self._clock.monotonic()
+            if await self._try_acquire_or_renew(deadline=renewed_at + self._config.renew_deadline):
+                renewed_at = self._clock.monotonic()
             elif self.leader_identity != self._config.identity or (
-                self._clock.monotonic() - renewed >= self._config.renew_deadline - self._config.retry_period
+                self._clock.monotonic() - renewed_at
+                >= self._config.renew_deadline - self._config.retry_period
             ):
                 self._set_leader(False)
                 self._record_event("stopped leading")
@@ -154,17 +155,17 @@ class LeaderElector:
         limit = self._config.renew_deadline
         if deadline is not None:
             limit = max(0.1, min(limit, deadline - self._clock.monotonic()))
-        started = self._clock.monotonic()
+        start_time = self._clock.monotonic()
         try:
             async with asyncio.timeout(limit):
-                acquired = await self._acquire_or_renew()
+                is_acquired = await self._acquire_or_renew()
         except (StatusError, Unavailable, TimeoutError) as error:
             log.info("lease %s/%s: %s", self._config.namespace, self._config.name, error)
             self._lease = None
             return False
-        if acquired:
-            self._expires_at = started + self._config.lease_duration
-        return acquired
+        if is_acquired:
+            self._expires_at = start_time + self._config.lease_duration
+        return is_acquired
 
     async def _acquire_or_renew(self) -> bool:
         config = self._config
@@ -195,13 +196,13 @@ class LeaderElector:
         current_spec = self._lease.get("spec") or {}
         if current_spec != self._observed_lease_spec:
             self._record_observed_lease(self._lease)
-        holder = current_spec.get("holderIdentity") or ""
-        if holder == config.identity:
+        holder_identity = current_spec.get("holderIdentity") or ""
+        if holder_identity == config.identity:
             spec["acquireTime"] = current_spec.get("acquireTime") or now
             spec["leaseTransitions"] = current_spec.get("leaseTransitions") or 0
         else:
             valid_for = float(current_spec.get("leaseDurationSeconds") or config.lease_duration)
-            if holder and self._clock.monotonic() < self._observed_at + valid_for:
+            if holder_identity and self._clock.monotonic() < self._observed_at + valid_for:
                 return False
             spec["leaseTransitions"] = int(current_spec.get("leaseTransitions") or 0) + 1
         self._record_observed_lease(await self._client.update(LEASES, {**self._lease, "spec": spec}))
@@ -239,5 +240,5 @@ class LeaderElector:
             )
 
 
-async def _run_work(work: Callable[[], Awaitable[None]]) -> None:
-    await work()
+async def _run_work(leader_work: Callable[[], Awaitable[None]]) -> None:
+    await leader_work()

@@ -107,7 +107,7 @@ class QueueMetrics:
 
     def _running_durations(self) -> list[float]:
         now = self._monotonic_time()
-        return [now - started for started in list(self._started_at.values())]
+        return [now - start_time for start_time in list(self._started_at.values())]
 
     def add(self, key: Hashable) -> None:
         self._adds_counter.inc()
@@ -123,6 +123,6 @@ class QueueMetrics:
         self._latency_histogram.observe(now - self._added_at.pop(key, now))
 
     def done(self, key: Hashable) -> None:
-        started = self._started_at.pop(key, None)
-        if started is not None:
-            self._work_duration.observe(self._monotonic_time() - started)
+        start_time = self._started_at.pop(key, None)
+        if start_time is not None:
+            self._work_duration.observe(self._monotonic_time() - start_time)

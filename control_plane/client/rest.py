@@ -127,9 +127,9 @@ class Client:
 
     def _close_connections(self) -> None:
         pool, self._pool = self._pool, None
-        watches, self._h2_streams = self._h2_streams, None
-        if watches is not None:
-            watches.close()
+        h2_streams, self._h2_streams = self._h2_streams, None
+        if h2_streams is not None:
+            h2_streams.close()
         if pool is not None:
             pool.close()
 
@@ -154,8 +154,8 @@ class Client:
     async def _open_watch_request(
         self, target: str, headers: Sequence[tuple[str, str]]
     ) -> AsyncIterator[Connection | streams.StreamResponse]:
-        watches = self._get_streams()
-        response = await watches.get(target, headers) if watches is not None else None
+        h2_streams = self._get_streams()
+        response = await h2_streams.get(target, headers) if h2_streams is not None else None
         if response is None:
             async with self._get_pool().exchange("GET", target, headers) as connection:
                 yield connection
@@ -168,7 +168,7 @@ class Client:
     def with_token_source(self, tokens: TokenSource, user_agent: str) -> Client:
         """Returns a client with another identity. All such clients share a pool that this one closes."""
         if self._anonymous_client is None:
-            blank = msgspec.structs.replace(
+            tokenless_config = msgspec.structs.replace(
                 self._config,
                 certificate=b"",
                 key=b"",
@@ -181,7 +181,7 @@ class Client:
                 raise ValueError(
                     "a client within the server's process has the identity that it was made with"
                 )
-            self._anonymous_client = Client(blank, self._user_agent)
+            self._anonymous_client = Client(tokenless_config, self._user_agent)
         client = _TokenClient(self._anonymous_client, tokens, user_agent)
         client.write_block_reason = lambda path: self.write_block_reason(path)
         return client
@@ -194,11 +194,13 @@ class Client:
         return False
 
     def _notify_observers(self, method: str, code: str, seconds: float | None = None) -> None:
-        for observe in observers:
-            observe(urlsplit(self._config.server).netloc, method, code, seconds)
+        for observer in observers:
+            observer(urlsplit(self._config.server).netloc, method, code, seconds)
 
-    def _build_headers(self, content_type: str | None, token: str, accept: str = "") -> list[tuple[str, str]]:
-        headers = [("User-Agent", self._user_agent), ("Accept", accept or "application/json")]
+    def _build_headers(
+        self, content_type: str | None, token: str, accept_header: str = ""
+    ) -> list[tuple[str, str]]:
+        headers = [("User-Agent", self._user_agent), ("Accept", accept_header or "application/json")]
         if content_type:
             headers.append(("Content-Type", content_type))
         if token:
@@ -234,7 +236,7 @@ class Client:
                 if method != "GET" and (reason := self.write_block_reason(path)):
                     raise Unavailable(f"{method} {path}: {reason}")
                 headers = self._build_headers(content_type, token, accept)
-                started = time.perf_counter()
+                start_time = time.perf_counter()
                 exchange = (
                     self._open_watch_request(target, headers)
                     if beside_watches
@@ -248,7 +250,7 @@ class Client:
             except OSError as error:
                 self._notify_observers(method, "<error>")
                 raise Unavailable(f"{method} {path}: {type(error).__name__}: {error}") from error
-            self._notify_observers(method, str(status), time.perf_counter() - started)
+            self._notify_observers(method, str(status), time.perf_counter() - start_time)
             if status < 300:
                 return data
             if status == 429 and retry_after.isdigit() and attempt < _RETRIES_429:
@@ -306,10 +308,10 @@ class Client:
         if continue_token:
             params["continue"] = continue_token
         path = resource.path(namespace)
-        accept = _METADATA_LIST if metadata_only else ""
-        data = await self.raw("GET", path, params=params, beside_watches=beside_watches, accept=accept)
-        decoded = responses.decode_body(responses.LIST, data, f"GET {path}")
-        items, meta = decoded.items or [], decoded.metadata or {}
+        accept_header = _METADATA_LIST if metadata_only else ""
+        data = await self.raw("GET", path, params=params, beside_watches=beside_watches, accept=accept_header)
+        decoded_body = responses.decode_body(responses.LIST, data, f"GET {path}")
+        items, meta = decoded_body.items or [], decoded_body.metadata or {}
         for item in items:
             item.setdefault("apiVersion", resource.api_version)
             item.setdefault("kind", resource.kind)
@@ -448,11 +450,11 @@ class Client:
                     raise error_from_response(response.status, await response.read_body())
                 buffer = bytearray()
                 async for chunk in _with_idle_timeout(response.chunks(), WATCH_SILENCE):
-                    *lines, tail = chunk.split(b"\n")
+                    *lines, partial_line = chunk.split(b"\n")
                     if lines and buffer:
                         lines[0] = b"".join((buffer, lines[0]))
                         buffer.clear()
-                    buffer += tail
+                    buffer += partial_line
                     for line in lines:
                         if not line:
                             continue
@@ -476,10 +478,10 @@ async def _read_body(chunks: AsyncIterator[bytes], deadline: asyncio.Timeout) ->
     return b"".join(parts)
 
 
-async def _with_idle_timeout(chunks: AsyncIterator[bytes], silence: float) -> AsyncIterator[bytes]:
-    """The chunks; TimeoutError when the next one takes longer than ``silence`` seconds."""
+async def _with_idle_timeout(chunks: AsyncIterator[bytes], idle_seconds: float) -> AsyncIterator[bytes]:
+    """The chunks; TimeoutError when the next one takes longer than ``idle_seconds`` seconds."""
     while True:
-        async with asyncio.timeout(silence):
+        async with asyncio.timeout(idle_seconds):
             chunk = await anext(chunks, None)
         if chunk is None:
             return

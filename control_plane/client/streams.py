@@ -162,10 +162,10 @@ class _Connection(connection.Connection):
         )
 
     def _send_request(
-        self, number: int, stream: connection.Stream, headers: bytes, message: bytes, end: bool
+        self, stream_id: int, stream: connection.Stream, headers: bytes, message: bytes, end_stream: bool
     ) -> None:
         flags = frames.END_HEADERS | frames.END_STREAM
-        self._write(frames.encode_frame(frames.HEADERS, flags, number, headers))
+        self._write(frames.encode_frame(frames.HEADERS, flags, stream_id, headers))
 
     def _read_messages(self, stream: connection.Stream, payload: bytes) -> None:
         if payload:
@@ -174,9 +174,9 @@ class _Connection(connection.Connection):
     def _missing_trailers_error(self) -> None:
         return None
 
-    def _on_header_block(self, number: int, flags: int, block: bytes) -> None:
+    def _on_header_block(self, stream_id: int, flags: int, block: bytes) -> None:
         headers = hpack.decode(block)
-        stream = self._streams.get(number)
+        stream = self._streams.get(stream_id)
         if stream is None:
             return
         fields = dict(headers)
@@ -184,7 +184,7 @@ class _Connection(connection.Connection):
         if status.isdigit() and int(status) >= 200 and isinstance(stream.call, StreamResponse):
             stream.call.on_headers(int(status), fields.get("retry-after", ""))
         if flags & frames.END_STREAM:
-            self._end_stream(number, None)
+            self._end_stream(stream_id, None)
 
 
 class Streams:
@@ -254,8 +254,8 @@ class Streams:
         finally:
             self._connect_task = None
 
-    def _on_connection_closed(self, closed: connection.Connection) -> None:
-        self._connections = [conn for conn in self._connections if conn is not closed]
+    def _on_connection_closed(self, closed_connection: connection.Connection) -> None:
+        self._connections = [conn for conn in self._connections if conn is not closed_connection]
 
     def close(self) -> None:
         self._closed = True

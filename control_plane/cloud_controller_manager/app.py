@@ -62,7 +62,7 @@ def build_controllers(context: CloudContext, selection: tuple[str, ...]) -> dict
     cloud, settings = context.cloud, context.options
     runners: dict[str, Run] = {}
     problems: dict[str, str] = {}
-    unsupported = f"the cloud provider {cloud.name} does not support it"
+    unsupported_reason = f"the cloud provider {cloud.name} does not support it"
     if cloud.instances is not None:
         runners["cloud-node-controller"] = NodeController(context, cloud.instances).run
         runners["cloud-node-lifecycle-controller"] = NodeLifecycleController(context, cloud.instances).run
@@ -79,7 +79,7 @@ def build_controllers(context: CloudContext, selection: tuple[str, ...]) -> dict
             runners.pop(name, None)
             log.info("controller %s is disabled", name)
         elif name not in runners:
-            log.info("controller %s is not started: %s", name, problems.get(name, unsupported))
+            log.info("controller %s is not started: %s", name, problems.get(name, unsupported_reason))
     return runners
 
 
@@ -97,12 +97,12 @@ async def run_controllers(
     async with asyncio.TaskGroup() as group:
         group.create_task(informers.run(), name="informers")
         group.create_task(recorder.run(), name="events")
-        for name, run in runners.items():
-            group.create_task(_run_controller(run), name=name)
+        for name, runner in runners.items():
+            group.create_task(_run_controller(runner), name=name)
 
 
-async def _run_controller(run: Run) -> None:
-    await run()
+async def _run_controller(runner: Run) -> None:
+    await runner()
 
 
 def main_loop(values: Values) -> int:

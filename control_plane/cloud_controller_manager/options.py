@@ -92,7 +92,7 @@ FLAG_SET = FlagSet(
 
 def enabled_controllers(values: Values) -> tuple[str, ...]:
     """Returns the controllers to run. Raises: UsageError for an unknown name."""
-    enabled: dict[str, bool] = {}
+    enabled_by_name: dict[str, bool] = {}
     has_wildcard = False
     for text in values.get_string_list("controllers"):
         if text == "*":
@@ -100,11 +100,11 @@ def enabled_controllers(values: Values) -> tuple[str, ...]:
             continue
         name = ALIASES.get(text.removeprefix("-"), text.removeprefix("-"))
         if name not in CONTROLLERS:
-            close = suggestions.closest_match(name, (*ALIASES, *CONTROLLERS))
-            hint = f"; did you mean {close}?" if close else ""
+            suggestion = suggestions.closest_match(name, (*ALIASES, *CONTROLLERS))
+            hint = f"; did you mean {suggestion}?" if suggestion else ""
             raise UsageError(f'--controllers: "{name}" is not in the list of known controllers{hint}')
-        enabled[name] = not text.startswith("-")
-    return tuple(name for name in CONTROLLERS if enabled.get(name, has_wildcard))
+        enabled_by_name[name] = not text.startswith("-")
+    return tuple(name for name in CONTROLLERS if enabled_by_name.get(name, has_wildcard))
 
 
 def options_from_flags(values: Values) -> Options:

@@ -77,8 +77,8 @@ def run(serve: Serve) -> int:
     except KeyboardInterrupt:
         return 130
     except BaseExceptionGroup as group:
-        usage, rest = group.split(UsageError)
-        if rest is None and usage is not None:
+        usage, other_errors = group.split(UsageError)
+        if other_errors is None and usage is not None:
             print(f"Error: {_first_exception(usage)}", file=sys.stderr)
             return 1
         log.critical("stopped by an unexpected error", exc_info=group)
@@ -109,8 +109,8 @@ async def _serve_with_signal_handlers(serve: Serve) -> None:
         notify("STOPPING=1")
         stop.set()
 
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, on_signal)
+    for signal_number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(signal_number, on_signal)
     # Long-lived caches are made of containers that never form cycles: a full collection over them costs much
     # and frees nothing, so the oldest generation is collected rarely.
     gc.set_threshold(20_000, 20, 100)
@@ -162,10 +162,10 @@ async def run_until_stopped(stop: asyncio.Event, *workers: tuple[str, Callable[[
 
 async def _cancel_all(tasks: Iterable[asyncio.Task[None]]) -> None:
     """Cancels tasks until they stop. A task can miss a cancellation just as its await completes."""
-    pending = set(tasks)
-    while pending:
-        for task in pending:
+    pending_tasks = set(tasks)
+    while pending_tasks:
+        for task in pending_tasks:
             task.cancel()
-        _, pending = await asyncio.wait(pending, timeout=_STOPPING)
-        for task in pending:
+        _, pending_tasks = await asyncio.wait(pending_tasks, timeout=_STOPPING)
+        for task in pending_tasks:
             log.warning("%s has not stopped after %.0f s, cancelling it again", task.get_name(), _STOPPING)

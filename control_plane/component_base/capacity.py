@@ -40,7 +40,9 @@ def _cgroup_directories(root: Path, controller: str) -> Iterator[Path]:
 
 def _read_cgroup_limits(group: Path, *files: str) -> list[int]:
     """Skips ``max`` and ``-1``, which mean that there is no limit."""
-    return [int(word) for name in files for word in _read_or_empty(group / name).split() if word.isdecimal()]
+    return [
+        int(token) for name in files for token in _read_or_empty(group / name).split() if token.isdecimal()
+    ]
 
 
 def _read_or_empty(path: Path) -> str:

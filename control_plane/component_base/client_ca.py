@@ -33,9 +33,9 @@ def client_cas_for_connection(peer: ssl.SSLObject) -> CertificateAuthorities | N
         # Imported lazily because it loads ``cryptography``.
         from control_plane.lib.tls.chain_verification import CertificateAuthorities
 
-        trusted = "".join(map(ssl.DER_cert_to_PEM_cert, context.get_ca_certs(binary_form=True)))
+        trusted_pem = "".join(map(ssl.DER_cert_to_PEM_cert, context.get_ca_certs(binary_form=True)))
         try:
-            _loaded[context] = CertificateAuthorities(_files.get(context, ""), pem=trusted.encode())
+            _loaded[context] = CertificateAuthorities(_files.get(context, ""), pem=trusted_pem.encode())
         except (OSError, ValueError) as error:
             log.error("cannot load the client CAs, so client certificates are rejected: %s", error)
             return None

@@ -46,7 +46,7 @@ async def follow(
     """
     while True:
         await asyncio.sleep(interval)
-        now = look(path)
-        if now != since:
-            since = now
+        current_stamp = look(path)
+        if current_stamp != since:
+            since = current_stamp
             await changed()

@@ -46,9 +46,9 @@ class ReloadMetrics:
 
     def record_active_config(self, hashed: str, *extra_labels: str) -> None:
         """Records the ``config_hash`` of the active configuration."""
-        before = self._current_hashes.get(extra_labels)
-        if before is not None:
-            self._config_info_gauge.remove(*extra_labels, apiserver_id_hash(), before)
+        previous_hash = self._current_hashes.get(extra_labels)
+        if previous_hash is not None:
+            self._config_info_gauge.remove(*extra_labels, apiserver_id_hash(), previous_hash)
         self._current_hashes[extra_labels] = hashed
         self._config_info_gauge.labels(*extra_labels, apiserver_id_hash(), hashed).set(1)
 

@@ -43,9 +43,9 @@ def parse(data: bytes, source: str) -> Any:
     except ValueError as error:
         text = " ".join(str(error.__cause__ or error).split())
         raise UsageError(f"{source} is not valid YAML: {text}") from error
-    repeated = yamltext.duplicate_key_messages(data)
-    if repeated:
-        raise UsageError(f"{source}: {'; '.join(repeated)}")
+    duplicate_messages = yamltext.duplicate_key_messages(data)
+    if duplicate_messages:
+        raise UsageError(f"{source}: {'; '.join(duplicate_messages)}")
     return document
 
 
@@ -65,8 +65,8 @@ def strip_type_meta(
     Raises: UsageError.
     """
     if document.get("kind") != kind or document.get("apiVersion") not in versions:
-        actual = f"{document.get('apiVersion')}, {document.get('kind')}"
-        raise UsageError(f"{source}: expected {' or '.join(versions)}, {kind}, found {actual}")
+        actual_type = f"{document.get('apiVersion')}, {document.get('kind')}"
+        raise UsageError(f"{source}: expected {' or '.join(versions)}, {kind}, found {actual_type}")
     return {key: value for key, value in document.items() if key not in ("apiVersion", "kind")}
 
 
@@ -78,20 +78,20 @@ def decode(body: dict[str, Any], kind: type[T], source: str) -> T:
         raise UsageError(f"{source}: {_explain_decode_error(str(error), kind)}") from error
 
 
-def _explain_decode_error(text: str, kind: type[msgspec.Struct]) -> str:
+def _explain_decode_error(text: str, struct_type: type[msgspec.Struct]) -> str:
     match = _UNKNOWN.search(text)
     if match is None:
         return text.replace("`$.", "`")
     key, path = match[1], match[2] or ""
-    suggestion = suggestions.closest_match(key, _field_names(kind))
+    suggestion = suggestions.closest_match(key, _field_names(struct_type))
     hint = f" (did you mean {suggestion!r}?)" if suggestion else ""
     return f"unknown field {f'{path}.{key}' if path else key!r}{hint}"
 
 
-def _field_names(kind: type[msgspec.Struct]) -> list[str]:
+def _field_names(struct_type: type[msgspec.Struct]) -> list[str]:
     """Encoded field names of a struct and of the structs in it."""
     names: list[str] = []
-    for field in msgspec.structs.fields(kind):
+    for field in msgspec.structs.fields(struct_type):
         names.append(field.encode_name)
         if isinstance(field.type, type) and issubclass(field.type, msgspec.Struct):
             names.extend(_field_names(field.type))

@@ -161,9 +161,9 @@ class DelegatedAuth:
 
     async def _review_token(self, token: str) -> Caller:
         key = _hash_cache_key(token.encode(errors="replace"))
-        cached = self._token_review_cache.get(key)
-        if cached is not None:
-            return cached  # type: ignore[no-any-return]
+        cached_review = self._token_review_cache.get(key)
+        if cached_review is not None:
+            return cached_review  # type: ignore[no-any-return]
         review = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}}
         status = await _create_review(self._client, TOKEN_REVIEWS, review)
         if status is None or not status.get("authenticated"):

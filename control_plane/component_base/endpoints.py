@@ -113,8 +113,10 @@ class Registration:
 
         The update is unconditional, because the cache may not have the latest write yet.
         """
-        down = {"ready": False, "serving": False, "terminating": True}
-        endpoints = [{**endpoint, "conditions": down} for endpoint in self._desired_slice["endpoints"]]
+        down_conditions = {"ready": False, "serving": False, "terminating": True}
+        endpoints = [
+            {**endpoint, "conditions": down_conditions} for endpoint in self._desired_slice["endpoints"]
+        ]
         try:
             async with asyncio.timeout(_WITHDRAW_TIMEOUT_SECONDS):
                 await self._client.update(ENDPOINT_SLICES, {**self._desired_slice, "endpoints": endpoints})
@@ -122,51 +124,56 @@ class Registration:
             log.info("could not be withdrawn: %s", error)
 
     async def reconcile(self, name: str) -> float | None:
-        current = self._slice_informer.lister.get(name, NAMESPACE)
-        age = self._heartbeat_age(name, current)
+        current_slice = self._slice_informer.lister.get(name, NAMESPACE)
+        age = self._heartbeat_age(name, current_slice)
         if name == name_of(self._desired_slice):
-            return await self._sync_own_slice(current, age)
-        if current is None or labels_of(current).get(MANAGED_BY) != self._managed_by_label:
+            return await self._sync_own_slice(current_slice, age)
+        if current_slice is None or labels_of(current_slice).get(MANAGED_BY) != self._managed_by_label:
             return None
         if age < _TTL:
             return _TTL - age
-        endpoint = current["endpoints"][0]
+        endpoint = current_slice["endpoints"][0]
         node = self._node_informer.lister.get(str(endpoint.get("nodeName")))
         if node is None:
             await self._delete_slice(name)
         elif not is_condition_true(node, "Ready") and endpoint["conditions"].get("ready"):
-            down = {"ready": False, "serving": False, "terminating": False}
-            await self._update_slice({**current, "endpoints": [{**endpoint, "conditions": down}]})
+            down_conditions = {"ready": False, "serving": False, "terminating": False}
+            await self._update_slice(
+                {**current_slice, "endpoints": [{**endpoint, "conditions": down_conditions}]}
+            )
         return None
 
-    def _heartbeat_age(self, name: str, current: Object | None) -> float:
+    def _heartbeat_age(self, name: str, current_slice: Object | None) -> float:
         """Returns the age of a slice's heartbeat in seconds, or infinity if it has none."""
-        sign, now = annotations_of(current or {}).get(HEARTBEAT_ANNOTATION), self._clock.monotonic()
-        before, since = self._heartbeat_by_slice.pop(name, (None, now))
-        if sign is None:
+        heartbeat, now = (
+            annotations_of(current_slice or {}).get(HEARTBEAT_ANNOTATION),
+            self._clock.monotonic(),
+        )
+        last_heartbeat, unchanged_since = self._heartbeat_by_slice.pop(name, (None, now))
+        if heartbeat is None:
             return math.inf
-        self._heartbeat_by_slice[name] = sign, since if sign == before else now
+        self._heartbeat_by_slice[name] = heartbeat, unchanged_since if heartbeat == last_heartbeat else now
         return now - self._heartbeat_by_slice[name][1]
 
-    async def _sync_own_slice(self, current: Object | None, age: float) -> float:
+    async def _sync_own_slice(self, current_slice: Object | None, age: float) -> float:
         """Updates this instance's slice and returns the seconds until the next sync."""
-        desired, node = self._desired_slice, self._node_informer.lister.get(self._node_name)
+        desired_slice, node = self._desired_slice, self._node_informer.lister.get(self._node_name)
         needs_sign = node is None or not is_condition_true(node, "Ready")
-        unchanged = current is not None and all(
-            current.get(key) == desired[key] for key in ("endpoints", "ports")
+        is_unchanged = current_slice is not None and all(
+            current_slice.get(key) == desired_slice[key] for key in ("endpoints", "ports")
         )
-        if unchanged and needs_sign and age < HEARTBEAT_INTERVAL:
+        if is_unchanged and needs_sign and age < HEARTBEAT_INTERVAL:
             return HEARTBEAT_INTERVAL - age
-        if unchanged and not needs_sign and age == math.inf:
+        if is_unchanged and not needs_sign and age == math.inf:
             return _RESYNC
-        base = current or desired
+        base_slice = current_slice or desired_slice
         annotations = {
-            key: value for key, value in annotations_of(base).items() if key != HEARTBEAT_ANNOTATION
+            key: value for key, value in annotations_of(base_slice).items() if key != HEARTBEAT_ANNOTATION
         }
         if needs_sign:
             annotations[HEARTBEAT_ANNOTATION] = format_time(self._clock.now())
-        body = {**desired, "metadata": {**base["metadata"], "annotations": annotations}}
-        await (self._create_slice(body) if current is None else self._update_slice(body))
+        body = {**desired_slice, "metadata": {**base_slice["metadata"], "annotations": annotations}}
+        await (self._create_slice(body) if current_slice is None else self._update_slice(body))
         return HEARTBEAT_INTERVAL
 
     async def _create_slice(self, body: Object) -> None:

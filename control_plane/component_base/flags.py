@@ -146,8 +146,8 @@ class Values:
         return {name: _format_value(self._flag_types[name], value) for name, value in self._values.items()}
 
 
-def _format_value(kind: FlagType, value: Any) -> str:
-    match kind:
+def _format_value(flag_type: FlagType, value: Any) -> str:
+    match flag_type:
         case "bool":
             return str(value).lower()
         case "duration":
@@ -203,12 +203,12 @@ class FlagSet:
         """Parses a command line. Raises: UsageError for an unknown flag or an invalid value."""
         values = {name: flag.default_value for name, flag in self.flags.items()}
         explicitly_set: set[str] = set()
-        rest = list(arguments)
-        while rest:
-            argument = rest.pop(0)
+        remaining_args = list(arguments)
+        while remaining_args:
+            argument = remaining_args.pop(0)
             if argument == "--":
-                if rest:
-                    raise UsageError(f"{self.command}: unexpected argument {rest[0]!r}")
+                if remaining_args:
+                    raise UsageError(f"{self.command}: unexpected argument {remaining_args[0]!r}")
                 break
             if not argument.startswith("-") or argument == "-":
                 raise UsageError(f"{self.command}: unexpected argument {argument!r}: only flags are accepted")
@@ -218,16 +218,16 @@ class FlagSet:
             if not equals:
                 if flag.type == "bool":
                     value = "true"
-                elif rest:
-                    value = rest.pop(0)
+                elif remaining_args:
+                    value = remaining_args.pop(0)
                 else:
                     raise UsageError(f"{self.command}: flag needs an argument: --{name}")
-            converted = self._parse_value(flag, value)
+            converted_value = self._parse_value(flag, value)
             if name in explicitly_set and flag.type in ("strings", "pairs"):
-                converted = (*values[name], *converted)
+                converted_value = (*values[name], *converted_value)
             elif name in explicitly_set and flag.type == "map":
-                converted = {**values[name], **converted}
-            values[name] = converted
+                converted_value = {**values[name], **converted_value}
+            values[name] = converted_value
             explicitly_set.add(name)
         warnings = [
             warning
@@ -313,8 +313,8 @@ class FlagSet:
 
     @staticmethod
     def _format_flag_help(flag: Flag) -> str:
-        short = f"-{flag.short}, " if flag.short and flag.short != flag.name else "    "
-        kind = "" if flag.type == "bool" else f" {flag.type}"
+        short_option = f"-{flag.short}, " if flag.short and flag.short != flag.name else "    "
+        type_text = "" if flag.type == "bool" else f" {flag.type}"
         text = flag.help
         if flag.why and not flag.help:
             text = f"not supported: {flag.why}" if flag.only else f"no effect: {flag.why}"
@@ -327,7 +327,7 @@ class FlagSet:
             if flag.default_value == _ZERO[flag.type]
             else f" (default {_format_value(flag.type, flag.default_value)})"
         )
-        return f"  {short}--{flag.name}{kind}\n                {text}{default_text}"
+        return f"  {short_option}--{flag.name}{type_text}\n                {text}{default_text}"
 
     def _validate(self, values: Values, validate: Callable[[Values], object] | None) -> None:
         """Validates the flags, starting with the files, some of which only the leader would read.

@@ -67,10 +67,10 @@ class FrontProxy:
         values: dict[str, list[str]] = {}
         for name, value in headers.items():
             values.setdefault(name.lower(), []).append(value)
-        first = {name: header_values[0] for name, header_values in values.items()}
+        first_values = {name: header_values[0] for name, header_values in values.items()}
         try:
             user = client_users.proxied_user(
-                certificate, self._proxy_cas, self._request_headers, first, values
+                certificate, self._proxy_cas, self._request_headers, first_values, values
             )
         except StatusError:
             return None

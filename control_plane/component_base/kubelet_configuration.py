@@ -307,9 +307,9 @@ _ZERO_MEANS_ZERO: Final = frozenset({"imageMaximumGCAge", "staticPodPath", "reso
 _NESTED: Final = frozenset({"authentication", "authorization", "webhook"})
 
 
-def _decode_duration(kind: type, value: Any) -> Any:
-    if kind is not Duration:
-        raise NotImplementedError(kind)
+def _decode_duration(target_type: type, value: Any) -> Any:
+    if target_type is not Duration:
+        raise NotImplementedError(target_type)
     if isinstance(value, str):
         return Duration(parse_duration(value))
     if isinstance(value, int):
@@ -328,23 +328,25 @@ def _without_zero_values(document: Mapping[str, Any]) -> dict[str, Any]:
 
 def read(document: Mapping[str, Any]) -> KubeletConfiguration:
     """Decodes and validates a configuration. Raises: ValueError with the key and cause."""
-    cleaned = {}
+    cleaned_document = {}
     for key, value in document.items():
         if key in _DEFAULT_ONLY and value not in _DEFAULT_ONLY[key]:
             raise ValueError(f"{key}: {value!r} is not supported by KubeForge")
         if value is not None and (key in FIELDS or key not in _DEFAULT_ONLY):
-            cleaned[key] = value
-    cleaned = _without_zero_values(cleaned)
+            cleaned_document[key] = value
+    cleaned_document = _without_zero_values(cleaned_document)
     known_keys = [*FIELDS, *_DEFAULT_ONLY]
-    for key in cleaned:
+    for key in cleaned_document:
         if key not in known_keys:
             suggestion = suggestions.closest_match(str(key), known_keys)
             hint = f" (did you mean {suggestion}?)" if suggestion else ""
             raise ValueError(f"unknown field {key!r}{hint}")
-    if "nodeStatusUpdateFrequency" in cleaned:
-        cleaned.setdefault("nodeStatusReportFrequency", cleaned["nodeStatusUpdateFrequency"])
-    config = msgspec.convert(cleaned, KubeletConfiguration, dec_hook=_decode_duration)
-    if config.max_parallel_image_pulls > 1 and "serializeImagePulls" not in cleaned:
+    if "nodeStatusUpdateFrequency" in cleaned_document:
+        cleaned_document.setdefault(
+            "nodeStatusReportFrequency", cleaned_document["nodeStatusUpdateFrequency"]
+        )
+    config = msgspec.convert(cleaned_document, KubeletConfiguration, dec_hook=_decode_duration)
+    if config.max_parallel_image_pulls > 1 and "serializeImagePulls" not in cleaned_document:
         config = msgspec.structs.replace(config, serialize_image_pulls=False)
     _check_numeric_ranges(config)
     _check_graceful_shutdown(config)
@@ -357,8 +359,8 @@ def read(document: Mapping[str, Any]) -> KubeletConfiguration:
     if not config.pod_logs_dir.startswith("/") or not config.pod_logs_dir.isascii():
         raise ValueError(f"podLogsDir: {config.pod_logs_dir!r} must be an absolute path of ASCII characters")
     if config.merge_default_eviction_settings:
-        merged = KubeletConfiguration().eviction_hard | config.eviction_hard
-        config = msgspec.structs.replace(config, eviction_hard=merged)
+        merged_thresholds = KubeletConfiguration().eviction_hard | config.eviction_hard
+        config = msgspec.structs.replace(config, eviction_hard=merged_thresholds)
     rate = config.tracing.sampling_rate_per_million if config.tracing else 0
     if not 0 <= rate <= 1_000_000:
         raise ValueError(f"tracing.samplingRatePerMillion: {rate} must be between 0 and 1000000")
@@ -374,26 +376,29 @@ def _check_enforce_node_allocatable(config: KubeletConfiguration) -> None:
 
     Raises: ValueError.
     """
-    enforced = config.enforce_node_allocatable
-    if "none" in enforced and len(enforced) > 1:
+    enforced_levels = config.enforce_node_allocatable
+    if "none" in enforced_levels and len(enforced_levels) > 1:
         text = 'may not contain additional enforcements when "none" is specified'
         raise ValueError(f"enforceNodeAllocatable {text}")
-    if enforced not in ((), ("none",)) and not config.cgroups_per_qos:
+    if enforced_levels not in ((), ("none",)) and not config.cgroups_per_qos:
         raise ValueError("enforceNodeAllocatable is not supported unless cgroupsPerQOS is set to true")
-    for kind, cgroup in (("system", config.system_reserved_cgroup), ("kube", config.kube_reserved_cgroup)):
-        matches = [name for name in enforced if name.startswith(kind)]
+    for reservation_type, cgroup in (
+        ("system", config.system_reserved_cgroup),
+        ("kube", config.kube_reserved_cgroup),
+    ):
+        matches = [name for name in enforced_levels if name.startswith(reservation_type)]
         if len(matches) > 1:
             raise ValueError(f"enforceNodeAllocatable: {' and '.join(matches)} cannot be specified together")
         if matches and not cgroup:
             text = f"must be specified when {matches[0]!r} is contained in enforceNodeAllocatable"
-            raise ValueError(f"{kind}ReservedCgroup {text}")
+            raise ValueError(f"{reservation_type}ReservedCgroup {text}")
 
 
 def feature_gate_warnings(config: KubeletConfiguration) -> Iterator[str]:
     """Yields notes on feature gates without effect. Raises: ValueError for an unsupported feature."""
     try:
         yield from Gates().no_effect_warnings(
-            {gate: str(enabled).lower() for gate, enabled in config.feature_gates.items()}
+            {gate: str(is_enabled).lower() for gate, is_enabled in config.feature_gates.items()}
         )
     except ValueError as error:
         raise ValueError(f"featureGates: {error}") from error
@@ -425,10 +430,13 @@ def _check_graceful_shutdown(config: KubeletConfiguration) -> None:
 
     Raises: ValueError.
     """
-    total, critical = config.shutdown_grace_period, config.shutdown_grace_period_critical_pods
-    if critical > total:
+    total, critical_period = config.shutdown_grace_period, config.shutdown_grace_period_critical_pods
+    if critical_period > total:
         raise ValueError("shutdownGracePeriodCriticalPods must be <= shutdownGracePeriod")
-    for name, period in (("shutdownGracePeriod", total), ("shutdownGracePeriodCriticalPods", critical)):
+    for name, period in (
+        ("shutdownGracePeriod", total),
+        ("shutdownGracePeriodCriticalPods", critical_period),
+    ):
         if 0 < period < 1:
             raise ValueError(f"{name} must be either zero or otherwise >= 1 sec")
     if total and config.shutdown_grace_period_by_pod_priority:

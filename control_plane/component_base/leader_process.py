@@ -30,9 +30,9 @@ _LEASE_EXPIRY_TOLERANCE_SECONDS: Final = 20.0
 def check(values: Values) -> None:
     """Validates the flags from ``flag_tables.common.leader_elected_component_flags``. Raises: UsageError."""
     release = ".".join(GIT_VERSION.removeprefix("v").split(".")[:2])
-    for emulated in values.get_string_list("emulated-version"):
-        if emulated.removeprefix("kube=").removeprefix("v") != release:
-            raise UsageError(f"--emulated-version {emulated} is not supported by KubeForge")
+    for emulated_version in values.get_string_list("emulated-version"):
+        if emulated_version.removeprefix("kube=").removeprefix("v") != release:
+            raise UsageError(f"--emulated-version {emulated_version} is not supported by KubeForge")
     secure_port.check(values)
 
 
@@ -106,19 +106,19 @@ async def serve(
                 values.get_string("kubeconfig"), "kubeconfig", name, values.get_string("master")
             )
         )
-        leader = Leader(client, EventRecorder(client, name), _leader_election_config(values))
+        leader_context = Leader(client, EventRecorder(client, name), _leader_election_config(values))
         await secure_port.serve(
             values,
             client,
             values.get_string("kubeconfig"),
             stack,
             name,
-            leader.health_checks,
+            leader_context.health_checks,
             profiling=values.get_bool("profiling"),
             config=config,
         )
         app.notify("READY=1")
-        await app.run_until_stopped(stop, ("lead", lambda: leader.run(lambda: work(client))))
+        await app.run_until_stopped(stop, ("lead", lambda: leader_context.run(lambda: work(client))))
 
 
 def _leader_election_config(values: Values) -> LeaderElectionConfig | None:

@@ -36,13 +36,13 @@ class KlogFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         local_time = time.localtime(record.created)
-        head = (
+        log_prefix = (
             f"{_SEVERITY_LETTERS.get(record.levelno, 'I')}{local_time.tm_mon:02}{local_time.tm_mday:02} "
             f"{local_time.tm_hour:02}:{local_time.tm_min:02}:{local_time.tm_sec:02}"
             f".{int(record.msecs * 1000):06} "
             f"{os.getpid():>7} {record.filename}:{record.lineno}] "
         )
-        text = head + record.getMessage()
+        text = log_prefix + record.getMessage()
         if record.exc_info:
             text += "\n" + self.formatException(record.exc_info)
         return text

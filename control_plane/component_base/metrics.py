@@ -53,15 +53,15 @@ class FilteredRegistry:
             name = f"{family.name}_total" if family.type == "counter" else family.name
             if name in self._disabled_metrics or family.name in self._disabled_metrics:
                 continue
-            allowed = self._allowed_label_values.get(name)
-            if allowed:
-                family.samples = [_with_allowed_labels(sample, allowed) for sample in family.samples]
+            allowed_values = self._allowed_label_values.get(name)
+            if allowed_values:
+                family.samples = [_with_allowed_labels(sample, allowed_values) for sample in family.samples]
             yield family
 
 
-def _with_allowed_labels(sample: Sample, allowed: Mapping[str, frozenset[str]]) -> Sample:
+def _with_allowed_labels(sample: Sample, allowed_values: Mapping[str, frozenset[str]]) -> Sample:
     labels = {
-        name: _UNEXPECTED if name in allowed and value not in allowed[name] else value
+        name: _UNEXPECTED if name in allowed_values and value not in allowed_values[name] else value
         for name, value in sample.labels.items()
     }
     return sample._replace(labels=labels)

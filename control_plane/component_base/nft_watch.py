@@ -24,7 +24,7 @@ _NETLINK_NETFILTER = 12
 _NFNLGRP_NFTABLES = 7
 _SUBSYSTEM = 10
 #: DELTABLE, DELCHAIN, DELRULE and DELSET, the messages that can break a table.
-_DELETE_MESSAGE_TYPES = frozenset((_SUBSYSTEM << 8) | number for number in (2, 5, 8, 11))
+_DELETE_MESSAGE_TYPES = frozenset((_SUBSYSTEM << 8) | message_type for message_type in (2, 5, 8, 11))
 _HEADER = struct.Struct("=IHHII")
 #: The receive buffer size. Each element produces about 120 bytes, and an overflow counts as damage. With too
 #: small a buffer, two processes with large tables would trigger each other's rewrites forever.
@@ -41,13 +41,13 @@ _UNKNOWN_PID: Final = -1
 
 def deleting_pids(data: bytes, table: str, family: str = "") -> Iterator[int]:
     """Yields the PIDs that deleted from the table in a netlink datagram. An empty ``family`` is any."""
-    position, name, number = 0, table.encode() + b"\0", _FAMILIES.get(family)
+    position, name, family_number = 0, table.encode() + b"\0", _FAMILIES.get(family)
     while position + _HEADER.size <= len(data):
-        length, kind, _, _, process = _HEADER.unpack_from(data, position)
+        length, message_type, _, _, process = _HEADER.unpack_from(data, position)
         if length < _HEADER.size:
             break
         content = data[position + _HEADER.size : position + length]
-        if kind in _DELETE_MESSAGE_TYPES and name in content and number in (None, content[0]):
+        if message_type in _DELETE_MESSAGE_TYPES and name in content and family_number in (None, content[0]):
             yield process
         position += (length + 3) & ~3
 

@@ -36,9 +36,9 @@ def merge_rulesets(parts: Iterable[Ruleset]) -> Ruleset:
         chains.update(ruleset.chains)
         sets.update(ruleset.sets)
         for name, members in ruleset.elements.items():
-            merged = elements.setdefault(name, {})
+            merged_elements = elements.setdefault(name, {})
             for key, value in members.items():
-                merged.setdefault(key, value)
+                merged_elements.setdefault(key, value)
     return Ruleset(chains, sets, elements)
 
 
@@ -53,31 +53,31 @@ def render_transaction(table: str, old: Ruleset, new: Ruleset) -> str:
         for name, declaration in new.sets.items()
         if name not in old.sets
     ]
-    changed = [name for name, rules in new.chains.items() if old.chains.get(name) != rules]
-    lines.extend(f"add chain {table} {name}" for name in changed if name not in old.chains)
-    lines.extend(f"flush chain {table} {name}" for name in changed if name in old.chains)
-    for name in changed:
+    changed_chains = [name for name, rules in new.chains.items() if old.chains.get(name) != rules]
+    lines.extend(f"add chain {table} {name}" for name in changed_chains if name not in old.chains)
+    lines.extend(f"flush chain {table} {name}" for name in changed_chains if name in old.chains)
+    for name in changed_chains:
         lines.extend(f"add rule {table} {name} {rule}" for rule in new.chains[name])
-    gone_sets = [name for name in old.sets if name not in new.sets]
+    removed_sets = [name for name in old.sets if name not in new.sets]
     for name in dict.fromkeys((*new.elements, *old.elements)):
-        if name not in gone_sets:
+        if name not in removed_sets:
             lines.extend(
                 _element_commands(table, name, old.elements.get(name, {}), new.elements.get(name, {}))
             )
-    removed = [name for name in old.chains if name not in new.chains]
-    lines.extend(f"flush chain {table} {name}" for name in removed)
-    lines.extend(f"delete chain {table} {name}" for name in removed)
-    lines.extend(f"delete set {table} {name}" for name in gone_sets)
+    removed_chains = [name for name in old.chains if name not in new.chains]
+    lines.extend(f"flush chain {table} {name}" for name in removed_chains)
+    lines.extend(f"delete chain {table} {name}" for name in removed_chains)
+    lines.extend(f"delete set {table} {name}" for name in removed_sets)
     return "\n".join(lines) + "\n" if lines else ""
 
 
 def _element_commands(table: str, name: str, old: Mapping[str, str], new: Mapping[str, str]) -> list[str]:
-    removed = [key for key, value in old.items() if new.get(key) != value]
-    added = [(key, value) for key, value in new.items() if old.get(key) != value]
+    removed_keys = [key for key, value in old.items() if new.get(key) != value]
+    added_elements = [(key, value) for key, value in new.items() if old.get(key) != value]
     lines: list[str] = []
-    if removed:
-        lines.append(f"delete element {table} {name} {{ {', '.join(removed)} }}")
-    if added:
-        added_text = ", ".join(f"{key} : {value}" if value else key for key, value in added)
+    if removed_keys:
+        lines.append(f"delete element {table} {name} {{ {', '.join(removed_keys)} }}")
+    if added_elements:
+        added_text = ", ".join(f"{key} : {value}" if value else key for key, value in added_elements)
         lines.append(f"add element {table} {name} {{ {added_text} }}")
     return lines

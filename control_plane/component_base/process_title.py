@@ -22,8 +22,8 @@ def without_interpreter(argv: list[bytes]) -> list[bytes]:
     """Drops the interpreter from a command line that runs a script file."""
     if not os.path.basename(argv[0]).startswith(b"python"):
         return argv
-    rest = list(itertools.dropwhile(_INTERPRETER_OPTIONS.fullmatch, argv[1:]))
-    return rest if rest and not rest[0].startswith(b"-") else argv
+    remaining_args = list(itertools.dropwhile(_INTERPRETER_OPTIONS.fullmatch, argv[1:]))
+    return remaining_args if remaining_args and not remaining_args[0].startswith(b"-") else argv
 
 
 def hide_interpreter() -> None:

@@ -74,9 +74,9 @@ def encode_pprof(stacks: Counter[Stack], seconds: float, *, interval: float = IN
     period = int(interval * 1e9)
     functions: dict[tuple[str, str, int], int] = {}
     locations: dict[Frame, int] = {}
-    out = bytearray()
+    output = bytearray()
     for sample_type, unit in (("samples", "count"), ("cpu", "nanoseconds")):
-        out += _encode_message_field(
+        output += _encode_message_field(
             1, _encode_int_field(1, strings[sample_type]) + _encode_int_field(2, strings[unit])
         )
     tables = bytearray()
@@ -86,10 +86,10 @@ def encode_pprof(stacks: Counter[Stack], seconds: float, *, interval: float = IN
             location_id = locations.get(frame)
             if location_id is None:
                 location_id = locations[frame] = len(locations) + 1
-                name, path, first, line = frame
-                function = functions.get((name, path, first))
+                name, path, first_line, line = frame
+                function = functions.get((name, path, first_line))
                 if function is None:
-                    function = functions[name, path, first] = len(functions) + 1
+                    function = functions[name, path, first_line] = len(functions) + 1
                     name_index = strings[f"{_module_name(path)}.{name}"]
                     fields = (
                         _encode_int_field(1, function)
@@ -97,7 +97,7 @@ def encode_pprof(stacks: Counter[Stack], seconds: float, *, interval: float = IN
                         + _encode_int_field(3, name_index)
                     )
                     tables += _encode_message_field(
-                        5, fields + _encode_int_field(4, strings[path]) + _encode_int_field(5, first)
+                        5, fields + _encode_int_field(4, strings[path]) + _encode_int_field(5, first_line)
                     )
                 line_fields = _encode_message_field(
                     4, _encode_int_field(1, function) + _encode_int_field(2, line)
@@ -105,19 +105,19 @@ def encode_pprof(stacks: Counter[Stack], seconds: float, *, interval: float = IN
                 tables += _encode_message_field(4, _encode_int_field(1, location_id) + line_fields)
             identifiers += _encode_varint(location_id)
         values = _encode_varint(count) + _encode_varint(count * period)
-        out += _encode_message_field(
+        output += _encode_message_field(
             2, _encode_message_field(1, identifiers) + _encode_message_field(2, values)
         )
-    out += tables
-    kind = _encode_int_field(1, strings["cpu"]) + _encode_int_field(2, strings["nanoseconds"])
+    output += tables
+    period_type = _encode_int_field(1, strings["cpu"]) + _encode_int_field(2, strings["nanoseconds"])
     end = (
         _encode_int_field(9, time.time_ns())
         + _encode_int_field(10, int(seconds * 1e9))
-        + _encode_message_field(11, kind)
+        + _encode_message_field(11, period_type)
     )
-    for shown_text in strings.strings:
-        out += _encode_message_field(6, shown_text.encode())
-    return gzip.compress(bytes(out) + end + _encode_int_field(12, period))
+    for table_string in strings.strings:
+        output += _encode_message_field(6, table_string.encode())
+    return gzip.compress(bytes(output) + end + _encode_int_field(12, period))
 
 
 class _StringTable:
@@ -136,12 +136,12 @@ class _StringTable:
 
 
 def _encode_varint(value: int) -> bytes:
-    out = bytearray()
+    output = bytearray()
     while value > 0x7F:
-        out.append(value & 0x7F | 0x80)
+        output.append(value & 0x7F | 0x80)
         value >>= 7
-    out.append(value)
-    return bytes(out)
+    output.append(value)
+    return bytes(output)
 
 
 def _encode_int_field(field: int, value: int) -> bytes:
@@ -193,8 +193,8 @@ def heap_report() -> str:
             "# allocations are not traced: start the server with PYTHONTRACEMALLOC=1 to see them here\n"
         )
         return "".join(lines)
-    current, peak = tracemalloc.get_traced_memory()
-    lines.append(f"# traced {current}, at most {peak}\n")
+    current_bytes, peak_bytes = tracemalloc.get_traced_memory()
+    lines.append(f"# traced {current_bytes}, at most {peak_bytes}\n")
     for statistic in tracemalloc.take_snapshot().statistics("lineno")[:_HEAP_LINES]:
         frame = statistic.traceback[0]
         lines.append(f"{statistic.count}: {statistic.size} @ {frame.filename}:{frame.lineno}\n")

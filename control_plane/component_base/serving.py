@@ -195,8 +195,8 @@ class HealthServer:
         await self._server.stop()
 
     async def handle(self, request: http.Request) -> http.Response:
-        profiling = self._debug_handler is not None and request.path.startswith(debug.PREFIX)
-        if request.method not in ("GET", "HEAD") and not profiling:
+        is_profiling = self._debug_handler is not None and request.path.startswith(debug.PREFIX)
+        if request.method not in ("GET", "HEAD") and not is_profiling:
             return http.Response(b"", 405, headers=(("Allow", "GET, HEAD"),))
         name, _, check = request.path.removeprefix("/").partition("/")
         health = {
@@ -205,7 +205,7 @@ class HealthServer:
             "livez": self._liveness_checks,
         }.get(name)
         known_paths = ("/metrics", "/configz", *self._text_by_path, *self._collectors, *zpages.PATHS)
-        if health is None and not profiling and request.path not in known_paths:
+        if health is None and not is_profiling and request.path not in known_paths:
             return http.text_response("404 page not found\n", 404)
         if self._delegated_auth is not None and not _matches_any_pattern(
             request.path, self._always_allow_paths
@@ -225,7 +225,7 @@ class HealthServer:
             return http.json_response(self._config)
         if request.path in self._text_by_path:
             return http.text_response(self._text_by_path[request.path])
-        if profiling and self._debug_handler is not None:
+        if is_profiling and self._debug_handler is not None:
             response = await self._debug_handler.handle_request(
                 request.method, request.path, request.query, request.body
             )
@@ -233,9 +233,9 @@ class HealthServer:
         if (
             self._relay_metrics_request
             and request.path == "/metrics"
-            and (relayed := await self._relay_metrics_request(request))
+            and (relayed_response := await self._relay_metrics_request(request))
         ):
-            return relayed
+            return relayed_response
         if request.path in self._collectors:
             families = self._collectors[request.path]()
             body = await asyncio.to_thread(metrics.render_families, families)
@@ -262,21 +262,21 @@ async def _serve_health_endpoint(
 ) -> http.Response:
     if requested_check and requested_check not in checks and requested_check != "ping":
         return http.text_response("404 page not found\n", 404)
-    excluded = set(request.query.get("exclude", ()))
-    lines, failed = ["[+]ping ok"], False
+    excluded_checks = set(request.query.get("exclude", ()))
+    lines, has_failed = ["[+]ping ok"], False
     results.record("ping", name, passed=True)
     for check_name, check in checks.items():
         if requested_check and check_name != requested_check:
             continue
-        if check_name in excluded:
+        if check_name in excluded_checks:
             lines.append(f"[+]{check_name} excluded: ok")
             continue
         result = check()
         problem = result if isinstance(result, str) else await result
-        failed = failed or bool(problem)
+        has_failed = has_failed or bool(problem)
         results.record(check_name, name, passed=not problem)
         lines.append(f"[-]{check_name} failed: reason withheld" if problem else f"[+]{check_name} ok")
-    if failed:
+    if has_failed:
         return http.text_response("\n".join([*lines, f"{name} check failed", ""]), 500)
     if "verbose" in request.query:
         return http.text_response("\n".join([*lines, f"{name} check passed", ""]))

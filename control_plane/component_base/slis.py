@@ -34,8 +34,8 @@ class Results:
             "This metric records the results of all healthcheck.",
             labels=("name", "type", "status"),
         )
-        for check, passed in self._last_result_by_check.items():
-            gauge.add_metric(check, int(passed))
+        for check, has_passed in self._last_result_by_check.items():
+            gauge.add_metric(check, int(has_passed))
         for labels, count in self._result_counts.items():
             counter.add_metric(labels, count)
         return [gauge, counter]

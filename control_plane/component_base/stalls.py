@@ -106,9 +106,9 @@ class Monitor:
     def capture_stall_cause(self) -> float:
         """Records the cause of a stall that is under way. Returns the seconds until the next inspection."""
         due_at = self._heartbeat_due_at
-        remaining = due_at + MIN_LOGGED_SECONDS / 2 - self._clock()
-        if remaining > 0:
-            return remaining
+        remaining_seconds = due_at + MIN_LOGGED_SECONDS / 2 - self._clock()
+        if remaining_seconds > 0:
+            return remaining_seconds
         if self._stall_cause[0] != due_at:
             self._stall_cause = (due_at, self._describe_running_work())
         return MIN_LOGGED_SECONDS / 2
@@ -127,13 +127,13 @@ class Monitor:
     @contextlib.contextmanager
     def monitor_loop(self) -> Iterator[None]:
         """Runs the timer and the watchdog within the block."""
-        stopped = threading.Event()
+        stop_event = threading.Event()
 
         def tick() -> None:
             self._timer = self._loop.call_later(self.record_heartbeat(), tick)
 
         def watch() -> None:
-            while not stopped.wait(self.capture_stall_cause()):
+            while not stop_event.wait(self.capture_stall_cause()):
                 pass
 
         tick()
@@ -141,7 +141,7 @@ class Monitor:
         try:
             yield
         finally:
-            stopped.set()
+            stop_event.set()
             if self._timer is not None:
                 self._timer.cancel()
 

@@ -96,16 +96,16 @@ async def _wait_for_exit(process: subprocess.Popen[bytes]) -> None:
 async def _wait_readable(*descriptors: int) -> int:
     """Waits for a descriptor to become readable and returns it."""
     loop = asyncio.get_running_loop()
-    first: asyncio.Future[int] = loop.create_future()
+    readable_future: asyncio.Future[int] = loop.create_future()
 
     def on_readable(descriptor: int) -> None:
-        if not first.done():
-            first.set_result(descriptor)
+        if not readable_future.done():
+            readable_future.set_result(descriptor)
 
     for descriptor in descriptors:
         loop.add_reader(descriptor, on_readable, descriptor)
     try:
-        return await first
+        return await readable_future
     finally:
         for descriptor in descriptors:
             loop.remove_reader(descriptor)

@@ -27,9 +27,9 @@ class IsolatingTaskGroup(asyncio.TaskGroup):
         return super().create_task(_log_failure(coro, kwargs.get("name") or "a task"), **kwargs)
 
 
-async def _log_failure(work: Coroutine[Any, Any, T], name: str) -> T | None:
+async def _log_failure(operation: Coroutine[Any, Any, T], name: str) -> T | None:
     try:
-        return await work
+        return await operation
     except Exception:
         log.exception("%s failed", name)
         return None
@@ -53,12 +53,12 @@ async def run_with_restarts(name: str, loop: Callable[[], Awaitable[None]], cloc
     """Runs a long-lived loop and restarts it with backoff when it fails."""
     failures = 0
     while True:
-        started = clock.monotonic()
+        start_time = clock.monotonic()
         try:
             await loop()
             return
         except Exception:
-            if clock.monotonic() - started > _MAX_PAUSE:
+            if clock.monotonic() - start_time > _MAX_PAUSE:
                 failures = 0
             delay = exponential_delay(_FIRST_PAUSE, _MAX_PAUSE, failures)
             log.exception("%s failed, restarting in %.0f s", name, delay)

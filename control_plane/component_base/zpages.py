@@ -57,28 +57,32 @@ class Pages:
     def render_page(self, path: str, accept: str) -> Page:
         """Renders one of ``PATHS`` for an Accept header, which may be empty."""
         kind = _KINDS[path]
-        form = _negotiate_media_type(accept, kind)
-        if form is None:
+        type_and_version = _negotiate_media_type(accept, kind)
+        if type_and_version is None:
             return Page(406, "application/json", _NOT_ACCEPTABLE)
-        media, version = form
-        if media == "text/plain":
+        media_type, version = type_and_version
+        if media_type == "text/plain":
             lines = self._flag_lines() if path == "/flagz" else self._status_lines()
-            head = (
+            page_header = (
                 f"\n{self._component} {path[1:]}\n"
                 "Warning: This endpoint is not meant to be machine parseable, has no formatting "
                 "compatibility guarantees and is for debugging purposes only.\n"
             )
-            return Page(200, _TEXT, (head + "\n" + "\n".join(lines) + "\n").encode())
+            return Page(200, _TEXT, (page_header + "\n" + "\n".join(lines) + "\n").encode())
         obj = {
             "kind": kind,
             "apiVersion": f"{_GROUP}/{version}",
             "metadata": {"name": self._component},
             **({"flags": self._flags} if path == "/flagz" else self._statusz_fields()),
         }
-        text = json.dumps(obj) + "\n" if media == "application/json" else yaml.safe_dump(obj, sort_keys=False)
+        text = (
+            json.dumps(obj) + "\n"
+            if media_type == "application/json"
+            else yaml.safe_dump(obj, sort_keys=False)
+        )
         warning = f"This version of the {path[1:]} endpoint is deprecated. Please use a newer version."
         headers = (("Warning", f'299 - "{warning}"'),) if _VERSIONS[version] else ()
-        return Page(200, f"{media};g={_GROUP};v={version};as={kind}", text.encode(), headers)
+        return Page(200, f"{media_type};g={_GROUP};v={version};as={kind}", text.encode(), headers)
 
     def _statusz_fields(self) -> dict[str, Any]:
         return {
@@ -109,26 +113,26 @@ class Pages:
         return [f"{name}{delimiter}{text}" for name, text in self._flags.items()]
 
 
-def _negotiate_media_type(accept: str, kind: str) -> tuple[str, str] | None:
+def _negotiate_media_type(accept_header: str, kind: str) -> tuple[str, str] | None:
     """Returns the most preferred media type and version that is supported."""
-    if not accept.strip():
+    if not accept_header.strip():
         return "text/plain", ""
-    accepted = []
-    for clause in accept.split(","):
-        media, *parameters = (parameter.strip() for parameter in clause.split(";"))
-        accepted.append(
-            (media, dict(parameter.split("=", 1) for parameter in parameters if "=" in parameter))
+    accepted_types = []
+    for media_range in accept_header.split(","):
+        media_type, *parameters = (parameter.strip() for parameter in media_range.split(";"))
+        accepted_types.append(
+            (media_type, dict(parameter.split("=", 1) for parameter in parameters if "=" in parameter))
         )
-    for media, options in sorted(accepted, key=lambda item: -_accept_quality_value(item[1])):
-        if media in ("text/plain", "text/*", "*/*") and "as" not in options:
+    for media_type, options in sorted(accepted_types, key=lambda item: -_accept_quality_value(item[1])):
+        if media_type in ("text/plain", "text/*", "*/*") and "as" not in options:
             return "text/plain", ""
         version = options.get("v", "")
         if (
-            media in ("application/json", "application/yaml")
+            media_type in ("application/json", "application/yaml")
             and (options.get("g"), options.get("as")) == (_GROUP, kind)
             and version in _VERSIONS
         ):
-            return media, version
+            return media_type, version
     return None
 
 

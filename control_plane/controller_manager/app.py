@@ -80,8 +80,8 @@ async def run_controllers(
             group.create_task(informers.run(), name="informers")
         for recorder in context.recorders:
             group.create_task(recorder.run(), name="events")
-        for name, run in runners.items():
-            group.create_task(_run_controller(run), name=name)
+        for name, runner in runners.items():
+            group.create_task(_run_controller(runner), name=name)
             if options.controller_start_interval > 0:
                 await clock.sleep(options.controller_start_interval)
         log.info("started %d controllers", len(runners))
@@ -117,8 +117,8 @@ def _build_controllers(
     return runners
 
 
-async def _run_controller(run: Callable[[], Awaitable[None]]) -> None:
-    await run()
+async def _run_controller(runner: Callable[[], Awaitable[None]]) -> None:
+    await runner()
 
 
 def main_loop(values: Values) -> int:

@@ -180,18 +180,20 @@ def render(values: Values) -> Object:
 
     Raises: UsageError for an unknown controller name.
     """
-    form = {"Generic": _GENERIC, "KubeCloudShared": _CLOUD, **_CONTROLLERS}
-    config: Object = {name: _substitute_flag_values(template, values) for name, template in form.items()}
+    config_template = {"Generic": _GENERIC, "KubeCloudShared": _CLOUD, **_CONTROLLERS}
+    config: Object = {
+        name: _substitute_flag_values(template, values) for name, template in config_template.items()
+    }
     config["Generic"]["Controllers"] = list(selected_controllers(values))
-    first, _, secondary = values.get_string("service-cluster-ip-range").partition(",")
-    config["NodeIPAMController"] |= {"ServiceCIDR": first, "SecondaryServiceCIDR": secondary}
-    kind = {"kind": "KubeControllerManagerConfiguration", "apiVersion": f"{_GROUP}/v1alpha1"}
-    return {_GROUP: {**kind, **config}}
+    primary_range, _, secondary_range = values.get_string("service-cluster-ip-range").partition(",")
+    config["NodeIPAMController"] |= {"ServiceCIDR": primary_range, "SecondaryServiceCIDR": secondary_range}
+    type_meta = {"kind": "KubeControllerManagerConfiguration", "apiVersion": f"{_GROUP}/v1alpha1"}
+    return {_GROUP: {**type_meta, **config}}
 
 
-def _substitute_flag_values(form: Any, values: Values) -> Any:
-    if isinstance(form, dict):
-        return {name: _substitute_flag_values(template, values) for name, template in form.items()}
-    if isinstance(form, str) and form.startswith("--"):
-        return values.config_value(form.removeprefix("--"))
-    return form
+def _substitute_flag_values(config_template: Any, values: Values) -> Any:
+    if isinstance(config_template, dict):
+        return {name: _substitute_flag_values(template, values) for name, template in config_template.items()}
+    if isinstance(config_template, str) and config_template.startswith("--"):
+        return values.config_value(config_template.removeprefix("--"))
+    return config_template

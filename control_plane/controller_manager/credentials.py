@@ -54,8 +54,10 @@ class ServiceAccountTokens:
             await self._create_service_account()
             response = await self._request_token()
         status = response.get("status") or {}
-        remaining = (parse_time(str(status["expirationTimestamp"])) - self._clock.now()).total_seconds()
-        self._renew_at = self._clock.monotonic() + remaining * _RENEW_AFTER
+        remaining_seconds = (
+            parse_time(str(status["expirationTimestamp"])) - self._clock.now()
+        ).total_seconds()
+        self._renew_at = self._clock.monotonic() + remaining_seconds * _RENEW_AFTER
         self._token = str(status["token"])
 
     async def _request_token(self) -> Object:

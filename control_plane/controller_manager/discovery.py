@@ -57,7 +57,7 @@ async def discover_resources(client: Client) -> Discovered:
     Raises: StatusError, Unavailable if the API groups cannot be listed.
     """
     groups = _decode_discovery_document(await client.raw("GET", "/apis"), _Groups).groups
-    discovered = Discovered({}, {})
+    discovery_result = Discovered({}, {})
     for group in groups:
         seen: set[str] = set()
         for version in group.versions:
@@ -66,7 +66,7 @@ async def discover_resources(client: Client) -> Discovered:
             try:
                 data = await client.raw("GET", f"/apis/{version.groupVersion}")
             except (StatusError, Unavailable) as error:
-                discovered.failures[version.groupVersion] = str(error)
+                discovery_result.failures[version.groupVersion] = str(error)
                 continue
             for row in _decode_discovery_document(data, _Rows).resources:
                 if "/" not in row.name and row.name not in seen:
@@ -74,8 +74,8 @@ async def discover_resources(client: Client) -> Discovered:
                     resource = GroupVersionResource(
                         group.name, version.version, row.name, row.kind, row.namespaced
                     )
-                    discovered.resources[resource] = frozenset(row.verbs)
-    return discovered
+                    discovery_result.resources[resource] = frozenset(row.verbs)
+    return discovery_result
 
 
 async def discover_kinds(client: Client, group: str, version: str) -> frozenset[str]:

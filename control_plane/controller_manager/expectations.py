@@ -34,30 +34,30 @@ class Expectations(Generic[Key]):
         self._expectations_by_owner: dict[Key, _Expected] = {}
 
     def expect(self, key: Key, creations: int = 0, deletions: Iterable[str] = ()) -> None:
-        current = self._expectations_by_owner.get(key)
-        if current is None or self._clock.monotonic() - current.at > _EXPIRY:
-            current = _Expected(0, set(), 0.0)
-            self._expectations_by_owner[key] = current
-        current.creations += creations
-        current.deletions.update(deletions)
-        current.at = self._clock.monotonic()
+        expectation = self._expectations_by_owner.get(key)
+        if expectation is None or self._clock.monotonic() - expectation.at > _EXPIRY:
+            expectation = _Expected(0, set(), 0.0)
+            self._expectations_by_owner[key] = expectation
+        expectation.creations += creations
+        expectation.deletions.update(deletions)
+        expectation.at = self._clock.monotonic()
 
     def creation_observed(self, key: Key) -> None:
         """Records that a creation was observed or has failed."""
-        current = self._expectations_by_owner.get(key)
-        if current is not None and current.creations > 0:
-            current.creations -= 1
+        expectation = self._expectations_by_owner.get(key)
+        if expectation is not None and expectation.creations > 0:
+            expectation.creations -= 1
 
     def deletion_observed(self, key: Key, uid: str) -> None:
-        current = self._expectations_by_owner.get(key)
-        if current is not None:
-            current.deletions.discard(uid)
+        expectation = self._expectations_by_owner.get(key)
+        if expectation is not None:
+            expectation.deletions.discard(uid)
 
     def is_satisfied(self, key: Key) -> bool:
-        current = self._expectations_by_owner.get(key)
-        if current is None or (current.creations <= 0 and not current.deletions):
+        expectation = self._expectations_by_owner.get(key)
+        if expectation is None or (expectation.creations <= 0 and not expectation.deletions):
             return True
-        return self._clock.monotonic() - current.at > _EXPIRY
+        return self._clock.monotonic() - expectation.at > _EXPIRY
 
     def forget(self, key: Key) -> None:
         self._expectations_by_owner.pop(key, None)

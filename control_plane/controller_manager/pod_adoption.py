@@ -62,7 +62,7 @@ class RefManager:
         self, objects: Iterable[ObjectT], also: Callable[[ObjectT], bool] | None = None
     ) -> list[ObjectT]:
         """The objects that belong to the owner after adoption and release."""
-        claimed: list[ObjectT] = []
+        claimed_objects: list[ObjectT] = []
         for obj in objects:
             reference = controller_of(obj)
             matches = self._selector.matches(labels_of(obj)) and (also is None or also(obj))
@@ -70,16 +70,16 @@ class RefManager:
                 if reference.get("uid") != uid_of(self._owner):
                     continue
                 if matches:
-                    claimed.append(obj)
+                    claimed_objects.append(obj)
                 elif not is_deleting(self._owner):
                     await self._release(obj)
                 continue
             if is_deleting(self._owner) or not matches or is_deleting(obj):
                 continue
-            adopted = await self._adopt(obj)
-            if adopted is not None:
-                claimed.append(adopted)
-        return claimed
+            adopted_obj = await self._adopt(obj)
+            if adopted_obj is not None:
+                claimed_objects.append(adopted_obj)
+        return claimed_objects
 
     async def _adopt(self, obj: ObjectT) -> ObjectT | None:
         """Adopts the object and returns it, or None if it has been deleted.

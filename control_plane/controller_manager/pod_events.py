@@ -54,13 +54,13 @@ class PodEvents:
         self._enqueue_owner(key)
 
     def _on_update(self, old: v1.Pod, new: v1.Pod) -> None:
-        before, key = self._ownership.owner_key(old), self._ownership.owner_key(new)
-        if before is not None and before != key:
-            self._enqueue_owner(before)
+        old_key, key = self._ownership.owner_key(old), self._ownership.owner_key(new)
+        if old_key is not None and old_key != key:
+            self._enqueue_owner(old_key)
         if is_deleting(new):  # The replacement does not have to wait for the pod to terminate.
             self._on_delete(new)
         elif key is not None:
-            status_only = before == key and labels_of(old) == labels_of(new) and not is_pod_terminated(new)
+            status_only = old_key == key and labels_of(old) == labels_of(new) and not is_pod_terminated(new)
             (self._on_status_changed if status_only else self._enqueue_owner)(key)
         elif labels_of(old) != labels_of(new) or controller_of(old) != controller_of(new):
             self._on_orphan(new)

@@ -53,8 +53,8 @@ def is_pod_available(pod: v1.Pod, min_ready_seconds: int, now: datetime) -> bool
         return False
     if not min_ready_seconds:
         return True
-    since = condition.get("lastTransitionTime")
-    return bool(since) and (now - parse_time(str(since))).total_seconds() >= min_ready_seconds
+    ready_since = condition.get("lastTransitionTime")
+    return bool(ready_since) and (now - parse_time(str(ready_since))).total_seconds() >= min_ready_seconds
 
 
 def seconds_until_next_available(
@@ -64,14 +64,14 @@ def seconds_until_next_available(
 
     Source: FindMinNextPodAvailabilityCheck.
     """
-    waits = (
+    wait_times = (
         min_ready_seconds - (now - parse_time(str(condition["lastTransitionTime"]))).total_seconds()
         for pod in pods
         if (condition := get_condition(pod, "Ready"))
         and condition.get("status") == "True"
         and condition.get("lastTransitionTime")
     )
-    return min((wait for wait in waits if wait > 0), default=None)
+    return min((wait_seconds for wait_seconds in wait_times if wait_seconds > 0), default=None)
 
 
 def sidecar_statuses(pod: v1.Pod) -> list[v1.ContainerStatus]:
@@ -132,13 +132,13 @@ class PodControl:
 
     async def create(self, pod: v1.Pod, owner: v1.PartialObjectMetadata) -> v1.Pod:
         try:
-            created: v1.Pod = await self._client.create(PODS, pod)
+            created_pod: v1.Pod = await self._client.create(PODS, pod)
         except StatusError as error:
             if not is_namespace_terminating(error):
                 self._recorder.event(owner, "Warning", "FailedCreate", f"Error creating: {error.message}")
             raise
-        self._recorder.event(owner, "Normal", "SuccessfulCreate", f"Created pod: {name_of(created)}")
-        return created
+        self._recorder.event(owner, "Normal", "SuccessfulCreate", f"Created pod: {name_of(created_pod)}")
+        return created_pod
 
     async def delete(self, pod: v1.Pod, owner: v1.PartialObjectMetadata) -> None:
         """Deletes the pod and records an Event.
@@ -168,13 +168,14 @@ async def slow_start_batch(
     A batch with a failure is completed and is the last one; its first error is raised.
     Source: slowStartBatch.
     """
-    completed, size = 0, min(count, first_batch)
+    completed_count, size = 0, min(count, first_batch)
     while size > 0:
         results = await asyncio.gather(
-            *(action(index) for index in range(completed, completed + size)), return_exceptions=True
+            *(action(index) for index in range(completed_count, completed_count + size)),
+            return_exceptions=True,
         )
         for result in results:
             if isinstance(result, BaseException):
                 raise result
-        completed += size
-        size = min(2 * size, count - completed)
+        completed_count += size
+        size = min(2 * size, count - completed_count)

@@ -59,21 +59,21 @@ class Cluster:
         self._port = int(self._listen_socket.getsockname()[1])
         self._host = host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address, address)
         self.server_url = f"https://[{host}]:{self._port}" if ":" in host else f"https://{host}:{self._port}"
-        self._ca = pki = credentials.CertificateAuthority(path / "pki")
-        self._serving_key_pair = pki.write_key_pair("apiserver", server=(host, SERVICE_ADDRESS))
-        self._kubelet_client_key_pair = pki.write_key_pair(server.API_SERVER)
-        self._front_proxy_key_pair = pki.write_key_pair(metrics.FRONT_PROXY)
+        self._ca = ca = credentials.CertificateAuthority(path / "pki")
+        self._serving_key_pair = ca.write_key_pair("apiserver", server=(host, SERVICE_ADDRESS))
+        self._kubelet_client_key_pair = ca.write_key_pair(server.API_SERVER)
+        self._front_proxy_key_pair = ca.write_key_pair(metrics.FRONT_PROXY)
         self._token_key_path = credentials.ensure_token_key(path / "pki")
         self.kubeconfig_path = path / "admin.conf"
-        certificate, key = pki.issue_certificate("kubernetes-admin", "system:masters")
+        certificate, key = ca.issue_certificate("kubernetes-admin", "system:masters")
         self._admin_certificate = PeerCertificate(ssl.PEM_cert_to_DER_cert(certificate.decode()))
         credentials.write_private_file(
             self.kubeconfig_path,
-            credentials.build_kubeconfig(self.server_url, pki.certificate_pem, certificate, key),
+            credentials.build_kubeconfig(self.server_url, ca.certificate_pem, certificate, key),
         )
 
         for user in settings.users:
-            users.write_kubeconfig(user, pki, self.server_url, path / "users")
+            users.write_kubeconfig(user, ca, self.server_url, path / "users")
 
     async def run(self, stop: asyncio.Event, ready: Callable[[], Awaitable[None]]) -> None:
         """Runs until ``stop`` is set, and awaits ``ready`` once all components are up.
@@ -82,13 +82,13 @@ class Cluster:
         """
         if self._flag_values.get_string("restore-from"):
             flags = self._flag_values.get_string_list("kube-apiserver-arg")
-            encrypted = any("encryption-provider-config=" in text for text in flags)
+            is_encrypted = any("encryption-provider-config=" in text for text in flags)
             routed_services = self._settings.routes.keys()
             snapshot.restore(
                 self._flag_values.get_string("restore-from"),
                 self._datastore_path,
                 routed_services,
-                keeps_sealed=encrypted,
+                keeps_sealed=is_encrypted,
             )
         async with contextlib.AsyncExitStack() as stack:
             if self._flag_values.get_string("save-to"):
@@ -102,21 +102,21 @@ class Cluster:
             # The computer's own address may happen to be in a simulated range.
             local_addresses = [("127.0.0.1", node_port), ("localhost", node_port), (self._host, self._port)]
             networks = (SERVICE_NETWORK, POD_NETWORK, *nodes.NETWORKS)
-            simulated = SimulatedAddresses(
+            simulated_addresses = SimulatedAddresses(
                 api.store, networks, {*local_addresses, *self._settings.routes.values()}
             )
-            stack.enter_context(sockets.use_dial_guard(simulated.check))
+            stack.enter_context(sockets.use_dial_guard(simulated_addresses.check))
             api_stop = asyncio.Event()
-            serving = asyncio.create_task(api.run(api_stop), name="kube-apiserver")
+            server_task = asyncio.create_task(api.run(api_stop), name="kube-apiserver")
 
             async def end() -> None:
                 api_stop.set()
-                await serving
+                await server_task
 
             stack.push_async_callback(end)
             await app.run_until_stopped(
                 stop,
-                ("kube-apiserver", lambda: asyncio.shield(serving)),
+                ("kube-apiserver", lambda: asyncio.shield(server_task)),
                 ("components", lambda: self._run_components(api, kubelet, node_port, ready)),
             )
 
@@ -130,11 +130,11 @@ class Cluster:
 
     def _build_api_server(self, routes: options.Routes) -> ApiServer:
         ca, tokens = self._ca.key_pair_files, self._token_key_path
-        durability = "FULL" if self._flag_values.get_string("data-dir") else "OFF"
+        synchronous = "FULL" if self._flag_values.get_string("data-dir") else "OFF"
         flags = {
             "bind-address": self._flag_values.get_string("bind-address"),
             "secure-port": self._port,
-            "datastore": f"sqlite://{self._datastore_path}?_synchronous={durability}",
+            "datastore": f"sqlite://{self._datastore_path}?_synchronous={synchronous}",
             "tls-cert-file": self._serving_key_pair.certificate,
             "tls-private-key-file": self._serving_key_pair.key,
             "client-ca-file": ca.certificate,
@@ -169,7 +169,11 @@ class Cluster:
             raise UsageError(str(error)) from error
 
     async def _run_components(
-        self, api: ApiServer, kubelet: server.KubeletServer, port: int, ready: Callable[[], Awaitable[None]]
+        self,
+        api: ApiServer,
+        kubelet: server.KubeletServer,
+        port: int,
+        on_ready: Callable[[], Awaitable[None]],
     ) -> None:
         await api.serving_event.wait()
 
@@ -182,9 +186,9 @@ class Cluster:
         controllers = client("kube-controller-manager")
         informers = SharedInformerFactory(controllers, self._clock)
         kubelets = client("kubelet")
-        chances = random.Random(self._flag_values.get_int("seed") or None)
-        rules = self._load_stages(lambda: simulated, chances, port)
-        simulated = fleet.Fleet(
+        rng = random.Random(self._flag_values.get_int("seed") or None)
+        rules = self._load_stages(lambda: node_fleet, rng, port)
+        node_fleet = fleet.Fleet(
             kubelets,
             informers,
             self._clock,
@@ -192,21 +196,21 @@ class Cluster:
             port=port,
             keeps_pods=not any(stage.spec.resource_ref.kind == "Pod" for stage in rules),
         )
-        kubelet.fleet = simulated
-        self._clock.on_advance = simulated.renew_leases
-        measured = metrics.build_handler(kubelets, informers, simulated, self._clock, self._ca)
-        kubelet.extra_handlers = {"/apis": measured, "/openapi": measured}
+        kubelet.fleet = node_fleet
+        self._clock.on_advance = node_fleet.renew_leases
+        metrics_handler = metrics.build_handler(kubelets, informers, node_fleet, self._clock, self._ca)
+        kubelet.extra_handlers = {"/apis": metrics_handler, "/openapi": metrics_handler}
         async with asyncio.TaskGroup() as group:
             group.create_task(self._run_controllers(controllers, informers), name="kube-controller-manager")
             group.create_task(self._run_scheduler(client("kube-scheduler")), name="kube-scheduler")
-            group.create_task(simulated.run(), name="kubelets")
+            group.create_task(node_fleet.run(), name="kubelets")
             group.create_task(volumes.Provisioner(kubelets, informers, self._clock).run(), name="volumes")
             group.create_task(informers.run(), name="informers")
             if rules:
-                staging = kinds.run(kubelets, informers, rules, self._clock, chances)
-                group.create_task(staging, name="stages")
+                stage_loops = kinds.run(kubelets, informers, rules, self._clock, rng)
+                group.create_task(stage_loops, name="stages")
             await api.post_start_hooks.all_finished_event.wait()
-            await simulated.register_nodes(self._settings.machines, POD_NETWORK)
+            await node_fleet.register_nodes(self._settings.machines, POD_NETWORK)
             await volumes.create_storage_class(kubelets)
             await metrics.register_api_service(kubelets, self._ca.certificate_pem)
             await _wait_for_default_service_account(kubelets)
@@ -214,10 +218,10 @@ class Cluster:
                 await users.create_role_binding(kubelets, user)
             await manifests.apply(kubelets, self._settings.manifests)
             log.info("ready: %s", self.server_url)
-            await ready()
+            await on_ready()
 
     def _load_stages(
-        self, simulated: Callable[[], fleet.Fleet], chances: random.Random, port: int
+        self, get_fleet: Callable[[], fleet.Fleet], rng: random.Random, port: int
     ) -> list[stages.Stage]:
         """Loads the kwok Stages from the ``--stages`` files.
 
@@ -228,9 +232,9 @@ class Cluster:
             return []
         functions = template_functions.build_function_map(
             self._clock,
-            chances,
-            lambda name: simulated().address_of_node(name),
-            lambda *pod: simulated().address_of_pod(*pod),
+            rng,
+            lambda name: get_fleet().address_of_node(name),
+            lambda *pod: get_fleet().address_of_pod(*pod),
             port,
             GIT_VERSION,
         )

@@ -133,8 +133,8 @@ def write_private_file(path: Path, content: bytes) -> None:
 
 
 def _subject(name: str, groups: Iterable[str]) -> x509.Name:
-    of_groups = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, group) for group in groups]
-    return x509.Name([*of_groups, *certificate_names.build_subject(name)])
+    group_attributes = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, group) for group in groups]
+    return x509.Name([*group_attributes, *certificate_names.build_subject(name)])
 
 
 def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:

@@ -69,10 +69,10 @@ class SimulatedAddresses:
             for path in paths
         )
 
-    def _field_values(self, prefix: str, path: str, hint: bytes = b"") -> Iterator[object]:
-        """Yields a field's values in all objects whose JSON contains ``hint``."""
+    def _field_values(self, prefix: str, path: str, marker: bytes = b"") -> Iterator[object]:
+        """Yields a field's values in all objects whose JSON contains ``marker``."""
         for entry in self._store.scan(prefix, ""):
-            if hint in entry.data:
+            if marker in entry.data:
                 yield from _values_at_path(entry.decode(), path.split("."))
 
 

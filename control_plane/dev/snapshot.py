@@ -65,14 +65,14 @@ def restore(source: str, store: Path, routed_services: Set[tuple[str, str]], *, 
         raise UsageError(
             f"{store.parent} (--data-dir) already contains a cluster, but --restore-from starts a new one"
         )
-    left_out: Counter[str] = Counter()
+    skipped_counts: Counter[str] = Counter()
     table = sqlite_table.Table(store, "OFF")
     try:
         with _open_backup_entries(source) as backup_entries:
             for key, content in backup_entries:
                 reason = _skip_reason(key, content, routed_services, keeps_sealed=keeps_sealed)
                 if reason:
-                    left_out[reason] += 1
+                    skipped_counts[reason] += 1
                 else:
                     table.create(key, content, 0.0)
         table.commit()
@@ -80,7 +80,7 @@ def restore(source: str, store: Path, routed_services: Set[tuple[str, str]], *, 
         raise UsageError(f"cannot restore {source} (--restore-from): {error}") from error
     finally:
         table.close()
-    for reason, count in left_out.items():
+    for reason, count in skipped_counts.items():
         log.warning("%s: omitted %d %s", source, count, reason)
 
 

@@ -78,5 +78,5 @@ class Backoff:
         for key in [key for key in self._entries_by_key if isinstance(key, str) and key.startswith(prefix)]:
             del self._entries_by_key[key]
 
-    def _has_expired(self, last: float, moment: float) -> bool:
-        return moment - last > self._reset_after_seconds
+    def _has_expired(self, last_failure_time: float, now: float) -> bool:
+        return now - last_failure_time > self._reset_after_seconds

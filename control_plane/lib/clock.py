@@ -58,11 +58,11 @@ class MovableClock:
 
     async def sleep(self, seconds: float) -> None:
         end = self.monotonic() + seconds
-        while (remaining := end - self.monotonic()) > 0:
-            moved = self._advanced_event
+        while (remaining_seconds := end - self.monotonic()) > 0:
+            advanced_event = self._advanced_event
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(remaining):
-                    await moved.wait()
+                async with asyncio.timeout(remaining_seconds):
+                    await advanced_event.wait()
         if seconds <= 0:
             await asyncio.sleep(0)
 
@@ -82,8 +82,8 @@ class MovableClock:
         self._offset_seconds += seconds
         if self.on_advance is not None:
             await self.on_advance()
-        moved, self._advanced_event = self._advanced_event, asyncio.Event()
-        moved.set()
+        advanced_event, self._advanced_event = self._advanced_event, asyncio.Event()
+        advanced_event.set()
 
 
 class FakeClock:

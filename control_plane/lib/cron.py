@@ -60,27 +60,29 @@ class Schedule(msgspec.Struct, frozen=True):
         candidate = after.astimezone(UTC).replace(second=0, microsecond=0) + _MINUTE
         limit = candidate.year + _MAX_SEARCH_YEARS
         while candidate.year <= limit:
-            wall = candidate.astimezone(zone)
-            if wall.month not in self.months:
-                candidate = _start_of_day(wall.year + wall.month // 12, wall.month % 12 + 1, 1, zone)
-            elif not self._matches_day(wall):
-                tomorrow = wall.date() + timedelta(days=1)
+            local_time = candidate.astimezone(zone)
+            if local_time.month not in self.months:
+                candidate = _start_of_day(
+                    local_time.year + local_time.month // 12, local_time.month % 12 + 1, 1, zone
+                )
+            elif not self._matches_day(local_time):
+                tomorrow = local_time.date() + timedelta(days=1)
                 candidate = _start_of_day(tomorrow.year, tomorrow.month, tomorrow.day, zone)
-            elif wall.hour not in self.hours:
-                candidate += _MINUTE * (60 - wall.minute)
-            elif wall.minute not in self.minutes:
+            elif local_time.hour not in self.hours:
+                candidate += _MINUTE * (60 - local_time.minute)
+            elif local_time.minute not in self.minutes:
                 candidate += _MINUTE
             else:
                 return candidate
         return None
 
-    def _matches_day(self, wall: datetime) -> bool:
+    def _matches_day(self, local_time: datetime) -> bool:
         """Whether the day matches: both day fields if one is a star, and either of them otherwise."""
-        in_month = wall.day in self.days
-        in_week = wall.isoweekday() % 7 in self.weekdays
+        matches_month_day = local_time.day in self.days
+        matches_weekday = local_time.isoweekday() % 7 in self.weekdays
         if self.any_day or self.any_weekday:
-            return in_month and in_week
-        return in_month or in_week
+            return matches_month_day and matches_weekday
+        return matches_month_day or matches_weekday
 
 
 def _start_of_day(year: int, month: int, day: int, zone: tzinfo) -> datetime:
@@ -138,34 +140,38 @@ def _parse_every_interval(text: str) -> float:
     return max(1.0, float(int(seconds)))
 
 
-def _parse_field(text: str, low: int, high: int, names: dict[str, int]) -> tuple[frozenset[int], bool]:
+def _parse_field(text: str, minimum: int, maximum: int, names: dict[str, int]) -> tuple[frozenset[int], bool]:
     """The values of one field, and whether it is a star."""
     values: set[int] = set()
-    star = False
+    has_star = False
     for term in dict.fromkeys(filter(None, text.split(","))):
         span, *steps = term.split("/")
-        start, *ends = span.split("-")
+        start, *range_ends = span.split("-")
         if start in ("*", "?"):
-            first, last = low, high
+            first_value, last_value = minimum, maximum
         else:
-            first = _parse_number_or_name(start, names)
-            if len(ends) > 1:
+            first_value = _parse_number_or_name(start, names)
+            if len(range_ends) > 1:
                 raise ValueError(f"too many hyphens: {term}")
-            last = _parse_number_or_name(ends[0], names) if ends else (high if steps else first)
+            last_value = (
+                _parse_number_or_name(range_ends[0], names)
+                if range_ends
+                else (maximum if steps else first_value)
+            )
         if len(steps) > 1:
             raise ValueError(f"too many slashes: {term}")
         step = _parse_number_or_name(steps[0], {}) if steps else 1
-        if first < low:
-            raise ValueError(f"beginning of range ({first}) below minimum ({low}): {term}")
-        if last > high:
-            raise ValueError(f"end of range ({last}) above maximum ({high}): {term}")
-        if first > last:
-            raise ValueError(f"beginning of range ({first}) beyond end of range ({last}): {term}")
+        if first_value < minimum:
+            raise ValueError(f"beginning of range ({first_value}) below minimum ({minimum}): {term}")
+        if last_value > maximum:
+            raise ValueError(f"end of range ({last_value}) above maximum ({maximum}): {term}")
+        if first_value > last_value:
+            raise ValueError(f"beginning of range ({first_value}) beyond end of range ({last_value}): {term}")
         if step == 0:
             raise ValueError(f"step of range should be a positive number: {term}")
-        star = star or (start in ("*", "?") and step == 1)
-        values.update(range(first, last + 1, step))
-    return frozenset(values), star
+        has_star = has_star or (start in ("*", "?") and step == 1)
+        values.update(range(first_value, last_value + 1, step))
+    return frozenset(values), has_star
 
 
 def _parse_number_or_name(text: str, names: dict[str, int]) -> int:

@@ -13,19 +13,19 @@ _PART = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|µs|μs|ms|s|m|h)")
 
 def parse_duration(text: str) -> float:
     """Parses a Go duration into seconds. Raises: ValueError."""
-    rest, sign = text, 1.0
-    if rest[:1] in "+-" and rest:
-        sign, rest = (-1.0 if rest[0] == "-" else 1.0), rest[1:]
-    if rest == "0":
+    remaining_text, sign = text, 1.0
+    if remaining_text[:1] in "+-" and remaining_text:
+        sign, remaining_text = (-1.0 if remaining_text[0] == "-" else 1.0), remaining_text[1:]
+    if remaining_text == "0":
         return 0.0
     seconds, position = 0.0, 0
-    while position < len(rest):
-        match = _PART.match(rest, position)
+    while position < len(remaining_text):
+        match = _PART.match(remaining_text, position)
         if match is None:
             break
         seconds += float(match[1]) * _UNITS[match[2]]
         position = match.end()
-    if not rest or position != len(rest):
+    if not remaining_text or position != len(remaining_text):
         raise ValueError(f'time: invalid duration "{text}"')
     return sign * seconds
 
@@ -38,9 +38,9 @@ def format_duration(seconds: float) -> str:
         return "-" + format_duration(-seconds)
     if seconds < 1:
         return f"{seconds * 1000:g}ms"
-    hours, rest = divmod(seconds, 3600)
-    minutes, rest = divmod(rest, 60)
-    text = f"{rest:g}s"
+    hours, remainder = divmod(seconds, 3600)
+    minutes, remainder = divmod(remainder, 60)
+    text = f"{remainder:g}s"
     if hours or minutes:
         text = f"{int(minutes)}m{text}"
     return f"{int(hours)}h{text}" if hours else text

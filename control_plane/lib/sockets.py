@@ -43,12 +43,12 @@ async def resolve(host: str, port: int) -> list[tuple[socket.AddressFamily, Any]
 
     Raises: OSError, also if a guard forbids one of them.
     """
-    for guard in _guards:
-        guard(host, "", port)
+    for address_guard in _guards:
+        address_guard(host, "", port)
     entries = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    for guard in _guards:
+    for address_guard in _guards:
         for entry in entries:
-            guard(host, str(entry[4][0]), port)
+            address_guard(host, str(entry[4][0]), port)
     return [(entry[0], entry[4]) for entry in entries]
 
 
@@ -63,31 +63,33 @@ async def connect(protocol_factory: Callable[[], _ProtocolT], **arguments: Any) 
     if not _guards or "host" not in arguments:
         return await _connect(protocol_factory, arguments)
     # Only the checked addresses are dialed, because a second lookup could return others.
-    *earlier, last = (address[0] for _, address in await resolve(arguments["host"], arguments["port"]))
-    for address in earlier:
+    *earlier_hosts, last_host = (
+        address[0] for _, address in await resolve(arguments["host"], arguments["port"])
+    )
+    for address in earlier_hosts:
         try:
             return await _connect(protocol_factory, {**arguments, "host": address})
         except ssl.SSLError:
             raise
         except OSError:
             continue
-    return await _connect(protocol_factory, {**arguments, "host": last})
+    return await _connect(protocol_factory, {**arguments, "host": last_host})
 
 
 async def _connect(protocol_factory: Callable[[], _ProtocolT], arguments: dict[str, Any]) -> _ProtocolT:
-    created: list[_ProtocolT] = []
+    created_protocols: list[_ProtocolT] = []
 
     def create_and_record_protocol() -> asyncio.BaseProtocol:
-        created.append(protocol_factory())
-        return cast(asyncio.BaseProtocol, created[0])
+        created_protocols.append(protocol_factory())
+        return cast(asyncio.BaseProtocol, created_protocols[0])
 
     try:
         await asyncio.get_running_loop().create_connection(create_and_record_protocol, **arguments)
     except BaseException:
-        for connection in created:
+        for connection in created_protocols:
             connection.abort()
         raise
-    return created[0]
+    return created_protocols[0]
 
 
 def protect_tls_data_on_close(transport: asyncio.BaseTransport) -> None:

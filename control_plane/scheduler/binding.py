@@ -280,18 +280,21 @@ class Binder:
 
         Raises: StatusError, Unavailable.
         """
-        for nominated in self.nominations.lower_priority_pods(info, candidate.node):
+        for nominated_pod in self.nominations.lower_priority_pods(info, candidate.node):
             # These pods may no longer fit on the node, so they are retried immediately.
-            self.nominations.put(nominated, "")
+            self.nominations.put(nominated_pod, "")
             try:
-                await self.pod_writer.write_nominated_node(nominated)
+                await self.pod_writer.write_nominated_node(nominated_pod)
             except (StatusError, Unavailable) as error:
                 # Its next attempt writes it again. The victims must not wait for that.
                 log.warning(
-                    "pod %s/%s: cannot clear its nomination: %s", nominated.namespace, nominated.name, error
+                    "pod %s/%s: cannot clear its nomination: %s",
+                    nominated_pod.namespace,
+                    nominated_pod.name,
+                    error,
                 )
-            if self.queue.get(nominated.uid) is not None:
-                self.queue.add(nominated)
+            if self.queue.get(nominated_pod.uid) is not None:
+                self.queue.add(nominated_pod)
         for victim in candidate.victims:
             if victim.uid in self._pre_bind_pod_uids and not victim.group:
                 # It runs nowhere yet, so it only has to be scheduled again.

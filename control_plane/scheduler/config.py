@@ -78,34 +78,34 @@ def profile_settings(
 
     Raises: UsageError for an unsupported configuration.
     """
-    filters, scores, preempts = set(FILTERS), dict(SCORES), True
+    filters, scores, preemption_enabled = set(FILTERS), dict(SCORES), True
     plugins = profile.plugins
     _check_plugin_names(profile, gangs)
-    for point, selected in (
+    for extension_point, plugin_set in (
         ("multiPoint", plugins.multi_point),
         ("filter", plugins.filter),
         ("score", plugins.score),
         ("postFilter", plugins.post_filter),
     ):
-        for plugin in selected.disabled:
+        for plugin in plugin_set.disabled:
             names = (*FILTERS, *SCORES, PREEMPTION) if plugin.name == "*" else (plugin.name,)
             for name in names:
-                if point in ("multiPoint", "filter"):
+                if extension_point in ("multiPoint", "filter"):
                     filters.discard(name)
-                if point in ("multiPoint", "score"):
+                if extension_point in ("multiPoint", "score"):
                     scores.pop(name, None)
-                if point in ("multiPoint", "postFilter") and name == PREEMPTION:
-                    preempts = False
-        for plugin in selected.enabled:
-            if plugin.name in FILTERS and point in ("multiPoint", "filter"):
+                if extension_point in ("multiPoint", "postFilter") and name == PREEMPTION:
+                    preemption_enabled = False
+        for plugin in plugin_set.enabled:
+            if plugin.name in FILTERS and extension_point in ("multiPoint", "filter"):
                 filters.add(plugin.name)
-            if plugin.name in SCORES and point in ("multiPoint", "score"):
+            if plugin.name in SCORES and extension_point in ("multiPoint", "score"):
                 scores[plugin.name] = plugin.weight or 1
-            preempts = preempts or plugin.name == PREEMPTION
+            preemption_enabled = preemption_enabled or plugin.name == PREEMPTION
     return ProfileSettings(
         tuple(name for name in FILTERS if name in filters),
         scores,
-        preempts,
+        preemption_enabled,
         _decode_plugin_args(profile, ignored),
         _custom_plugins(profile),
     )
@@ -116,22 +116,25 @@ def _custom_plugins(profile: Profile) -> tuple[custom_plugins.CustomPlugin, ...]
 
     Raises: UsageError.
     """
-    builtin = {*FILTERS, *SCORES, *OTHER_PLUGINS, *UNSUPPORTED_PLUGINS}
-    enabled: dict[str, dict[str, int | None]] = {}
-    disabled: dict[str, set[str]] = {}
-    for point in msgspec.structs.fields(Plugins):
-        selected: PluginSet = getattr(profile.plugins, point.name)
-        disabled[point.encode_name] = {plugin.name for plugin in selected.disabled}
-        for plugin in selected.enabled:
-            if plugin.name in builtin:
+    builtin_names = {*FILTERS, *SCORES, *OTHER_PLUGINS, *UNSUPPORTED_PLUGINS}
+    enabled_by_point: dict[str, dict[str, int | None]] = {}
+    disabled_by_point: dict[str, set[str]] = {}
+    for extension_point in msgspec.structs.fields(Plugins):
+        plugin_set: PluginSet = getattr(profile.plugins, extension_point.name)
+        disabled_by_point[extension_point.encode_name] = {plugin.name for plugin in plugin_set.disabled}
+        for plugin in plugin_set.enabled:
+            if plugin.name in builtin_names:
                 continue
-            if point.encode_name not in ("multiPoint", *custom_plugins.POINTS):
-                points = ", ".join(custom_plugins.POINTS)
-                text = f"plugins.{point.encode_name}: {plugin.name} can only be a plugin of {points}"
+            if extension_point.encode_name not in ("multiPoint", *custom_plugins.POINTS):
+                extension_points = ", ".join(custom_plugins.POINTS)
+                text = (
+                    f"plugins.{extension_point.encode_name}: {plugin.name} "
+                    f"can only be a plugin of {extension_points}"
+                )
                 raise UsageError(f"profile {profile.name}: {text}")
-            enabled.setdefault(point.encode_name, {})[plugin.name] = plugin.weight
-    args = {item.name: item.args for item in profile.plugin_config if item.name not in builtin}
-    return custom_plugins.resolve_enabled_plugins(enabled, disabled, args)
+            enabled_by_point.setdefault(extension_point.encode_name, {})[plugin.name] = plugin.weight
+    args = {item.name: item.args for item in profile.plugin_config if item.name not in builtin_names}
+    return custom_plugins.resolve_enabled_plugins(enabled_by_point, disabled_by_point, args)
 
 
 def _check_plugin_names(profile: Profile, gangs: bool) -> None:
@@ -141,14 +144,14 @@ def _check_plugin_names(profile: Profile, gangs: bool) -> None:
     """
     valid_names = {*FILTERS, *SCORES, *OTHER_PLUGINS, *custom_plugins.found()}
     context = f"profile {profile.name}"
-    for point in msgspec.structs.fields(Plugins):
-        selected: PluginSet = getattr(profile.plugins, point.name)
-        for plugin in selected.enabled:
+    for extension_point in msgspec.structs.fields(Plugins):
+        plugin_set: PluginSet = getattr(profile.plugins, extension_point.name)
+        for plugin in plugin_set.enabled:
             if plugin.name == GANGS and not gangs:
                 raise UsageError(f"{context}: {GANGS} needs --feature-gates=GenericWorkload=true")
             if plugin.name not in valid_names and plugin.name != GANGS:
                 raise UsageError(f"{context}: unknown plugin {plugin.name!r}")
-        for plugin in selected.disabled:
+        for plugin in plugin_set.disabled:
             if plugin.name == GANGS and gangs:
                 raise UsageError(
                     f"{context}: {GANGS} is always enabled with --feature-gates=GenericWorkload=true"
@@ -157,12 +160,12 @@ def _check_plugin_names(profile: Profile, gangs: bool) -> None:
                 raise UsageError(f"{context}: unknown plugin {plugin.name!r}")
 
 
-def _decode_plugin_args(profile: Profile, ignored: Sequence[str]) -> Arguments:
+def _decode_plugin_args(profile: Profile, ignored_resources: Sequence[str]) -> Arguments:
     by_plugin: dict[str, Any] = {}
-    custom = set(custom_plugins.found()) - {*FILTERS, *SCORES, *OTHER_PLUGINS}
+    custom_names = set(custom_plugins.found()) - {*FILTERS, *SCORES, *OTHER_PLUGINS}
     for item in profile.plugin_config:
         context = f"profile {profile.name}: pluginConfig {item.name}"
-        if item.name in custom:
+        if item.name in custom_names:
             continue
         if item.name not in KINDS:
             is_builtin = item.name in (*FILTERS, *SCORES, *OTHER_PLUGINS)
@@ -178,10 +181,12 @@ def _decode_plugin_args(profile: Profile, ignored: Sequence[str]) -> Arguments:
         if problem:
             raise UsageError(f"{context}: {problem}")
     arguments = Arguments(**by_plugin)
-    if not ignored:
+    if not ignored_resources:
         return arguments
     fit_args = arguments.node_resources_fit
-    fit_args = msgspec.structs.replace(fit_args, ignored_resources=(*fit_args.ignored_resources, *ignored))
+    fit_args = msgspec.structs.replace(
+        fit_args, ignored_resources=(*fit_args.ignored_resources, *ignored_resources)
+    )
     return msgspec.structs.replace(arguments, node_resources_fit=fit_args)
 
 
@@ -190,19 +195,22 @@ def _no_effect_warnings(config: KubeSchedulerConfiguration) -> Iterator[str]:
     yield from configfile.ignored_connection_settings(config.client_connection, ClientConnection())
     if config.parallelism != KubeSchedulerConfiguration().parallelism:
         yield "parallelism has no effect: all nodes are evaluated in one vectorized pass"
-    shares = [config.percentage_of_nodes_to_score]
-    shares += [profile.percentage_of_nodes_to_score for profile in config.profiles]
-    if any(share not in (None, 0, 100) for share in shares):
+    percentages = [config.percentage_of_nodes_to_score]
+    percentages += [profile.percentage_of_nodes_to_score for profile in config.profiles]
+    if any(percent not in (None, 0, 100) for percent in percentages):
         yield "percentageOfNodesToScore has no effect: all feasible nodes are scored"
     if not config.delay_cache_until_active:
         yield "delayCacheUntilActive has no effect: only the leader fills its caches"
     if config.enable_contention_profiling:
         yield "enableContentionProfiling has no effect: a single thread does the work"
     for profile in config.profiles:
-        for point in msgspec.structs.fields(Plugins):
-            if point.name not in _EXTENSION_POINTS and getattr(profile.plugins, point.name) != PluginSet():
+        for point_field in msgspec.structs.fields(Plugins):
+            if (
+                point_field.name not in _EXTENSION_POINTS
+                and getattr(profile.plugins, point_field.name) != PluginSet()
+            ):
                 yield (
-                    f"plugins.{point.encode_name} has no effect: the plugins at this extension point "
+                    f"plugins.{point_field.encode_name} has no effect: the plugins at this extension point "
                     "are always enabled"
                 )
 
@@ -273,7 +281,7 @@ def settings_from_flags(values: Values) -> Settings:
     custom_plugins.add_import_path(values.get_string("plugins"))
     config = load_configuration(values)
     election = config.leader_election
-    ignored = [
+    ignored_resources = [
         resource.name
         for extender in config.extenders
         for resource in extender.managed_resources
@@ -281,11 +289,12 @@ def settings_from_flags(values: Values) -> Settings:
     ]
     if not config.client_connection.kubeconfig:
         raise UsageError("no kubeconfig: set clientConnection.kubeconfig or --kubeconfig")
-    gangs = _is_gang_scheduling_enabled(values)
+    gangs_enabled = _is_gang_scheduling_enabled(values)
     return Settings(
         kubeconfig=config.client_connection.kubeconfig,
         profiles={
-            profile.name: profile_settings(profile, ignored, gangs=gangs) for profile in config.profiles
+            profile.name: profile_settings(profile, ignored_resources, gangs=gangs_enabled)
+            for profile in config.profiles
         },
         leader_elect=election.leader_elect,
         lease_duration=parse_duration(election.lease_duration),
@@ -297,7 +306,7 @@ def settings_from_flags(values: Values) -> Settings:
         max_backoff=config.pod_max_backoff_seconds,
         max_unschedulable=values.get_duration_seconds("pod-max-in-unschedulable-pods-duration"),
         extenders=tuple(config.extenders),
-        gangs=gangs,
+        gangs=gangs_enabled,
         profiling=config.enable_profiling,
         warnings=tuple(_no_effect_warnings(config)),
     )

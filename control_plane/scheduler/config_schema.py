@@ -119,9 +119,9 @@ def validate_configuration(config: KubeSchedulerConfiguration) -> Iterator[str]:
     yield from _validate_leader_election(config.leader_election)
     if config.parallelism <= 0:
         yield "parallelism: should be an integer value greater than zero"
-    shares = [config.percentage_of_nodes_to_score]
-    shares += [profile.percentage_of_nodes_to_score for profile in config.profiles]
-    if any(share is not None and not 0 <= share <= 100 for share in shares):
+    percentages = [config.percentage_of_nodes_to_score]
+    percentages += [profile.percentage_of_nodes_to_score for profile in config.profiles]
+    if any(percent is not None and not 0 <= percent <= 100 for percent in percentages):
         yield "percentageOfNodesToScore: not in valid range [0-100]"
     if config.pod_initial_backoff_seconds <= 0:
         yield "podInitialBackoffSeconds: must be greater than 0"
@@ -156,11 +156,13 @@ def _validate_profiles(profiles: Sequence[Profile]) -> Iterator[str]:
     elif len(names) < len(profiles):
         yield f"profiles: duplicate schedulerName {names.most_common(1)[0][0]}"
     for profile in profiles:
-        for point in msgspec.structs.fields(Plugins):
-            enabled = Counter(plugin.name for plugin in getattr(profile.plugins, point.name).enabled)
-            for name, count in enabled.items():
+        for extension_point in msgspec.structs.fields(Plugins):
+            enabled_counts = Counter(
+                plugin.name for plugin in getattr(profile.plugins, extension_point.name).enabled
+            )
+            for name, count in enabled_counts.items():
                 if count > 1:
-                    yield f"profile {profile.name}: {point.encode_name}: {name} is enabled twice"
+                    yield f"profile {profile.name}: {extension_point.encode_name}: {name} is enabled twice"
 
 
 def _validate_extenders(extenders: Sequence[ExtenderConfig]) -> Iterator[str]:

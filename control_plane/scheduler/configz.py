@@ -52,30 +52,34 @@ def render(values: Values, settings: config.Settings) -> Object:
     Raises: UsageError.
     """
     configuration = config.load_configuration(values)
-    rendered: Object = msgspec.to_builtins(configuration)
+    rendered_config: Object = msgspec.to_builtins(configuration)
     defaults = (*_DEFAULT_PLUGINS, Plugin(GANGS)) if settings.gangs else _DEFAULT_PLUGINS
-    rendered["profiles"] = [
+    rendered_config["profiles"] = [
         _render_profile(profile, defaults, settings.profiles[profile.name].arguments)
         for profile in configuration.profiles
     ]
-    rendered["percentageOfNodesToScore"] = rendered["percentageOfNodesToScore"] or 0
-    rendered["extenders"] = [_render_extender(extender) for extender in rendered["extenders"]]
-    if not rendered["extenders"]:
-        del rendered["extenders"]
-    kind = {"kind": "KubeSchedulerConfiguration", "apiVersion": config.API_VERSION}
-    return {"componentconfig": {**kind, **_format_durations(rendered)}}
+    rendered_config["percentageOfNodesToScore"] = rendered_config["percentageOfNodesToScore"] or 0
+    rendered_config["extenders"] = [_render_extender(extender) for extender in rendered_config["extenders"]]
+    if not rendered_config["extenders"]:
+        del rendered_config["extenders"]
+    type_meta = {"kind": "KubeSchedulerConfiguration", "apiVersion": config.API_VERSION}
+    return {"componentconfig": {**type_meta, **_format_durations(rendered_config)}}
 
 
 def _render_profile(profile: Profile, defaults: tuple[Plugin, ...], arguments: Arguments) -> Object:
     plugins = msgspec.structs.replace(
         profile.plugins, multi_point=_merge_plugin_set(defaults, profile.plugins.multi_point)
     )
-    points = msgspec.to_builtins(plugins)
-    configured = {item.name: item.args for item in profile.plugin_config}
-    enabled = {plugin["name"] for point in points.values() for plugin in point["enabled"]}
+    extension_points = msgspec.to_builtins(plugins)
+    configured_args = {item.name: item.args for item in profile.plugin_config}
+    enabled_names = {
+        plugin["name"]
+        for extension_point in extension_points.values()
+        for plugin in extension_point["enabled"]
+    }
     configs = []
-    for name in (*configured, *sorted(enabled & KINDS.keys() - configured.keys())):
-        args = configured.get(name, {})
+    for name in (*configured_args, *sorted(enabled_names & KINDS.keys() - configured_args.keys())):
+        args = configured_args.get(name, {})
         if name in KINDS:
             field, kind = KINDS[name]
             args = {
@@ -84,41 +88,48 @@ def _render_profile(profile: Profile, defaults: tuple[Plugin, ...], arguments: A
                 **_without_empty_fields(msgspec.to_builtins(getattr(arguments, field))),
             }
         configs.append({"name": name, "args": args})
-    rendered: Object = {
+    rendered_profile: Object = {
         "schedulerName": profile.name,
-        "plugins": {point: _without_empty_fields(selected) for point, selected in points.items()},
+        "plugins": {
+            extension_point: _without_empty_fields(plugin_set)
+            for extension_point, plugin_set in extension_points.items()
+        },
         "pluginConfig": configs,
     }
     if profile.percentage_of_nodes_to_score is not None:
-        rendered["percentageOfNodesToScore"] = profile.percentage_of_nodes_to_score
-    return rendered
+        rendered_profile["percentageOfNodesToScore"] = profile.percentage_of_nodes_to_score
+    return rendered_profile
 
 
 def _merge_plugin_set(defaults: tuple[Plugin, ...], overrides: PluginSet) -> PluginSet:
     """Applies a plugin set to the defaults. A repeated default keeps its position, with the new weight."""
     disabled_names = {plugin.name for plugin in overrides.disabled}
     by_name = {plugin.name: plugin for plugin in overrides.enabled}
-    retained = [
+    retained_plugins = [
         by_name.pop(default.name, default) for default in defaults if not disabled_names & {default.name, "*"}
     ]
-    return PluginSet([*retained, *by_name.values()], overrides.disabled)
+    return PluginSet([*retained_plugins, *by_name.values()], overrides.disabled)
 
 
 def _render_extender(extender: Object) -> Object:
     """Returns an extender's settings without the private key, which /configz must not reveal."""
-    rendered: Object = {name: value for name, value in extender.items() if value or name == "httpTimeout"}
-    if "tlsConfig" in rendered:
-        rendered["tlsConfig"] = {
-            name: value for name, value in rendered["tlsConfig"].items() if value and name != "keyData"
+    rendered_extender: Object = {
+        name: value for name, value in extender.items() if value or name == "httpTimeout"
+    }
+    if "tlsConfig" in rendered_extender:
+        rendered_extender["tlsConfig"] = {
+            name: value
+            for name, value in rendered_extender["tlsConfig"].items()
+            if value and name != "keyData"
         }
-    return rendered
+    return rendered_extender
 
 
 def _without_empty_fields(value: Any) -> Any:
     """Omits empty optional fields as Go does, but keeps false and zero."""
     if isinstance(value, dict):
-        cleaned = {name: _without_empty_fields(item) for name, item in value.items()}
-        return {name: item for name, item in cleaned.items() if item not in (None, [], {}, "")}
+        cleaned_fields = {name: _without_empty_fields(item) for name, item in value.items()}
+        return {name: item for name, item in cleaned_fields.items() if item not in (None, [], {}, "")}
     return [_without_empty_fields(item) for item in value] if isinstance(value, list | tuple) else value
 
 

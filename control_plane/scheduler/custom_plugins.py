@@ -37,8 +37,8 @@ class PluginError(Exception):
     """A plugin raised an exception or returned an invalid result."""
 
     def __init__(self, name: str, point: str, problem: object) -> None:
-        kind = f"{type(problem).__name__}: " if isinstance(problem, BaseException) else ""
-        super().__init__(f'running "{name}" {point} plugin: {kind}{problem}')
+        error_prefix = f"{type(problem).__name__}: " if isinstance(problem, BaseException) else ""
+        super().__init__(f'running "{name}" {point} plugin: {error_prefix}{problem}')
 
 
 def add_import_path(path: str) -> None:
@@ -82,14 +82,14 @@ def resolve_enabled_plugins(
     maps each extension point to plugin names.
     """
     multi_point = enabled.get("multiPoint", {})
-    resolved = []
-    for name in dict.fromkeys(name for at_point in enabled.values() for name in at_point):
-        points = frozenset(
-            point
-            for point in POINTS
-            if name in enabled.get(point, {})
-            or (name in multi_point and not {name, "*"}.intersection(disabled.get(point, ())))
+    resolved_plugins = []
+    for name in dict.fromkeys(name for point_plugins in enabled.values() for name in point_plugins):
+        extension_points = frozenset(
+            extension_point
+            for extension_point in POINTS
+            if name in enabled.get(extension_point, {})
+            or (name in multi_point and not {name, "*"}.intersection(disabled.get(extension_point, ())))
         )
         weight = enabled.get("score", {}).get(name) or multi_point.get(name) or 1
-        resolved.append(CustomPlugin(name, points, weight, args.get(name, {})))
-    return tuple(resolved)
+        resolved_plugins.append(CustomPlugin(name, extension_points, weight, args.get(name, {})))
+    return tuple(resolved_plugins)

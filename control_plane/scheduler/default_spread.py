@@ -58,26 +58,26 @@ class DefaultSpread:
         owner = controller_of(info.pod)
         labels = tuple(sorted(info.labels.items()))
         key = (info.scheduler_name, info.namespace, owner["uid"] if owner else "", labels)
-        cached = self._constraints_cache.get(key)
-        if cached is None:
+        cached_constraints = self._constraints_cache.get(key)
+        if cached_constraints is None:
             if len(self._constraints_cache) >= _MAX_CACHE_ENTRIES:
                 self._constraints_cache.clear()
-            cached = self._constraints_cache[key] = self._build_constraints(info, arguments)
-        return cached
+            cached_constraints = self._constraints_cache[key] = self._build_constraints(info, arguments)
+        return cached_constraints
 
     def _build_constraints(self, info: PodInfo, arguments: PodTopologySpreadArgs) -> tuple[Spread, ...]:
         selector = self._default_selector(info)
         if not selector:
             return ()
-        system = arguments.defaulting_type == "System"
+        is_system = arguments.defaulting_type == "System"
         return tuple(
             parse_spread_constraint(
                 msgspec.to_builtins(item) | {"labelSelector": selector},
                 info.namespace,
                 info.labels,
-                default=system,
+                default=is_system,
             )
-            for item in (SYSTEM_DEFAULT_CONSTRAINTS if system else arguments.default_constraints)
+            for item in (SYSTEM_DEFAULT_CONSTRAINTS if is_system else arguments.default_constraints)
         )
 
     def _default_selector(self, info: PodInfo) -> v1.LabelSelector:
@@ -100,12 +100,12 @@ class DefaultSpread:
             else:
                 labels |= selector.get("matchLabels") or {}
                 expressions += selector.get("matchExpressions") or ()
-        combined: v1.LabelSelector = {}
+        combined_selector: v1.LabelSelector = {}
         if labels:
-            combined["matchLabels"] = labels
+            combined_selector["matchLabels"] = labels
         if expressions:
-            combined["matchExpressions"] = expressions
-        return combined
+            combined_selector["matchExpressions"] = expressions
+        return combined_selector
 
 
 def _strip_for_cache(obj: Object) -> Object:

@@ -88,112 +88,120 @@ class Placer:
 
     def select_node(self, info: PodInfo, pick: Callable[[Ints], int]) -> int:
         """Returns the row of the best node, or -1 if none fits. ``pick`` breaks ties."""
-        cached = self._get_cached_result(info)
-        feasible = cached.fits
+        cached_result = self._get_cached_result(info)
+        feasible_mask = cached_result.fits
         for name in self._non_local_filters:
-            for failed in self._cluster_view.filters[name](self._cluster_view, info).values():
-                feasible = feasible & ~failed
-        if feasible is not cached.fits and not feasible.any():
+            for failed_mask in self._cluster_view.filters[name](self._cluster_view, info).values():
+                feasible_mask = feasible_mask & ~failed_mask
+        if feasible_mask is not cached_result.fits and not feasible_mask.any():
             return -1
-        expected = (
+        expected_row = (
             self._cluster_view.table.row_by_node_name.get(info.nominated_node)
             if info.nominated_node
             else None
         )
-        if expected is not None and feasible[expected]:
-            return expected
-        totals = cached.totals
+        if expected_row is not None and feasible_mask[expected_row]:
+            return expected_row
+        totals = cached_result.totals
         for name, weight in self._non_local_score_weights.items():
-            score = self._run_score_plugin(name, info, feasible)
+            score = self._run_score_plugin(name, info, feasible_mask)
             if not isinstance(score, int):
                 totals = totals + score * weight
         if self._custom_scores is not None:
-            totals = totals + self._custom_scores(info, feasible)
-        if totals is not cached.totals or feasible is not cached.fits:
-            totals = np.where(feasible, totals, -1)
-        best = best_scoring_row(totals, pick)
-        return best if totals.item(best) >= 0 else -1
+            totals = totals + self._custom_scores(info, feasible_mask)
+        if totals is not cached_result.totals or feasible_mask is not cached_result.fits:
+            totals = np.where(feasible_mask, totals, -1)
+        best_row = best_scoring_row(totals, pick)
+        return best_row if totals.item(best_row) >= 0 else -1
 
-    def _run_score_plugin(self, name: str, info: PodInfo, feasible: Mask) -> Ints | int:
-        static = self._cluster_view.static_masks(info)
-        if name == "TaintToleration" and not static.has_prefer_taints:
+    def _run_score_plugin(self, name: str, info: PodInfo, feasible_mask: Mask) -> Ints | int:
+        node_masks = self._cluster_view.static_masks(info)
+        if name == "TaintToleration" and not node_masks.has_prefer_taints:
             return 0
-        if name == "NodeAffinity" and not static.has_prefer_affinity:
+        if name == "NodeAffinity" and not node_masks.has_prefer_affinity:
             return 0
-        return SCORES[name](self._cluster_view, info, feasible)
+        return SCORES[name](self._cluster_view, info, feasible_mask)
 
     def _get_cached_result(self, info: PodInfo) -> _CachedResult:
         table = self._cluster_view.table
-        cached = self._result_cache.get(info.kind)
+        cached_result = self._result_cache.get(info.kind)
         versions = tuple(
             table.image_versions.get(scores.normalized_image_name(name), 0) for name in info.images
         )
         if (
-            cached is None
-            or cached.static_version != table.static_fields_version
-            or cached.image_versions != versions
-            or cached.seen < table.change_log_offset
+            cached_result is None
+            or cached_result.static_version != table.static_fields_version
+            or cached_result.image_versions != versions
+            or cached_result.seen < table.change_log_offset
         ):
             if len(self._result_cache) >= _MAX_EQUIVALENCE_CLASSES:
                 self._result_cache.clear()
-            cached = self._result_cache[info.kind] = self._compute_cached_result(info, versions)
-        elif cached.seen < table.change_log_offset + len(table.row_change_log):
-            self._refresh_changed_rows(cached, info)
-        return cached
+            cached_result = self._result_cache[info.kind] = self._compute_cached_result(info, versions)
+        elif cached_result.seen < table.change_log_offset + len(table.row_change_log):
+            self._refresh_changed_rows(cached_result, info)
+        return cached_result
 
     def _compute_cached_result(self, info: PodInfo, versions: tuple[int, ...]) -> _CachedResult:
-        table, enabled = self._cluster_view.table, self._profile.filters
-        static = [name for name in enabled if name in _LOCAL_FILTERS and name != "NodeResourcesFit"]
-        allowed = filters.run_filters(self._cluster_view, info, static).fits
+        table, enabled_filters = self._cluster_view.table, self._profile.filters
+        static_filters = [
+            name for name in enabled_filters if name in _LOCAL_FILTERS and name != "NodeResourcesFit"
+        ]
+        allowed_mask = filters.run_filters(self._cluster_view, info, static_filters).fits
         images: Ints | int = 0
         if "ImageLocality" in self._profile.scores:
             images = (
-                scores.score_image_locality(self._cluster_view, info, allowed)
+                scores.score_image_locality(self._cluster_view, info, allowed_mask)
                 * self._profile.scores["ImageLocality"]
             )
-        columns: list[NDArray[Any]] = [allowed, table.nonzero_cpu_requests, table.nonzero_memory_requests]
+        columns: list[NDArray[Any]] = [
+            allowed_mask,
+            table.nonzero_cpu_requests,
+            table.nonzero_memory_requests,
+        ]
         for name in _relevant_resource_names(info):
             columns += [
                 column[name] for column in (table.allocatable, table.requested_resources) if name in column
             ]
         if not isinstance(images, int):
             columns.append(images)
-        cached = _CachedResult(
+        cached_result = _CachedResult(
             table.static_fields_version,
             versions,
             table.change_log_offset + len(table.row_change_log),
-            allowed,
+            allowed_mask,
             images,
-            np.zeros(len(allowed), dtype=np.bool_),
-            np.full(len(allowed), -1, dtype=np.int64),
+            np.zeros(len(allowed_mask), dtype=np.bool_),
+            np.full(len(allowed_mask), -1, dtype=np.int64),
             columns,
             {},
         )
-        rows = np.flatnonzero(allowed)
+        rows = np.flatnonzero(allowed_mask)
         if len(rows) > _MAX_INDIVIDUAL_ROWS:
-            cached.fits, cached.totals = self._run_node_local_plugins(
-                self._cluster_view, info, allowed, images
+            cached_result.fits, cached_result.totals = self._run_node_local_plugins(
+                self._cluster_view, info, allowed_mask, images
             )
         for row in rows if len(rows) <= _MAX_INDIVIDUAL_ROWS else ():
-            cached.fits[row], cached.totals[row] = self._evaluate_row(cached, info, int(row))
-        return cached
+            cached_result.fits[row], cached_result.totals[row] = self._evaluate_row(
+                cached_result, info, int(row)
+            )
+        return cached_result
 
-    def _refresh_changed_rows(self, cached: _CachedResult, info: PodInfo) -> None:
+    def _refresh_changed_rows(self, cached_result: _CachedResult, info: PodInfo) -> None:
         """Re-evaluates the rows that have changed."""
         table = self._cluster_view.table
-        if len(cached.judged) > _MAX_CACHED_RESULTS:
-            cached.judged.clear()
-        for row in set(table.row_change_log[cached.seen - table.change_log_offset :]):
-            state = tuple([column.item(row) for column in cached.columns])
-            judged = cached.judged.get(state)
-            if judged is None:
-                judged = cached.judged[state] = self._evaluate_row(cached, info, row)
-            cached.fits[row], cached.totals[row] = judged
-        cached.seen = table.change_log_offset + len(table.row_change_log)
+        if len(cached_result.judged) > _MAX_CACHED_RESULTS:
+            cached_result.judged.clear()
+        for row in set(table.row_change_log[cached_result.seen - table.change_log_offset :]):
+            state = tuple([column.item(row) for column in cached_result.columns])
+            row_result = cached_result.judged.get(state)
+            if row_result is None:
+                row_result = cached_result.judged[state] = self._evaluate_row(cached_result, info, row)
+            cached_result.fits[row], cached_result.totals[row] = row_result
+        cached_result.seen = table.change_log_offset + len(table.row_change_log)
 
-    def _evaluate_row(self, cached: _CachedResult, info: PodInfo, row: int) -> tuple[bool, int]:
+    def _evaluate_row(self, cached_result: _CachedResult, info: PodInfo, row: int) -> tuple[bool, int]:
         rows = slice(row, row + 1)
-        images = cached.images if isinstance(cached.images, int) else cached.images[rows]
+        images = cached_result.images if isinstance(cached_result.images, int) else cached_result.images[rows]
         row_view = cast(
             View,
             _PartialView(
@@ -202,25 +210,27 @@ class Placer:
                 self._cluster_view.devices,
             ),
         )
-        feasible, totals = self._run_node_local_plugins(row_view, info, cached.allowed[rows], images)
-        return bool(feasible[0]), int(totals[0])
+        feasible_mask, totals = self._run_node_local_plugins(
+            row_view, info, cached_result.allowed[rows], images
+        )
+        return bool(feasible_mask[0]), int(totals[0])
 
     def _run_node_local_plugins(
-        self, view: View, info: PodInfo, allowed: Mask, images: Ints | int
+        self, view: View, info: PodInfo, allowed_mask: Mask, images: Ints | int
     ) -> tuple[Mask, Ints]:
         """Returns the feasible rows and their scores according to the node-local plugins."""
-        feasible = allowed.copy()
+        feasible_mask = allowed_mask.copy()
         if "NodeResourcesFit" in self._profile.filters:
-            for failed in filters.filter_node_resources_fit(view, info).values():
-                feasible &= ~failed
-        totals = np.zeros(len(allowed), dtype=np.int64) + images
+            for failed_mask in filters.filter_node_resources_fit(view, info).values():
+                feasible_mask &= ~failed_mask
+        totals = np.zeros(len(allowed_mask), dtype=np.int64) + images
         for name, score in (
             ("NodeResourcesFit", resource_scores.score_node_resources_fit),
             ("NodeResourcesBalancedAllocation", resource_scores.score_balanced_allocation),
         ):
             if name in self._profile.scores:
-                totals += score(view, info, allowed) * self._profile.scores[name]
-        return feasible, np.where(feasible, totals, -1)
+                totals += score(view, info, allowed_mask) * self._profile.scores[name]
+        return feasible_mask, np.where(feasible_mask, totals, -1)
 
 
 def _relevant_resource_names(info: PodInfo) -> set[str]:

@@ -127,8 +127,8 @@ def keep_full_pod(pod: v1.Pod) -> Object:
 
 def full_pod(info: PodInfo) -> v1.Pod:
     """Returns the full pod if it was kept, or else the reduced one."""
-    cached: Mapping[str, Any] = info.pod
-    return cached.get(_FULL_POD_KEY) or info.pod
+    cached_pod: Mapping[str, Any] = info.pod
+    return cached_pod.get(_FULL_POD_KEY) or info.pod
 
 
 def _lowercase_keys(response: Any) -> dict[str, Any]:
@@ -162,19 +162,21 @@ class Extender:
             for name in amounts
         )
 
-    async def _post(self, verb: str, payload: object) -> Any:
-        url = f"{self.config.url_prefix.rstrip('/')}/{verb}"
+    async def _post(self, extender_verb: str, payload: object) -> Any:
+        url = f"{self.config.url_prefix.rstrip('/')}/{extender_verb}"
         try:
             async with asyncio.timeout(self._timeout_seconds):
                 response = await self._client.raw(
                     "POST",
-                    f"/{verb}",
+                    f"/{extender_verb}",
                     body=msgspec.json.encode(payload),
                     content_type="application/json",
                 )
             return msgspec.json.decode(response)
         except StatusError as error:
-            raise ExtenderError(f"failed {verb} with extender at URL {url}, code {error.code}") from error
+            raise ExtenderError(
+                f"failed {extender_verb} with extender at URL {url}, code {error.code}"
+            ) from error
         except TimeoutError as error:
             raise ExtenderError(f"{url}: no response within {self._timeout_seconds:g} s") from error
         except (Unavailable, msgspec.DecodeError) as error:
@@ -208,8 +210,10 @@ class Extender:
             if name not in nodes:
                 claim = f'extender "{self.config.url_prefix}" claims a filtered node "{name}"'
                 raise ExtenderError(f"{claim} which is not found in the input node list")
-        final = response.get("failedandunresolvablenodes") or {}
-        return ExtenderResult(names, {**(response.get("failednodes") or {}), **final}, set(final))
+        unresolvable_nodes = response.get("failedandunresolvablenodes") or {}
+        return ExtenderResult(
+            names, {**(response.get("failednodes") or {}), **unresolvable_nodes}, set(unresolvable_nodes)
+        )
 
     async def prioritize(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> dict[str, int]:
         """Returns the extender's weighted scores by node name.
@@ -251,15 +255,15 @@ class Extender:
             "NodeNameToMetaVictims": victims_by_node if meta else None,
         }
         response = _lowercase_keys(await self._post(self.config.preempt_verb, payload))
-        accepted = {}
+        accepted_victims = {}
         for node, entry in (response.get("nodenametometavictims") or {}).items():
             fields = _lowercase_keys(entry or {})
             uids = tuple(str(_lowercase_keys(pod)["uid"]) for pod in fields.get("pods") or ())
             if uids:
-                accepted[node] = Victims(uids, int(fields.get("numpdbviolations") or 0))
+                accepted_victims[node] = Victims(uids, int(fields.get("numpdbviolations") or 0))
             elif not self.config.ignorable:
                 raise ExtenderError(f'expected at least one victim pod on node "{node}"')
-        return accepted
+        return accepted_victims
 
 
 class Extenders:
@@ -312,9 +316,9 @@ class Extenders:
 
     async def prioritize(self, info: PodInfo, nodes: Mapping[str, v1.Node]) -> dict[str, int]:
         """Sums the scores of all extenders, skipping those that fail."""
-        interested = self._interested_extenders(info, "prioritize_verb")
+        interested_extenders = self._interested_extenders(info, "prioritize_verb")
         responses = await asyncio.gather(
-            *(extender.prioritize(info, nodes) for extender in interested), return_exceptions=True
+            *(extender.prioritize(info, nodes) for extender in interested_extenders), return_exceptions=True
         )
         total: dict[str, int] = {}
         for response in responses:
@@ -323,8 +327,8 @@ class Extenders:
             elif isinstance(response, BaseException):
                 raise response
             else:
-                for node, points in response.items():
-                    total[node] = total.get(node, 0) + points
+                for node, score in response.items():
+                    total[node] = total.get(node, 0) + score
         return total
 
     async def bind(self, info: PodInfo, node: str) -> bool:

@@ -89,9 +89,9 @@ class View:
         self._static_masks_cache: dict[bytes, StaticMasks] = {}
 
     def static_masks(self, info: PodInfo) -> StaticMasks:
-        cached = self._static_masks_cache.get(info.static_key)
-        if cached is not None and cached.version == self.table.static_fields_version:
-            return cached
+        node_masks = self._static_masks_cache.get(info.static_key)
+        if node_masks is not None and node_masks.version == self.table.static_fields_version:
+            return node_masks
         if len(self._static_masks_cache) > 200:
             self._static_masks_cache.clear()
         masks = self._static_masks_cache[info.static_key] = _compute_static_masks(
@@ -100,32 +100,32 @@ class View:
         return masks
 
 
-def _compute_static_masks(table: NodeTable, info: PodInfo, added: v1.NodeAffinity) -> StaticMasks:
+def _compute_static_masks(table: NodeTable, info: PodInfo, added_affinity: v1.NodeAffinity) -> StaticMasks:
     size = len(table.live_rows_mask)
     name_matches = np.ones(size, dtype=np.bool_)
     if info.node_name:
         name_matches[:] = False
         if info.node_name in table.row_by_node_name:
             name_matches[table.row_by_node_name[info.node_name]] = True
-    tolerated, prefer_taints = nodes.taint_masks(info, table)
+    tolerated_mask, prefer_taints = nodes.taint_masks(info, table)
     prefer_affinity = nodes.preferred_affinity_weights(
         info.node_affinity, table
-    ) + nodes.preferred_affinity_weights(added, table)
+    ) + nodes.preferred_affinity_weights(added_affinity, table)
     affinity = nodes.selector_and_affinity_mask(info, table)
-    schedulable = ~table.unschedulable_mask
+    schedulable_mask = ~table.unschedulable_mask
     if nodes.tolerates_unschedulable(info):
-        schedulable[:] = True
+        schedulable_mask[:] = True
     return StaticMasks(
         table.static_fields_version,
         name_matches,
-        schedulable,
-        tolerated,
+        schedulable_mask,
+        tolerated_mask,
         affinity,
-        nodes.required_affinity_mask(added, table),
+        nodes.required_affinity_mask(added_affinity, table),
         prefer_taints,
         prefer_affinity,
         bool((table.live_rows_mask & ~affinity).any()),
-        bool((table.live_rows_mask & ~tolerated).any()),
+        bool((table.live_rows_mask & ~tolerated_mask).any()),
         bool(prefer_taints.any()),
         bool(prefer_affinity.any()),
     )
@@ -144,10 +144,10 @@ def filter_taint_toleration(view: View, info: PodInfo) -> Reasons:
 
 
 def filter_node_affinity(view: View, info: PodInfo) -> Reasons:
-    static = view.static_masks(info)
+    node_masks = view.static_masks(info)
     return {
-        "node(s) didn't match scheduler-enforced node affinity": ~static.added_affinity,
-        "node(s) didn't match Pod's node affinity/selector": static.added_affinity & ~static.affinity,
+        "node(s) didn't match scheduler-enforced node affinity": ~node_masks.added_affinity,
+        "node(s) didn't match Pod's node affinity/selector": node_masks.added_affinity & ~node_masks.affinity,
     }
 
 
@@ -168,43 +168,45 @@ def filter_node_resources_fit(view: View, info: PodInfo) -> Reasons:
     reasons: Reasons = {
         TOO_MANY_PODS: table.requested_resources["pods"] + 1 > table.allocatable["pods"],
     }
-    claimed = view.devices.dra_extended_resources(info) if info.extended else ()
+    dra_resources = view.devices.dra_extended_resources(info) if info.extended else ()
     for name, amount in counted_requests(view, info).items():
         allocatable = table.allocatable.get(name)
         if allocatable is None:
-            reasons[f"Insufficient {name}"] = np.full(len(table.live_rows_mask), name not in claimed)
+            reasons[f"Insufficient {name}"] = np.full(len(table.live_rows_mask), name not in dra_resources)
         else:
-            insufficient = table.requested_resources[name] + amount > allocatable
+            insufficient_mask = table.requested_resources[name] + amount > allocatable
             # If a node lacks the resource, DynamicResources decides whether a device can provide it.
             reasons[f"Insufficient {name}"] = (
-                insufficient & (allocatable > 0) if name in claimed else insufficient
+                insufficient_mask & (allocatable > 0) if name in dra_resources else insufficient_mask
             )
     return reasons
 
 
 def counted_requests(view: View, info: PodInfo) -> Resources:
     """Returns the resources that must be free on a node for the pod to fit."""
-    ignores = view.arguments.node_resources_fit.ignores_resource
-    return {name: amount for name, amount in info.requests.items() if amount > 0 and not ignores(name)}
+    ignores_resource = view.arguments.node_resources_fit.ignores_resource
+    return {
+        name: amount for name, amount in info.requests.items() if amount > 0 and not ignores_resource(name)
+    }
 
 
 def too_small_nodes(view: View, info: PodInfo) -> Mask:
     """Returns the nodes that would be too small for the pod even if they were empty."""
     mask = np.zeros(len(view.table.live_rows_mask), dtype=np.bool_)
-    claimed = view.devices.dra_extended_resources(info)
+    dra_resources = view.devices.dra_extended_resources(info)
     for name, amount in counted_requests(view, info).items():
         allocatable = view.table.allocatable.get(name, 0)
-        mask |= (allocatable < amount) & ((allocatable > 0) | (name not in claimed))
+        mask |= (allocatable < amount) & ((allocatable > 0) | (name not in dra_resources))
     return mask
 
 
 def spread_eligible_nodes(view: View, info: PodInfo, item: Spread) -> Mask | None:
     """Returns the nodes whose pods count toward a constraint, or None if all do."""
-    static = view.static_masks(info)
-    eligible = static.affinity if item.honor_affinity and static.has_affinity else None
-    if item.honor_taints and static.has_taints:
-        eligible = static.taints if eligible is None else eligible & static.taints
-    return None if eligible is None else eligible & view.table.live_rows_mask
+    node_masks = view.static_masks(info)
+    eligible_mask = node_masks.affinity if item.honor_affinity and node_masks.has_affinity else None
+    if item.honor_taints and node_masks.has_taints:
+        eligible_mask = node_masks.taints if eligible_mask is None else eligible_mask & node_masks.taints
+    return None if eligible_mask is None else eligible_mask & view.table.live_rows_mask
 
 
 def spread_pod_counter(view: View, info: PodInfo, item: Spread) -> Counter:
@@ -219,8 +221,10 @@ def spread_counts_by_domain(view: View, info: PodInfo, item: Spread, eligible: M
     if eligible is None:
         return view.table.totals_per_domain(counter, item.topology_key)
     codes, domains = view.table.domain_codes(item.topology_key)
-    included = eligible & (codes >= 0)
-    return np.bincount(codes[included], weights=counter.counts[included], minlength=domains).astype(np.int64)
+    included_mask = eligible & (codes >= 0)
+    return np.bincount(codes[included_mask], weights=counter.counts[included_mask], minlength=domains).astype(
+        np.int64
+    )
 
 
 def domains_with_nodes(codes: Ints, known: int, among: Mask | None) -> Mask:
@@ -231,34 +235,34 @@ def domains_with_nodes(codes: Ints, known: int, among: Mask | None) -> Mask:
 
 
 def filter_pod_topology_spread(view: View, info: PodInfo) -> Reasons:
-    hard = [item for item in info.spread if item.hard]
-    if not hard:
+    hard_constraints = [item for item in info.spread if item.hard]
+    if not hard_constraints:
         return {}
     table = view.table
-    labelled = table.live_rows_mask
-    for item in hard:
-        labelled = labelled & (table.domain_codes(item.topology_key)[0] >= 0)
-    all_labelled = np.count_nonzero(labelled) == len(table)
-    skewed, remaining = np.zeros(len(table.live_rows_mask), dtype=np.bool_), table.live_rows_mask
-    for item in hard:
+    labelled_mask = table.live_rows_mask
+    for item in hard_constraints:
+        labelled_mask = labelled_mask & (table.domain_codes(item.topology_key)[0] >= 0)
+    all_labelled = np.count_nonzero(labelled_mask) == len(table)
+    skewed_mask, remaining_mask = np.zeros(len(table.live_rows_mask), dtype=np.bool_), table.live_rows_mask
+    for item in hard_constraints:
         codes, domain_count = table.domain_codes(item.topology_key)
-        eligible = spread_eligible_nodes(view, info, item)
+        eligible_mask = spread_eligible_nodes(view, info, item)
         if not all_labelled:
-            eligible = labelled if eligible is None else eligible & labelled
-        totals = spread_counts_by_domain(view, info, item, eligible)
-        domain_counts = totals[domains_with_nodes(codes, domain_count, eligible)[:-1]]
+            eligible_mask = labelled_mask if eligible_mask is None else eligible_mask & labelled_mask
+        totals = spread_counts_by_domain(view, info, item, eligible_mask)
+        domain_counts = totals[domains_with_nodes(codes, domain_count, eligible_mask)[:-1]]
         min_count = int(domain_counts.min()) if len(domain_counts) >= max(item.min_domains, 1) else 0
         self_match = 1 if item.selector.matches(info.labels) else 0
         # The last element is for nodes without the label, whose code is -1.
-        full = np.zeros(domain_count + 1, dtype=np.bool_)
-        full[:-1] = totals + self_match - min_count > item.max_skew
+        full_mask = np.zeros(domain_count + 1, dtype=np.bool_)
+        full_mask[:-1] = totals + self_match - min_count > item.max_skew
         # A node reports the first constraint that it violates.
-        skewed |= full[codes] if all_labelled else full[codes] & remaining
+        skewed_mask |= full_mask[codes] if all_labelled else full_mask[codes] & remaining_mask
         if not all_labelled:
-            remaining = remaining & (codes >= 0)
+            remaining_mask = remaining_mask & (codes >= 0)
     return {
-        _MISSING_TOPOLOGY_LABEL: ~(labelled | skewed),
-        "node(s) didn't match pod topology spread constraints": skewed,
+        _MISSING_TOPOLOGY_LABEL: ~(labelled_mask | skewed_mask),
+        "node(s) didn't match pod topology spread constraints": skewed_mask,
     }
 
 
@@ -284,46 +288,48 @@ def filter_inter_pod_affinity(view: View, info: PodInfo) -> Reasons:
     if info.affinity:
         reasons[_AFFINITY_MISMATCH] = ~_affinity_mask(view, info)
     if info.anti_affinity:
-        repelled = np.zeros(len(view.table.live_rows_mask), dtype=np.bool_)
+        anti_affinity_mask = np.zeros(len(view.table.live_rows_mask), dtype=np.bool_)
         for term in info.anti_affinity:
             _, totals = pod_counts_by_domain(view, term.topology_key, affinity_term_pod_counter(view, term))
-            repelled |= totals > 0
-        reasons["node(s) didn't match pod anti-affinity rules"] = _without_rejected_nodes(repelled, reasons)
-    existing = _existing_anti_affinity_mask(view, info)
-    if existing is not None:
+            anti_affinity_mask |= totals > 0
+        reasons["node(s) didn't match pod anti-affinity rules"] = _without_rejected_nodes(
+            anti_affinity_mask, reasons
+        )
+    existing_mask = _existing_anti_affinity_mask(view, info)
+    if existing_mask is not None:
         reasons["node(s) didn't satisfy existing pods anti-affinity rules"] = _without_rejected_nodes(
-            existing, reasons
+            existing_mask, reasons
         )
     return reasons
 
 
 def _without_rejected_nodes(mask: Mask, reasons: Reasons) -> Mask:
-    for rejected in reasons.values():
-        mask = mask & ~rejected
+    for rejected_mask in reasons.values():
+        mask = mask & ~rejected_mask
     return mask
 
 
 def _affinity_mask(view: View, info: PodInfo) -> Mask:
     """Returns the nodes whose domain for each term has a pod that matches all terms."""
     key = "terms " + " ".join(term.key for term in info.affinity)
-    selective = any(term.namespace_selector is not None for term in info.affinity)
+    has_namespace_selector = any(term.namespace_selector is not None for term in info.affinity)
     counter = view.table.pod_counter(
-        key, all_terms_predicate(info.affinity, view.namespace_labels), selective
+        key, all_terms_predicate(info.affinity, view.namespace_labels), has_namespace_selector
     )
-    attracted, labelled = view.table.live_rows_mask.copy(), view.table.live_rows_mask.copy()
+    affinity_mask, labelled_mask = view.table.live_rows_mask.copy(), view.table.live_rows_mask.copy()
     total_matches = 0
     for term in info.affinity:
         codes, totals = pod_counts_by_domain(view, term.topology_key, counter)
         total_matches += int(view.table.totals_per_domain(counter, term.topology_key).sum())
-        attracted &= totals > 0
-        labelled &= codes >= 0
+        affinity_mask &= totals > 0
+        labelled_mask &= codes >= 0
     # The first pod of a group with affinity to itself may use any node with the topology keys.
     labels = view.namespace_labels(info.namespace)
     if total_matches == 0 and all(
         term.matches(info.namespace, info.labels, labels) for term in info.affinity
     ):
-        return labelled
-    return attracted
+        return labelled_mask
+    return affinity_mask
 
 
 def _existing_anti_affinity_mask(view: View, info: PodInfo) -> Mask | None:
@@ -340,10 +346,10 @@ def _existing_anti_affinity_mask(view: View, info: PodInfo) -> Mask | None:
 def filter_node_declared_features(view: View, info: PodInfo) -> Reasons:
     if not info.features:
         return {}
-    unsupported = np.zeros(len(view.table.live_rows_mask), dtype=np.bool_)
+    unsupported_mask = np.zeros(len(view.table.live_rows_mask), dtype=np.bool_)
     for row in view.table.row_by_node_name.values():
-        unsupported[row] = not info.features.issubset(declared_features(view.table.nodes[row]))
-    return {"node(s) didn't match Pod's required features": unsupported}
+        unsupported_mask[row] = not info.features.issubset(declared_features(view.table.nodes[row]))
+    return {"node(s) didn't match Pod's required features": unsupported_mask}
 
 
 def filter_dynamic_resources(view: View, info: PodInfo) -> Reasons:
@@ -405,44 +411,44 @@ def run_filters(view: View, info: PodInfo, enabled: Sequence[str], only: Mask | 
 
     Raises: PluginError if a plugin fails or the pod's request is invalid.
     """
-    feasible = view.table.live_rows_mask.copy() if only is None else view.table.live_rows_mask & only
-    unresolvable = ~view.table.live_rows_mask
+    feasible_mask = view.table.live_rows_mask.copy() if only is None else view.table.live_rows_mask & only
+    unresolvable_mask = ~view.table.live_rows_mask
     reasons: dict[str, int] = {}
     plugins: set[str] = set()
     named_nodes = nodes.nodes_named_by_affinity(info.node_affinity)
     if named_nodes is not None and "NodeAffinity" in enabled:
         # The other nodes' taints and resources say nothing about why, say, a DaemonSet's pod is pending.
-        not_named = feasible.copy()
-        not_named[
+        unnamed_mask = feasible_mask.copy()
+        unnamed_mask[
             [view.table.row_by_node_name[node] for node in named_nodes if node in view.table.row_by_node_name]
         ] = False
-        if count := int(np.count_nonzero(not_named)):
+        if count := int(np.count_nonzero(unnamed_mask)):
             reasons[_NODE_NOT_IN_AFFINITY] = count
         plugins.add("NodeAffinity")
-        unresolvable |= not_named
-        feasible &= ~not_named
+        unresolvable_mask |= unnamed_mask
+        feasible_mask &= ~unnamed_mask
     for name in enabled:
-        failed_here = np.zeros(len(feasible), dtype=np.bool_)
-        for reason, failed in view.filters[name](view, info).items():
-            hit = failed & feasible
-            count = int(np.count_nonzero(hit))
+        filter_failures = np.zeros(len(feasible_mask), dtype=np.bool_)
+        for reason, failed_mask in view.filters[name](view, info).items():
+            rejected_mask = failed_mask & feasible_mask
+            count = int(np.count_nonzero(rejected_mask))
             if count:
                 if isinstance(reason, FatalReason):
                     raise PluginError(name, "filter", reason)
                 reasons[reason] = reasons.get(reason, 0) + count
-                failed_here |= hit
+                filter_failures |= rejected_mask
                 if (
                     name in UNRESOLVABLE
                     or reason in _UNRESOLVABLE_REASONS
                     or name in view.custom_filter_names
                 ):
-                    unresolvable |= hit
-        if failed_here.any():
+                    unresolvable_mask |= rejected_mask
+        if filter_failures.any():
             # A custom plugin's inputs are unknown, so any cluster change must requeue the pod.
             plugins.add(EXTENDER if name in view.custom_filter_names else name)
             if name == "NodeResourcesFit":
-                unresolvable |= failed_here & too_small_nodes(view, info)
-            feasible &= ~failed_here
-            if not feasible.any():
+                unresolvable_mask |= filter_failures & too_small_nodes(view, info)
+            feasible_mask &= ~filter_failures
+            if not feasible_mask.any():
                 break
-    return FilterResult(feasible, reasons, unresolvable, frozenset(plugins))
+    return FilterResult(feasible_mask, reasons, unresolvable_mask, frozenset(plugins))

@@ -75,7 +75,10 @@ class GangPlacer:
 
     async def schedule_gang(self, gang: Gang, first: QueuedPod, group: asyncio.TaskGroup) -> None:
         """Schedules all pending pods of a gang. Either it reaches ``minCount`` or none is bound."""
-        moves, items = self._binder.queue.cluster_event_count, self._gangs.take_pending_pods(gang, first)
+        event_count, items = (
+            self._binder.queue.cluster_event_count,
+            self._gangs.take_pending_pods(gang, first),
+        )
         for item in items:
             item.tried = first.tried
         inconsistency = self._gangs.inconsistency_message(gang, items)
@@ -92,13 +95,13 @@ class GangPlacer:
             if self._gangs.has_member_being_rejected(gang, items):
                 # The gang may fit with that pod, and no cluster event would cause another attempt.
                 for item in items:
-                    self._binder.queue.requeue(item, frozenset(), moves)
+                    self._binder.queue.requeue(item, frozenset(), event_count)
                 return
             to_evict = await self._preempt_for_gang(gang, items)
         ALGORITHM_DURATION.observe(time.perf_counter() - first.tried)
         group.create_task(self._update_group_condition(self._gangs.get(gang.key), decisions, has_min_count))
         # The pods wait for the evictions. An earlier retry would not see that preemption is in progress.
-        evicted = group.create_task(self._evict_victims(first.info, to_evict)) if to_evict else None
+        eviction_task = group.create_task(self._evict_victims(first.info, to_evict)) if to_evict else None
         for item, decision in zip(items, decisions, strict=True):
             if self._binder.queue.get(item.info.uid) is not item:
                 if has_min_count and decision.node:
@@ -110,28 +113,28 @@ class GangPlacer:
                 continue
             if decision.node:
                 decision = Decision("", TOO_FEW_PODS_MESSAGE, _retry_on_any_change_result(decision))
-            group.create_task(self._binder.handle_unschedulable(item, decision, moves, evicted))
+            group.create_task(self._binder.handle_unschedulable(item, decision, event_count, eviction_task))
 
     async def _preempt_for_gang(self, gang: Gang, items: Sequence[QueuedPod]) -> tuple[PodInfo, ...]:
         """Returns the victims to preempt for a gang, and nominates nodes for its pods."""
         if not all(self._can_preempt(item.info) for item in items):
             return ()
         nodes = {item.info.nominated_node for item in items} - {""}
-        neighbors = (info for node in nodes for info in self._binder.table.on(node))
-        if any(info.priority < gang.priority and is_preempted(info) for info in neighbors):
+        neighbor_pods = (info for node in nodes for info in self._binder.table.on(node))
+        if any(info.priority < gang.priority and is_preempted(info) for info in neighbor_pods):
             return ()  # Earlier victims are still terminating.
         try:
-            opinions = [await self._decider.filter_with_extenders(item.info) for item in items]
+            extender_results = [await self._decider.filter_with_extenders(item.info) for item in items]
         except ExtenderError as error:
             log.warning("PodGroup %s: preemption failed: %s", gang.key, error)
             return ()
-        expected: list[str] = []
+        expected_nodes: list[str] = []
 
         def fits() -> bool:
             decisions: list[Decision] = []
             try:
-                for item, opinion in zip(items, opinions, strict=True):
-                    decisions.append(self._decider.choose_node(item.info, opinion))
+                for item, extender_result in zip(items, extender_results, strict=True):
+                    decisions.append(self._decider.choose_node(item.info, extender_result))
                     if decisions[-1].node:
                         self._binder.assume(item.info, decisions[-1])
                 has_min_count = self._gangs.scheduled_pod_count(gang) >= gang.min_count
@@ -141,14 +144,14 @@ class GangPlacer:
                 if decision.node:
                     self._binder.unreserve(item.info, decision)
             if has_min_count:
-                expected[:] = [decision.node for decision in decisions]
+                expected_nodes[:] = [decision.node for decision in decisions]
             return has_min_count
 
         units = self._gangs.victim_units(gang, preemption.parse_pdbs(self._list_pdbs()))
-        selected = select_victims(self._binder.table, units, fits)
-        for item, node in zip(items, expected if selected else [""] * len(items), strict=True):
+        selected_units = select_victims(self._binder.table, units, fits)
+        for item, node in zip(items, expected_nodes if selected_units else [""] * len(items), strict=True):
             self._binder.nominations.put(item.info, node)
-        return selected
+        return selected_units
 
     async def update_pod_group_status(self, info: PodInfo, decision: Decision) -> None:
         """Updates a PodGroup without ``minCount``, which counts as scheduled once any pod is."""
@@ -168,15 +171,15 @@ class GangPlacer:
 
     async def _evict_victims(self, info: PodInfo, to_evict: Sequence[PodInfo]) -> bool:
         """Evicts the victims and returns whether all requests succeeded."""
-        succeeded, group_uid = True, uid_of(self._gangs.get(pod_group_key(info)))
+        all_succeeded, group_uid = True, uid_of(self._gangs.get(pod_group_key(info)))
         for victim in to_evict:
             try:
                 if not victim.deleting:
                     await self._binder.pod_writer.evict_victim(victim, info, "cluster", group_uid)
             except (StatusError, Unavailable) as error:
                 log.warning("cannot preempt pod %s/%s: %s", victim.namespace, victim.name, error)
-                succeeded = False
-        return succeeded
+                all_succeeded = False
+        return all_succeeded
 
 
 def _retry_on_any_change_result(decision: Decision) -> FilterResult:

@@ -28,30 +28,30 @@ def select_victims(
     A binary search finds the shortest sufficient prefix of ``units``, and unnecessary victims are then
     reprieved. The table is restored afterwards.
     """
-    nodes = {info.uid: table.node_of_pod(info.uid) for unit in units for info in unit}
+    nodes = {info.uid: table.node_of_pod(info.uid) for victim_unit in units for info in victim_unit}
 
-    def fits_without_victims(evicted: Iterable[EvictionUnit]) -> bool:
-        removed = [info for unit in evicted for info in unit]
-        for info in removed:
+    def fits_without_victims(evicted_units: Iterable[EvictionUnit]) -> bool:
+        removed_pods = [info for victim_unit in evicted_units for info in victim_unit]
+        for info in removed_pods:
             table.remove_pod(info.uid)
         try:
             return gang_fits()
         finally:
-            for info in removed:
+            for info in removed_pods:
                 table.add_pod(info, nodes[info.uid])
 
     if not units or not fits_without_victims(units):
         return ()
     low, high = 0, len(units)
     while high - low > 1:
-        middle = (low + high) // 2
-        low, high = (low, middle) if fits_without_victims(units[:middle]) else (middle, high)
+        midpoint = (low + high) // 2
+        low, high = (low, midpoint) if fits_without_victims(units[:midpoint]) else (midpoint, high)
     to_evict = list(units[:high])
     deadline = time.perf_counter() + _REPRIEVE_SECONDS
-    for unit in reversed(units[:high]):
+    for victim_unit in reversed(units[:high]):
         if time.perf_counter() > deadline:
             break
-        rest = [candidate for candidate in to_evict if candidate is not unit]
-        if fits_without_victims(rest):
-            to_evict = rest
-    return tuple(sorted((info for unit in to_evict for info in unit), key=importance_sort_key))
+        other_units = [candidate for candidate in to_evict if candidate is not victim_unit]
+        if fits_without_victims(other_units):
+            to_evict = other_units
+    return tuple(sorted((info for victim_unit in to_evict for info in victim_unit), key=importance_sort_key))

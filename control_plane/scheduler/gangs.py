@@ -53,21 +53,28 @@ def next_group_condition(
     group: Object, decisions: Sequence[Decision], now: datetime, *, enough: bool
 ) -> Object | None:
     """Returns the PodGroup's new condition, or None if it is unchanged or already true."""
-    current = get_condition(group, _SCHEDULED_CONDITION) or {}
-    failed = any(decision.reason == SCHEDULER_ERROR for decision in decisions if not decision.node)
-    desired = {
+    current_condition = get_condition(group, _SCHEDULED_CONDITION) or {}
+    has_error = any(decision.reason == SCHEDULER_ERROR for decision in decisions if not decision.node)
+    desired_condition = {
         "type": _SCHEDULED_CONDITION,
         "status": str(enough),
-        "reason": "Scheduled" if enough else SCHEDULER_ERROR if failed else UNSCHEDULABLE,
+        "reason": "Scheduled" if enough else SCHEDULER_ERROR if has_error else UNSCHEDULABLE,
         "message": ""
         if enough
         else next((decision.message for decision in decisions if decision.message), TOO_FEW_PODS_MESSAGE),
         "observedGeneration": metadata(group).get("generation", 0),
     }
-    if current.get("status") == "True" or desired.items() <= {"observedGeneration": 0, **current}.items():
+    if (
+        current_condition.get("status") == "True"
+        or desired_condition.items() <= {"observedGeneration": 0, **current_condition}.items()
+    ):
         return None
-    since = current.get("lastTransitionTime") if current.get("status") == desired["status"] else None
-    return {**desired, "lastTransitionTime": since or format_time(now)}
+    transition_time = (
+        current_condition.get("lastTransitionTime")
+        if current_condition.get("status") == desired_condition["status"]
+        else None
+    )
+    return {**desired_condition, "lastTransitionTime": transition_time or format_time(now)}
 
 
 def is_disrupted_together(group: Object | None) -> bool:
@@ -138,9 +145,9 @@ class Gangs:
 
     def has_member_being_rejected(self, gang: Gang, taken_items: Sequence[QueuedPod]) -> bool:
         """Whether ``take_pending_pods`` left out a pod whose last rejection is still being written."""
-        left_out = self._members_by_group.get(gang.key, set()) - {item.info.uid for item in taken_items}
+        other_members = self._members_by_group.get(gang.key, set()) - {item.info.uid for item in taken_items}
         return any(
-            self._queue.is_in_flight(uid) and not self._node_table.node_of_pod(uid) for uid in left_out
+            self._queue.is_in_flight(uid) and not self._node_table.node_of_pod(uid) for uid in other_members
         )
 
     def scheduled_pod_count(self, gang: Gang) -> int:
@@ -166,28 +173,36 @@ class Gangs:
         Those that are terminating anyway come first, then those without PDB protection by rising importance.
         """
         table = self._node_table
-        weaker = [
+        lower_priority_pods = [
             info
             for row in table.row_by_node_name.values()
             for info in table.pods_by_row[row].values()
             if info.priority < gang.priority
         ]
-        units = {unit[0].uid: unit for unit in map(self.eviction_unit_of, weaker)}.values()
-        protected = pods_violating_pdbs([info for info in weaker if not info.deleting], pdbs)
+        units = {
+            victim_unit[0].uid: victim_unit for victim_unit in map(self.eviction_unit_of, lower_priority_pods)
+        }.values()
+        protected_pods = pods_violating_pdbs(
+            [info for info in lower_priority_pods if not info.deleting], pdbs
+        )
 
-        def victim_sort_key(unit: EvictionUnit) -> tuple[object, ...]:
-            is_protected = any(info.uid in protected for info in unit)
-            return all(info.deleting for info in unit), not is_protected, unit_importance_sort_key(unit)
+        def victim_sort_key(victim_unit: EvictionUnit) -> tuple[object, ...]:
+            is_protected = any(info.uid in protected_pods for info in victim_unit)
+            return (
+                all(info.deleting for info in victim_unit),
+                not is_protected,
+                unit_importance_sort_key(victim_unit),
+            )
 
         return sorted(units, key=victim_sort_key, reverse=True)
 
     def inconsistency_message(self, gang: Gang, items: Sequence[QueuedPod]) -> str:
         """Returns how the gang's pods are inconsistent, or an empty string."""
-        placed = (self._node_table.info(uid) for uid in self._members_by_group.get(gang.key, ()))
-        first = items[0].info
-        for info in (*(item.info for item in items), *(info for info in placed if info is not None)):
-            if info.scheduler_name != first.scheduler_name:
-                names = f'got: "{info.scheduler_name}" and "{first.scheduler_name}"'
+        placed_pods = (self._node_table.info(uid) for uid in self._members_by_group.get(gang.key, ()))
+        first_info = items[0].info
+        for info in (*(item.info for item in items), *(info for info in placed_pods if info is not None)):
+            if info.scheduler_name != first_info.scheduler_name:
+                names = f'got: "{info.scheduler_name}" and "{first_info.scheduler_name}"'
                 return f"{_ALL_PODS_IN_GROUP} should have the same .spec.schedulerName set, {names}"
             if info.priority != gang.priority:
                 priorities = f"got {info.priority} and {gang.priority}"
@@ -195,7 +210,7 @@ class Gangs:
                     f"{_ALL_PODS_IN_GROUP} should have the same priority as the pod group's priority, "
                     f"{priorities}"
                 )
-            policies = preemption_policy(info), preemption_policy(first)
+            policies = preemption_policy(info), preemption_policy(first_info)
             if policies[0] != policies[1]:
                 return (
                     f"{_ALL_PODS_IN_GROUP} should have the same preemption policy, "

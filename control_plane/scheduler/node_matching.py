@@ -31,10 +31,12 @@ def first_untolerated_taint(info: PodInfo, taints: Sequence[v1.Taint]) -> v1.Tai
 
 
 def count_untolerated_prefer_no_schedule(info: PodInfo, taints: Sequence[v1.Taint]) -> int:
-    bearing = tuple(item for item in info.tolerations if item.get("effect") in (None, "", "PreferNoSchedule"))
+    soft_tolerations = tuple(
+        item for item in info.tolerations if item.get("effect") in (None, "", "PreferNoSchedule")
+    )
     return sum(
         taint.get("effect") == "PreferNoSchedule"
-        and not tolerations.tolerations_tolerate_taint(bearing, taint)
+        and not tolerations.tolerations_tolerate_taint(soft_tolerations, taint)
         for taint in taints
     )
 
@@ -52,20 +54,20 @@ def tolerates_unschedulable(info: PodInfo) -> bool:
 def match_expression_mask(expression: v1.NodeSelectorRequirement, table: NodeTable) -> Mask:
     column = table.label_column(expression["key"])
     # The last element is for nodes without the label, whose code is -1.
-    hit = np.zeros(len(column.numbers) + 1, dtype=np.bool_)
+    match_mask = np.zeros(len(column.numbers) + 1, dtype=np.bool_)
     if expression["operator"] in ("In", "NotIn"):
         for value in expression.get("values") or ():
-            number = column.numbers.get(value)
-            if number is not None:
-                hit[number] = True
+            value_code = column.numbers.get(value)
+            if value_code is not None:
+                match_mask[value_code] = True
         if expression["operator"] == "NotIn":
-            hit = ~hit
+            match_mask = ~match_mask
     else:
         key = expression["key"]
-        hit[-1] = matches_expression(expression, {})
-        for value, number in column.numbers.items():
-            hit[number] = matches_expression(expression, {key: value})
-    return hit[column.codes]  # type: ignore[no-any-return]
+        match_mask[-1] = matches_expression(expression, {})
+        for value, value_code in column.numbers.items():
+            match_mask[value_code] = matches_expression(expression, {key: value})
+    return match_mask[column.codes]  # type: ignore[no-any-return]
 
 
 def match_field_mask(expression: v1.NodeSelectorRequirement, table: NodeTable) -> Mask:
@@ -91,9 +93,9 @@ def selector_term_mask(term: v1.NodeSelectorTerm, table: NodeTable) -> Mask:
 
 def required_affinity_mask(affinity: v1.NodeAffinity, table: NodeTable) -> Mask:
     """Returns the nodes that satisfy the required node affinity."""
-    required = affinity.get(REQUIRED)
-    mask = np.full(len(table.live_rows_mask), required is None, dtype=np.bool_)
-    for term in (required or {}).get("nodeSelectorTerms") or ():
+    required_affinity = affinity.get(REQUIRED)
+    mask = np.full(len(table.live_rows_mask), required_affinity is None, dtype=np.bool_)
+    for term in (required_affinity or {}).get("nodeSelectorTerms") or ():
         mask |= selector_term_mask(term, table)
     return mask
 
@@ -106,10 +108,10 @@ def nodes_named_by_affinity(affinity: v1.NodeAffinity) -> set[str] | None:
     node_names: set[str] = set()
     for term in terms:
         fields = term.get("matchFields") or ()
-        lists = [set(field.get("values") or ()) for field in fields if field["operator"] == "In"]
-        if not lists:
+        name_sets = [set(field.get("values") or ()) for field in fields if field["operator"] == "In"]
+        if not name_sets:
             return None
-        node_names |= set.intersection(*lists)
+        node_names |= set.intersection(*name_sets)
     return node_names
 
 
@@ -131,10 +133,10 @@ def preferred_affinity_weights(affinity: v1.NodeAffinity, table: NodeTable) -> I
 
 def taint_masks(info: PodInfo, table: NodeTable) -> tuple[Mask, Ints]:
     """Returns the tolerated nodes, and each node's count of untolerated PreferNoSchedule taints."""
-    tolerated = np.array(
+    tolerated_mask = np.array(
         [first_untolerated_taint(info, taints) is None for taints in table.taint_sets], dtype=np.bool_
     )
-    disliked = np.array(
+    untolerated_counts = np.array(
         [count_untolerated_prefer_no_schedule(info, taints) for taints in table.taint_sets], dtype=np.int64
     )
-    return tolerated[table.taint_codes], disliked[table.taint_codes]
+    return tolerated_mask[table.taint_codes], untolerated_counts[table.taint_codes]

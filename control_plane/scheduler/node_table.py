@@ -134,33 +134,35 @@ class NodeTable:
         """Adds or updates a node; True if something that matters to scheduling changed."""
         name = name_of(node)
         row = self.row_by_node_name.get(name)
-        new = row is None
+        is_new = row is None
         if row is None:
             row = self._allocate_row(name)
-        before = self.nodes[row]
+        old_node = self.nodes[row]
         self.nodes[row] = node
-        static = new or before is None or _static_node_fields(before) != _static_node_fields(node)
+        static_changed = (
+            is_new or old_node is None or _static_node_fields(old_node) != _static_node_fields(node)
+        )
         allocatable = {
             key: parse_amount(key, text)
             for key, text in ((node.get("status") or {}).get("allocatable") or {}).items()
         }
-        changed = static
+        has_changed = static_changed
         for key in allocatable:
             self._add_resource_column(key)
         for key, column in self.allocatable.items():
             value = allocatable.get(key, 0)
-            changed = changed or int(column[row]) != value
+            has_changed = has_changed or int(column[row]) != value
             column[row] = value
-        if changed:
+        if has_changed:
             self._record_row_change(row)
-        self._set_images(row, before, node)
-        if static:
+        self._set_images(row, old_node, node)
+        if static_changed:
             self._set_static_fields(row, node)
-        if new:
+        if is_new:
             # Events for pods can arrive before the event for their node.
             for info in list(self._orphan_pods_by_node.get(name, {}).values()):
                 self.add_pod(info, name)
-        return changed
+        return has_changed
 
     def _add_resource_column(self, name: str) -> None:
         if name not in self.allocatable:
@@ -173,17 +175,17 @@ class NodeTable:
         for key, column in self._label_columns.items():
             column.set_label_value(row, labels.get(key))
         taints = spec.get("taints") or []
-        encoded = msgspec.json.encode(taints, order="sorted")
-        number = self._taint_set_codes.get(encoded)
-        if number is None:
-            number = self._taint_set_codes[encoded] = len(self.taint_sets)
+        encoded_taints = msgspec.json.encode(taints, order="sorted")
+        taint_set_code = self._taint_set_codes.get(encoded_taints)
+        if taint_set_code is None:
+            taint_set_code = self._taint_set_codes[encoded_taints] = len(self.taint_sets)
             self.taint_sets.append(taints)
-        self.taint_codes[row] = number
+        self.taint_codes[row] = taint_set_code
         self.static_fields_version += 1
 
-    def _set_images(self, row: int, before: v1.Node | None, node: v1.Node) -> None:
+    def _set_images(self, row: int, old_node: v1.Node | None, node: v1.Node) -> None:
         images = (node.get("status") or {}).get("images") or ()
-        old_images = ((before or {}).get("status") or {}).get("images") or ()
+        old_images = ((old_node or {}).get("status") or {}).get("images") or ()
         if images == old_images:
             return
         for name, _ in _image_sizes(images).items() ^ _image_sizes(old_images).items():
@@ -204,16 +206,16 @@ class NodeTable:
         row = self.row_by_node_name.pop(name, None)
         if row is None:
             return
-        remaining = list(self.pods_by_row[row].values())
-        for info in remaining:
+        remaining_pods = list(self.pods_by_row[row].values())
+        for info in remaining_pods:
             self.remove_pod(info.uid)
             self._orphan_pods_by_node.setdefault(name, {})[info.uid] = info
             self._orphan_node_by_pod_uid[info.uid] = name
         self.live_rows_mask[row] = False
         self.unschedulable_mask[row] = False
         self.taint_codes[row] = 0
-        for label in self._label_columns.values():
-            label.set_label_value(row, None)
+        for label_column in self._label_columns.values():
+            label_column.set_label_value(row, None)
         self.nodes[row] = None
         self.node_names[row] = ""
         for column in (*self.allocatable.values(), *self.requested_resources.values()):
@@ -235,20 +237,20 @@ class NodeTable:
         return row
 
     def _grow_columns(self) -> None:
-        old, self._row_capacity = self._row_capacity, self._row_capacity * 2
+        old_capacity, self._row_capacity = self._row_capacity, self._row_capacity * 2
 
         def resize_array(array: Any) -> Any:
             result = np.zeros(self._row_capacity, dtype=array.dtype)
-            result[:old] = array
+            result[:old_capacity] = array
             return result
 
         self.live_rows_mask = resize_array(self.live_rows_mask)
         self.unschedulable_mask = resize_array(self.unschedulable_mask)
         self.taint_codes = resize_array(self.taint_codes)
-        for label in self._label_columns.values():
+        for label_column in self._label_columns.values():
             codes = np.full(self._row_capacity, -1, dtype=np.int64)
-            codes[:old] = label.codes
-            label.codes = codes
+            codes[:old_capacity] = label_column.codes
+            label_column.codes = codes
         self.nonzero_cpu_requests, self.nonzero_memory_requests = (
             resize_array(self.nonzero_cpu_requests),
             resize_array(self.nonzero_memory_requests),
@@ -262,11 +264,11 @@ class NodeTable:
         for terms in (self.anti_affinity_terms, self.affinity_terms, self.preferred_terms):
             for term in terms.values():
                 term.counts = resize_array(term.counts)
-        self.node_names += [""] * old
-        self.nodes += [None] * old
-        self.used_host_ports += [{} for _ in range(old)]
-        self.pods_by_row += [{} for _ in range(old)]
-        self._free_rows = list(range(self._row_capacity - 1, old - 1, -1))
+        self.node_names += [""] * old_capacity
+        self.nodes += [None] * old_capacity
+        self.used_host_ports += [{} for _ in range(old_capacity)]
+        self.pods_by_row += [{} for _ in range(old_capacity)]
+        self._free_rows = list(range(self._row_capacity - 1, old_capacity - 1, -1))
         self.static_fields_version += 1
 
     def label_column(self, key: str) -> Column:
@@ -388,9 +390,11 @@ class NodeTable:
             domains.state, domains.totals = state, {}
         totals = domains.totals.get(topology_key)
         if totals is None:
-            labelled = codes >= 0
-            sums = np.bincount(codes[labelled], weights=counter.counts[labelled], minlength=domain_count)
-            totals = domains.totals[topology_key] = sums.astype(np.int64)
+            labelled_mask = codes >= 0
+            domain_totals = np.bincount(
+                codes[labelled_mask], weights=counter.counts[labelled_mask], minlength=domain_count
+            )
+            totals = domains.totals[topology_key] = domain_totals.astype(np.int64)
         return totals
 
     def pod_counter(

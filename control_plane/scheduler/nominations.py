@@ -83,14 +83,14 @@ def filter_with_nominated_pods(
             view.table.remove_pod(nominee.uid)
     if not result.fits.any() or not (info.affinity or any(item.hard for item in info.spread)):
         return result
-    without_nominated = run_filters(view, info, enabled, result.fits)
+    base_result = run_filters(view, info, enabled, result.fits)
     reasons = dict(result.reasons)
-    for reason, count in without_nominated.reasons.items():
+    for reason, count in base_result.reasons.items():
         reasons[reason] = reasons.get(reason, 0) + count
     return msgspec.structs.replace(
         result,
-        fits=without_nominated.fits,
+        fits=base_result.fits,
         reasons=reasons,
-        unresolvable=result.unresolvable | without_nominated.unresolvable,
-        plugins=result.plugins | without_nominated.plugins,
+        unresolvable=result.unresolvable | base_result.unresolvable,
+        plugins=result.plugins | base_result.plugins,
     )

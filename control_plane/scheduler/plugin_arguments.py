@@ -157,8 +157,8 @@ class NodeAffinityArgs(Strict, frozen=True):
 
     def as_node_affinity(self) -> v1.NodeAffinity:
         """Returns the added affinity in the format of a pod's ``nodeAffinity``."""
-        added: dict[str, Any] = msgspec.to_builtins(self.added_affinity or _NodeAffinity())
-        return cast("v1.NodeAffinity", {key: value for key, value in added.items() if value})
+        added_affinity: dict[str, Any] = msgspec.to_builtins(self.added_affinity or _NodeAffinity())
+        return cast("v1.NodeAffinity", {key: value for key, value in added_affinity.items() if value})
 
 
 class SpreadConstraint(Strict, frozen=True):

@@ -133,11 +133,13 @@ class PluginRunner:
         except PluginError as plugin_error:
             log.error("%s", plugin_error, exc_info=plugin_error.__cause__)
             self._load_error = plugin_error
-        implemented = {
-            point for point in plugin.points if self._load_error or hasattr(self._plugin_object, point)
+        implemented_points = {
+            extension_point
+            for extension_point in plugin.points
+            if self._load_error or hasattr(self._plugin_object, extension_point)
         }
         self.filters, self.scores, self.permits = (
-            name in implemented for name in ("filter", "score", "permit")
+            name in implemented_points for name in ("filter", "score", "permit")
         )
 
     def reasons(self, view: View, info: PodInfo) -> Reasons:
@@ -145,22 +147,22 @@ class PluginRunner:
 
         Raises: PluginError.
         """
-        feasible = np.asarray(self._call_plugin("filter", info, Nodes(view.table)))
-        if feasible.dtype != np.bool_ or feasible.shape != view.table.live_rows_mask.shape:
+        feasible_mask = np.asarray(self._call_plugin("filter", info, Nodes(view.table)))
+        if feasible_mask.dtype != np.bool_ or feasible_mask.shape != view.table.live_rows_mask.shape:
             raise PluginError(self.name, "filter", "the result is not one boolean for each row")
         reason = getattr(self._plugin_object, "reason", f"node(s) were rejected by {self.name}")
-        return {str(reason): ~feasible}
+        return {str(reason): ~feasible_mask}
 
     def score(self, view: View, info: PodInfo, fits: Mask) -> Ints | int:
         """Returns a score from 0 to 100 for each row. After an error, it logs and returns zero."""
         try:
-            points = np.asarray(self._call_plugin("score", info, Nodes(view.table)))
-            if points.shape not in ((), fits.shape) or points.dtype.kind not in "iufb":
+            scores = np.asarray(self._call_plugin("score", info, Nodes(view.table)))
+            if scores.shape not in ((), fits.shape) or scores.dtype.kind not in "iufb":
                 raise PluginError(self.name, "score", "the result is not one number for each row")
-            checked = points[fits] if points.shape else points
-            if not ((checked >= 0) & (checked <= _MAX_SCORE)).all():
+            feasible_points = scores[fits] if scores.shape else scores
+            if not ((feasible_points >= 0) & (feasible_points <= _MAX_SCORE)).all():
                 raise PluginError(self.name, "score", f"a score is not between 0 and {_MAX_SCORE}")
-            return np.where(fits, points, 0).astype(np.int64)
+            return np.where(fits, scores, 0).astype(np.int64)
         except PluginError as plugin_error:
             if str(plugin_error) != self._last_logged_error:
                 self._last_logged_error = str(plugin_error)
@@ -185,10 +187,10 @@ class PluginRunner:
             raise PluginError(self.name, "permit", error) from error
         return str(result or "")
 
-    def _call_plugin(self, point: str, info: PodInfo, argument: object) -> Any:
+    def _call_plugin(self, extension_point: str, info: PodInfo, argument: object) -> Any:
         if self._load_error is not None:
             raise self._load_error
         try:
-            return getattr(self._plugin_object, point)(pod_of(info), argument)
+            return getattr(self._plugin_object, extension_point)(pod_of(info), argument)
         except (Exception, SystemExit) as error:
-            raise PluginError(self.name, point, error) from error
+            raise PluginError(self.name, extension_point, error) from error

@@ -218,11 +218,11 @@ def slim_pod(pod: v1.Pod) -> v1.Pod:
 
 
 def _slim_container(container: v1.Container) -> v1.Container:
-    slim = _pick_keys(container, _CONTAINER_FIELDS)
+    slim_container = _pick_keys(container, _CONTAINER_FIELDS)
     if any("/" in name for name in (container.get("resources") or {}).get("requests") or ()):
         # The name is needed to map the devices of extended resources to containers.
-        slim["name"] = container["name"]
-    return slim
+        slim_container["name"] = container["name"]
+    return slim_container
 
 
 def nominated_node_of(pod: v1.Pod) -> str:
@@ -237,7 +237,7 @@ def is_preempted(info: PodInfo) -> bool:
 
 
 def _apply_resize_requests(
-    slim: list[v1.Container],
+    slim_containers: list[v1.Container],
     containers: list[v1.Container],
     status: v1.PodStatus,
     statuses: list[v1.ContainerStatus],
@@ -247,11 +247,16 @@ def _apply_resize_requests(
     for index, container in enumerate(containers):
         resources = container.get("resources") or {}
         if requests := _resize_requests(resources, by_name.get(container["name"]) or {}, status):
-            slim[index] = {**slim[index], "resources": {**resources, "requests": requests}}
+            slim_containers[index] = {
+                **slim_containers[index],
+                "resources": {**resources, "requests": requests},
+            }
 
 
 def _resize_requests(
-    resources: v1.ResourceRequirements, reported: v1.ContainerStatus | v1.PodStatus, status: v1.PodStatus
+    resources: v1.ResourceRequirements,
+    reported_status: v1.ContainerStatus | v1.PodStatus,
+    status: v1.PodStatus,
 ) -> Object | None:
     """Returns the maximum of the desired, allocated and actual requests, or None if they are the same.
 
@@ -259,12 +264,15 @@ def _resize_requests(
 
     Source: k8s.io/component-helpers/resource/helpers.go (PodRequests, UseStatusResources).
     """
-    desired = resources.get("requests") or {}
-    from_status = (reported.get("allocatedResources"), (reported.get("resources") or {}).get("requests"))
-    if all(not requests or requests == desired for requests in from_status):
+    desired_requests = resources.get("requests") or {}
+    status_requests = (
+        reported_status.get("allocatedResources"),
+        (reported_status.get("resources") or {}).get("requests"),
+    )
+    if all(not requests or requests == desired_requests for requests in status_requests):
         return None
-    maximum: Object = {} if _is_resize_infeasible(status) else dict(desired)
-    for requests in from_status:
+    maximum: Object = {} if _is_resize_infeasible(status) else dict(desired_requests)
+    for requests in status_requests:
         for name, text in (requests or {}).items():
             if name not in maximum or parse_amount(name, text) > parse_amount(name, maximum[name]):
                 maximum[name] = text
@@ -288,18 +296,20 @@ def parse(pod: v1.Pod) -> PodInfo:
     node_affinity = affinity.get("nodeAffinity") or {}
     tolerations = tuple(spec.get("tolerations") or ())
     selector = spec.get("nodeSelector") or {}
-    assumed = pod_requests(spec, nonzero_requests)
+    assumed_requests = pod_requests(spec, nonzero_requests)
     containers = (*(spec.get("containers") or ()), *(spec.get("initContainers") or ()))
     namespace = namespace_of(pod)
-    required, anti, preferred = _parse_pod_affinity(affinity, namespace, labels_of(pod))
+    required_terms, anti_affinity_terms, preferred_terms = _parse_pod_affinity(
+        affinity, namespace, labels_of(pod)
+    )
     requests = pod_requests(spec)
     volumes = spec.get("volumes") or ()
-    mounted = [str(volume["image"].get("reference") or "") for volume in volumes if "image" in volume]
-    images = (*(str(item.get("image") or "") for item in containers), *mounted)
+    volume_images = [str(volume["image"].get("reference") or "") for volume in volumes if "image" in volume]
+    images = (*(str(item.get("image") or "") for item in containers), *volume_images)
     static_key = msgspec.json.encode(
         [selector, node_affinity, tolerations, spec.get("nodeName") or ""], order="sorted"
     )
-    signature = msgspec.json.encode([requests, assumed, images, len(mounted)], order="sorted")
+    signature = msgspec.json.encode([requests, assumed_requests, images, len(volume_images)], order="sorted")
     return PodInfo(
         uid=uid_of(pod),
         namespace=namespace,
@@ -307,8 +317,8 @@ def parse(pod: v1.Pod) -> PodInfo:
         labels=labels_of(pod),
         priority=int(spec.get("priority") or 0),
         requests=requests,
-        nonzero_cpu=assumed.get("cpu", 0),
-        nonzero_memory=assumed.get("memory", 0),
+        nonzero_cpu=assumed_requests.get("cpu", 0),
+        nonzero_memory=assumed_requests.get("memory", 0),
         static_key=static_key,
         kind=static_key + signature,
         node_selector=selector,
@@ -316,9 +326,9 @@ def parse(pod: v1.Pod) -> PodInfo:
         tolerations=tolerations,
         node_name=str(spec.get("nodeName") or ""),
         ports=tuple(_host_ports(spec)),
-        affinity=required,
-        anti_affinity=anti,
-        preferred=preferred,
+        affinity=required_terms,
+        anti_affinity=anti_affinity_terms,
+        preferred=preferred_terms,
         spread=tuple(
             parse_spread_constraint(item, namespace, labels_of(pod))
             for item in spec.get("topologySpreadConstraints") or ()
@@ -350,7 +360,7 @@ def parse(pod: v1.Pod) -> PodInfo:
         pod=pod,
         group=str((spec.get("schedulingGroup") or {}).get("podGroupName") or ""),
         disks=tuple(_inline_disks(volumes)),
-        image_volumes=len(mounted),
+        image_volumes=len(volume_images),
         nonzero_on_node=nonzero_pod_level_requests(spec, requests)
         if (spec.get("resources") or {}).get("requests")
         else None,
@@ -385,22 +395,25 @@ def _host_ports(spec: v1.PodSpec) -> Iterable[Port]:
     sidecars = (init for init in spec.get("initContainers") or () if init.get("restartPolicy") == "Always")
     for container in (*(spec.get("containers") or ()), *sidecars):
         for port in container.get("ports") or ():
-            number = port.get("hostPort") or 0
-            if number:
-                yield Port(port.get("hostIP") or "0.0.0.0", port.get("protocol") or "TCP", int(number))
+            host_port = port.get("hostPort") or 0
+            if host_port:
+                yield Port(port.get("hostIP") or "0.0.0.0", port.get("protocol") or "TCP", int(host_port))
 
 
 def _merged_selector(
     selector: v1.LabelSelector, keys: Iterable[str], labels: Mapping[str, str], operator: str
 ) -> v1.LabelSelector:
     """Adds the pod's values for ``matchLabelKeys`` or ``mismatchLabelKeys`` to a selector."""
-    base = selector.copy()
-    extra: list[v1.LabelSelectorRequirement] = [
+    merged_selector = selector.copy()
+    extra_requirements: list[v1.LabelSelectorRequirement] = [
         {"key": key, "operator": operator, "values": [labels[key]]} for key in keys if key in labels
     ]
-    if extra:
-        base["matchExpressions"] = [*(base.get("matchExpressions") or ()), *extra]
-    return base
+    if extra_requirements:
+        merged_selector["matchExpressions"] = [
+            *(merged_selector.get("matchExpressions") or ()),
+            *extra_requirements,
+        ]
+    return merged_selector
 
 
 def _parse_term(term: v1.PodAffinityTerm, namespace: str, labels: Mapping[str, str], weight: int = 0) -> Term:
@@ -430,21 +443,21 @@ def _parse_pod_affinity(
     affinity: v1.Affinity, namespace: str, labels: Mapping[str, str]
 ) -> tuple[tuple[Term, ...], tuple[Term, ...], tuple[Term, ...]]:
     """Required affinity, required anti-affinity, and preferred terms (anti-affinity with negative weight)."""
-    required: Final = "requiredDuringSchedulingIgnoredDuringExecution"
-    preferred: Final = "preferredDuringSchedulingIgnoredDuringExecution"
-    attract = affinity.get("podAffinity") or {}
-    repel = affinity.get("podAntiAffinity") or {}
+    required_key: Final = "requiredDuringSchedulingIgnoredDuringExecution"
+    preferred_key: Final = "preferredDuringSchedulingIgnoredDuringExecution"
+    pod_affinity = affinity.get("podAffinity") or {}
+    pod_anti_affinity = affinity.get("podAntiAffinity") or {}
     preferred_terms = [
         _parse_term(item["podAffinityTerm"], namespace, labels, int(item["weight"]))
-        for item in attract.get(preferred) or ()
+        for item in pod_affinity.get(preferred_key) or ()
     ]
     preferred_terms += [
         _parse_term(item["podAffinityTerm"], namespace, labels, -int(item["weight"]))
-        for item in repel.get(preferred) or ()
+        for item in pod_anti_affinity.get(preferred_key) or ()
     ]
     return (
-        tuple(_parse_term(item, namespace, labels) for item in attract.get(required) or ()),
-        tuple(_parse_term(item, namespace, labels) for item in repel.get(required) or ()),
+        tuple(_parse_term(item, namespace, labels) for item in pod_affinity.get(required_key) or ()),
+        tuple(_parse_term(item, namespace, labels) for item in pod_anti_affinity.get(required_key) or ()),
         tuple(preferred_terms),
     )
 

@@ -61,13 +61,13 @@ class PodWriter:
 
         Raises: StatusError, Unavailable.
         """
-        kind, uid = ("podgroup", group_uid) if group_uid else ("pod", preemptor.uid)
+        subject, uid = ("podgroup", group_uid) if group_uid else ("pod", preemptor.uid)
         condition: v1.PodCondition = {
             "type": "DisruptionTarget",
             "status": "True",
             "observedGeneration": (victim.pod.get("metadata") or {}).get("generation", 0),
             "reason": "PreemptionByScheduler",
-            "message": f"{preemptor.scheduler_name}: preempting to accommodate a higher priority {kind}",
+            "message": f"{preemptor.scheduler_name}: preempting to accommodate a higher priority {subject}",
             "lastTransitionTime": format_time(self._clock.now()),
         }
         patch = {"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}}
@@ -80,28 +80,36 @@ class PodWriter:
             if not _is_deleted_or_replaced(error):
                 raise
             return
-        self.record_event(victim, "Normal", "Preempted", f"Preempted by {kind} {uid} on node {node}")
+        self.record_event(victim, "Normal", "Preempted", f"Preempted by {subject} {uid} on node {node}")
 
     async def report_unschedulable(self, info: PodInfo, reason: str, message: str) -> None:
         """Writes the PodScheduled condition and the nominated node if they have changed.
 
         Raises: StatusError, Unavailable.
         """
-        current = get_condition(info.pod, "PodScheduled") or {}
+        current_condition = get_condition(info.pod, "PodScheduled") or {}
         status: Object = {}
-        if (current.get("status"), current.get("reason"), current.get("message")) != (
+        if (
+            current_condition.get("status"),
+            current_condition.get("reason"),
+            current_condition.get("message"),
+        ) != (
             "False",
             reason,
             message,
         ):
-            since = current.get("lastTransitionTime") if current.get("status") == "False" else None
+            transition_time = (
+                current_condition.get("lastTransitionTime")
+                if current_condition.get("status") == "False"
+                else None
+            )
             status["conditions"] = [
                 {
                     "type": "PodScheduled",
                     "status": "False",
                     "reason": reason,
                     "message": message,
-                    "lastTransitionTime": since or format_time(self._clock.now()),
+                    "lastTransitionTime": transition_time or format_time(self._clock.now()),
                     "observedGeneration": (info.pod.get("metadata") or {}).get("generation"),
                 }
             ]

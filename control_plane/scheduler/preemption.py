@@ -61,10 +61,10 @@ class Candidate(msgspec.Struct, frozen=True):
         It compares PDB violations, the highest victim priority, the sum of priorities and the number of
         victims. The latest start time of the most important victim breaks ties.
         """
-        highest = self.victims[0].priority
+        highest_priority = self.victims[0].priority
         return (
             self.violations,
-            highest,
+            highest_priority,
             sum(victim.priority + _PRIORITY_OFFSET for victim in self.victims),
             len(self.victims),
             _descending_sort_key(self.victims[0].started),
@@ -124,8 +124,8 @@ def ineligibility_reason(view: View, info: PodInfo, result: FilterResult, enable
     if row < 0 or result.unresolvable[row]:
         return ""
     if any(
-        resident.priority < info.priority and is_preempted(resident)
-        for resident in view.table.pods_by_row[row].values()
+        resident_pod.priority < info.priority and is_preempted(resident_pod)
+        for resident_pod in view.table.pods_by_row[row].values()
     ):
         return "not eligible due to a terminating pod on the nominated node."
     return ""
@@ -159,18 +159,22 @@ def find_candidates(
     trials = DryRun(view, info, enabled, rivals)
     limit = view.arguments.default_preemption.candidate_count(len(rows))
     candidates: list[Candidate] = []
-    harmless = False
-    leader: Candidate | None = None
+    found_without_violations = False
+    best_so_far: Candidate | None = None
     can_improve: Callable[[Iterable[PodInfo]], bool] | None = None
     for index in range(len(rows)):
         row = rows[(index + offset) % len(rows)]
         if can_improve is not None and not can_improve(table.pods_by_row[row].values()):
             continue
-        lower = [
-            resident for resident in table.pods_by_row[row].values() if resident.priority < info.priority
+        lower_priority_pods = [
+            resident_pod
+            for resident_pod in table.pods_by_row[row].values()
+            if resident_pod.priority < info.priority
         ]
         units = {
-            unit[0].uid: unit for unit in map(unit_of, lower) if unit[0].priority < info.priority
+            victim_unit[0].uid: victim_unit
+            for victim_unit in map(unit_of, lower_priority_pods)
+            if victim_unit[0].priority < info.priority
         }.values()
         if not units:
             reasons[_NO_VICTIMS] = reasons.get(_NO_VICTIMS, 0) + 1
@@ -184,32 +188,34 @@ def find_candidates(
             dry_run.restore_removed_pods()
         if isinstance(outcome, Candidate):
             candidates.append(outcome)
-            harmless = harmless or not outcome.violations
-            if harmless and len(candidates) >= limit:
+            found_without_violations = found_without_violations or not outcome.violations
+            if found_without_violations and len(candidates) >= limit:
                 break
             if (
                 only_best
                 and not outcome.violations
-                and (leader is None or outcome.preemption_cost < leader.preemption_cost)
+                and (best_so_far is None or outcome.preemption_cost < best_so_far.preemption_cost)
             ):
-                leader, can_improve = outcome, _cheaper_candidate_predicate(outcome)
+                best_so_far, can_improve = outcome, _cheaper_candidate_predicate(outcome)
             continue
         for reason in outcome:
             reasons[reason] = reasons.get(reason, 0) + 1
     return SearchResult(tuple(candidates), _nonzero_counts(reasons))
 
 
-def _cheaper_candidate_predicate(leader: Candidate) -> Callable[[Iterable[PodInfo]], bool]:
-    """Returns a quick test of whether evicting some of a node's pods could cost less than ``leader``.
+def _cheaper_candidate_predicate(best_so_far: Candidate) -> Callable[[Iterable[PodInfo]], bool]:
+    """Returns a quick test of whether evicting some of a node's pods could cost less than ``best_so_far``.
 
     The leader violates no PDB. The cheapest eviction on a node is that of its least important pod alone.
     """
-    highest = leader.victims[0].priority
-    started = leader.victims[0].started if len(leader.victims) == 1 else ""
+    highest_priority = best_so_far.victims[0].priority
+    victim_start_time = best_so_far.victims[0].started if len(best_so_far.victims) == 1 else ""
 
     def can_improve(pods: Iterable[PodInfo]) -> bool:
         for pod in pods:
-            if pod.priority < highest or (pod.priority == highest and pod.started > started):
+            if pod.priority < highest_priority or (
+                pod.priority == highest_priority and pod.started > victim_start_time
+            ):
                 return True
         return False
 
@@ -228,21 +234,23 @@ def _select_victims_on_node(
     dry_run: NodeDryRun, node: str, units: Sequence[EvictionUnit], pdbs: Sequence[PdbState]
 ) -> Candidate | Sequence[str]:
     """Returns the victims on one node, or the reasons why preemption does not help there."""
-    for unit in units:
-        dry_run.remove_pods(unit)
+    for victim_unit in units:
+        dry_run.remove_pods(victim_unit)
     problems = dry_run.failure_reasons()
     if problems:
         return problems
     victims: list[PodInfo] = []
     violations = 0
-    violating = pods_violating_pdbs([info for unit in units for info in unit], pdbs)
-    breaks = {unit[0].uid: sum(info.uid in violating for info in unit) for unit in units}
-    for unit in sorted(units, key=lambda unit: not breaks[unit[0].uid]):
-        dry_run.add_pods_back(unit)
+    violating_uids = pods_violating_pdbs([info for victim_unit in units for info in victim_unit], pdbs)
+    violations_by_uid = {
+        victim_unit[0].uid: sum(info.uid in violating_uids for info in victim_unit) for victim_unit in units
+    }
+    for victim_unit in sorted(units, key=lambda victim_unit: not violations_by_uid[victim_unit[0].uid]):
+        dry_run.add_pods_back(victim_unit)
         if dry_run.failure_reasons():
-            dry_run.remove_pods(unit)
-            victims += unit
-            violations += breaks[unit[0].uid]
+            dry_run.remove_pods(victim_unit)
+            victims += victim_unit
+            violations += violations_by_uid[victim_unit[0].uid]
     return (
         Candidate(node, tuple(sorted(victims, key=importance_sort_key)), violations)
         if victims
@@ -252,12 +260,12 @@ def _select_victims_on_node(
 
 def pods_violating_pdbs(pods: Sequence[PodInfo], pdbs: Sequence[PdbState]) -> set[str]:
     """Returns the UIDs of the pods whose eviction, in this order, would violate a PDB."""
-    remaining = [msgspec.structs.replace(pdb) for pdb in pdbs]
-    violating = set()
+    pdb_copies = [msgspec.structs.replace(pdb) for pdb in pdbs]
+    violating_uids = set()
     for info in pods:
-        for pdb in remaining:
+        for pdb in pdb_copies:
             if pdb.covers_pod(info):
                 pdb.allowed -= 1
                 if pdb.allowed < 0:
-                    violating.add(info.uid)
-    return violating
+                    violating_uids.add(info.uid)
+    return violating_uids

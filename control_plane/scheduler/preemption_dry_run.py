@@ -58,7 +58,7 @@ class DryRun:
 
     def matters(self, other: PodInfo) -> bool:
         """Returns whether another pod affects the preemptor beyond resources and ports."""
-        info, labels_of = self.info, self.cluster_view.namespace_labels
+        info, namespace_labels = self.info, self.cluster_view.namespace_labels
         if (info.claims and other.claims) or (info.disks and other.disks):
             return True
         if any(
@@ -68,11 +68,11 @@ class DryRun:
             return True
         terms = (*info.affinity, *info.anti_affinity)
         if terms and any(
-            term.matches(other.namespace, other.labels, labels_of(other.namespace)) for term in terms
+            term.matches(other.namespace, other.labels, namespace_labels(other.namespace)) for term in terms
         ):
             return True
         return any(
-            term.matches(info.namespace, info.labels, labels_of(info.namespace))
+            term.matches(info.namespace, info.labels, namespace_labels(info.namespace))
             for term in other.anti_affinity
         )
 
@@ -80,7 +80,7 @@ class DryRun:
 def _first_failure_reasons(results: Iterable[Reasons], row: int) -> Sequence[str]:
     """Returns the reasons of the first filter that rejects a node."""
     for reasons in results:
-        row_reasons = [reason for reason, failed in reasons.items() if failed[row]]
+        row_reasons = [reason for reason, failed_mask in reasons.items() if failed_mask[row]]
         if row_reasons:
             return row_reasons
     return ()
@@ -156,12 +156,13 @@ class NodeDryRun:
                 for own_port in self._preemptor_host_ports
             ):
                 return (filters.NO_PORTS,)
-        insufficient = [
+        insufficient_resources = [
             name for name, request in self._pod_request.items() if self._free_resources[name] < request
         ]
-        if insufficient:
+        if insufficient_resources:
             return [
-                filters.TOO_MANY_PODS if name == "pods" else f"Insufficient {name}" for name in insufficient
+                filters.TOO_MANY_PODS if name == "pods" else f"Insufficient {name}"
+                for name in insufficient_resources
             ]
         if self._cached_reasons is None:
             self._cached_reasons = _first_failure_reasons(self._dry_run.run_other_filters(), self._row)

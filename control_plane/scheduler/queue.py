@@ -116,13 +116,13 @@ class SchedulingQueue:
 
     def add(self, info: PodInfo) -> None:
         """Adds or updates a pending pod."""
-        existing = self._queued_pods.get(info.uid)
-        if existing is not None:
-            existing.info = info
+        existing_item = self._queued_pods.get(info.uid)
+        if existing_item is not None:
+            existing_item.info = info
             if self._sub_queue_by_uid[info.uid] in ("unschedulable", "gated"):
-                self._move_to_active_queue(existing)
+                self._move_to_active_queue(existing_item)
             elif self.is_in_flight(info.uid):
-                existing.hurried = True  # The current attempt has not seen this update.
+                existing_item.hurried = True  # The current attempt has not seen this update.
             return
         item = QueuedPod(info, added=self._clock.monotonic())
         self._queued_pods[info.uid] = item
@@ -217,8 +217,8 @@ class SchedulingQueue:
         item.plugins = plugins
         item.errors = 0 if plugins else item.errors + 1
         item.rejections += bool(plugins)
-        hurried, item.hurried = item.hurried, False
-        if hurried and plugins:
+        skip_backoff, item.hurried = item.hurried, False
+        if skip_backoff and plugins:
             self._move_to_active_queue(item)
         elif not plugins or self._recent_events_could_help(item, self._event_count - moves_before):
             self._move_to_backoff(item)
@@ -227,10 +227,12 @@ class SchedulingQueue:
             self._unschedulable_pods[uid] = item
         self._clear_in_flight(uid)
 
-    def _recent_events_could_help(self, item: QueuedPod, moves: int) -> bool:
-        """Returns whether any of the last ``moves`` cluster events could help the pod."""
-        latest = itertools.islice(reversed(self._recent_events), moves)
-        return moves > len(self._recent_events) or any(_could_event_help(item, plugins) for plugins in latest)
+    def _recent_events_could_help(self, item: QueuedPod, event_count: int) -> bool:
+        """Returns whether any of the last ``event_count`` cluster events could help the pod."""
+        latest_events = itertools.islice(reversed(self._recent_events), event_count)
+        return event_count > len(self._recent_events) or any(
+            _could_event_help(item, plugins) for plugins in latest_events
+        )
 
     def _move_to_backoff(self, item: QueuedPod) -> None:
         failures = item.errors or item.rejections

@@ -71,17 +71,17 @@ def _aggregate_resources(
     for container in spec.get("containers") or ():
         _add_resources(total, get_amounts(container))
     sidecars: Resources = {}
-    largest: Resources = {}
+    init_peak: Resources = {}
     for container in spec.get("initContainers") or ():
         init_total = dict(get_amounts(container))
         if container.get("restartPolicy") == "Always":
             _add_resources(sidecars, init_total)
-            _max_resources(largest, sidecars)
+            _max_resources(init_peak, sidecars)
         else:
             _add_resources(init_total, sidecars)
-            _max_resources(largest, init_total)
+            _max_resources(init_peak, init_total)
     _add_resources(total, sidecars)
-    _max_resources(total, largest)
+    _max_resources(total, init_peak)
     return total | _parse_amounts((spec.get("resources") or {}).get(field))
 
 

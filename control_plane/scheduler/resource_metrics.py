@@ -39,11 +39,11 @@ class PodResources:
 
 def pod_resource_metrics(pods: Sequence[v1.Pod]) -> Iterable[GaugeMetricFamily]:
     """Yields the request and limit metrics. ``pods`` must not include terminated pods."""
-    for name, get_amounts, meaning in (
+    for name, get_amounts, help_text in (
         ("kube_pod_resource_request", pod_requests, "Resources requested by workloads on the cluster"),
         ("kube_pod_resource_limit", pod_limits, "Resources limit for workloads on the cluster"),
     ):
-        family = GaugeMetricFamily(name, f"{meaning}, {_HELP_SUFFIX}", labels=_LABELS)
+        family = GaugeMetricFamily(name, f"{help_text}, {_HELP_SUFFIX}", labels=_LABELS)
         for pod in pods:
             spec = pod.get("spec") or {}
             priority = spec.get("priority")

@@ -24,18 +24,25 @@ Floats = NDArray[np.float64]
 @cache
 def score_curve(shape: Shape) -> Ints:
     """Returns the score for each utilization percentage by linear interpolation."""
-    points = [(point.utilization, point.score * 10) for point in shape]
+    curve_points = [(point.utilization, point.score * 10) for point in shape]
     scores = []
     for percent in range(101):
-        after = next(
-            (index for index, (utilization, _) in enumerate(points) if percent <= utilization), len(points)
+        upper_index = next(
+            (index for index, (utilization, _) in enumerate(curve_points) if percent <= utilization),
+            len(curve_points),
         )
-        if after in (0, len(points)):
-            scores.append(points[min(after, len(points) - 1)][1])
+        if upper_index in (0, len(curve_points)):
+            scores.append(curve_points[min(upper_index, len(curve_points) - 1)][1])
             continue
-        (left_utilization, low), (right, high) = points[after - 1], points[after]
+        (left_utilization, low_score), (right, high_score) = (
+            curve_points[upper_index - 1],
+            curve_points[upper_index],
+        )
         # Truncate toward zero, like integer division in Go.
-        scores.append(low + int((high - low) * (percent - left_utilization) / (right - left_utilization)))
+        scores.append(
+            low_score
+            + int((high_score - low_score) * (percent - left_utilization) / (right - left_utilization))
+        )
     return np.array(scores, dtype=np.int64)
 
 
@@ -79,19 +86,19 @@ def score_node_resources_fit(view: View, info: PodInfo, feasible: Mask) -> Ints 
         # Float division is several times faster than integer division, and precise enough to truncate.
         divisor = np.maximum(capacity, 1)
         if strategy.type == "LeastAllocated":
-            share = np.maximum((capacity - node_requested - pod_request) * MAX_SCORE / divisor, 0).astype(
-                np.int64
-            )
+            resource_score = np.maximum(
+                (capacity - node_requested - pod_request) * MAX_SCORE / divisor, 0
+            ).astype(np.int64)
         else:
-            share = (np.minimum(node_requested + pod_request, capacity) * MAX_SCORE / divisor).astype(
-                np.int64
-            )
-        counts = capacity > 0
+            resource_score = (
+                np.minimum(node_requested + pod_request, capacity) * MAX_SCORE / divisor
+            ).astype(np.int64)
+        has_capacity = capacity > 0
         if ratio is not None:
-            share = np.where(counts, score_curve(ratio.shape)[share], 0)
-            counts = share > 0
-        total += share if weight == 1 else share * weight
-        weights += counts if weight == 1 else counts * weight
+            resource_score = np.where(has_capacity, score_curve(ratio.shape)[resource_score], 0)
+            has_capacity = resource_score > 0
+        total += resource_score if weight == 1 else resource_score * weight
+        weights += has_capacity if weight == 1 else has_capacity * weight
     weighted_mean = total / np.maximum(weights, 1)
     return (
         np.floor(weighted_mean + 0.5).astype(np.int64)
@@ -105,33 +112,36 @@ def score_balanced_allocation(view: View, info: PodInfo, feasible: Mask) -> Ints
     resources = view.arguments.node_resources_balanced_allocation.resources or CPU_AND_MEMORY
     if not any(info.requests.get(resource.name) for resource in resources):
         return 0
-    uses = list(_resource_usages(view, info, resources, assumed=False))
-    after = _balance_score(
-        [(capacity, node_requested + pod_request) for capacity, node_requested, pod_request, _ in uses]
+    usages = list(_resource_usages(view, info, resources, assumed=False))
+    score_after = _balance_score(
+        [(capacity, node_requested + pod_request) for capacity, node_requested, pod_request, _ in usages]
     )
-    before = _balance_score([(capacity, node_requested) for capacity, node_requested, _, _ in uses])
-    return MAX_SCORE // 2 + ((MAX_SCORE // 2 + after - before) >> 1)
+    score_before = _balance_score([(capacity, node_requested) for capacity, node_requested, _, _ in usages])
+    return MAX_SCORE // 2 + ((MAX_SCORE // 2 + score_after - score_before) >> 1)
 
 
-def _balance_score(uses: Sequence[tuple[Ints, Ints]]) -> Ints | int:
+def _balance_score(usages: Sequence[tuple[Ints, Ints]]) -> Ints | int:
     """Returns 100 minus the standard deviation of the utilization percentages.
 
     Resources that a node lacks are ignored.
     """
-    if len(uses) < 2:
+    if len(usages) < 2:
         return MAX_SCORE
-    has_capacity = [capacity > 0 for capacity, _ in uses]
-    shares = [np.minimum(node_requested / np.maximum(capacity, 1), 1.0) for capacity, node_requested in uses]
-    if len(uses) == 2:
-        deviation = np.abs((shares[0] - shares[1]) / 2) * (has_capacity[0] & has_capacity[1])
+    has_capacity = [capacity > 0 for capacity, _ in usages]
+    fractions = [
+        np.minimum(node_requested / np.maximum(capacity, 1), 1.0) for capacity, node_requested in usages
+    ]
+    if len(usages) == 2:
+        deviation = np.abs((fractions[0] - fractions[1]) / 2) * (has_capacity[0] & has_capacity[1])
     else:
         resource_count = np.maximum(sum(has_capacity), 1)
         mean = (
-            sum(share * included for share, included in zip(shares, has_capacity, strict=True))
+            sum(fraction * is_included for fraction, is_included in zip(fractions, has_capacity, strict=True))
             / resource_count
         )
         squares = sum(
-            (share - mean) ** 2 * included for share, included in zip(shares, has_capacity, strict=True)
+            (fraction - mean) ** 2 * is_included
+            for fraction, is_included in zip(fractions, has_capacity, strict=True)
         )
         deviation = np.sqrt(squares / resource_count)
     return ((1 - deviation) * MAX_SCORE).astype(np.int64)

@@ -90,7 +90,7 @@ class Scheduler:
         custom_plugins = {
             name: tuple(map(PluginRunner, profile.own)) for name, profile in profiles.items() if profile.own
         }
-        permits = {
+        permit_plugins = {
             name: tuple(plugin for plugin in plugins if plugin.permits)
             for name, plugins in custom_plugins.items()
         }
@@ -123,13 +123,13 @@ class Scheduler:
         self._pdb_informer = informers.informer(POD_DISRUPTION_BUDGETS)
         self._volume_binder = VolumeBinder(client, informers, self.queue.requeue_unschedulable_pods)
         self._device_binder = DeviceBinder(client, informers, clock, self.queue.requeue_unschedulable_pods)
-        claimed = (*self._volume_binder.informers, *self._device_binder.informers)
+        binder_informers = (*self._volume_binder.informers, *self._device_binder.informers)
         self._all_informers: tuple[Informer[Any], ...] = (
             self._node_informer,
             self._pod_informer,
             self._namespace_informer,
             self._pdb_informer,
-            *claimed,
+            *binder_informers,
         )
         self._default_spread_resolver = DefaultSpread(informers)
         self._gang_tracker: Gangs | None = None
@@ -161,7 +161,7 @@ class Scheduler:
             writer=writer,
             clock=clock,
             profiles=self._profiles,
-            permits=permits,
+            permits=permit_plugins,
             decider=self._node_decider,
             volumes=self._volume_binder,
             devices=self._device_binder,
@@ -230,58 +230,58 @@ class Scheduler:
         scheduler = str((pod.get("spec") or {}).get("schedulerName") or "default-scheduler")
         if scheduler not in self._profiles or self._binder.is_assumed(uid):
             return
-        existing = self.queue.get(uid)
-        expected = nominated_node_of(pod)
-        if existing is not None and expected == nominated_node_of(existing.info.pod):
+        existing_item = self.queue.get(uid)
+        nominated_node = nominated_node_of(pod)
+        if existing_item is not None and nominated_node == nominated_node_of(existing_item.info.pod):
             # The scheduler's own nomination may not have been written yet.
-            expected = existing.info.nominated_node
-        if existing is not None and _is_equivalent_for_scheduling(existing.info.pod, pod):
-            existing.info.update_pod_object(pod)
-            self._nominations.put(existing.info, expected)
+            nominated_node = existing_item.info.nominated_node
+        if existing_item is not None and _is_equivalent_for_scheduling(existing_item.info.pod, pod):
+            existing_item.info.update_pod_object(pod)
+            self._nominations.put(existing_item.info, nominated_node)
             return
-        known_pod = existing.info.pod if existing is not None else {}
+        known_pod = existing_item.info.pod if existing_item is not None else {}
         info = parse(pod)
-        self._nominations.put(info, expected)
+        self._nominations.put(info, nominated_node)
         self.queue.add(info)
-        if existing is not None and _claim_statuses(known_pod) != _claim_statuses(pod):
+        if existing_item is not None and _claim_statuses(known_pod) != _claim_statuses(pod):
             # The pod's claims now exist, but an attempt in flight could still mark it as unschedulable.
             self.queue.retry_without_backoff(uid)
 
     def _on_bound_pod(self, pod: v1.Pod, uid: str, node: str) -> None:
-        assumed = self._binder.confirm_assumed_pod(uid) == node
+        was_assumed = self._binder.confirm_assumed_pod(uid) == node
         if self._nominations.remove_nomination(uid):
             # Someone else bound it, maybe to another node than the nominated one.
             self.queue.requeue_unschedulable_pods()
         self.queue.delete(uid)
-        existing = self.table.info(uid)
-        if existing is None or self.table.node_of_pod(uid) != node:
+        existing_info = self.table.info(uid)
+        if existing_info is None or self.table.node_of_pod(uid) != node:
             self.table.add_pod(parse(pod), node)
             self.queue.requeue_unschedulable_pods(_AFTER_POD_ADDED)
-        elif assumed and existing.labels == labels_of(pod) and not is_deleting(pod):
-            existing.update_pod_object(pod)
+        elif was_assumed and existing_info.labels == labels_of(pod) and not is_deleting(pod):
+            existing_info.update_pod_object(pod)
             self.queue.requeue_unschedulable_pods(_AFTER_POD_ADDED)
-        elif not _is_equivalent_for_scheduling(existing.pod, pod):
+        elif not _is_equivalent_for_scheduling(existing_info.pod, pod):
             self.table.add_pod(parse(pod), node)
             # The pod may request less than before, or now match another pod's affinity.
             self.queue.requeue_unschedulable_pods()
-        elif existing.deleting != is_deleting(pod):
-            existing.update_pod_object(pod)
-            self.table.add_pod(msgspec.structs.replace(existing, deleting=is_deleting(pod)), node)
+        elif existing_info.deleting != is_deleting(pod):
+            existing_info.update_pod_object(pod)
+            self.table.add_pod(msgspec.structs.replace(existing_info, deleting=is_deleting(pod)), node)
             self.queue.requeue_unschedulable_pods(_AFTER_POD_ADDED)
         else:
-            existing.update_pod_object(pod)
+            existing_info.update_pod_object(pod)
 
     def _on_pod_deleted(self, pod: v1.Pod) -> None:
         uid = uid_of(pod)
         if self._gang_tracker is not None:
             self._gang_tracker.remove_member(uid)
         self.queue.delete(uid)
-        expected = self._nominations.remove_nomination(uid)
+        had_nomination = self._nominations.remove_nomination(uid)
         self._binder.confirm_assumed_pod(uid)
         node_name = self.table.node_of_pod(uid)
         # Also remove a pod whose node was deleted, because a node with that name may return.
         self.table.remove_pod(uid)
-        if node_name or expected:
+        if node_name or had_nomination:
             self.queue.requeue_unschedulable_pods()
         for nominated_uid in self._nominations.on(node_name) if node_name else ():
             # It may have been the last victim.
@@ -319,15 +319,15 @@ class Scheduler:
             if self.queue.get(item.info.uid) is not item:
                 self._binder.bind_semaphore.release()
                 continue
-            started = item.tried = time.perf_counter()
-            moves = self.queue.cluster_event_count
+            start_time = item.tried = time.perf_counter()
+            event_count = self.queue.cluster_event_count
             gang = self._gang_tracker.gang_of(item.info) if self._gang_tracker is not None else None
             if gang is not None:
                 self._binder.bind_semaphore.release()
                 await self._gang_placer.schedule_gang(gang, item, group)
                 continue
             decision = await self._node_decider.schedule_with_preemption(item.info)
-            ALGORITHM_DURATION.observe(time.perf_counter() - started)
+            ALGORITHM_DURATION.observe(time.perf_counter() - start_time)
             if self.queue.get(item.info.uid) is not item:
                 # The pod was deleted or bound by someone else during an extender call.
                 self._nominations.remove_nomination(item.info.uid)
@@ -339,7 +339,7 @@ class Scheduler:
                 self._binder.assume(item.info, decision)
                 group.create_task(self._binder.bind(item, decision))
             else:
-                group.create_task(self._binder.handle_unschedulable(item, decision, moves))
+                group.create_task(self._binder.handle_unschedulable(item, decision, event_count))
             decisions += 1
             if decisions % _DECISIONS_PER_YIELD == 0:
                 await asyncio.sleep(0)

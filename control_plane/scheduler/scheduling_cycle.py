@@ -134,11 +134,11 @@ class Decider:
             decision = self.choose_node(info)
             if decision.node:
                 return decision
-            search = self._find_preemption_candidates(info, decision)
+            preemption_search = self._find_preemption_candidates(info, decision)
             return (
-                search
-                if isinstance(search, Decision)
-                else self._nominate_best_candidate(info, decision, search.candidates)
+                preemption_search
+                if isinstance(preemption_search, Decision)
+                else self._nominate_best_candidate(info, decision, preemption_search.candidates)
             )
         except (ExtenderError, AllocationFailed, PluginError) as error:
             self.clear_nomination(info)
@@ -178,9 +178,12 @@ class Decider:
         """
         if not len(self.table):
             return Decision("", "no nodes available to schedule pods")
-        profile, view = self._profiles[info.scheduler_name], self._views_by_profile[info.scheduler_name]
+        profile, cluster_view = (
+            self._profiles[info.scheduler_name],
+            self._views_by_profile[info.scheduler_name],
+        )
         if info.claims or info.resource_claims or info.node_affinity:
-            plugin, reason = _prefilter_rejection(view, info, profile)
+            plugin, reason = _prefilter_rejection(cluster_view, info, profile)
             if reason:
                 no_nodes = np.zeros(len(self.table.live_rows_mask), dtype=np.bool_)
                 result = FilterResult(no_nodes, {}, ~no_nodes, frozenset({plugin}))
@@ -189,14 +192,14 @@ class Decider:
             info.spread = self._default_spread_resolver.default_constraints(
                 info, profile.arguments.pod_topology_spread
             )
-        rivals = self._nominations.equal_or_higher_priority_pods(info)
-        claiming = info.resource_claims or view.devices.dra_extended_resources(info)
-        if not rivals and not self._extenders and not claiming:
+        nominated_pods = self._nominations.equal_or_higher_priority_pods(info)
+        has_claims = info.resource_claims or cluster_view.devices.dra_extended_resources(info)
+        if not nominated_pods and not self._extenders and not has_claims:
             placement = self._placers_by_profile[info.scheduler_name].select_node(info, self._pick_random_row)
             if placement >= 0:
                 return self._decision_for_row(info, placement)
         # No node fits. The failure message requires running all filters on all nodes.
-        result = filter_with_nominated_pods(view, info, profile.filters, rivals)
+        result = filter_with_nominated_pods(cluster_view, info, profile.filters, nominated_pods)
         if verdict is not None:
             result = _apply_extender_filter(result, verdict, self.table)
         if not result.fits.any():
@@ -211,32 +214,34 @@ class Decider:
                 return self._decision_for_row(info, row, result)
         if int(result.fits.sum()) == 1:
             return self._decision_for_row(info, int(result.fits.argmax()), result)
-        totals = run_scores(view, info, result.fits, profile.scores)
+        totals = run_scores(cluster_view, info, result.fits, profile.scores)
         if self._custom_score_plugins.get(info.scheduler_name):
             totals += self._custom_scores(info.scheduler_name, info, result.fits)
-        for name, points in (verdict.scores if verdict is not None else {}).items():
+        for name, scores in (verdict.scores if verdict is not None else {}).items():
             row = self.table.row_by_node_name.get(name)
             if row is not None and result.fits[row]:
-                totals[row] += points
+                totals[row] += scores
         return self._decision_for_row(info, best_scoring_row(totals, self._pick_random_row), result)
 
     def _decision_for_row(self, info: PodInfo, row: int, result: FilterResult | None = None) -> Decision:
-        offers = self._volume_cache.unbound_claim_options(info, self.table) if info.claims else ()
+        pvc_options = self._volume_cache.unbound_claim_options(info, self.table) if info.claims else ()
         devices = None
         profile = self._profiles[info.scheduler_name]
-        view = self._views_by_profile[info.scheduler_name]
-        if (info.resource_claims or view.devices.dra_extended_resources(info)) and PLUGIN in profile.filters:
-            devices = view.devices.plan_allocations(
+        cluster_view = self._views_by_profile[info.scheduler_name]
+        if (
+            info.resource_claims or cluster_view.devices.dra_extended_resources(info)
+        ) and PLUGIN in profile.filters:
+            devices = cluster_view.devices.plan_allocations(
                 info, self.table, row, profile.arguments.dynamic_resources
             )
-        plan = plan_for_node(row, offers) if offers else None
+        plan = plan_for_node(row, pvc_options) if pvc_options else None
         return Decision(self.table.node_names[row], result=result, plan=plan, devices=devices)
 
-    def _custom_scores(self, profile: str, info: PodInfo, feasible: Mask) -> Ints:
+    def _custom_scores(self, profile: str, info: PodInfo, feasible_mask: Mask) -> Ints:
         """Returns the weighted scores of the custom plugins, with zero for infeasible nodes."""
-        total = np.zeros(len(feasible), dtype=np.int64)
+        total = np.zeros(len(feasible_mask), dtype=np.int64)
         for plugin in self._custom_score_plugins[profile]:
-            total += plugin.score(self._views_by_profile[profile], info, feasible) * plugin.weight
+            total += plugin.score(self._views_by_profile[profile], info, feasible_mask) * plugin.weight
         return total
 
     def _pick_random_row(self, rows: Ints) -> int:
@@ -247,16 +252,21 @@ class Decider:
     ) -> preemption.SearchResult | Decision:
         """Finds preemption candidates, or returns the final decision if there are none."""
         result = decision.result
-        profile, view = self._profiles[info.scheduler_name], self._views_by_profile[info.scheduler_name]
+        profile, cluster_view = (
+            self._profiles[info.scheduler_name],
+            self._views_by_profile[info.scheduler_name],
+        )
         if result is None or not profile.preempts:
             self.clear_nomination(info)
             return decision
-        forbidden = preemption.ineligibility_reason(view, info, result, profile.filters)
-        if forbidden:
-            return msgspec.structs.replace(decision, message=f"{decision.message} preemption: {forbidden}")
+        ineligibility = preemption.ineligibility_reason(cluster_view, info, result, profile.filters)
+        if ineligibility:
+            return msgspec.structs.replace(
+                decision, message=f"{decision.message} preemption: {ineligibility}"
+            )
         PREEMPTIONS.inc()
-        search = preemption.find_candidates(
-            view,
+        preemption_search = preemption.find_candidates(
+            cluster_view,
             info,
             result,
             profile.filters,
@@ -268,12 +278,13 @@ class Decider:
                 info
             ),  # An extender can reject the best one.
         )
-        if search.candidates:
-            return search
+        if preemption_search.candidates:
+            return preemption_search
         # The nominated node can no longer help this pod.
         self.clear_nomination(info)
         text = (
-            f"preemption: 0/{len(self.table)} nodes are available: {_format_reason_counts(search.reasons)}."
+            f"preemption: 0/{len(self.table)} nodes are available: "
+            f"{_format_reason_counts(preemption_search.reasons)}."
         )
         return msgspec.structs.replace(decision, message=f"{decision.message} {text}")
 
@@ -281,14 +292,14 @@ class Decider:
         self, info: PodInfo, decision: Decision, candidates: Sequence[preemption.Candidate]
     ) -> Decision:
         """Picks the best candidate and nominates its node in memory, which reserves the capacity."""
-        winner = preemption.best_candidate(candidates)
-        if winner is None:
+        best_candidate = preemption.best_candidate(candidates)
+        if best_candidate is None:
             return msgspec.structs.replace(
                 decision, message=f"{decision.message} preemption: no candidate node for preemption"
             )
-        VICTIMS.observe(len(winner.victims))
-        self._nominations.put(info, winner.node)
-        return msgspec.structs.replace(decision, preempted=winner)
+        VICTIMS.observe(len(best_candidate.victims))
+        self._nominations.put(info, best_candidate.node)
+        return msgspec.structs.replace(decision, preempted=best_candidate)
 
     # --- extenders
 
@@ -302,16 +313,16 @@ class Decider:
         decision = self.choose_node(info)
         if decision.node and decision.result is not None:
             nodes = self._feasible_nodes(decision.result.fits)
-            verdict = None
+            extender_result = None
             if info.nominated_node in nodes:
                 nominated_only = {info.nominated_node: nodes[info.nominated_node]}
-                verdict = await self._extenders.filter(info, nominated_only)
-            if verdict is None or not verdict.nodes:
-                verdict = await self._extenders.filter(info, nodes)
-            if len(verdict.nodes) > 1:
-                allowed_nodes = {name: nodes[name] for name in verdict.nodes}
-                verdict.scores = await self._extenders.prioritize(info, allowed_nodes)
-            decision = self.choose_node(info, verdict)
+                extender_result = await self._extenders.filter(info, nominated_only)
+            if extender_result is None or not extender_result.nodes:
+                extender_result = await self._extenders.filter(info, nodes)
+            if len(extender_result.nodes) > 1:
+                allowed_nodes = {name: nodes[name] for name in extender_result.nodes}
+                extender_result.scores = await self._extenders.prioritize(info, allowed_nodes)
+            decision = self.choose_node(info, extender_result)
         return decision
 
     async def _schedule_with_extenders(self, info: PodInfo) -> Decision:
@@ -322,17 +333,17 @@ class Decider:
         decision = await self._decide_with_extenders(info)
         if decision.node:
             return decision
-        search = self._find_preemption_candidates(info, decision)
-        if isinstance(search, Decision):
-            return search
+        preemption_search = self._find_preemption_candidates(info, decision)
+        if isinstance(preemption_search, Decision):
+            return preemption_search
         try:
-            candidates = await self._approved_candidates(info, search.candidates)
+            candidates = await self._approved_candidates(info, preemption_search.candidates)
         except ExtenderError as error:
             return msgspec.structs.replace(decision, message=f"{decision.message} preemption: {error}")
         return self._nominate_best_candidate(info, decision, candidates)
 
-    def _feasible_nodes(self, feasible: Mask) -> dict[str, v1.Node]:
-        rows = [int(row) for row in np.flatnonzero(feasible)]
+    def _feasible_nodes(self, feasible_mask: Mask) -> dict[str, v1.Node]:
+        rows = [int(row) for row in np.flatnonzero(feasible_mask)]
         return {self.table.node_names[row]: self.table.nodes[row] or {} for row in rows}
 
     async def _approved_candidates(
@@ -343,15 +354,15 @@ class Decider:
         Raises: ExtenderError.
         """
         pods = {victim.uid: victim for candidate in candidates for victim in candidate.victims}
-        proposed = {
+        proposed_victims = {
             candidate.node: Victims(tuple(victim.uid for victim in candidate.victims), candidate.violations)
             for candidate in candidates
         }
-        approved = []
-        for node, to_evict in (await self._extenders.preempt(info, proposed, pods)).items():
+        approved_candidates = []
+        for node, to_evict in (await self._extenders.preempt(info, proposed_victims, pods)).items():
             victims = []
             # Pods that are evicted as a group may be on other nodes.
-            proposed_uids = proposed[node].uids if node in proposed else ()
+            proposed_uids = proposed_victims[node].uids if node in proposed_victims else ()
             for uid in to_evict.uids:
                 victim = self.table.info(uid)
                 if victim is None or (uid not in proposed_uids and self.table.node_of_pod(uid) != node):
@@ -360,8 +371,8 @@ class Decider:
                     )
                 victims.append(victim)
             victims.sort(key=preemption.importance_sort_key)
-            approved.append(preemption.Candidate(node, tuple(victims), to_evict.violations))
-        return approved
+            approved_candidates.append(preemption.Candidate(node, tuple(victims), to_evict.violations))
+        return approved_candidates
 
     def clear_nomination(self, info: PodInfo) -> None:
         """Clears the pod's nomination, which frees the capacity for other pods."""
@@ -381,24 +392,31 @@ def _prefilter_rejection(view: View, info: PodInfo, profile: ProfileSettings) ->
     ) if info.resource_claims and PLUGIN in profile.filters else ""
 
 
-def _apply_extender_filter(result: FilterResult, verdict: ExtenderResult, table: NodeTable) -> FilterResult:
+def _apply_extender_filter(
+    result: FilterResult, extender_result: ExtenderResult, table: NodeTable
+) -> FilterResult:
     """Removes the nodes that extenders rejected from a filter result.
 
     A rejection is unresolvable unless the extender reports that preemption could help.
     """
-    allowed = np.zeros(len(table.live_rows_mask), dtype=np.bool_)
-    allowed[[table.row_by_node_name[name] for name in verdict.nodes if name in table.row_by_node_name]] = True
-    rejected = result.fits & ~allowed
-    if not rejected.any():
+    allowed_mask = np.zeros(len(table.live_rows_mask), dtype=np.bool_)
+    allowed_mask[
+        [table.row_by_node_name[name] for name in extender_result.nodes if name in table.row_by_node_name]
+    ] = True
+    rejected_mask = result.fits & ~allowed_mask
+    if not rejected_mask.any():
         return result
-    hopeless, reasons = rejected.copy(), dict(result.reasons)
-    for name, reason in verdict.reasons.items():
+    unresolvable_mask, reasons = rejected_mask.copy(), dict(result.reasons)
+    for name, reason in extender_result.reasons.items():
         row = table.row_by_node_name.get(name)
-        if row is not None and rejected[row]:
+        if row is not None and rejected_mask[row]:
             reasons[reason] = reasons.get(reason, 0) + 1
-            hopeless[row] = name in verdict.hopeless
+            unresolvable_mask[row] = name in extender_result.hopeless
     return FilterResult(
-        result.fits & allowed, reasons, result.unresolvable | hopeless, result.plugins | {EXTENDER}
+        result.fits & allowed_mask,
+        reasons,
+        result.unresolvable | unresolvable_mask,
+        result.plugins | {EXTENDER},
     )
 
 

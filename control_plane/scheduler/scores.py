@@ -29,11 +29,11 @@ def normalize_scores(raw: Ints, feasible: Mask, *, reverse: bool = False) -> Int
 
     Source: helper.DefaultNormalizeScore.
     """
-    highest = int(raw.max(where=feasible, initial=0))
-    if highest == 0:
+    max_raw_score = int(raw.max(where=feasible, initial=0))
+    if max_raw_score == 0:
         return MAX_SCORE if reverse else 0
-    scaled = raw * MAX_SCORE // highest
-    return MAX_SCORE - scaled if reverse else scaled
+    scaled_scores = raw * MAX_SCORE // max_raw_score
+    return MAX_SCORE - scaled_scores if reverse else scaled_scores
 
 
 def score_image_locality(view: View, info: PodInfo, feasible: Mask) -> Ints | int:
@@ -46,11 +46,13 @@ def score_image_locality(view: View, info: PodInfo, feasible: Mask) -> Ints | in
         sizes_by_row = view.table.image_sizes.get(normalized_image_name(image))
         if not sizes_by_row:
             continue
-        spread = len(sizes_by_row) / nodes
+        spread_ratio = len(sizes_by_row) / nodes
         for row, value in sizes_by_row.items():
-            size[row] += value * spread
-    low, high = _MIN_IMAGE_BYTES, _MAX_IMAGE_BYTES * max(len(info.images) - info.image_volumes, 1)
-    return (MAX_SCORE * (np.clip(size, low, high) - low) / (high - low)).astype(np.int64)
+            size[row] += value * spread_ratio
+    low_bytes, high_bytes = _MIN_IMAGE_BYTES, _MAX_IMAGE_BYTES * max(len(info.images) - info.image_volumes, 1)
+    return (MAX_SCORE * (np.clip(size, low_bytes, high_bytes) - low_bytes) / (high_bytes - low_bytes)).astype(
+        np.int64
+    )
 
 
 def normalized_image_name(name: str) -> str:
@@ -67,44 +69,46 @@ def score_node_affinity(view: View, info: PodInfo, feasible: Mask) -> Ints | int
 
 def score_pod_topology_spread(view: View, info: PodInfo, feasible: Mask) -> Ints | int:
     """Favors the domains with fewer matching pods, for ScheduleAnyway constraints."""
-    soft = [item for item in info.spread if not item.hard]
-    if not soft:
+    soft_constraints = [item for item in info.spread if not item.hard]
+    if not soft_constraints:
         return 0
     table = view.table
     missing_label: Mask | None = None
-    for item in soft:
+    for item in soft_constraints:
         if not item.default:
-            unlabelled = table.domain_codes(item.topology_key)[0] < 0
-            missing_label = unlabelled if missing_label is None else missing_label | unlabelled
-    scored = feasible if missing_label is None else feasible & ~missing_label
-    candidates = int(np.count_nonzero(scored))
+            unlabelled_mask = table.domain_codes(item.topology_key)[0] < 0
+            missing_label = unlabelled_mask if missing_label is None else missing_label | unlabelled_mask
+    scored_mask = feasible if missing_label is None else feasible & ~missing_label
+    candidates = int(np.count_nonzero(scored_mask))
     if not candidates:
         return 0
     raw: Floats | float = 0.0
-    for item in soft:
+    for item in soft_constraints:
         codes, domain_count = table.domain_codes(item.topology_key)
         if item.topology_key == "kubernetes.io/hostname":
             counts = filters.spread_pod_counter(view, info, item).counts
             raw = raw + (counts * math.log(candidates + 2) + (item.max_skew - 1)) * (codes >= 0)
             continue
-        eligible = filters.spread_eligible_nodes(view, info, item)
+        eligible_mask = filters.spread_eligible_nodes(view, info, item)
         if missing_label is not None:
-            eligible = (
-                table.live_rows_mask & ~missing_label if eligible is None else eligible & ~missing_label
+            eligible_mask = (
+                table.live_rows_mask & ~missing_label
+                if eligible_mask is None
+                else eligible_mask & ~missing_label
             )
-        totals = filters.spread_counts_by_domain(view, info, item, eligible)
+        totals = filters.spread_counts_by_domain(view, info, item, eligible_mask)
         # Nodes without the label count as one more domain, in the last element.
-        domains = np.count_nonzero(filters.domains_with_nodes(codes, domain_count, scored))
-        points = np.zeros(domain_count + 1)
-        points[:-1] = totals * math.log(domains + 2) + (item.max_skew - 1)
-        raw = raw + points[codes]
+        domains = np.count_nonzero(filters.domains_with_nodes(codes, domain_count, scored_mask))
+        scores = np.zeros(domain_count + 1)
+        scores[:-1] = totals * math.log(domains + 2) + (item.max_skew - 1)
+        raw = raw + scores[codes]
     values = np.floor(raw + 0.5)
-    low = np.minimum.reduce(values, where=scored, initial=np.inf)
-    high = np.maximum.reduce(values, where=scored, initial=0)
-    if high == 0:
+    low_score = np.minimum.reduce(values, where=scored_mask, initial=np.inf)
+    high_score = np.maximum.reduce(values, where=scored_mask, initial=0)
+    if high_score == 0:
         return MAX_SCORE if missing_label is None else np.where(missing_label, 0, MAX_SCORE).astype(np.int64)
     # Float division is several times faster than integer division, and precise enough to truncate.
-    result: Ints = ((high + low - values) * MAX_SCORE / high).astype(np.int64)
+    result: Ints = ((high_score + low_score - values) * MAX_SCORE / high_score).astype(np.int64)
     return result if missing_label is None else np.where(missing_label, 0, result)
 
 
@@ -118,76 +122,78 @@ def score_inter_pod_affinity(view: View, info: PodInfo, feasible: Mask) -> Ints 
         return 0
     raw = np.zeros(len(feasible), dtype=np.int64)
     labels = view.namespace_labels(info.namespace)
-    touched = False
+    has_terms = False
     for term in info.preferred:
         _, totals = filters.pod_counts_by_domain(
             view, term.topology_key, filters.affinity_term_pod_counter(view, term)
         )
         raw += term.weight * totals
-        touched = True
+        has_terms = True
     for counter in view.table.preferred_terms.values():
         if counter.term.matches(info.namespace, info.labels, labels):
             _, totals = filters.pod_counts_by_domain(view, counter.term.topology_key, counter)
             raw += counter.term.weight * totals
-            touched = True
+            has_terms = True
     for counter in view.table.affinity_terms.values():
         if counter.term.matches(info.namespace, info.labels, labels):
             _, totals = filters.pod_counts_by_domain(view, counter.term.topology_key, counter)
             raw += arguments.hard_pod_affinity_weight * totals
-            touched = True
-    if not touched or not feasible.any():
+            has_terms = True
+    if not has_terms or not feasible.any():
         return 0
-    low, high = int(raw[feasible].min()), int(raw[feasible].max())
-    if high == low:
+    low_score, high_score = int(raw[feasible].min()), int(raw[feasible].max())
+    if high_score == low_score:
         return 0
     # Upstream divides first, which rounds some scores down.
-    return (MAX_SCORE * ((raw - low) / (high - low))).astype(np.int64)
+    return (MAX_SCORE * ((raw - low_score) / (high_score - low_score))).astype(np.int64)
 
 
 def score_volume_binding(view: View, info: PodInfo, feasible: Mask) -> Ints | int:
     """Scores nodes by how much storage the pod's unbound PVCs would leave free (KEP-4049)."""
     if not info.claims:
         return 0
-    offers = view.volumes.unbound_claim_options(info, view.table)
-    if not any(offer.free or offer.capacity.any() for offer in offers):
+    pvc_options = view.volumes.unbound_claim_options(info, view.table)
+    if not any(pvc_option.free or pvc_option.capacity.any() for pvc_option in pvc_options):
         return 0
-    points = score_curve(view.arguments.volume_binding.shape)
+    curve = score_curve(view.arguments.volume_binding.shape)
     total = np.zeros(len(feasible), dtype=np.int64)
     for row in np.flatnonzero(feasible):
-        total[row] = _storage_capacity_score(int(row), offers, points)
+        total[row] = _storage_capacity_score(int(row), pvc_options, curve)
     return total
 
 
-def _storage_capacity_score(row: int, offers: Sequence[ClaimOptions], points: Ints) -> int:
+def _storage_capacity_score(row: int, pvc_options: Sequence[ClaimOptions], curve: Ints) -> int:
     """Returns a node's storage utilization score, averaged over StorageClasses.
 
     It uses the existing PVs that would be bound, or the CSI driver's capacity if there are none.
     """
-    plan = plan_for_node(row, offers)
+    plan = plan_for_node(row, pvc_options)
     if plan is None:
         return 0
     requested_bytes: dict[str, int] = defaultdict(int)
-    available: dict[str, int] = defaultdict(int)
+    available_by_class: dict[str, int] = defaultdict(int)
     for claim, volume in plan.bindings:
         requested_bytes[pvc_matching.storage_class_of(claim)] += quantity.value(
             pvc_matching.requested_storage(claim)
         )
-        available[pvc_matching.storage_class_of(claim)] += quantity.value(pvc_matching.pv_capacity(volume))
+        available_by_class[pvc_matching.storage_class_of(claim)] += quantity.value(
+            pvc_matching.pv_capacity(volume)
+        )
     if not plan.bindings:
-        for offer in offers:
-            if offer.capacity[row]:
-                name = pvc_matching.storage_class_of(offer.claim)
-                requested_bytes[name] += quantity.value(pvc_matching.requested_storage(offer.claim))
-                available[name] = int(offer.capacity[row])
-    if not available:
+        for pvc_option in pvc_options:
+            if pvc_option.capacity[row]:
+                name = pvc_matching.storage_class_of(pvc_option.claim)
+                requested_bytes[name] += quantity.value(pvc_matching.requested_storage(pvc_option.claim))
+                available_by_class[name] = int(pvc_option.capacity[row])
+    if not available_by_class:
         return 0
     utilizations = [
         requested_bytes[name] * MAX_SCORE // capacity
         if capacity and requested_bytes[name] <= capacity
         else MAX_SCORE
-        for name, capacity in available.items()
+        for name, capacity in available_by_class.items()
     ]
-    return math.floor(sum(int(points[percent]) for percent in utilizations) / len(utilizations) + 0.5)
+    return math.floor(sum(int(curve[percent]) for percent in utilizations) / len(utilizations) + 0.5)
 
 
 def score_dynamic_resources(view: View, info: PodInfo, feasible: Mask) -> Ints | int:
@@ -227,5 +233,5 @@ def run_scores(view: View, info: PodInfo, fits: Mask, weights: Mapping[str, int]
 
 def best_scoring_row(totals: Ints, random_choice: Callable[[Ints], int]) -> int:
     """Returns the row with the highest score, breaking ties at random."""
-    best = np.flatnonzero(totals == totals.max())
-    return int(best[0]) if len(best) == 1 else random_choice(best)
+    best_rows = np.flatnonzero(totals == totals.max())
+    return int(best_rows[0]) if len(best_rows) == 1 else random_choice(best_rows)

@@ -123,15 +123,15 @@ class VolumeBinder:
             raise VolumesNotBound("binding volumes: context deadline exceeded") from error
 
     async def _is_claim_bound(self, claim: Object, plan: Plan, node: str) -> bool:
-        current = self._pvc_informer.lister.get_by_key(key_of(claim))
-        if current is None:
+        current_pvc = self._pvc_informer.lister.get_by_key(key_of(claim))
+        if current_pvc is None:
             raise VolumesNotBound(f'binding volumes: persistentvolumeclaim "{name_of(claim)}" not found')
-        if is_pvc_bound(current):
-            return self._pv_informer.lister.get(current["spec"]["volumeName"]) is not None
-        if claim in plan.provisions and annotations_of(current).get(pvc_matching.SELECTED_NODE) != node:
+        if is_pvc_bound(current_pvc):
+            return self._pv_informer.lister.get(current_pvc["spec"]["volumeName"]) is not None
+        if claim in plan.provisions and annotations_of(current_pvc).get(pvc_matching.SELECTED_NODE) != node:
             # A provisioner removes the selected node if it cannot create the volume there.
             raise VolumesNotBound(f'binding volumes: provisioning failed for PVC "{name_of(claim)}"')
-        for name in (name_of(volume) for planned, volume in plan.bindings if planned is claim):
+        for name in (name_of(volume) for planned_pvc, volume in plan.bindings if planned_pvc is claim):
             volume = self._pv_informer.lister.get(name)
             if volume is None:
                 raise VolumesNotBound(f'binding volumes: persistentvolume "{name}" not found')
@@ -152,6 +152,6 @@ class VolumeBinder:
 
 
 def _requeue_handler(
-    move: Callable[[frozenset[str]], None], plugins: frozenset[str]
+    requeue: Callable[[frozenset[str]], None], plugins: frozenset[str]
 ) -> Callable[[Object], None]:
-    return lambda _: move(plugins)
+    return lambda _: requeue(plugins)

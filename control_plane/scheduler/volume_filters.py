@@ -46,10 +46,10 @@ def _disk_conflicts(view: VolumeView, info: PodInfo) -> Mask:
     conflicts = np.zeros(len(view.table.live_rows_mask), dtype=np.bool_)
     for row in view.table.row_by_node_name.values():
         conflicts[row] = any(
-            target == disk and not (reads and only_reads)
-            for resident in view.table.pods_by_row[row].values()
-            for target, reads in resident.disks
-            for disk, only_reads in info.disks
+            target == disk and not (is_read_only and read_only)
+            for resident_pod in view.table.pods_by_row[row].values()
+            for target, is_read_only in resident_pod.disks
+            for disk, read_only in info.disks
         )
     return conflicts
 
@@ -75,8 +75,8 @@ def filter_node_volume_limits(view: VolumeView, info: PodInfo) -> Reasons:
     if not pod_volumes:
         return {}
     table = view.table
-    full = np.zeros(len(table.live_rows_mask), dtype=np.bool_)
-    reasons: Reasons = {"node(s) exceed max volume count": full}
+    full_mask = np.zeros(len(table.live_rows_mask), dtype=np.bool_)
+    reasons: Reasons = {"node(s) exceed max volume count": full_mask}
     for name, row in table.row_by_node_name.items():
         by_name = {entry["name"]: entry for entry in _csi_node_drivers(view.volumes.get_csi_node(name))}
         for driver in set(pod_volumes.values()) - set(by_name):
@@ -91,10 +91,11 @@ def filter_node_volume_limits(view: VolumeView, info: PodInfo) -> Reasons:
             if driver in pod_volumes.values() and (entry.get("allocatable") or {}).get("count") is not None
         }
         if limits:
-            attached = dict(_attached_volumes(view, name, row))
-            after = Counter((attached | pod_volumes).values())
-            full[row] = any(
-                after[driver] > limit and after[driver] > Counter(attached.values())[driver]
+            attached_volumes = dict(_attached_volumes(view, name, row))
+            counts_with_pod = Counter((attached_volumes | pod_volumes).values())
+            full_mask[row] = any(
+                counts_with_pod[driver] > limit
+                and counts_with_pod[driver] > Counter(attached_volumes.values())[driver]
                 for driver, limit in limits.items()
             )
     return reasons
@@ -121,9 +122,9 @@ def _pod_csi_volumes(volumes: Volumes, info: PodInfo) -> Iterator[tuple[str, str
 
 def _attached_volumes(view: VolumeView, node: str, row: int) -> Iterator[tuple[str, str]]:
     """Yields the volumes that a node's pods use or that are still attached to it."""
-    for resident in view.table.pods_by_row[row].values():
-        if resident.claims:
-            yield from _pod_csi_volumes(view.volumes, resident)
+    for resident_pod in view.table.pods_by_row[row].values():
+        if resident_pod.claims:
+            yield from _pod_csi_volumes(view.volumes, resident_pod)
     for attachment in view.volumes.list_volume_attachments(node):
         name = (attachment["spec"].get("source") or {}).get("persistentVolumeName") or ""
         source = ((view.volumes.get_pv(name) or {}).get("spec") or {}).get("csi")
@@ -149,19 +150,21 @@ def filter_volume_binding(view: VolumeView, info: PodInfo) -> Reasons:
         "node(s) didn't match PersistentVolume's node affinity": affinity_conflict,
         "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)": missing_pv,
     }
-    offers = volumes.unbound_claim_options(info, table)
-    if offers:
-        unmet, cramped = np.zeros(size, dtype=np.bool_), np.zeros(size, dtype=np.bool_)
-        if any(offer.free for offer in offers):
+    pvc_options = volumes.unbound_claim_options(info, table)
+    if pvc_options:
+        no_volume_mask, no_capacity_mask = np.zeros(size, dtype=np.bool_), np.zeros(size, dtype=np.bool_)
+        if any(pvc_option.free for pvc_option in pvc_options):
             for row in table.row_by_node_name.values():
-                unmet[row] = plan_for_node(row, offers) is None
+                no_volume_mask[row] = plan_for_node(row, pvc_options) is None
         else:
-            for offer in offers:
-                unmet |= ~(offer.makeable & offer.roomy)
-        for offer in offers:
-            cramped |= offer.makeable & ~offer.roomy
-        reasons["node(s) didn't find available persistent volumes to bind"] = unmet & ~cramped
-        reasons["node(s) did not have enough free storage"] = unmet & cramped
+            for pvc_option in pvc_options:
+                no_volume_mask |= ~(pvc_option.makeable & pvc_option.roomy)
+        for pvc_option in pvc_options:
+            no_capacity_mask |= pvc_option.makeable & ~pvc_option.roomy
+        reasons["node(s) didn't find available persistent volumes to bind"] = (
+            no_volume_mask & ~no_capacity_mask
+        )
+        reasons["node(s) did not have enough free storage"] = no_volume_mask & no_capacity_mask
     return reasons
 
 

@@ -91,20 +91,22 @@ class Volumes:
     # ---- claims
     def problem(self, info: PodInfo) -> str:
         """Returns why the pod's PVCs prevent it from running on any node, or an empty string."""
-        ephemeral = ephemeral_pvc_names(info)
+        ephemeral_names = ephemeral_pvc_names(info)
         for name in info.claims:
-            if name not in ephemeral and self.get_pvc(name, info.namespace) is None:
+            if name not in ephemeral_names and self.get_pvc(name, info.namespace) is None:
                 return f'persistentvolumeclaim "{name}" not found'
         for name in info.claims:
             claim = self.get_pvc(name, info.namespace)
             if claim is None:
                 return f'waiting for ephemeral volume controller to create the persistentvolumeclaim "{name}"'
             if (claim.get("status") or {}).get("phase") == "Lost":
-                bound = claim["spec"].get("volumeName")
-                return f'persistentvolumeclaim "{name}" bound to non-existent persistentvolume "{bound}"'
+                bound_pv_name = claim["spec"].get("volumeName")
+                return (
+                    f'persistentvolumeclaim "{name}" bound to non-existent persistentvolume "{bound_pv_name}"'
+                )
             if is_deleting(claim):
                 return f'persistentvolumeclaim "{name}" is being deleted'
-            if name in ephemeral and not is_controlled_by(claim, info.pod):
+            if name in ephemeral_names and not is_controlled_by(claim, info.pod):
                 pod = f"{info.namespace}/{info.name}"
                 return f"PVC {info.namespace}/{name} was not created for pod {pod} (pod is not owner)"
         claims = self.pvcs_of(info)
@@ -112,7 +114,7 @@ class Volumes:
             return "pod has unbound immediate PersistentVolumeClaims"
         for claim in claims:
             volume = claim["spec"].get("volumeName")
-            if volume and name_of(claim) not in ephemeral and self.get_pv(volume) is None:
+            if volume and name_of(claim) not in ephemeral_names and self.get_pv(volume) is None:
                 return f'persistentvolume "{volume}" not found'
         return ""
 
@@ -128,13 +130,13 @@ class Volumes:
     # ---- options for unbound PVCs
     def unbound_claim_options(self, info: PodInfo, table: NodeTable) -> list[ClaimOptions]:
         """Returns the options for each unbound PVC, the largest request first."""
-        unbound = [claim for claim in self.pvcs_of(info) if not is_pvc_bound(claim)]
-        unbound.sort(key=lambda claim: quantity.value(pvc_matching.requested_storage(claim)))
-        return [self._claim_options(claim, table) for claim in reversed(unbound)]
+        unbound_pvcs = [claim for claim in self.pvcs_of(info) if not is_pvc_bound(claim)]
+        unbound_pvcs.sort(key=lambda claim: quantity.value(pvc_matching.requested_storage(claim)))
+        return [self._claim_options(claim, table) for claim in reversed(unbound_pvcs)]
 
     def _claim_options(self, claim: Object, table: NodeTable) -> ClaimOptions:
         storage_class = self.get_storage_class(pvc_matching.storage_class_of(claim)) or {}
-        roomy, capacity = self._storage_capacity(claim, storage_class, table)
+        capacity_mask, capacity = self._storage_capacity(claim, storage_class, table)
         selected_node = self.assumed_node_by_pvc.get(key_of(claim)) or annotations_of(claim).get(
             pvc_matching.SELECTED_NODE
         )
@@ -144,14 +146,14 @@ class Volumes:
             if selected_node in table.row_by_node_name:
                 selected_mask[table.row_by_node_name[selected_node]] = True
             return ClaimOptions(claim, {}, selected_mask, selected_mask | True, capacity)
-        free: dict[int, list[Object]] = {}
+        free_pvs_by_row: dict[int, list[Object]] = {}
         for volume in self._matching_pvs(claim):
             for row in np.flatnonzero(node_affinity_mask(volume, table) & table.live_rows_mask):
-                free.setdefault(int(row), []).append(volume)
-        makeable = np.zeros(len(table.live_rows_mask), dtype=np.bool_)
+                free_pvs_by_row.setdefault(int(row), []).append(volume)
+        provisionable_mask = np.zeros(len(table.live_rows_mask), dtype=np.bool_)
         if storage_class.get("provisioner") not in (None, "", pvc_matching.NO_PROVISIONER):
-            makeable = topology_mask(storage_class.get("allowedTopologies") or (), table)
-        return ClaimOptions(claim, free, makeable, roomy, capacity)
+            provisionable_mask = topology_mask(storage_class.get("allowedTopologies") or (), table)
+        return ClaimOptions(claim, free_pvs_by_row, provisionable_mask, capacity_mask, capacity)
 
     def _matching_pvs(self, claim: Object) -> list[Object]:
         """Returns the PVs that could be bound to the PVC, the smallest first.
@@ -161,12 +163,13 @@ class Volumes:
         volumes = list(self.list_pvs())
         reserved_pv = self.reserved_pv_by_pvc.get(key_of(claim))
         for volume in volumes:
-            is_meant = pvc_matching.is_claimed_by(volume, claim) or name_of(volume) == reserved_pv
-            if is_meant and pvc_matching.matches_pvc(volume, claim):
+            is_prebound = pvc_matching.is_claimed_by(volume, claim) or name_of(volume) == reserved_pv
+            if is_prebound and pvc_matching.matches_pvc(volume, claim):
                 return [volume]
-        free = pvc_matching.available_volumes(claim, volumes)
+        free_pvs = pvc_matching.available_volumes(claim, volumes)
         return sorted(
-            (pv for pv in free if name_of(pv) not in self.reserved_pv_names), key=pvc_matching.size_sort_key
+            (pv for pv in free_pvs if name_of(pv) not in self.reserved_pv_names),
+            key=pvc_matching.size_sort_key,
         )
 
     def _storage_capacity(self, claim: Object, storage_class: Object, table: NodeTable) -> tuple[Mask, Ints]:
@@ -188,8 +191,8 @@ class Volumes:
             if quantity.value(str(max_size)) >= size:
                 topology = selector_mask(record.get("nodeTopology"), table)
                 mask |= topology
-                size_there = quantity.value(str(record.get("capacity") or "0"))
-                np.maximum(capacity, size_there, out=capacity, where=topology)
+                available_bytes = quantity.value(str(record.get("capacity") or "0"))
+                np.maximum(capacity, available_bytes, out=capacity, where=topology)
         return mask, capacity
 
 
@@ -197,18 +200,18 @@ def plan_for_node(row: int, offers: Sequence[ClaimOptions]) -> Plan | None:
     """Returns the plan for one node, or None if some PVC cannot be satisfied there."""
     used_pvs: set[str] = set()
     bindings: list[tuple[Object, Object]] = []
-    provisions: list[Object] = []
+    to_provision: list[Object] = []
     # The smallest PVC chooses first, and each takes the smallest PV that fits.
-    for offer in reversed(offers):
-        volume = next((pv for pv in offer.free.get(row, ()) if name_of(pv) not in used_pvs), None)
+    for pvc_option in reversed(offers):
+        volume = next((pv for pv in pvc_option.free.get(row, ()) if name_of(pv) not in used_pvs), None)
         if volume is not None:
             used_pvs.add(name_of(volume))
-            bindings.append((offer.claim, volume))
-        elif offer.makeable[row] and offer.roomy[row]:
-            provisions.append(offer.claim)
+            bindings.append((pvc_option.claim, volume))
+        elif pvc_option.makeable[row] and pvc_option.roomy[row]:
+            to_provision.append(pvc_option.claim)
         else:
             return None
-    return Plan(tuple(bindings), tuple(provisions))
+    return Plan(tuple(bindings), tuple(to_provision))
 
 
 def is_pvc_bound(claim: Object) -> bool:
@@ -222,11 +225,11 @@ def ephemeral_pvc_names(info: PodInfo) -> set[str]:
 
 def node_affinity_mask(volume: Object, table: NodeTable) -> Mask:
     """Nodes that the volume's node affinity allows."""
-    required = (volume["spec"].get("nodeAffinity") or {}).get("required")
-    if not required:
+    required_affinity = (volume["spec"].get("nodeAffinity") or {}).get("required")
+    if not required_affinity:
         return np.ones(len(table.live_rows_mask), dtype=np.bool_)
     mask = np.zeros(len(table.live_rows_mask), dtype=np.bool_)
-    for term in required.get("nodeSelectorTerms") or ():
+    for term in required_affinity.get("nodeSelectorTerms") or ():
         mask |= node_matching.selector_term_mask(term, table)
     return mask
 
@@ -246,9 +249,9 @@ def topology_mask(terms: Sequence[Object], table: NodeTable) -> Mask:
 def selector_mask(selector: v1.LabelSelector | None, table: NodeTable) -> Mask:
     """Returns the nodes that match a label selector. None matches no node, and an empty one all."""
     mask = np.full(len(table.live_rows_mask), selector is not None, dtype=np.bool_)
-    equal = ((selector or {}).get("matchLabels") or {}).items()
+    match_labels = ((selector or {}).get("matchLabels") or {}).items()
     expressions: list[v1.NodeSelectorRequirement] = [
-        {"key": key, "operator": "In", "values": [value]} for key, value in equal
+        {"key": key, "operator": "In", "values": [value]} for key, value in match_labels
     ]
     for requirement in (*expressions, *((selector or {}).get("matchExpressions") or ())):
         mask &= node_matching.match_expression_mask(requirement, table)

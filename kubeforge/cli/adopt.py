@@ -199,8 +199,8 @@ def _run_rehearsal(inventory: model.Inventory, hosts: Sequence[model.Machine], k
                 rehearsal.prepare_rehearsal(inventory, hosts, known_hosts), known_hosts, view.step
             )
         except (errors.MachineError, errors.DevError) as error:
-            skip = "to adopt without a rehearsal, pass --skip-rehearsal"
-            error.hint = f"{error.hint}; or, {skip}" if error.hint else skip
+            skip_hint = "to adopt without a rehearsal, pass --skip-rehearsal"
+            error.hint = f"{error.hint}; or, {skip_hint}" if error.hint else skip_hint
             raise
     common.print_lines(["", *report.format_report(result), ""])
     return result.has_destructive_findings
@@ -254,13 +254,13 @@ def _begin_adoption(
         and _run_rehearsal(inventory, inventory.control_plane, state.known_hosts)
         and not accept_destructive
     ):
-        unconfirmed = errors.UnconfirmedChange(
+        unconfirmed_error = errors.UnconfirmedChange(
             ["The adoption would make the destructive changes that the rehearsal lists above."],
             hint="nothing was changed; fix their causes, or confirm them with --accept-destructive",
         )
         if yes:
-            raise unconfirmed
-        common.confirm(unconfirmed)
+            raise unconfirmed_error
+        common.confirm(unconfirmed_error)
     if not yes:
         description = (
             "KubeForge replaces the control plane, etcd, the kubelets and kube-proxy, one machine at a time."

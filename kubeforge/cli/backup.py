@@ -47,8 +47,11 @@ def _verify_backup(name: str, inventory: common.InventoryOption) -> None:
     """
     if not name:
         raise errors.ConfigError(["--verify needs a FILE"])
-    with open_backup_locally(name, inventory) as file, restore_preparation.open_backup(file, name) as opened:
-        for line in check.describe_backup(opened):
+    with (
+        open_backup_locally(name, inventory) as file,
+        restore_preparation.open_backup(file, name) as opened_backup,
+    ):
+        for line in check.describe_backup(opened_backup):
             common.console.print(f"{line}.", markup=False, soft_wrap=True)
 
 

@@ -57,8 +57,8 @@ def warn_about_unused_variables(inventory: model.Inventory) -> None:
         (*harmful_flags.flag_warnings(inventory), *network_plugins.plugin_warnings(inventory.settings))
     )
     lines = [f"{name}: {advice}" for name, advice in inventory.unread.items() if advice]
-    if unknown := sorted(name for name, advice in inventory.unread.items() if not advice):
-        lines.append(", ".join(unknown))
+    if unknown_variables := sorted(name for name, advice in inventory.unread.items() if not advice):
+        lines.append(", ".join(unknown_variables))
     if lines:
         title = "warning: the inventory sets variables that KubeForge does not read:"
         stderr.print("\n  ".join([title, *lines]), markup=False, highlight=False, soft_wrap=True)
@@ -100,11 +100,11 @@ def unreachable_error(
     inventory: model.Inventory, state: states.ClusterState, problems: Sequence[ssh.Unreachable]
 ) -> errors.StateError:
     """Build the error for a cluster that has no local state and an unreachable control plane."""
-    unknown = (
+    unknown_message = (
         f"cannot tell whether cluster {inventory.settings.name} exists: its keys are not in "
         f"{state.root}, and its control plane is unreachable"
     )
-    return errors.StateError("\n".join([unknown, *map(str, problems)]), hint=problems[0].hint)
+    return errors.StateError("\n".join([unknown_message, *map(str, problems)]), hint=problems[0].hint)
 
 
 def refresh_state(inventory: model.Inventory, state: states.ClusterState) -> tuple[ssh.Unreachable, ...]:

@@ -43,9 +43,9 @@ async def _serve_dashboard(
     inventory: model.Inventory, state: states.ClusterState, port: int, *, browser: bool
 ) -> None:
     cluster_view = cluster.Cluster(inventory, state)
-    page = server.Dashboard(cluster_view)
+    dashboard = server.Dashboard(cluster_view)
     try:
-        url = await page.start(port)
+        url = await dashboard.start(port)
     except OSError as error:
         raise errors.ConfigError(
             [f"cannot listen on local port {port}: {error.strerror}"], hint="omit --port to pick a free one"
@@ -57,10 +57,10 @@ async def _serve_dashboard(
     if browser:
         await asyncio.to_thread(webbrowser.open, url)
     try:
-        async with cluster.run_updates(cluster_view) as keeping:
-            await keeping
+        async with cluster.run_updates(cluster_view) as update_task:
+            await update_task
     finally:
-        await page.stop()
+        await dashboard.stop()
 
 
 def _has_display() -> bool:

@@ -171,28 +171,28 @@ def dev(
         return 0
     # Treat SIGTERM like Ctrl-C from here on, so that the cluster shuts down cleanly.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with launch.start(options) as running:
+    with launch.start(options) as running_cluster:
         command = command[1:] if command and command[0] == "--" else command
         if command:
-            return _run_user_command(command, running.kubeconfig)
+            return _run_user_command(command, running_cluster.kubeconfig)
         try:
-            _print_access(running.server, str(running.kubeconfig))
+            _print_access(running_cluster.server, str(running_cluster.kubeconfig))
             console.print(f"Press Ctrl-C to stop it and {'keep' if data else 'delete'} its data.")
-            running.wait()
+            running_cluster.wait()
         except KeyboardInterrupt:
             return 0
     # A crash would have raised an error on leaving the block.
     raise errors.DevError("the cluster was stopped by another process")
 
 
-def _check_manifests(paths: list[Path], form: model.Format) -> int:
+def _check_manifests(paths: list[Path], report_format: model.Format) -> int:
     from kubeforge.dev.check import reports, run
 
     misplaced_option = next((str(path) for path in paths if str(path).startswith("--")), "")
     if misplaced_option:
         raise typer.BadParameter(f"{misplaced_option} must come before --check")
     report = run.check(paths)
-    typer.echo(reports.write(report, form), nl=False)
+    typer.echo(reports.write(report, report_format), nl=False)
     return run.FINDINGS_EXIT_CODE if report.error_count else 0
 
 
@@ -211,7 +211,7 @@ def _print_access(server: str, kubeconfig: str) -> None:
 def _run_user_command(command: list[str], kubeconfig: Path) -> int:
     """Run the user's command and return its exit code. The command handles Ctrl-C itself."""
     environment = {**os.environ, "KUBECONFIG": str(kubeconfig)}
-    before = signal.getsignal(signal.SIGINT)
+    old_handler = signal.getsignal(signal.SIGINT)
     try:
         process = subprocess.Popen(command, env=environment)
     except OSError as error:
@@ -222,20 +222,20 @@ def _run_user_command(command: list[str], kubeconfig: Path) -> int:
     try:
         code = process.wait()
     finally:
-        signal.signal(signal.SIGINT, before)
+        signal.signal(signal.SIGINT, old_handler)
     return code if code >= 0 else 128 - code
 
 
 def _stop_background_cluster(port: int) -> int:
     clusters = list(background.running_clusters(background.default_clusters_dir()))
-    matching = [instance for instance in clusters if port in (0, instance.port)]
-    if not matching:
+    matching_clusters = [instance for instance in clusters if port in (0, instance.port)]
+    if not matching_clusters:
         port_suffix = f" on port {port}" if port else ""
         raise errors.DevError(f"no cluster is running in the background{port_suffix}")
-    if len(matching) > 1:
-        ports = ", ".join(str(instance.port) for instance in matching)
+    if len(matching_clusters) > 1:
+        ports = ", ".join(str(instance.port) for instance in matching_clusters)
         raise errors.DevError(
             f"several clusters are running in the background, on ports {ports}", hint="select one with --port"
         )
-    background.stop(matching[0])
+    background.stop(matching_clusters[0])
     return 0

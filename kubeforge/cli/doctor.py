@@ -32,23 +32,29 @@ def doctor(inventory: common.InventoryOption = None, form: output.Option = outpu
         _print_facts_table(cluster_inventory, facts_by_machine)
 
 
-def _run_preflight_checks(loaded: model.Inventory, state: states.ClusterState) -> dict[str, facts.Facts]:
+def _run_preflight_checks(
+    cluster_inventory: model.Inventory, state: states.ClusterState
+) -> dict[str, facts.Facts]:
     """Run the preflight checks and return each machine's facts.
 
     Raises: errors.MachineError.
     """
-    provider = provisioning.provider(loaded, state)
+    provider = provisioning.provider(cluster_inventory, state)
     if provider is not None:
-        running = {machine.name for machine in provider.describe() if machine.running}
-        stopped = [spec.name for spec in provisioning.machine_specs(loaded) if spec.name not in running]
-        if stopped:
+        running_names = {machine.name for machine in provider.describe() if machine.running}
+        stopped_names = [
+            spec.name
+            for spec in provisioning.machine_specs(cluster_inventory)
+            if spec.name not in running_names
+        ]
+        if stopped_names:
             raise errors.MachineError(
-                [f"{name}: the machine is not running" for name in stopped],
+                [f"{name}: the machine is not running" for name in stopped_names],
                 hint="kubeforge up creates and starts it",
             )
-        loaded = provisioning.with_connections(loaded, state)
+        cluster_inventory = provisioning.with_connections(cluster_inventory, state)
     return stage.run(
-        loaded, state.known_hosts, lambda machine, text: None, identity.cluster_fingerprint(state)
+        cluster_inventory, state.known_hosts, lambda machine, text: None, identity.cluster_fingerprint(state)
     )
 
 
@@ -56,9 +62,19 @@ def _build_report(
     inventory: model.Inventory, facts_by_machine: dict[str, facts.Facts], problems: Sequence[str]
 ) -> object:
     machines = [
-        {"name": name, "os": fact.os, "os_version": fact.os_version, "kernel": fact.kernel, "arch": fact.arch}
-        | {"cpus": fact.cpus, "memory_bytes": fact.memory, "disk_free_bytes": fact.disk}
-        for name, fact in facts_by_machine.items()
+        {
+            "name": name,
+            "os": machine_facts.os,
+            "os_version": machine_facts.os_version,
+            "kernel": machine_facts.kernel,
+            "arch": machine_facts.arch,
+        }
+        | {
+            "cpus": machine_facts.cpus,
+            "memory_bytes": machine_facts.memory,
+            "disk_free_bytes": machine_facts.disk,
+        }
+        for name, machine_facts in facts_by_machine.items()
     ]
     return {
         "cluster": inventory.settings.name,
@@ -70,28 +86,30 @@ def _build_report(
 
 
 def _end_of_life_warnings(inventory: model.Inventory, facts_by_machine: dict[str, facts.Facts]) -> list[str]:
-    versions = {name: fact.versions for name, fact in facts_by_machine.items()}
+    versions = {name: machine_facts.versions for name, machine_facts in facts_by_machine.items()}
     return list(end_of_life.end_of_life_warnings(inventory, versions, common.now().date()))
 
 
-def _print_facts_table(loaded: model.Inventory, facts_by_machine: dict[str, facts.Facts]) -> None:
-    view = table.Table(box=None, header_style="bold", pad_edge=False)
+def _print_facts_table(cluster_inventory: model.Inventory, facts_by_machine: dict[str, facts.Facts]) -> None:
+    output_table = table.Table(box=None, header_style="bold", pad_edge=False)
     for heading in ("MACHINE", "SYSTEM", "CPU", "CPUS", "MEMORY", "DISK FREE", "PYTHON", "PASSED"):
-        view.add_column(heading, no_wrap=True)
-    for name, fact in facts_by_machine.items():
-        view.add_row(
+        output_table.add_column(heading, no_wrap=True)
+    for name, machine_facts in facts_by_machine.items():
+        output_table.add_row(
             name,
-            f"{fact.os} {fact.os_version}",
-            fact.arch,
-            str(fact.cpus),
-            f"{fact.memory / checks.GIB:.1f} GiB",
-            f"{fact.disk / checks.GIB:.1f} GiB",
-            fact.python_version,
+            f"{machine_facts.os} {machine_facts.os_version}",
+            machine_facts.arch,
+            str(machine_facts.cpus),
+            f"{machine_facts.memory / checks.GIB:.1f} GiB",
+            f"{machine_facts.disk / checks.GIB:.1f} GiB",
+            machine_facts.python_version,
             "[green]yes[/]",
         )
-    common.console.print(view, soft_wrap=True)
-    common.console.print(_success_summary(loaded))
-    common.print_lines(f"Warning: {warning}" for warning in _end_of_life_warnings(loaded, facts_by_machine))
+    common.console.print(output_table, soft_wrap=True)
+    common.console.print(_success_summary(cluster_inventory))
+    common.print_lines(
+        f"Warning: {warning}" for warning in _end_of_life_warnings(cluster_inventory, facts_by_machine)
+    )
 
 
 def _success_summary(inventory: model.Inventory) -> str:

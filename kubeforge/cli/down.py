@@ -49,16 +49,20 @@ def down(
         common.console.print(f"There is no cluster {cluster_inventory.settings.name}: nothing to remove.")
         return
     common.offer_pulumi_install(cluster_inventory)
-    existing = [
+    machines = [
         machine
         for machine in cluster_inventory.machines
         if provider is None or hybrid.is_outside_cloud(machine)
     ]
     if not yes:
-        created = [spec.name for spec in provisioning.machine_specs(cluster_inventory)] if provider else []
-        targets = [f"the machines {', '.join(created)}"] if created else []
-        if existing:
-            targets.append(f"all of KubeForge's services and data on {', '.join(m.name for m in existing)}")
+        created_names = (
+            [spec.name for spec in provisioning.machine_specs(cluster_inventory)] if provider else []
+        )
+        targets = [f"the machines {', '.join(created_names)}"] if created_names else []
+        if machines:
+            targets.append(
+                f"all of KubeForge's services and data on {', '.join(machine.name for machine in machines)}"
+            )
         settings = cluster_inventory.settings
         volumes = (
             ", including the data in volumes"
@@ -71,27 +75,27 @@ def down(
         common.print_lines(
             f"The backup {path} will be deleted." for path in sorted(state.backups_dir.glob("*"))
         )
-        question = f"Remove {', '.join(targets)} and the keys of cluster {settings.name}?"
-        if not typer.confirm(f"{question} All its data will be lost{volumes}."):
+        prompt = f"Remove {', '.join(targets)} and the keys of cluster {settings.name}?"
+        if not typer.confirm(f"{prompt} All its data will be lost{volumes}."):
             common.exit_declined("nothing was removed")
     with common.working(cluster_inventory, state, "down", fetch=False) as active_session:
         view = common.create_reporter()
         kept_disks: dict[str, int] | None = {}
         # etcd members on machines that are not deleted keep a snapshot.
-        savers = (
-            [m.name for m in existing if m in cluster_inventory.etcd]
+        snapshot_machines = (
+            [machine.name for machine in machines if machine in cluster_inventory.etcd]
             if state.super_admin_kubeconfig.exists()
             else []
         )
         key = (
             keyless_backups.save_encryption_key_copy(state, common.now())
-            if _needs_encryption_key(cluster_inventory, state, savers)
+            if _needs_encryption_key(cluster_inventory, state, snapshot_machines)
             else None
         )
         view.stage_started("down")
         try:
-            if existing and state.super_admin_kubeconfig.exists():
-                _clean(cluster_inventory, state, existing, view)
+            if machines and state.super_admin_kubeconfig.exists():
+                _clean(cluster_inventory, state, machines, view)
             if provider is not None:
                 if clouds.is_cloud_provider(cluster_inventory.settings):
                     cluster = cluster_inventory.settings
@@ -105,10 +109,10 @@ def down(
         ansible.drop_ssh_connections(state)
         _remove_state(state)
     common.console.print(f"Cluster {cluster_inventory.settings.name} is gone.")
-    if savers:
+    if snapshot_machines:
         snapshot = f"/var/backups/kubeforge/{cluster_inventory.settings.name}-etcd.db"
         common.print_lines(
-            [f"A snapshot of etcd, if it was running, is in {snapshot} on {', '.join(savers)}."]
+            [f"A snapshot of etcd, if it was running, is in {snapshot} on {', '.join(snapshot_machines)}."]
         )
     if key:
         common.print_lines(
@@ -122,13 +126,13 @@ def down(
 
 
 def _needs_encryption_key(
-    inventory: model.Inventory, state: states.ClusterState, savers: Sequence[str]
+    inventory: model.Inventory, state: states.ClusterState, snapshot_machines: Sequence[str]
 ) -> bool:
     """Return whether snapshots or backups that outlive the cluster need its encryption key."""
     if not state.encryption_config_file.exists():
         return False
     return bool(
-        savers
+        snapshot_machines
         or keyless_backups.manual_backups(state)
         or scheduled.backups_lack_encryption_keys(inventory.settings, state)
     )
@@ -175,8 +179,11 @@ def _clean(
         msgspec.structs.replace(inventory, machines=tuple(machines)),
     )
     # The reset reports unreachable machines.
-    gathered, _ = preflight.gather_all_facts(subset, state.known_hosts, lambda machine, text: None)
-    ownership_errors = {name: ownership.reset_problem(fact, cluster_id) for name, fact in gathered.items()}
+    facts_by_name, _ = preflight.gather_all_facts(subset, state.known_hosts, lambda machine, text: None)
+    ownership_errors = {
+        name: ownership.reset_problem(machine_facts, cluster_id)
+        for name, machine_facts in facts_by_name.items()
+    }
     problems = [f"{name}: {problem}" for name, problem in ownership_errors.items() if problem]
     if problems:
         raise errors.MachineError(problems, hint="nothing was removed")

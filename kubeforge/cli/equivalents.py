@@ -58,4 +58,4 @@ HINTS = {
 def equivalent_command_hint(word: str) -> str:
     """Return the hint for another installer's command or playbook, or "" if the word is neither."""
     name = word.lower().removesuffix(".yml").replace("_", "-")
-    return next((text for words, text in HINTS.items() if name in words.split()), "")
+    return next((text for commands, text in HINTS.items() if name in commands.split()), "")

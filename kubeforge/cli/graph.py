@@ -25,12 +25,12 @@ def graph(
     cluster_inventory, state = common.open_cluster(inventory)
     common.warn_about_unused_variables(cluster_inventory)
     outputs = clouds.read_outputs(state)
-    picture = topology.draw_topology_svg(cluster_inventory, outputs.machines if outputs else ())
+    svg = topology.draw_topology_svg(cluster_inventory, outputs.machines if outputs else ())
     if output is None:
-        typer.echo(picture, nl=False)
+        typer.echo(svg, nl=False)
         return
     try:
-        output.write_text(picture)
+        output.write_text(svg)
     except OSError as error:
         raise errors.ConfigError([f"{output} cannot be written: {error.strerror}"]) from error
     common.console.print(f"Wrote {output}.", soft_wrap=True)

@@ -44,22 +44,24 @@ Plain = Annotated[bool, typer.Option("--plain", help="Print plain lines even on 
 @inventories.with_inventory_options
 def show(machine: Machines = None, inventory: common.InventoryOption = None) -> None:
     """List the images on the nodes, with their sizes and the containers that use them."""
-    _, state, selected = _select_nodes(inventory, machine)
-    node_contents = nodes.run_on_machines(selected, state, nodes.read_containerd_contents)
+    _, state, selected_machines = _select_nodes(inventory, machine)
+    node_contents = nodes.run_on_machines(selected_machines, state, nodes.read_containerd_contents)
     rows = listing.image_rows(node_contents)
-    view = _new_table("IMAGE", "SIZE", "CONTAINERS", "ON")
+    output_table = _new_table("IMAGE", "SIZE", "CONTAINERS", "ON")
     for row in rows:
-        everywhere = len(row.machines) == len(node_contents) > 1
-        location = f"all {len(node_contents)}" if everywhere else ", ".join(row.machines)
+        is_on_all_nodes = len(row.machines) == len(node_contents) > 1
+        location = f"all {len(node_contents)}" if is_on_all_nodes else ", ".join(row.machines)
         name = f"{row.name} (pinned)" if row.pinned else row.name
-        view.add_row(name, push.format_size(row.size), str(row.containers or "-"), location)
-    common.console.print(view, soft_wrap=True)
+        output_table.add_row(name, push.format_size(row.size), str(row.containers or "-"), location)
+    common.console.print(output_table, soft_wrap=True)
     common.console.print()
-    view = _new_table("NODE", "IMAGES", "SIZE", "UNUSED")
+    output_table = _new_table("NODE", "IMAGES", "SIZE", "UNUSED")
     for name, contents in node_contents.items():
         total = listing.node_image_totals(contents)
-        view.add_row(name, str(total.images), push.format_size(total.size), push.format_size(total.unused))
-    common.console.print(view, soft_wrap=True)
+        output_table.add_row(
+            name, str(total.images), push.format_size(total.size), push.format_size(total.unused)
+        )
+    common.console.print(output_table, soft_wrap=True)
 
 
 @inventories.with_inventory_options
@@ -79,7 +81,7 @@ def send(
     inventory: common.InventoryOption = None,
 ) -> None:
     """Send images to the nodes that lack them: `kubeforge images push app.tar team/app:1`."""
-    _, state, selected = _select_nodes(inventory, machine)
+    _, state, selected_machines = _select_nodes(inventory, machine)
     if name and len(images) > 1:
         raise errors.ConfigError(["--name applies to a single image"], hint="push the images one at a time")
     _qualified_names([name] if name else [])
@@ -93,25 +95,26 @@ def send(
             archive = stack.enter_context(archives.open_archive(path, name))
             sources += [(archive, image) for image in archive.images]
         with _progress_stage("push", plain) as view:
-            push_results = push.run(sources, selected, state, view.step, pin=pin)
+            push_results = push.run(sources, selected_machines, state, view.step, pin=pin)
     for node in push_results:
         summary = (
             f"{push.format_size(node.size)} for {', '.join(node.images)}" if node.images else "up to date"
         )
         common.console.print(f"{node.machine}: {summary}", markup=False, soft_wrap=True)
-    if old := [node.machine for node in push_results if node.ignores_pins]:
+    if outdated_machines := [node.machine for node in push_results if node.ignores_pins]:
         common.console.print(
             (
-                f"note: containerd on {', '.join(old)} is older than 1.7.3 and cannot pin images, so "
+                f"note: containerd on {', '.join(outdated_machines)} "
+                "is older than 1.7.3 and cannot pin images, so "
                 "the kubelet may delete unused ones when the disk fills up"
             ),
             markup=False,
             soft_wrap=True,
         )
-    if latest := sorted({image.name for _, image in sources if image.name.endswith(":latest")}):
+    if latest_refs := sorted({image.name for _, image in sources if image.name.endswith(":latest")}):
         common.console.print(
             (
-                f"note: pods still contact a registry for {latest[0]}, unless they set imagePullPolicy: "
+                f"note: pods still contact a registry for {latest_refs[0]}, unless they set imagePullPolicy: "
                 "IfNotPresent"
             ),
             markup=False,
@@ -130,7 +133,7 @@ def fetch(
     inventory: common.InventoryOption = None,
 ) -> None:
     """Save the images that the cluster's pods use to an archive, for `push` at another site."""
-    cluster_inventory, state, selected = _select_nodes(inventory, None)
+    cluster_inventory, state, selected_machines = _select_nodes(inventory, None)
     if file.is_dir() or not file.absolute().parent.is_dir():
         raise errors.ConfigError([f"{file} cannot be written: it must be a file in an existing directory"])
     if images:
@@ -146,15 +149,16 @@ def fetch(
                 ]
             )
         )
-    contents = nodes.run_on_machines(selected, state, nodes.read_containerd_contents)
-    to_save, missing = save.choose_image_sources(names, contents)
-    if missing and images:
+    contents = nodes.run_on_machines(selected_machines, state, nodes.read_containerd_contents)
+    to_save, missing_images = save.choose_image_sources(names, contents)
+    if missing_images and images:
         raise errors.MachineError(
-            [f"no node has {image}" for image in missing], hint="list the images with: kubeforge images list"
+            [f"no node has {image}" for image in missing_images],
+            hint="list the images with: kubeforge images list",
         )
     with _progress_stage("save", plain) as view:
-        size = save.run(file, to_save, selected, state, view.step)
-    for image in missing:
+        size = save.run(file, to_save, selected_machines, state, view.step)
+    for image in missing_images:
         common.console.print(
             f"note: a pod refers to {image}, but no node has that image", markup=False, soft_wrap=True
         )
@@ -171,13 +175,27 @@ def _select_nodes(
 ) -> tuple[model.Inventory, states.ClusterState, tuple[model.Machine, ...]]:
     """Return the nodes that were named, or all."""
     cluster_inventory, state = common.open_cluster(sources)
-    connected = provisioning.with_connections(cluster_inventory, state)
-    selected = tuple(dict.fromkeys(machine_lookup.find_machine(connected, name).name for name in names or ()))
-    if non_nodes := [name for name in selected if name not in {m.name for m in connected.cluster}]:
+    connected_inventory = provisioning.with_connections(cluster_inventory, state)
+    selected_machines = tuple(
+        dict.fromkeys(machine_lookup.find_machine(connected_inventory, name).name for name in names or ())
+    )
+    if non_nodes := [
+        name
+        for name in selected_machines
+        if name not in {machine.name for machine in connected_inventory.cluster}
+    ]:
         raise errors.ConfigError(
             [f"{name} is not a node, so it has no container images" for name in non_nodes]
         )
-    return cluster_inventory, state, tuple(m for m in connected.cluster if not selected or m.name in selected)
+    return (
+        cluster_inventory,
+        state,
+        tuple(
+            machine
+            for machine in connected_inventory.cluster
+            if not selected_machines or machine.name in selected_machines
+        ),
+    )
 
 
 def _qualified_names(names: list[str]) -> tuple[str, ...]:
@@ -209,24 +227,24 @@ def _images_in_use(state: states.ClusterState) -> tuple[str, ...]:
 
 @contextlib.contextmanager
 def _progress_stage(description: str, plain: bool) -> Iterator[progress.Reporter]:
-    view, started = common.create_reporter(plain=plain), time.monotonic()
+    view, start_time = common.create_reporter(plain=plain), time.monotonic()
     view.stage_started(description)
     try:
         yield view
     except BaseException:
-        view.stage_failed(description, time.monotonic() - started)
+        view.stage_failed(description, time.monotonic() - start_time)
         raise
     else:
-        view.stage_ended(description, time.monotonic() - started, "")
+        view.stage_ended(description, time.monotonic() - start_time, "")
     finally:
         view.close()
 
 
 def _new_table(*headings: str) -> table.Table:
-    view = table.Table(box=None, header_style="bold", pad_edge=False)
+    output_table = table.Table(box=None, header_style="bold", pad_edge=False)
     for heading in headings:
-        view.add_column(heading, no_wrap=True)
-    return view
+        output_table.add_column(heading, no_wrap=True)
+    return output_table
 
 
 app.command("list")(show)

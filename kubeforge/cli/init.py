@@ -86,8 +86,8 @@ def init(
     init_from.save_with_schema(
         target, _template_for_provider(provider) if provider else resources.path(DEFAULT_TEMPLATE).read_text()
     )
-    todo = _FIRST_EDITS.get(provider, "Set the region, and restrict ssh_from and api_from")
-    common.print_lines([f"Wrote {target}. {todo}, then run: {init_from.plan_command(target)}"])
+    todo_hint = _FIRST_EDITS.get(provider, "Set the region, and restrict ssh_from and api_from")
+    common.print_lines([f"Wrote {target}. {todo_hint}, then run: {init_from.plan_command(target)}"])
 
 
 def _template_for_provider(provider: str) -> str:

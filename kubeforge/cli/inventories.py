@@ -106,11 +106,11 @@ def sources_or_default(given: model.Sources | None) -> model.Sources:
         return given
     for name in DEFAULTS:
         if Path(name).is_file():
-            vaults = given or model.Sources(paths=())
+            vault_sources = given or model.Sources(paths=())
             return model.Sources(
                 paths=(name,),
-                vault_password_files=vaults.vault_password_files,
-                ask_vault_password=vaults.ask_vault_password,
+                vault_password_files=vault_sources.vault_password_files,
+                ask_vault_password=vault_sources.ask_vault_password,
             )
     raise errors.ConfigError(
         [f"no inventory found: none of {', '.join(DEFAULTS)} exists"],

@@ -100,15 +100,15 @@ def _list_user_kubeconfigs(
         async with users.admin_session(inventory, state) as api:
             return await users.list_credentials(api, now)
 
-    view = table.Table(box=None, header_style="bold", pad_edge=False)
+    output_table = table.Table(box=None, header_style="bold", pad_edge=False)
     for heading in ("USER", "GROUPS", "EXPIRES"):
-        view.add_column(heading, no_wrap=True)
+        output_table.add_column(heading, no_wrap=True)
     for credential in asyncio.run(list_credentials()):
-        view.add_row(
+        output_table.add_row(
             credential.user, ", ".join(credential.groups) or "-", _format_local_time(credential.expires)
         )
-    common.console.print(view, soft_wrap=True)
+    common.console.print(output_table, soft_wrap=True)
 
 
-def _format_local_time(time: datetime.datetime) -> str:
-    return time.astimezone().strftime("%Y-%m-%d %H:%M %Z")
+def _format_local_time(timestamp: datetime.datetime) -> str:
+    return timestamp.astimezone().strftime("%Y-%m-%d %H:%M %Z")

@@ -41,19 +41,19 @@ class LiveReporter:
     def stage_failed(self, name: str, seconds: float) -> None:
         self._finish_stage("[red]✗[/]", name, seconds, "")
 
-    def _finish_stage(self, mark: str, name: str, seconds: float, note: str) -> None:
+    def _finish_stage(self, status_mark: str, name: str, seconds: float, detail: str) -> None:
         with self._lock:
             self._current_stage, self._steps_by_machine = "", {}
-        line = text.Text.from_markup(f"{mark} {name:<15} {seconds:6.1f} s  ")
-        line.append(note, style="dim")
+        line = text.Text.from_markup(f"{status_mark} {name:<15} {seconds:6.1f} s  ")
+        line.append(detail, style="dim")
         self._console.print(line)
 
     def step(self, machine: str, words: str) -> None:
         with self._lock:
-            old = self._steps_by_machine.get(machine)
+            previous_step = self._steps_by_machine.get(machine)
             if machine:
                 self._steps_by_machine.pop("", None)  # a machine's step ends the cluster-wide step
-            if old is None or old[0] != words:
+            if previous_step is None or previous_step[0] != words:
                 self._steps_by_machine[machine] = (words, time.monotonic())
 
     def note(self, words: str) -> None:
@@ -64,7 +64,7 @@ class LiveReporter:
 
     def _render(self) -> RenderableType:
         with self._lock:
-            stage, started, steps = (
+            stage, start_time, steps = (
                 self._current_stage,
                 self._stage_started_at,
                 sorted(self._steps_by_machine.items()),
@@ -72,13 +72,16 @@ class LiveReporter:
         if not stage:
             return text.Text("")
         now = time.monotonic()
-        total = f"{now - started:6.1f} s  [dim](total {now - self._started_at:.0f} s)[/]"
-        head = table.Table.grid(padding=(0, 1))
-        head.add_row(self._spinner, text.Text.from_markup(f"{stage:<15} {total}"))
+        total = f"{now - start_time:6.1f} s  [dim](total {now - self._started_at:.0f} s)[/]"
+        header = table.Table.grid(padding=(0, 1))
+        header.add_row(self._spinner, text.Text.from_markup(f"{stage:<15} {total}"))
         body = table.Table.grid(padding=(0, 2))
-        for machine, (step_text, since) in steps[-max(self._console.height - 6, 3) :]:
+        for machine, (step_text, step_start_time) in steps[-max(self._console.height - 6, 3) :]:
             cell = text.Text(step_text, no_wrap=True, overflow="ellipsis")
             body.add_row(
-                " ", text.Text(machine or "all", style="bold"), cell, text.Text(f"{now - since:.0f} s", "dim")
+                " ",
+                text.Text(machine or "all", style="bold"),
+                cell,
+                text.Text(f"{now - step_start_time:.0f} s", "dim"),
             )
-        return Group(head, body)
+        return Group(header, body)

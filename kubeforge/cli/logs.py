@@ -84,10 +84,10 @@ def logs(
 ) -> None:
     """Show the journal of the cluster's systemd units from all machines, with each line's machine."""
     cluster_inventory, state = common.open_cluster(inventory)
-    connected = provisioning.with_connections(cluster_inventory, state)
-    selected = [machine_lookup.find_machine(connected, name) for name in machine or ()] or list(
-        connected.machines
-    )
+    connected_inventory = provisioning.with_connections(cluster_inventory, state)
+    selected_machines = [
+        machine_lookup.find_machine(connected_inventory, name) for name in machine or ()
+    ] or list(connected_inventory.machines)
     units = [arg for name in unit or UNITS for arg in ("-u", name)]
     command = [
         "journalctl",
@@ -102,33 +102,33 @@ def logs(
     ]
     command += ["--follow"] if follow else []
     command += ["--since", since] if since else []
-    width = max(len(m.name) for m in selected)
-    writing = threading.Lock()
-    shown_lines = 0
+    width = max(len(machine.name) for machine in selected_machines)
+    output_lock = threading.Lock()
+    line_count = 0
 
-    def stream_journal(number: int, host: model.Machine) -> None:
-        nonlocal shown_lines
-        head = f"{host.name:<{width}} | "
+    def stream_journal(host_index: int, host: model.Machine) -> None:
+        nonlocal line_count
+        line_prefix = f"{host.name:<{width}} | "
         if sys.stdout.isatty():
-            head = f"\033[{_COLOURS[number % len(_COLOURS)]}m{head}\033[0m"
+            line_prefix = f"\033[{_COLOURS[host_index % len(_COLOURS)]}m{line_prefix}\033[0m"
         line, password = connection.wrap_as_root(host, shlex.join(command))
         with ssh.connect(host, state.known_hosts) as client:
-            running = framing.Command(client, line, None)
-            running.send(password, last=True)
-            for text in running.stdout:
-                with writing:
-                    shown_lines += 1
-                    sys.stdout.write(head + text.decode(errors="replace"))
+            remote_command = framing.Command(client, line, None)
+            remote_command.send(password, last=True)
+            for text in remote_command.stdout:
+                with output_lock:
+                    line_count += 1
+                    sys.stdout.write(line_prefix + text.decode(errors="replace"))
                     sys.stdout.flush()
-            code, problem = running.wait_for_exit()
+            code, problem = remote_command.wait_for_exit()
             if code:
                 raise errors.MachineError(
                     [f"{host.name}: {(problem.strip() or 'journalctl failed').splitlines()[-1]}"]
                 )
 
     problems: list[ssh.Unreachable | errors.MachineError] = []
-    with futures.ThreadPoolExecutor(max_workers=len(selected)) as pool:
-        jobs = [pool.submit(stream_journal, number, host) for number, host in enumerate(selected)]
+    with futures.ThreadPoolExecutor(max_workers=len(selected_machines)) as pool:
+        jobs = [pool.submit(stream_journal, number, host) for number, host in enumerate(selected_machines)]
         try:
             for job in futures.as_completed(jobs):
                 try:
@@ -141,11 +141,11 @@ def logs(
             os._exit(130)
     if problems:
         raise errors.MachineError([str(error) for error in problems], hint=problems[0].hint)
-    unknown = [name for name in unit or () if name.removesuffix(".service") not in UNITS]
-    if unknown and not shown_lines:
+    unknown_units = [name for name in unit or () if name.removesuffix(".service") not in UNITS]
+    if unknown_units and not line_count:
         raise errors.MachineError(
             [
                 f"no machine has logs of a unit named {name}; {decode.did_you_mean(name, UNITS)}"
-                for name in unknown
+                for name in unknown_units
             ]
         )

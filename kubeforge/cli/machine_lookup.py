@@ -14,6 +14,6 @@ def find_machine(inventory: model.Inventory, name: str) -> model.Machine:
     """
     match = inventory.find_machine(name)
     if match is None:
-        names = [m.name for m in inventory.machines]
+        names = [machine.name for machine in inventory.machines]
         raise errors.ConfigError([f"there is no machine {name!r}; {decode.did_you_mean(name, names)}"])
     return match

@@ -72,8 +72,8 @@ def build_app(arguments: Sequence[str] = ()) -> typer.Typer:
         if name in GROUPS:
             application.add_typer(module.app)
         else:
-            verb = inventories.with_inventory_options(getattr(module, identifier))
-            application.command(context_settings=_CONTEXTS.get(name))(verb)
+            command = inventories.with_inventory_options(getattr(module, identifier))
+            application.command(context_settings=_CONTEXTS.get(name))(command)
     return application
 
 

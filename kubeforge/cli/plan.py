@@ -69,19 +69,21 @@ def plan(
             result = stage.run(
                 cluster_inventory, state, datetime.datetime.now(datetime.UTC), view.step, scope=run_scope
             )
-            rehearsed = _run_rehearsal(cluster_inventory, state, view) if rehearse else None
+            rehearsal_result = _run_rehearsal(cluster_inventory, state, view) if rehearse else None
         finally:
             view.close()
     code = (
         EXIT_DESTRUCTIVE
-        if rehearsed and rehearsed.has_destructive_findings
+        if rehearsal_result and rehearsal_result.has_destructive_findings
         else 0
         if result.is_empty
         else EXIT_CHANGES
     )
     if is_json:
         document = _plan_as_json(cluster_inventory.settings.name, result, diffs)
-        output.print_json(document | ({"rehearsal": msgspec.to_builtins(rehearsed)} if rehearsed else {}))
+        output.print_json(
+            document | ({"rehearsal": msgspec.to_builtins(rehearsal_result)} if rehearsal_result else {})
+        )
         raise typer.Exit(code)
     common.print_lines([version.version_text()])
     if cluster_inventory.others:
@@ -103,8 +105,8 @@ def plan(
             common.console.print(f"  {line}", markup=False, soft_wrap=True)
     if result.left_out:
         common.print_lines(["", limited_runs.remaining_work_message(result.left_out)])
-    if rehearsed:
-        common.print_lines(["", *report.format_report(rehearsed), ""])
+    if rehearsal_result:
+        common.print_lines(["", *report.format_report(rehearsal_result), ""])
     if result.is_empty:
         machines = "every machine" if limit is None else "every machine in --limit"
         common.console.print(f"Nothing to do: {machines} matches the inventory.")
@@ -114,11 +116,15 @@ def plan(
     creates_machines = any(item.kind == "machine" for machine in result.machines for item in machine.items)
     if creates_machines and (cost := provisioning.describe_cost(cluster_inventory, state)):
         common.console.print(f"\n{cost}", soft_wrap=True)
-    touched = sum(1 for machine in result.machines if machine.items)
+    changed_count = sum(1 for machine in result.machines if machine.items)
     items = sum(len(machine.items) for machine in result.machines) + len(result.cluster)
     command = "kubeforge up" if limit is None else f"kubeforge up --limit {shlex.quote(limit)}"
     common.print_lines(
-        ["", f"{items} changes on {touched} of {len(result.machines)} machines. Apply them with: {command}"]
+        [
+            "",
+            f"{items} changes on {changed_count} of "
+            f"{len(result.machines)} machines. Apply them with: {command}",
+        ]
     )
     raise typer.Exit(code)
 
@@ -128,23 +134,24 @@ def _run_rehearsal(
 ) -> rehearsal_protocol.Report:
     view.stage_started("rehearse")
     try:
-        rehearsal = configuration.rehearsal_for_cluster(
+        rehearsal_config = configuration.rehearsal_for_cluster(
             provisioning.with_connections(inventory, state), state
         )
-        return runner.run(rehearsal, state.known_hosts, view.step)
+        return runner.run(rehearsal_config, state.known_hosts, view.step)
     except (errors.MachineError, errors.DevError) as error:
-        skip = "to see only the plan, omit --rehearse"
-        error.hint = f"{error.hint}; or, {skip}" if error.hint else skip
+        skip_hint = "to see only the plan, omit --rehearse"
+        error.hint = f"{error.hint}; or, {skip_hint}" if error.hint else skip_hint
         raise
 
 
-def _plan_as_json(cluster: str, result: model.Plan, diffs: bool) -> dict[str, Any]:
+def _plan_as_json(cluster: str, result: model.Plan, show_diffs: bool) -> dict[str, Any]:
     items_by_machine = [
         *((machine.name, machine.items) for machine in result.machines),
         (None, result.cluster),
     ]
     changes = [
-        {"machine": machine, "kind": item.kind, "text": item.text} | ({"diff": item.diff} if diffs else {})
+        {"machine": machine, "kind": item.kind, "text": item.text}
+        | ({"diff": item.diff} if show_diffs else {})
         for machine, items in items_by_machine
         for item in items
     ]
@@ -157,7 +164,7 @@ def _plan_as_json(cluster: str, result: model.Plan, diffs: bool) -> dict[str, An
     return document | ({"outside_limit": list(result.left_out)} if result.left_out else {})
 
 
-def _print_plan_items(title: str, items: tuple[model.Item, ...], diffs: bool) -> None:
+def _print_plan_items(title: str, items: tuple[model.Item, ...], show_diffs: bool) -> None:
     if not items:
         return
     common.console.print(f"\n[bold]{title}[/]")
@@ -166,6 +173,6 @@ def _print_plan_items(title: str, items: tuple[model.Item, ...], diffs: bool) ->
             if item.kind != kind:
                 continue
             common.console.print(f"  {kind:<12}{item.text}", markup=False, soft_wrap=True)
-            for line in item.diff.splitlines() if diffs else ():
-                styled = text.Text(f"      {line}", style=_STYLES.get(line[:1], "dim"))
-                common.console.print(styled, soft_wrap=True)
+            for line in item.diff.splitlines() if show_diffs else ():
+                styled_line = text.Text(f"      {line}", style=_STYLES.get(line[:1], "dim"))
+                common.console.print(styled_line, soft_wrap=True)

@@ -36,18 +36,19 @@ def recover_etcd(
         raise errors.ConfigError(["this cluster has no etcd: its datastore is SQLite"])
     common.require_converged(cluster_inventory, state)
     with common.working(cluster_inventory, state, "recover-etcd"):
-        connected = provisioning.with_connections(cluster_inventory, state)
-        with futures.ThreadPoolExecutor(max_workers=len(connected.machines)) as pool:
-            pending = {
-                machine.name: pool.submit(machine_status.read, connected, machine, state)
-                for machine in connected.machines
+        connected_inventory = provisioning.with_connections(cluster_inventory, state)
+        with futures.ThreadPoolExecutor(max_workers=len(connected_inventory.machines)) as pool:
+            status_futures = {
+                machine.name: pool.submit(machine_status.read, connected_inventory, machine, state)
+                for machine in connected_inventory.machines
             }
-        statuses = {name: future.result() for name, future in pending.items()}
-        reports = {machine.name: statuses[machine.name].etcd for machine in connected.etcd}
+        statuses = {name: future.result() for name, future in status_futures.items()}
+        reports = {machine.name: statuses[machine.name].etcd for machine in connected_inventory.etcd}
         expiries = [expiry for machine in statuses.values() for expiry in machine.endings]
-        if not source and (expired := expiry_report.expired_etcd_certificates(expiries, common.now())):
+        if not source and (expired_certs := expiry_report.expired_etcd_certificates(expiries, common.now())):
             raise errors.VerifyError(
-                f"etcd cannot work, because {expired[0].what} expired on {expired[0].when:%Y-%m-%d}",
+                f"etcd cannot work, because {expired_certs[0].what} "
+                f"expired on {expired_certs[0].when:%Y-%m-%d}",
                 hint="renew it with: kubeforge up; if members are also lost, recover with --from",
             )
         survivor = etcd_health.choose_survivor(reports, source)
@@ -55,14 +56,16 @@ def recover_etcd(
             common.console.print(
                 f"{name}: {etcd_health.describe_member(report)}", markup=False, soft_wrap=True
             )
-        question = f"Make {survivor} the only etcd member? Writes that it has not received are lost."
-        if not yes and not typer.confirm(question):
+        prompt = f"Make {survivor} the only etcd member? Writes that it has not received are lost."
+        if not yes and not typer.confirm(prompt):
             common.exit_declined("nothing was changed")
         view = common.create_reporter()
         try:
             view.stage_started("recover")
-            running = [name for name, status in statuses.items() if status.release and not status.problem]
-            datastore.recover_etcd_quorum(connected, state, survivor, running, view.step)
+            running_names = [
+                name for name, status in statuses.items() if status.release and not status.problem
+            ]
+            datastore.recover_etcd_quorum(connected_inventory, state, survivor, running_names, view.step)
         finally:
             view.close()
     lines = [

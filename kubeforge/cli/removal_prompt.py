@@ -21,28 +21,28 @@ def confirm_removals(inventory: model.Inventory, state: states.ClusterState, *, 
 
     Raises: errors.ConfigError if there is no terminal.
     """
-    current = members.read(state)
-    departures = removal_plan.find_removals(inventory, current)
-    replaced = clouds.machines_to_replace(inventory, state)
-    if not (departures or replaced) or removal_plan.removal_problems(inventory, current):
+    current_members = members.read(state)
+    removals = removal_plan.find_removals(inventory, current_members)
+    replaced_machines = clouds.machines_to_replace(inventory, state)
+    if not (removals or replaced_machines) or removal_plan.removal_problems(inventory, current_members):
         return  # the problems are reported later, with all others
     nodes = drain.list_node_members(state)
-    without_node = [
+    nodeless_workers = [
         member.name
-        for member in departures.gone
+        for member in removals.gone
         if member.roles == ("workers",) and nodes and member.name not in nodes
     ]
-    members.remove_members(state, without_node)
-    lines = [f"{name} is replaced by a new machine: {cause}" for name, cause in replaced.items()]
+    members.remove_members(state, nodeless_workers)
+    lines = [f"{name} is replaced by a new machine: {cause}" for name, cause in replaced_machines.items()]
     lines += [
         f"{member.name} {removal_plan.describe_removal(member, inventory)}"
-        for member in departures.all_members
-        if member.name not in without_node and member.name not in replaced
+        for member in removals.all_members
+        if member.name not in nodeless_workers and member.name not in replaced_machines
     ]
     if yes or not lines:
         return
     lines += volume_losses.data_loss_warnings(
-        state, {*replaced, *(member.name for member in departures.all_members)}
+        state, {*replaced_machines, *(member.name for member in removals.all_members)}
     )
     if not sys.stdin.isatty():
         raise errors.ConfigError(lines, hint="confirm with --yes, or revert the change to the inventory")

@@ -41,14 +41,14 @@ def remove(
         if not typer.confirm(f"Remove {', '.join(names)} from cluster {cluster_inventory.settings.name}?"):
             common.exit_declined("nothing was removed")
     with common.working(cluster_inventory, state, "remove") as active_session:
-        connected = provisioning.with_connections(cluster_inventory, state)
-        to_remove = stage.find_members(connected, state, names)
-        provisioned = [member.name for member in to_remove if not member.own]
-        if provisioned and clouds.is_cloud_provider(cluster_inventory.settings):
+        connected_inventory = provisioning.with_connections(cluster_inventory, state)
+        to_remove = stage.find_members(connected_inventory, state, names)
+        cloud_names = [member.name for member in to_remove if not member.own]
+        if cloud_names and clouds.is_cloud_provider(cluster_inventory.settings):
             raise errors.ConfigError(
                 [
                     (
-                        f"{', '.join(provisioned)}: cloud machines are defined by the cloud settings and "
+                        f"{', '.join(cloud_names)}: cloud machines are defined by the cloud settings and "
                         "cannot be removed by name"
                     )
                 ],
@@ -58,14 +58,14 @@ def remove(
         view.stage_started("remove")
         try:
             active_session.release_locks(*names)
-            notes = stage.remove_machines(
-                connected, state, to_remove, view.step, force=force, timeout=seconds
+            warnings = stage.remove_machines(
+                connected_inventory, state, to_remove, view.step, force=force, timeout=seconds
             )
             active_session.publish(cluster_inventory.settings.name, new=False)
         finally:
             view.close()
-    for note in notes:
-        common.console.print(f"warning: {note}", markup=False, soft_wrap=True)
+    for warning in warnings:
+        common.console.print(f"warning: {warning}", markup=False, soft_wrap=True)
     common.console.print(f"Removed from the cluster: {', '.join(names)}.")
     if still_listed := [name for name in names if cluster_inventory.find_machine(name)]:
         common.console.print(

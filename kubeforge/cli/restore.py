@@ -66,10 +66,16 @@ def _needs_installation(inventory: model.Inventory, state: states.ClusterState) 
     """Return whether the datastore is gone together with a machine, which `up` has to set up first."""
     holders = tuple(datastore.datastore_machines(provisioning.with_connections(inventory, state)))
     subset = msgspec.structs.replace(inventory, machines=holders)
-    gathered, _ = preflight.gather_all_facts(subset, state.known_hosts, lambda machine, text: None)
+    facts_by_name, _ = preflight.gather_all_facts(subset, state.known_hosts, lambda machine, text: None)
     cluster_id = identity.cluster_fingerprint(state)
-    installed = [fact for fact in gathered.values() if ownership.belongs_to_cluster(fact, cluster_id)]
-    return len(installed) < len(holders) and not any(map(lost_datastore.has_datastore_files, installed))
+    installed_facts = [
+        machine_facts
+        for machine_facts in facts_by_name.values()
+        if ownership.belongs_to_cluster(machine_facts, cluster_id)
+    ]
+    return len(installed_facts) < len(holders) and not any(
+        map(lost_datastore.has_datastore_files, installed_facts)
+    )
 
 
 def restore(
@@ -100,7 +106,7 @@ def restore(
     name = cluster_inventory.settings.name
     with (
         backup.open_backup_locally(file, inventory) as local_file,
-        restore_preparation.open_backup(local_file, file) as saved,
+        restore_preparation.open_backup(local_file, file) as saved_backup,
     ):
         if not yes and not typer.confirm(f"Replace all objects of cluster {name} with those in {file}?"):
             common.exit_declined("nothing was replaced")
@@ -115,19 +121,19 @@ def restore(
                         context, cluster_inventory, pipeline.stages_up_to("builtin_objects")
                     ).inventory
                 view.stage_started("restore")
-                adoption = restore_preparation.plan_adaptation(
-                    saved,
+                adaptation = restore_preparation.plan_adaptation(
+                    saved_backup,
                     cluster_inventory,
                     state,
                     given=custom_keys,
                     without_unreadable=without_unreadable,
                     live={name_of(node): node for node in _list_nodes(state).items},
                 )
-                for note in adoption.notes:
-                    view.note(f"warning: {note}")
+                for warning in adaptation.notes:
+                    view.note(f"warning: {warning}")
                 revision = datastore.revision_after_restore()
                 datastore.restore_datastore(
-                    cluster_inventory, state, saved.backup.data, adoption.changes, view.step
+                    cluster_inventory, state, saved_backup.backup.data, adaptation.changes, view.step
                 )
                 # A backup of an older cluster lacks objects that the current machines need.
                 builtin_objects.apply(cluster_inventory, state, view.step)
@@ -139,7 +145,7 @@ def restore(
                 view.close()
     common.console.print(f"Cluster {name} was restored from {file}.", soft_wrap=True)
     data, _ = datastore.DATA_DIRECTORIES[cluster_inventory.settings.datastore]
-    names = ", ".join(m.name for m in datastore.datastore_machines(cluster_inventory))
+    names = ", ".join(machine.name for machine in datastore.datastore_machines(cluster_inventory))
     common.console.print(
         (
             f"The previous data is kept on {names} "

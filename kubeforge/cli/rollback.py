@@ -21,17 +21,19 @@ def rollback(
     """Return to the release from before the last upgrade, in a rolling update. Data is not changed."""
     cluster_inventory, state = common.open_cluster(inventory)
     common.require_converged(cluster_inventory, state)
-    connected = provisioning.with_connections(cluster_inventory, state)
+    connected_inventory = provisioning.with_connections(cluster_inventory, state)
     with common.working(cluster_inventory, state, "rollback"):
         view = common.create_reporter()
         try:
             view.stage_started("preflight")
-            gathered = preflight.run(
-                connected, state.known_hosts, view.step, identity.cluster_fingerprint(state)
+            facts_by_name = preflight.run(
+                connected_inventory, state.known_hosts, view.step, identity.cluster_fingerprint(state)
             )
         finally:
             view.close()
-        target_release = rollouts.plan_rollback(connected, gathered, identity.cluster_fingerprint(state))
+        target_release = rollouts.plan_rollback(
+            connected_inventory, facts_by_name, identity.cluster_fingerprint(state)
+        )
         common.console.print(
             f"Rollback from {target_release.now} to {target_release.to}, in this order:", soft_wrap=True
         )
@@ -49,7 +51,7 @@ def rollback(
         view = common.create_reporter()
         try:
             view.stage_started("rollback")
-            rollouts.run(connected, state, target_release, view.step)
+            rollouts.run(connected_inventory, state, target_release, view.step)
         finally:
             view.close()
     common.console.print(

@@ -78,25 +78,25 @@ def rotate(
         view = common.create_reporter(plain=plain)
         context = pipeline.Context(state=state, reporter=view, now=common.now(), held=active_session)
         rotations = _build_rotations(what, cluster_inventory, state, supplied_ca)
-        last = rings.CleanupMarker(state, what)
+        cleanup_marker = rings.CleanupMarker(state, what)
         try:
-            if last.is_in_progress():
+            if cleanup_marker.is_in_progress():
                 hint = "To rotate the keys once more, run the same command again."
                 messages = [f"The interrupted rotation of {what} is finished. {hint}"]
             else:
                 # Clear any other rotation's marker. Resuming its last step would drop keys that this one
                 # still has to replace.
-                last.mark_finished()
+                cleanup_marker.mark_finished()
                 messages = _roll_out_new_keys(what, context, cluster_inventory, rotations, supplied_ca)
-                last.mark_started()
+                cleanup_marker.mark_started()
             view.note("3 of 3: removing the old keys")
-            for ring in rotations:
-                ring.remove_old_key()
+            for rotation in rotations:
+                rotation.remove_old_key()
             if replaces_encryption_key:
                 keyless_backups.clear_ledger(state)
             pipeline.run(context, cluster_inventory)
             _distrust_removed_cas(cluster_inventory, state, rotations)
-            last.mark_finished()
+            cleanup_marker.mark_finished()
             active_session.publish(cluster_inventory.settings.name, new=False)
         finally:
             view.close()
@@ -106,12 +106,12 @@ def rotate(
 
 def _confirm_unreadable_backups(inventory: model.Inventory, state: states.ClusterState, *, yes: bool) -> None:
     """Name the backups that need the old encryption key, and ask if there is a terminal."""
-    if not (backups := keyless_backups.all_dependent_backups(inventory, state)):
+    if not (dependent_backups := keyless_backups.all_dependent_backups(inventory, state)):
         return
     common.print_lines(
         [
             "These backups do not contain the old encryption key, so their Secrets will become unreadable:",
-            *(f"  {name}" for name in backups),
+            *(f"  {name}" for name in dependent_backups),
             f"To keep them usable, copy {state.encryption_config_file} first, and restore with --keys.",
         ]
     )
@@ -130,22 +130,22 @@ def _roll_out_new_keys(
     view = context.reporter
     # The last pass does whatever the first two skip.
     view.note("1 of 3: distributing the new keys to all machines")
-    for ring in rotations:
-        ring.begin_rotation()
+    for rotation in rotations:
+        rotation.begin_rotation()
         if (
             supplied_ca
-            and isinstance(ring, rings.CaRotation)
-            and ring.new_certificate() != supplied_ca.certificate
+            and isinstance(rotation, rings.CaRotation)
+            and rotation.new_certificate() != supplied_ca.certificate
         ):
             raise errors.ConfigError(
                 [f"a rotation of {target} to a different CA is already in progress"],
                 hint=f"finish that first: kubeforge rotate {target}",
             )
     pipeline.run(context, inventory, pipeline.stages_up_to("builtin_objects"))
-    if unused := [ring for ring in rotations if not ring.is_new_key_active()]:
+    if inactive_rotations := [rotation for rotation in rotations if not rotation.is_new_key_active()]:
         view.note("2 of 3: switching to the new keys")
-        for ring in unused:
-            ring.activate_new_key()
+        for rotation in inactive_rotations:
+            rotation.activate_new_key()
         pipeline.run(context, inventory, pipeline.stages_up_to("builtin_objects"))
     return _renew_dependents(inventory, context.state, rotations, view)
 
@@ -197,28 +197,30 @@ def _renew_dependents(
     view: progress.Reporter,
 ) -> list[str]:
     """Renew everything that depends on the old keys, and return notes for the administrator."""
-    started = time.monotonic()
+    start_time = time.monotonic()
     view.stage_started("renew")
-    messages = [_renew_dependents_of_rotation(inventory, state, ring, view) for ring in rotations]
-    view.stage_ended("renew", time.monotonic() - started, "")
+    messages = [_renew_dependents_of_rotation(inventory, state, rotation, view) for rotation in rotations]
+    view.stage_ended("renew", time.monotonic() - start_time, "")
     return messages
 
 
 def _renew_dependents_of_rotation(
-    inventory: model.Inventory, state: states.ClusterState, ring: rings.Rotation, view: progress.Reporter
+    inventory: model.Inventory, state: states.ClusterState, rotation: rings.Rotation, view: progress.Reporter
 ) -> str:
-    if isinstance(ring, rings.CaRotation):
-        if ring.ca_name == "ca":
-            connected = provisioning.with_connections(inventory, state)
+    if isinstance(rotation, rings.CaRotation):
+        if rotation.ca_name == "ca":
+            connected_inventory = provisioning.with_connections(inventory, state)
             credential_renewal.renew_kubelet_certificates(
-                connected, state, ring.new_certificate(), common.now(), view.step
+                connected_inventory, state, rotation.new_certificate(), common.now(), view.step
             )
-        message = f"The CA {desired_certificates.CA_COMMON_NAMES[ring.ca_name]} was rotated."
-        return f"{message} Copies of the old admin.conf no longer work." if ring.ca_name == "ca" else message
-    if isinstance(ring, rings.ServiceAccountKeyRotation):
+        message = f"The CA {desired_certificates.CA_COMMON_NAMES[rotation.ca_name]} was rotated."
+        return (
+            f"{message} Copies of the old admin.conf no longer work." if rotation.ca_name == "ca" else message
+        )
+    if isinstance(rotation, rings.ServiceAccountKeyRotation):
         asyncio.run(_run_with_api_client(inventory, state, credential_renewal.renew_token_secrets))
-        connected = provisioning.with_connections(inventory, state)
-        credential_renewal.renew_pod_tokens(connected, state, ring.load_old_key(), view.step)
+        connected_inventory = provisioning.with_connections(inventory, state)
+        credential_renewal.renew_pod_tokens(connected_inventory, state, rotation.load_old_key(), view.step)
         user_names = asyncio.run(_run_with_api_client(inventory, state, _revoke_credentials))
         message = "Tokens are signed with a new key."
         if user_names:
@@ -240,18 +242,22 @@ def _distrust_removed_cas(
 
     This comes last, because every API server that still trusts a CA publishes it again within a minute.
     """
-    for ring in rotations:
-        if isinstance(ring, rings.CaRotation) and (removed := ring.removed_certificates()):
-            distrust = functools.partial(credential_renewal.distrust_ca, path=ring.ca_name, old=removed)
-            asyncio.run(_run_with_api_client(inventory, state, distrust))
-            ring.forget_removed_certificates()
+    for rotation in rotations:
+        if isinstance(rotation, rings.CaRotation) and (removed_certs := rotation.removed_certificates()):
+            distrust_ca = functools.partial(
+                credential_renewal.distrust_ca, path=rotation.ca_name, old=removed_certs
+            )
+            asyncio.run(_run_with_api_client(inventory, state, distrust_ca))
+            rotation.forget_removed_certificates()
 
 
 async def _run_with_api_client(
-    inventory: model.Inventory, state: states.ClusterState, work: Callable[[rest.Client], Awaitable[ResultT]]
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    operation: Callable[[rest.Client], Awaitable[ResultT]],
 ) -> ResultT:
     async with users.admin_session(inventory, state) as api:
-        return await work(api)
+        return await operation(api)
 
 
 async def _revoke_credentials(api: rest.Client) -> list[str]:

@@ -36,17 +36,17 @@ def ssh(
     cluster_inventory, state = common.open_cluster(inventory)
     machine_lookup.find_machine(cluster_inventory, machine)
     target = machine_lookup.find_machine(provisioning.with_connections(cluster_inventory, state), machine)
-    program = shutil.which("ssh")
-    if program is None:
+    ssh_path = shutil.which("ssh")
+    if ssh_path is None:
         raise errors.MachineError(
             ["ssh is not installed on this computer"], hint="install the package openssh-client"
         )
     with contextlib.suppress(errors.StateError):  # ssh reports a host key that it cannot save
         state.prepare()
-    line = [program, "-p", str(target.ssh_port), *ssh_options.known_hosts_args(state.known_hosts)]
+    line = [ssh_path, "-p", str(target.ssh_port), *ssh_options.known_hosts_args(state.known_hosts)]
     line += ["-o", "StrictHostKeyChecking=accept-new"]
     if target.ssh_key:
         line += ssh_options.identity_file_args(target.ssh_key)
     line += connection.ssh_arguments(target)
     line += [f"{target.ssh_user}@{target.ssh_host}", *(["--", *command] if command else [])]
-    os.execv(program, line)
+    os.execv(ssh_path, line)

@@ -39,9 +39,9 @@ def pull(inventory: common.InventoryOption = None, force: Force = False) -> None
                 "no reachable control-plane machine has this cluster's state",
                 hint="check which machines are reachable with: kubeforge doctor",
             )
-        fetched = stage.update(cluster_inventory, state, connections, common.now(), force=force)
+        was_fetched = stage.update(cluster_inventory, state, connections, common.now(), force=force)
     common.console.print(
-        f"{'Fetched the state into' if fetched else 'Already up to date:'} {state.root}", soft_wrap=True
+        f"{'Fetched the state into' if was_fetched else 'Already up to date:'} {state.root}", soft_wrap=True
     )
 
 

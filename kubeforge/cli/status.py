@@ -60,9 +60,9 @@ def _print_status(result: cluster_status.Status) -> None:
 
 
 def _machine_table(status: cluster_status.Status) -> table.Table:
-    view = table.Table(box=None, header_style="bold", pad_edge=False)
+    output_table = table.Table(box=None, header_style="bold", pad_edge=False)
     for heading in ("MACHINE", "ADDRESS", "ROLE", "NODE", "VERSION", "RELEASE", "SERVICES"):
-        view.add_column(heading, no_wrap=True)
+        output_table.add_column(heading, no_wrap=True)
     nodes = status.nodes
     for machine in status.inventory.machines:
         node, services = nodes.get(machine.name), status.machines[machine.name]
@@ -71,23 +71,23 @@ def _machine_table(status: cluster_status.Status) -> table.Table:
             text = f"[red]{services.problem}[/]"
         elif services.down:
             text = f"[red]down: {', '.join(services.down)}[/]"
-        elif failing := status.failing_services(machine.name):
-            text = f"[red]failing: {', '.join(failing)}[/]"
-        ready = ("Ready" if node.ready else "[red]NotReady[/]") if node else "-"
+        elif failing_services := status.failing_services(machine.name):
+            text = f"[red]failing: {', '.join(failing_services)}[/]"
+        ready_cell = ("Ready" if node.ready else "[red]NotReady[/]") if node else "-"
         role = ", ".join(machine.groups)
         version, release = node.version if node else "-", services.release or "-"
-        view.add_row(machine.name, machine.address, role, ready, version, release, text)
-    return view
+        output_table.add_row(machine.name, machine.address, role, ready_cell, version, release, text)
+    return output_table
 
 
 def _addon_table(rows: tuple[report.AddonStatus, ...]) -> table.Table:
-    view = table.Table(box=None, header_style="bold", pad_edge=False)
+    output_table = table.Table(box=None, header_style="bold", pad_edge=False)
     for heading in ("ADD-ON", "FROM", "NAMESPACE", "HEALTH"):
-        view.add_column(heading, no_wrap=heading != "HEALTH")  # API messages can be long
+        output_table.add_column(heading, no_wrap=heading != "HEALTH")  # API messages can be long
     for row in rows:
         health = text.Text(row.problem or "healthy", style="red" if row.problem and not row.due else "")
-        view.add_row(row.name, row.source, row.namespace or "-", health)
-    return view
+        output_table.add_row(row.name, row.source, row.namespace or "-", health)
+    return output_table
 
 
 def _expiry_table(statuses: dict[str, services.MachineStatus], api: cluster_status.ApiStatus) -> table.Table:
@@ -96,25 +96,28 @@ def _expiry_table(statuses: dict[str, services.MachineStatus], api: cluster_stat
     user_expiries = sorted(
         expiry_report.Expiry(credential.expires, f"of {credential.user}") for credential in api.credentials
     )
-    kinds = {
+    expiry_groups = {
         "certificates": [expiry for expiry in expiries if not expiry.authority and not expiry.renewed],
         "kubelet certificates": [expiry for expiry in expiries if expiry.renewed],
         "CAs": [expiry for expiry in expiries if expiry.authority],
         "user tokens": user_expiries,
     }
-    view = table.Table(box=None, header_style="bold", pad_edge=False)
+    output_table = table.Table(box=None, header_style="bold", pad_edge=False)
     for heading in ("CREDENTIALS", "FIRST EXPIRY", "COUNT", "WHICH"):
-        view.add_column(heading, no_wrap=True)
-    for kind, endings in kinds.items():
-        if endings:
-            first = endings[0]
-            expires_at = first.when.astimezone().strftime("%Y-%m-%d %H:%M")
+        output_table.add_column(heading, no_wrap=True)
+    for category, group_expiries in expiry_groups.items():
+        if group_expiries:
+            first_expiry = group_expiries[0]
+            expires_at = first_expiry.when.astimezone().strftime("%Y-%m-%d %H:%M")
             expires_soon = (
-                first.when - common.now() < EXPIRY_WARNING_PERIOD
-                and not first.renewed
-                and kind != "user tokens"
+                first_expiry.when - common.now() < EXPIRY_WARNING_PERIOD
+                and not first_expiry.renewed
+                and category != "user tokens"
             )
-            view.add_row(
-                kind, f"[red]{expires_at}[/]" if expires_soon else expires_at, str(len(endings)), first.what
+            output_table.add_row(
+                category,
+                f"[red]{expires_at}[/]" if expires_soon else expires_at,
+                str(len(group_expiries)),
+                first_expiry.what,
             )
-    return view
+    return output_table

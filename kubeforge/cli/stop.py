@@ -41,16 +41,19 @@ def stop(
     ):
         view.stage_started("stop")
         if provider is None or any(machine.running for machine in provider.describe()):
-            skipped = shutdown.stop(
+            skipped_machines = shutdown.stop(
                 provisioning.with_connections(cluster_inventory, state), state, view.step, force=force
             )
-            for problem in skipped:
+            for problem in skipped_machines:
                 view.note(f"warning: {problem}")
         if provider:
             active_session.release_locks()
             for machine in cluster_inventory.machines:
                 provider.power_off(machine.name)
-    power = "" if provider else " You can now shut the machines down."
+    power_hint = "" if provider else " You can now shut the machines down."
     common.print_lines(
-        [f"Cluster {cluster_inventory.settings.name} is stopped.{power} Bring it back with: kubeforge start"]
+        [
+            f"Cluster {cluster_inventory.settings.name} is "
+            f"stopped.{power_hint} Bring it back with: kubeforge start"
+        ]
     )

@@ -35,19 +35,19 @@ def support_bundle(
     """Collect versions, status, logs and configuration into one archive, without secrets."""
     cluster_inventory, state = common.open_cluster(inventory)
     now = common.now()
-    top = f"{cluster_inventory.settings.name}-support-{now:%Y%m%d-%H%M%S}"
-    target = Path(file or f"{top}.tar.gz")
+    top_directory = f"{cluster_inventory.settings.name}-support-{now:%Y%m%d-%H%M%S}"
+    target = Path(file or f"{top_directory}.tar.gz")
     if target.exists():
         raise errors.ConfigError([f"{target} exists"], hint="choose another name, or remove that file")
-    scrub = redaction.Scrubber(sources.known_secrets(cluster_inventory, state))
+    scrubber = redaction.Scrubber(sources.known_secrets(cluster_inventory, state))
     try:
         with (
             atomic_write.open_for_writing(target) as stream,
             tarfile.open(fileobj=stream, mode="w:gz") as archive,
         ):
             for name, text in _collect_bundle_files(cluster_inventory, state, lines):
-                content = scrub(text).encode()
-                entry = tarfile.TarInfo(f"{top}/{name}")
+                content = scrubber(text).encode()
+                entry = tarfile.TarInfo(f"{top_directory}/{name}")
                 entry.size, entry.mode, entry.mtime = len(content), 0o600, int(now.timestamp())
                 archive.addfile(entry, io.BytesIO(content))
     except OSError as error:
@@ -61,7 +61,7 @@ def _collect_bundle_files(
 ) -> Iterator[sources.File]:
     yield from sources.collect_admin_host_files(inventory, state)
     try:
-        connected = provisioning.with_connections(inventory, state)
+        connected_inventory = provisioning.with_connections(inventory, state)
     except errors.KubeforgeError as error:
         yield "machines/unavailable.txt", f"{error.message}\n"
         return
@@ -71,9 +71,9 @@ def _collect_bundle_files(
         yield "status.json", output.encode(cluster_status.status_document(status))
         yield from sources.collect_cluster_files(state)
     with futures.ThreadPoolExecutor(_CONNECTIONS) as pool:
-        collected = pool.map(
-            lambda m: sources.collect_machine_files(m, state, logs.UNITS, lines), connected.machines
+        collected_files = pool.map(
+            lambda m: sources.collect_machine_files(m, state, logs.UNITS, lines), connected_inventory.machines
         )
-        for machine, files in zip(connected.machines, collected, strict=True):
+        for machine, files in zip(connected_inventory.machines, collected_files, strict=True):
             common.print_lines([f"Collected {machine.name}"])
             yield from files

@@ -86,8 +86,8 @@ def up(
 
         try:
             outcome = run_pipeline(confirmed=yes)
-        except errors.UnconfirmedChange as risks:
-            common.confirm(risks)
+        except errors.UnconfirmedChange as error:
+            common.confirm(error)
             outcome = run_pipeline(confirmed=True)
     if not until:
         _print_summary(
@@ -110,30 +110,32 @@ def _print_summary(
 ) -> None:
     inventory = outcome.inventory
     nodes = {node.name: node for node in outcome.verify.nodes} if outcome.verify else {}
-    view = table.Table(box=None, header_style="bold", pad_edge=False)
+    output_table = table.Table(box=None, header_style="bold", pad_edge=False)
     for heading in ("MACHINE", "ADDRESS", "ROLE", "NODE", "VERSION", "POD CIDR", "CHANGED"):
-        view.add_column(heading, no_wrap=True)
-    changed = outcome.converge.changed if outcome.converge else {}
+        output_table.add_column(heading, no_wrap=True)
+    changed_by_machine = outcome.converge.changed if outcome.converge else {}
     for machine in machines:
         node = nodes.get(machine.name)
-        view.add_row(
+        output_table.add_row(
             machine.name,
             machine.address,
             ", ".join(machine.groups),
             ("Ready" if node.ready else "NotReady") if node else "-",
             node.version if node else "-",
             node.pod_cidr if node else "-",
-            str(changed.get(machine.name, 0)),
+            str(changed_by_machine.get(machine.name, 0)),
         )
     common.console.print()
-    common.console.print(view, soft_wrap=True)
-    times = "  ".join(f"{name} {seconds:.1f} s" for name, seconds in outcome.times)
+    common.console.print(output_table, soft_wrap=True)
+    stage_times = "  ".join(f"{name} {seconds:.1f} s" for name, seconds in outcome.times)
     total = sum(seconds for _, seconds in outcome.times)
     common.console.print(
         f"\nCluster {inventory.settings.name} is up at {inventory.api_url}", markup=False, soft_wrap=True
     )
-    common.console.print(f"Time: {times}  (total {total:.1f} s)", soft_wrap=True)
+    common.console.print(f"Time: {stage_times}  (total {total:.1f} s)", soft_wrap=True)
     if outcome.converge and outcome.converge.left_out:
         common.print_lines([limited_runs.remaining_work_message(outcome.converge.left_out)])
-    export = f"export KUBECONFIG={shlex.quote(str(state.kubeconfig))}"
-    common.console.print(f"Use it:\n\n    {export}\n    kubectl get nodes\n", markup=False, soft_wrap=True)
+    export_command = f"export KUBECONFIG={shlex.quote(str(state.kubeconfig))}"
+    common.console.print(
+        f"Use it:\n\n    {export_command}\n    kubectl get nodes\n", markup=False, soft_wrap=True
+    )

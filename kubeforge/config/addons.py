@@ -141,6 +141,6 @@ def _validate_chart(chart: ChartSettings) -> Iterator[tuple[str, str]]:
             "repository",
             "a URL with credentials is not supported; use `helm repo add` or `helm registry login`",
         )
-    archive = chart.name.startswith(("http://", "https://"))
-    if chart.is_remote and not chart.version and not archive:
+    is_archive = chart.name.startswith(("http://", "https://"))
+    if chart.is_remote and not chart.version and not is_archive:
         yield "version", "a remote chart needs a version, or each run could install a different one"

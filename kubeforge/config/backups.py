@@ -67,12 +67,12 @@ def object_storage_location(settings: BackupSettings) -> bucket.Location | None:
         return None
     s3 = settings.s3
     # AWS's wildcard certificate covers one label, so it does not match a bucket name that has dots.
-    dotted = "." in settings.target.removeprefix(bucket.SCHEME).partition("/")[0]
+    bucket_has_dots = "." in settings.target.removeprefix(bucket.SCHEME).partition("/")[0]
     return bucket.Location(
         url=settings.target,
         endpoint=s3.endpoint,
         region=s3.region,
-        path_style=(bool(s3.endpoint) or dotted) if s3.path_style is None else s3.path_style,
+        path_style=(bool(s3.endpoint) or bucket_has_dots) if s3.path_style is None else s3.path_style,
         ca=s3.ca,
         credentials=signature.Credentials(access_key=s3.access_key, secret_key=s3.secret_key),
     )
@@ -88,21 +88,34 @@ def to_systemd_calendar(schedule: str) -> tuple[str, ...]:
         schedule = _interval_to_calendar_event(int(span[1]), span[2])
     hint = "write cron's five fields, such as `30 3 * * *`, or an interval, such as `6h`"
     try:
-        parsed = cron.parse(schedule, last_weekday=7)
+        parsed_schedule = cron.parse(schedule, last_weekday=7)
     except ValueError as error:
         raise ValueError(f"{error}; {hint}") from None
-    fields = (parsed.minutes, parsed.hours, parsed.days, parsed.months, parsed.weekdays)
-    if parsed.zone is not None or not all(fields):
+    fields = (
+        parsed_schedule.minutes,
+        parsed_schedule.hours,
+        parsed_schedule.days,
+        parsed_schedule.months,
+        parsed_schedule.weekdays,
+    )
+    if parsed_schedule.zone is not None or not all(fields):
         raise ValueError(hint)
     days, months = (
-        "*" if parsed.any_day else _format_calendar_field(parsed.days),
-        _format_calendar_field(parsed.months, 12),
+        "*" if parsed_schedule.any_day else _format_calendar_field(parsed_schedule.days),
+        _format_calendar_field(parsed_schedule.months, 12),
     )
-    weekdays = "" if parsed.any_weekday else ",".join(_DAYS[number] for number in sorted(parsed.weekdays))
-    time = f"{_format_calendar_field(parsed.hours, 24)}:{_format_calendar_field(parsed.minutes, 60)}:00 UTC"
-    if weekdays and not parsed.any_day:  # cron matches either the weekday or the day of the month
-        return f"*-{months}-{days} {time}", f"{weekdays} *-{months}-* {time}"
-    return (f"{weekdays} *-{months}-{days} {time}".strip(),)
+    weekdays = (
+        ""
+        if parsed_schedule.any_weekday
+        else ",".join(_DAYS[weekday] for weekday in sorted(parsed_schedule.weekdays))
+    )
+    time_of_day = (
+        f"{_format_calendar_field(parsed_schedule.hours, 24)}:"
+        f"{_format_calendar_field(parsed_schedule.minutes, 60)}:00 UTC"
+    )
+    if weekdays and not parsed_schedule.any_day:  # cron matches either the weekday or the day of the month
+        return f"*-{months}-{days} {time_of_day}", f"{weekdays} *-{months}-* {time_of_day}"
+    return (f"{weekdays} *-{months}-{days} {time_of_day}".strip(),)
 
 
 def _interval_to_calendar_event(number: int, unit: str) -> str:
@@ -116,9 +129,9 @@ def _interval_to_calendar_event(number: int, unit: str) -> str:
     )
 
 
-def _format_calendar_field(values: frozenset[int], possible: int = 0) -> str:
-    """Return one field of a calendar event: `*` if it has all `possible` values."""
-    return "*" if len(values) == possible else ",".join(map(str, sorted(values)))
+def _format_calendar_field(values: frozenset[int], value_count: int = 0) -> str:
+    """Return one field of a calendar event: `*` if it has all `value_count` possible values."""
+    return "*" if len(values) == value_count else ",".join(map(str, sorted(values)))
 
 
 def validate_settings(settings: BackupSettings) -> Iterator[tuple[str, str]]:

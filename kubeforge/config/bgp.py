@@ -71,7 +71,7 @@ def validate_settings(settings: BgpSettings, *, has_addresses: bool) -> Iterator
         elif address in seen:
             yield key_path, f"{peer.address} is listed twice; a node has only one session with each peer"
         seen.add(address)
-        if not all(" " <= sign <= "~" and sign != '"' for sign in peer.password) or len(peer.password) > 80:
+        if not all(" " <= char <= "~" and char != '"' for char in peer.password) or len(peer.password) > 80:
             yield (
                 (*key_path, "password"),
                 'must be at most 80 printable ASCII characters, without "',
@@ -81,11 +81,13 @@ def validate_settings(settings: BgpSettings, *, has_addresses: bool) -> Iterator
 def _parse_peer_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     """Parse a peer address, or return None if it is invalid or ambiguous, as fe80:: addresses are."""
     try:
-        parsed = ipaddress.ip_address(text)
+        parsed_ip = ipaddress.ip_address(text)
     except ValueError:
         return None
-    unusable = parsed.is_link_local or parsed.is_multicast or parsed.is_unspecified or parsed.is_loopback
-    return None if unusable else parsed
+    is_unusable = (
+        parsed_ip.is_link_local or parsed_ip.is_multicast or parsed_ip.is_unspecified or parsed_ip.is_loopback
+    )
+    return None if is_unusable else parsed_ip
 
 
 def bgp_host_variable(settings: BgpSettings, labels: Mapping[str, str]) -> dict[str, Any]:

@@ -64,8 +64,8 @@ def subnet_cidrs(network: ipaddress.IPv4Network, count: int, *, public: bool) ->
     if network.prefixlen > 24 or count > _SUBNET_COUNT // 2:
         raise ValueError(f"{network} is too small for subnets in {count} zones; use a /24 or larger")
     parts = list(network.subnets(new_prefix=network.prefixlen + _SUBNET_COUNT.bit_length() - 1))
-    first = 0 if public else _SUBNET_COUNT // 2
-    return tuple(str(subnet) for subnet in parts[first : first + count])
+    first_index = 0 if public else _SUBNET_COUNT // 2
+    return tuple(str(subnet) for subnet in parts[first_index : first_index + count])
 
 
 def plan_machines(
@@ -79,18 +79,22 @@ def plan_machines(
     Raises: ValueError if a pool names a zone that the cluster does not have.
     """
     names = effective_zones(provider, settings)
-    control = settings.control_plane
-    planned = _plan_control_plane(provider, settings, [m for m in existing if m.group == "control_plane"])
+    control_plane = settings.control_plane
+    planned_machines = _plan_control_plane(
+        provider, settings, [machine for machine in existing if machine.group == "control_plane"]
+    )
     for pool in settings.pools:
-        planned += _plan_pool(provider, settings, pool, [m for m in existing if m.pool == pool.name])
-    extra: list[tuple[str, Literal["load_balancer", "bastion"], int]] = []
+        planned_machines += _plan_pool(
+            provider, settings, pool, [machine for machine in existing if machine.pool == pool.name]
+        )
+    extra_machines: list[tuple[str, Literal["load_balancer", "bastion"], int]] = []
     if settings.api_load_balancer == "haproxy":
-        extra += [("lb1", "load_balancer", 0), ("lb2", "load_balancer", 1 % len(names))]
+        extra_machines += [("lb1", "load_balancer", 0), ("lb2", "load_balancer", 1 % len(names))]
     if settings.access.mode == "bastion":
-        extra.append(("bastion", "bastion", 0))
+        extra_machines.append(("bastion", "bastion", 0))
     # These machines are x86_64, but a custom image is built for the control plane's architecture.
-    image = settings.image if control.architecture == "x86_64" else ""
-    planned += [
+    image = settings.image if control_plane.architecture == "x86_64" else ""
+    planned_machines += [
         PlannedMachine(
             name=name,
             group=group,
@@ -99,13 +103,13 @@ def plan_machines(
             disk=providers.CLOUDS[provider].small_disk,
             image=image,
         )
-        for name, group, zone in extra
+        for name, group, zone in extra_machines
     ]
-    return tuple(planned)
+    return tuple(planned_machines)
 
 
 def _plan_control_plane(
-    provider: str, settings: cloud.CloudSettings, existing: Sequence[cloud.CloudMachine]
+    provider: str, settings: cloud.CloudSettings, existing_machines: Sequence[cloud.CloudMachine]
 ) -> list[PlannedMachine]:
     """Plan the control plane, keeping each outdated machine until its replacement works.
 
@@ -113,75 +117,85 @@ def _plan_control_plane(
     """
     names, count = effective_zones(provider, settings), settings.control_plane.count
     allowed_zones = _zone_indexes("the control plane", settings.control_plane.zones, names)
-    model = _control_plane_template(provider, settings, allowed_zones[0])
-    by_number = {_machine_number(m): m for m in existing}
-    outdated = control_plane_replacements(provider, settings, existing)
-    up_to_date = [m for _, m in sorted(by_number.items()) if m.name not in outdated]
-    stale = [m for _, m in sorted(by_number.items()) if m not in up_to_date]
+    template = _control_plane_template(provider, settings, allowed_zones[0])
+    by_number = {_machine_number(machine): machine for machine in existing_machines}
+    outdated_machines = control_plane_replacements(provider, settings, existing_machines)
+    up_to_date = [
+        machine for _, machine in sorted(by_number.items()) if machine.name not in outdated_machines
+    ]
+    stale_machines = [machine for _, machine in sorted(by_number.items()) if machine not in up_to_date]
     # Prefer machines that have already joined.
-    selected = sorted(up_to_date, key=lambda m: not m.joined)[:count]
-    working = sum(m.joined for m in selected)
-    retained = stale[max(0, len(stale) - (count - working)) :]
-    missing = count - len(selected)
-    if stale:
-        missing = min(missing, 1) if working == len(selected) else 0
-    used_zones = [zone_index_of(m, names) for m in selected]
-    new = []
-    for number in itertools.islice((n for n in itertools.count(1) if n not in by_number), missing):
+    selected_machines = sorted(up_to_date, key=lambda machine: not machine.joined)[:count]
+    working_count = sum(machine.joined for machine in selected_machines)
+    retained_machines = stale_machines[max(0, len(stale_machines) - (count - working_count)) :]
+    missing_count = count - len(selected_machines)
+    if stale_machines:
+        missing_count = min(missing_count, 1) if working_count == len(selected_machines) else 0
+    used_zones = [zone_index_of(machine, names) for machine in selected_machines]
+    new_machines = []
+    for number in itertools.islice(
+        (candidate for candidate in itertools.count(1) if candidate not in by_number), missing_count
+    ):
         used_zones.append(min(allowed_zones, key=used_zones.count))
-        new.append(msgspec.structs.replace(model, name=f"cp{number}", zone=used_zones[-1]))
-    planned = [*(_planned_from_existing(m, names) for m in (*selected, *retained)), *new]
-    return sorted(planned, key=_machine_number)
+        new_machines.append(msgspec.structs.replace(template, name=f"cp{number}", zone=used_zones[-1]))
+    planned_machines = [
+        *(_planned_from_existing(machine, names) for machine in (*selected_machines, *retained_machines)),
+        *new_machines,
+    ]
+    return sorted(planned_machines, key=_machine_number)
 
 
 def _control_plane_template(provider: str, settings: cloud.CloudSettings, zone: int) -> PlannedMachine:
     """Return the template for control-plane machines."""
-    control = settings.control_plane
+    control_plane = settings.control_plane
     return PlannedMachine(
         name="cp",
         group="control_plane",
         zone=zone,
-        size=control.size or providers.CLOUDS[provider].sizes[control.architecture],
-        architecture=control.architecture,
-        disk=control.disk,
+        size=control_plane.size or providers.CLOUDS[provider].sizes[control_plane.architecture],
+        architecture=control_plane.architecture,
+        disk=control_plane.disk,
         image=settings.image,
     )
 
 
-def _zone_indexes(owner: str, requested: Sequence[str], names: Sequence[str]) -> list[int]:
+def _zone_indexes(owner: str, requested_zones: Sequence[str], names: Sequence[str]) -> list[int]:
     """Return the indexes of the requested zones, or of all zones if none are requested."""
-    unknown = [zone for zone in requested if zone not in names]
-    if unknown:
-        raise ValueError(f"{owner}: zone {unknown[0]} is not one of {', '.join(names)}")
-    return [names.index(zone) for zone in requested] or list(range(len(names)))
+    unknown_zones = [zone for zone in requested_zones if zone not in names]
+    if unknown_zones:
+        raise ValueError(f"{owner}: zone {unknown_zones[0]} is not one of {', '.join(names)}")
+    return [names.index(zone) for zone in requested_zones] or list(range(len(names)))
 
 
 def _plan_pool(
-    provider: str, settings: cloud.CloudSettings, pool: cloud.NodePool, existing: Sequence[cloud.CloudMachine]
+    provider: str,
+    settings: cloud.CloudSettings,
+    pool: cloud.NodePool,
+    existing_machines: Sequence[cloud.CloudMachine],
 ) -> list[PlannedMachine]:
     names = effective_zones(provider, settings)
     allowed_zones = _zone_indexes(f"pool {pool.name}", pool.zones, names)
-    model = _pool_template(provider, settings, pool, allowed_zones[0])
-    by_number = {_machine_number(m): m for m in existing}
+    template = _pool_template(provider, settings, pool, allowed_zones[0])
+    by_number = {_machine_number(machine): machine for machine in existing_machines}
     up_to_date = {
-        number: zone_index_of(m, names)
-        for number, m in sorted(by_number.items())
-        if zone_index_of(m, names) in allowed_zones
-        and not describe_difference(m, model)
-        and m.name not in pool.without
+        number: zone_index_of(machine, names)
+        for number, machine in sorted(by_number.items())
+        if zone_index_of(machine, names) in allowed_zones
+        and not describe_difference(machine, template)
+        and machine.name not in pool.without
     }
-    selected = dict(list(up_to_date.items())[: pool.count])
-    free = (
+    selected_machines = dict(list(up_to_date.items())[: pool.count])
+    free_numbers = (
         number
         for number in itertools.count(1)
         if number not in by_number and f"{pool.name}-{number}" not in pool.without
     )
-    while len(selected) < pool.count:
+    while len(selected_machines) < pool.count:
         # Pick the first zone with the fewest machines.
-        selected[next(free)] = min(allowed_zones, key=list(selected.values()).count)
+        selected_machines[next(free_numbers)] = min(allowed_zones, key=list(selected_machines.values()).count)
     return [
-        msgspec.structs.replace(model, name=f"{pool.name}-{number}", zone=zone)
-        for number, zone in sorted(selected.items())
+        msgspec.structs.replace(template, name=f"{pool.name}-{number}", zone=zone)
+        for number, zone in sorted(selected_machines.items())
     ]
 
 
@@ -208,12 +222,12 @@ def nodes_to_remove(
     provider: str, settings: cloud.CloudSettings, existing: Sequence[cloud.CloudMachine]
 ) -> tuple[PlannedMachine, ...]:
     """Return the existing nodes that are no longer planned, with their original properties."""
-    planned_names = {m.name for m in plan_machines(provider, settings, existing)}
+    planned_names = {machine.name for machine in plan_machines(provider, settings, existing)}
     names = effective_zones(provider, settings)
     return tuple(
-        _planned_from_existing(m, names)
-        for m in existing
-        if m.group in ("control_plane", "workers") and m.name not in planned_names
+        _planned_from_existing(machine, names)
+        for machine in existing
+        if machine.group in ("control_plane", "workers") and machine.name not in planned_names
     )
 
 
@@ -238,7 +252,9 @@ def control_plane_replacements(
 ) -> dict[str, str]:
     """Return the control-plane machines that need replacing, with the reason for each."""
     names = effective_zones(provider, settings)
-    controllers = [_planned_from_existing(m, names) for m in existing if m.group == "control_plane"]
+    controllers = [
+        _planned_from_existing(machine, names) for machine in existing if machine.group == "control_plane"
+    ]
     return {
         controller.name: cause
         for controller in controllers
@@ -284,9 +300,9 @@ def describe_difference(machine: cloud.CloudMachine | PlannedMachine, desired: P
         ("spot", machine.spot, desired.spot),
     )
     changes = [
-        f"{name} changed from {_format_setting_value(old)} to {_format_setting_value(now)}"
-        for name, old, now in pairs
-        if str(old).lower() != str(now).lower()
+        f"{name} changed from {_format_setting_value(old_value)} to {_format_setting_value(new_value)}"
+        for name, old_value, new_value in pairs
+        if str(old_value).lower() != str(new_value).lower()
     ]
     return ", ".join(changes)
 

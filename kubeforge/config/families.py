@@ -93,8 +93,8 @@ def bracket_ipv6(host: str) -> str:
 
 def address_count(network: Networks, *, is_dual: bool) -> int:
     """Return the size of the smallest local machine network, including its first and last address."""
-    secondary = secondary_machine_network(network, is_dual=is_dual)
-    return min(net.num_addresses for net in (network.first, secondary) if net)
+    secondary_network = secondary_machine_network(network, is_dual=is_dual)
+    return min(net.num_addresses for net in (network.first, secondary_network) if net)
 
 
 def secondary_machine_network(network: Networks, *, is_dual: bool) -> Network | None:
@@ -104,5 +104,5 @@ def secondary_machine_network(network: Networks, *, is_dual: bool) -> Network | 
     """
     if network.second is not None or not is_dual or network.first.version == 6:
         return network.second
-    packed = network.first.network_address.packed
-    return ipaddress.IPv6Network((b"\xfd\x6b\x00\x66" + packed + bytes(8), 64))
+    packed_address = network.first.network_address.packed
+    return ipaddress.IPv6Network((b"\xfd\x6b\x00\x66" + packed_address + bytes(8), 64))

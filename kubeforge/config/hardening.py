@@ -42,5 +42,5 @@ def missing_protections(settings: schema.ClusterSettings, state: states.ClusterS
     """Return the default protections that this older cluster lacks without having opted out."""
     if settings.hardening or effective_hardening_level(settings, state) != "none":
         return ()
-    configured = settings.encryption_at_rest and STANDARD[0]
-    return tuple(item for item in STANDARD if item != configured)
+    encryption_protection = settings.encryption_at_rest and STANDARD[0]
+    return tuple(item for item in STANDARD if item != encryption_protection)

@@ -124,7 +124,11 @@ def total_reserved(settings: KubeletSettings) -> dict[str, str]:
     totals = _sum_resources(settings.system_reserved, settings.kube_reserved)
     if settings.reserved_system_cpus:
         ranges = [cpu_range.partition("-") for cpu_range in settings.reserved_system_cpus.split(",")]
-        cpus = {cpu for first, _, last in ranges for cpu in range(int(first), int(last or first) + 1)}
+        cpus = {
+            cpu
+            for first_cpu, _, last_cpu in ranges
+            for cpu in range(int(first_cpu), int(last_cpu or first_cpu) + 1)
+        }
         totals["cpu"] = str(len(cpus))
     return totals
 
@@ -176,13 +180,13 @@ def validate_settings(settings: KubeletSettings, extra_reserved: Mapping[str, st
         numa_total = quantity.sum_quantities(
             node_limits.get("memory", "0") for node_limits in settings.reserved_memory.values()
         )
-        expected = _reserved_memory(kubelet_config)
-        if quantity.parse(numa_total) != quantity.parse(expected):
+        expected_memory = _reserved_memory(kubelet_config)
+        if quantity.parse(numa_total) != quantity.parse(expected_memory):
             yield (
                 ("reserved_memory",),
                 (
                     f"the NUMA nodes reserve {numa_total} of memory, but system_reserved, kube_reserved and "
-                    f"eviction_hard add up to {expected}; the two must be equal"
+                    f"eviction_hard add up to {expected_memory}; the two must be equal"
                 ),
             )
     try:
@@ -192,7 +196,7 @@ def validate_settings(settings: KubeletSettings, extra_reserved: Mapping[str, st
 
 
 def _validate_quantities(settings: KubeletSettings) -> Problems:
-    reserved = {f"reserved_memory.{node}": limits for node, limits in settings.reserved_memory.items()}
+    reserved_memory = {f"reserved_memory.{node}": limits for node, limits in settings.reserved_memory.items()}
     for node in settings.reserved_memory:
         if not node.isdecimal():
             yield (
@@ -202,7 +206,7 @@ def _validate_quantities(settings: KubeletSettings) -> Problems:
     for setting, amounts in (
         ("system_reserved", settings.system_reserved),
         ("kube_reserved", settings.kube_reserved),
-        *reserved.items(),
+        *reserved_memory.items(),
     ):
         for name, amount in amounts.items():
             if not _is_non_negative_quantity(amount):
@@ -222,8 +226,8 @@ def _validate_quantities(settings: KubeletSettings) -> Problems:
             ("eviction_soft", signal),
             "a soft threshold needs a grace period; set eviction_soft_grace_period",
         )
-    free = settings.eviction_hard.get("memory.available", "")
-    if settings.memory_manager_policy == "Static" and free.endswith("%"):
+    eviction_threshold = settings.eviction_hard.get("memory.available", "")
+    if settings.memory_manager_policy == "Static" and eviction_threshold.endswith("%"):
         yield (
             ("eviction_hard", "memory.available"),
             "with memory_manager_policy: Static this must be a quantity, not a percentage",

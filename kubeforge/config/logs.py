@@ -62,16 +62,16 @@ def validate_settings(settings: LogSettings) -> Iterator[tuple[str, str]]:
         yield "token", "token and username are mutually exclusive"
     if store == "syslog" and (settings.token or settings.username):
         yield "username", "syslog does not support credentials"
-    for name, kinds in _BACKENDS_BY_SETTING.items():
-        if getattr(settings, name) and store not in kinds:
-            yield name, f"{store} does not support this setting; it is for {' and '.join(kinds)}"
+    for name, backends in _BACKENDS_BY_SETTING.items():
+        if getattr(settings, name) and store not in backends:
+            yield name, f"{store} does not support this setting; it is for {' and '.join(backends)}"
     if settings.ca and "-----BEGIN CERTIFICATE-----" not in settings.ca:
         yield "ca", "expected certificates in PEM, such as \"{{ lookup('file', 'ca.crt') }}\""
     try:
-        waits = quantity.value(settings.disk)
+        buffer_bytes = quantity.value(settings.disk)
     except ValueError:
-        waits = -1
-    if waits < 0:
+        buffer_bytes = -1
+    if buffer_bytes < 0:
         yield "disk", f"{settings.disk!r} is not a size; write it like 1Gi"
 
 

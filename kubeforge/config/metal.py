@@ -65,13 +65,13 @@ class MetalLoadBalancerSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def router_id_range(self) -> tuple[int, int]:
-        first, _, last = self.router_ids.partition("-")
-        return int(first), int(last)
+        first_id, _, last_id = self.router_ids.partition("-")
+        return int(first_id), int(last_id)
 
 
 def cloud_config(settings: MetalLoadBalancerSettings) -> dict[str, Any]:
     """Return the configuration of the cloud-controller-manager's provider `metal`."""
-    first = MetalPool(
+    default_pool = MetalPool(
         name=POOL, addresses=settings.addresses, avoid_buggy_addresses=settings.avoid_buggy_addresses
     )
     pools = [
@@ -81,7 +81,7 @@ def cloud_config(settings: MetalLoadBalancerSettings) -> dict[str, Any]:
             "autoAssign": pool.auto_assign,
             "avoidBuggyIPs": pool.avoid_buggy_addresses,
         }
-        for pool in (*([first] if first.addresses else []), *settings.pools)
+        for pool in (*([default_pool] if default_pool.addresses else []), *settings.pools)
     ]
     return {"apiVersion": "metal.kubeforge.io/v1", "kind": "MetalConfiguration", "pools": pools}
 

@@ -96,13 +96,13 @@ def with_plugin_addon(settings: schema.ClusterSettings) -> schema.ClusterSetting
     if plugin is None:
         return settings
     name = plugin.addon.name
-    configured = settings.addons
-    if name not in {addon.name for addon in configured}:
-        configured = (plugin.addon, *configured)
-    updated = tuple(
-        _with_network_values(addon, settings) if addon.name == name else addon for addon in configured
+    configured_addons = settings.addons
+    if name not in {addon.name for addon in configured_addons}:
+        configured_addons = (plugin.addon, *configured_addons)
+    updated_addons = tuple(
+        _with_network_values(addon, settings) if addon.name == name else addon for addon in configured_addons
     )
-    return msgspec.structs.replace(settings, addons=updated)
+    return msgspec.structs.replace(settings, addons=updated_addons)
 
 
 def _with_network_values(
@@ -132,12 +132,14 @@ def _cilium_values(settings: schema.ClusterSettings) -> dict[Any, Any]:
 
 
 def _deep_merge(base: dict[Any, Any], overrides: dict[Any, Any]) -> dict[Any, Any]:
-    merged = dict(base)
+    merged_values = dict(base)
     for key, value in overrides.items():
-        current = merged.get(key)
-        both_mappings = isinstance(current, dict) and isinstance(value, dict)
-        merged[key] = _deep_merge(current, value) if both_mappings and current is not None else value
-    return merged
+        current_value = merged_values.get(key)
+        both_mappings = isinstance(current_value, dict) and isinstance(value, dict)
+        merged_values[key] = (
+            _deep_merge(current_value, value) if both_mappings and current_value is not None else value
+        )
+    return merged_values
 
 
 def validate_settings(settings: schema.ClusterSettings) -> Iterator[tuple[tuple[str, ...], str]]:
@@ -223,12 +225,12 @@ def plugin_change_error(settings: schema.ClusterSettings, runs: str, existing: s
 
     It can change only while there is no pod network. `existing` is the machine's first CNI configuration.
     """
-    desired = settings.network.plugin
-    plugin = PLUGINS.get(desired)
-    if runs in ("", desired) or (runs == NONE and existing in ("", plugin.conflist if plugin else "")):
+    desired_plugin = settings.network.plugin
+    plugin = PLUGINS.get(desired_plugin)
+    if runs in ("", desired_plugin) or (runs == NONE and existing in ("", plugin.conflist if plugin else "")):
         return ""
     return (
-        f"the cluster runs with network.plugin: {runs}, not {desired}. The plugin cannot be changed, "
+        f"the cluster runs with network.plugin: {runs}, not {desired_plugin}. The plugin cannot be changed, "
         f"because pods keep their interfaces, addresses and routes; put {runs} back into the "
         "inventory, or create a new cluster"
     )
@@ -236,14 +238,14 @@ def plugin_change_error(settings: schema.ClusterSettings, runs: str, existing: s
 
 def systemd_units(settings: schema.ClusterSettings) -> tuple[str, ...]:
     """Return each node's network units. With a third-party plugin, kube-network only announces addresses."""
-    announces = bool(settings.metal_load_balancer.all_addresses) and settings.provider in (
+    announces_addresses = bool(settings.metal_load_balancer.all_addresses) and settings.provider in (
         "none",
         "local",
         "libvirt",
     )
     return (
         *(("kube-proxy",) if settings.kube_proxy else ()),
-        *(("kube-network",) if announces or not is_third_party(settings) else ()),
+        *(("kube-network",) if announces_addresses or not is_third_party(settings) else ()),
     )
 
 

@@ -116,8 +116,8 @@ def etcd_versions() -> dict[tuple[int, ...], str]:
 
 def expected_checksum(settings: SoftwareSettings, release: Release) -> str:
     """Return the SHA-256 or SHA-512 that the file must have, or "" if none is known."""
-    pinned = PINNED.get((release.program, release.version), {}).get(release.arch, "")
-    return settings.checksums.get(release.checksum_key, pinned).strip().lower().rpartition(":")[2]
+    pinned_checksum = PINNED.get((release.program, release.version), {}).get(release.arch, "")
+    return settings.checksums.get(release.checksum_key, pinned_checksum).strip().lower().rpartition(":")[2]
 
 
 def validate_settings(settings: SoftwareSettings) -> Problems:

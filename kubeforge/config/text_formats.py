@@ -53,8 +53,8 @@ def dns_name_error(text: str) -> str:
     name = text.removesuffix(".")
     if not name.isascii():
         return "a DNS name must be ASCII; write an international name in Punycode (xn--...)"
-    if invalid := re.search(r"[^\w.-]", name):
-        return f"a DNS name cannot contain {invalid[0]!r}"
+    if invalid_match := re.search(r"[^\w.-]", name):
+        return f"a DNS name cannot contain {invalid_match[0]!r}"
     if len(name) > _MAX_DNS_NAME:
         return f"a DNS name can have at most {_MAX_DNS_NAME} characters"
     if not all(0 < len(label) <= _MAX_DNS_LABEL for label in name.split(".")):

@@ -41,8 +41,8 @@ class Cluster(msgspec.Struct, frozen=True):
 
 def default_clusters_dir() -> Path:
     """Return the directory that holds background clusters."""
-    base = os.environ.get("XDG_STATE_HOME") or str(Path.home() / ".local" / "state")
-    return Path(base) / "kubeforge" / "dev"
+    base_dir = os.environ.get("XDG_STATE_HOME") or str(Path.home() / ".local" / "state")
+    return Path(base_dir) / "kubeforge" / "dev"
 
 
 def start(options: launch.Options, root: Path) -> Cluster:

@@ -47,8 +47,8 @@ def to_config_error(error: AnsibleError, locations: source_locations.SourceLocat
         origin = Origin.get_tag(getattr(cause, "obj", None)) or getattr(cause, "obj", None)
         if isinstance(origin, Origin) and origin.path:
             file = locations.display_name(origin.path)
-            if isinstance(cause, AnsibleYAMLParserError) and (better := _yaml_problems(Path(file))):
-                return errors.ConfigError(better, hint=hint_for_problems(better))
+            if isinstance(cause, AnsibleYAMLParserError) and (yaml_problems := _yaml_problems(Path(file))):
+                return errors.ConfigError(yaml_problems, hint=hint_for_problems(yaml_problems))
             location = f"{file}:{origin.line_num}: " if origin.line_num else f"{file}: "
         # Ansible re-raises some errors as text, without an explicit cause.
         cause = cause.__cause__ or cause.__context__
@@ -68,31 +68,33 @@ def _yaml_problems(file: Path) -> list[str]:
 
 
 def _non_mapping_errors(
-    document: yaml_reader.Document, kind: str, value: Any, keys: source_locations.Keys
+    document: yaml_reader.Document, section_name: str, value: Any, keys: source_locations.Keys
 ) -> Iterator[str]:
-    """Yield an error for each value that should be a mapping. `kind` is hosts, children or vars."""
+    """Yield an error for each value that should be a mapping. `section_name` is hosts, children or vars."""
     if isinstance(value, str | None):
         return  # one name alone, or nothing
     if not isinstance(value, dict):
         yield (
             f"{document.location_of(keys)}: expected a mapping, found {decode.yaml_type_name(value)}; put a "
-            f"colon after each name{': cp1: {}' if kind == 'hosts' else ''}"
+            f"colon after each name{': cp1: {}' if section_name == 'hosts' else ''}"
         )
         return
     for name, child_value in value.items():
         child_keys = (*keys, str(name))
-        if kind == "vars" or child_value is None:
+        if section_name == "vars" or child_value is None:
             continue
         if not isinstance(child_value, dict):
             example = (
-                f"{name}: {{ansible_host: {child_value}}}" if kind == "hosts" else f"{name}: {{hosts: ...}}"
+                f"{name}: {{ansible_host: {child_value}}}"
+                if section_name == "hosts"
+                else f"{name}: {{hosts: ...}}"
             )
             actual_kind = decode.yaml_type_name(child_value)
             yield (
                 f"{document.location_of(child_keys)}: expected a mapping, found {actual_kind}; "
                 f"write {example}"
             )
-        elif kind == "children":
+        elif section_name == "children":
             for section in ("hosts", "children", "vars"):
                 yield from _non_mapping_errors(
                     document, section, child_value.get(section), (*child_keys, section)
@@ -112,14 +114,14 @@ def hint_for_problems(problems: list[str]) -> str:
 def explain_skipped_parts(events: list[Any], locations: source_locations.SourceLocations) -> list[str]:
     """Return a line for each part of the inventory that Ansible would leave out."""
     by_plugin: dict[str, dict[str, Any]] = {}
-    pending: dict[str, Any] = {}
+    pending_events: dict[str, Any] = {}
     lines: list[str] = []
     for event in events:
         if match := _PLUGIN.match(event.msg):
-            pending[match.group(1)] = event
+            pending_events[match.group(1)] = event
         elif match := _UNPARSED_SOURCE.match(event.msg):
-            by_plugin[match.group(1)] = pending
-            pending = {}
+            by_plugin[match.group(1)] = pending_events
+            pending_events = {}
         elif match := _UNKNOWN_KEY.match(event.msg):
             lines.append(_unknown_key_message(match.group(1), match.group(2), locations))
         elif not event.msg.startswith("No inventory was parsed"):
@@ -202,5 +204,5 @@ def _most_specific_message(event: Any) -> str:
 
 
 def _first_specific_message(messages: list[str]) -> str:
-    specific = [message for message in messages if not _GENERIC_MESSAGE.search(message)]
-    return " ".join((specific or messages)[0].split())
+    specific_messages = [message for message in messages if not _GENERIC_MESSAGE.search(message)]
+    return " ".join((specific_messages or messages)[0].split())

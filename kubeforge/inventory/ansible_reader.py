@@ -63,18 +63,18 @@ class _Loader(DataLoader):  # type: ignore[misc]  # ansible has no types
 
     def _get_file_contents(self, file_name: str) -> tuple[bytes, bool]:
         """Read and clean up a file. Ansible calls this directly only for INI inventories."""
-        data, visible = super()._get_file_contents(file_name)
+        data, show_content = super()._get_file_contents(file_name)
         if self._reads_yaml:
-            clean = text.repair_comment_encoding(bytes(data))
+            clean_data = text.repair_comment_encoding(bytes(data))
         else:
-            clean = text.clean_ini(text.decode(bytes(data), file_name)).encode()
-        return AnsibleTagHelper.tag_copy(data, clean), visible
+            clean_data = text.clean_ini(text.decode(bytes(data), file_name)).encode()
+        return AnsibleTagHelper.tag_copy(data, clean_data), show_content
 
     def load(
         self, data: str, file_name: str | None = None, show_content: bool = True, json_only: bool = False
     ) -> Any:
-        clean = AnsibleTagHelper.tag_copy(data, text.clean_yaml(str(data)))
-        return super().load(clean, file_name, show_content, json_only)
+        clean_data = AnsibleTagHelper.tag_copy(data, text.clean_yaml(str(data)))
+        return super().load(clean_data, file_name, show_content, json_only)
 
 
 class _PromptedSecret(vault.VaultSecret):  # type: ignore[misc]
@@ -96,18 +96,18 @@ def _vault_secrets(sources: model.Sources, loader: DataLoader) -> list[tuple[str
     identities += [*sources.vault_password_files, *([str(default)] if default else [])]
     secrets: list[tuple[str, vault.VaultSecret]] = []
     for identity in identities:
-        label, _, file = identity.rpartition("@")
+        vault_id, _, file = identity.rpartition("@")
         if file.startswith("prompt"):
-            secrets.append((label or "default", _PromptedSecret()))
+            secrets.append((vault_id or "default", _PromptedSecret()))
             continue
         try:
-            secret = vault.get_file_vault_secret(filename=file, vault_id=label or None, loader=loader)
+            secret = vault.get_file_vault_secret(filename=file, vault_id=vault_id or None, loader=loader)
             secret.load()
         except AnsibleError as error:
             raise errors.ConfigError(
                 [f"{file}: {ansible_errors.best_error_message(error)}"], hint=ansible_errors.VAULT_HINT
             ) from error
-        secrets.append((label or "default", secret))
+        secrets.append((vault_id or "default", secret))
         loader.set_vault_secrets(secrets)
     should_prompt = sources.ask_vault_password
     if should_prompt or (should_prompt is None and not secrets and sys.stdin.isatty()):
@@ -148,8 +148,8 @@ class AnsibleInventory:
         ]
         # Lookups find files beside the inventory, wherever the command runs.
         if files:
-            home = files[0] if files[0].is_dir() else files[0].parent
-            self._loader.set_basedir(str(home.absolute()))
+            inventory_dir = files[0] if files[0].is_dir() else files[0].parent
+            self._loader.set_basedir(str(inventory_dir.absolute()))
         self._reject_skipped_parts(warnings.get_warnings())
         self.locations = source_locations.SourceLocations(
             [Path(self.locations.display_name(file)) for file in parsed_files], _expand_host_pattern
@@ -283,7 +283,7 @@ class Variables:
         try:
             if isinstance(value, vault.EncryptedString):
                 return str(AnsibleTagHelper.as_native_type(str(value)))
-            filled = self._templar.template(value)
+            rendered_value = self._templar.template(value)
         except AnsibleError as error:
             reason = ansible_errors.best_error_message(error)
             raise errors.ConfigError(
@@ -291,9 +291,9 @@ class Variables:
                 hint=ansible_errors.hint_for_problems([reason]),
             ) from error
         return (
-            AnsibleTagHelper.as_native_type(filled)
-            if isinstance(filled, str)
-            else self._to_plain_value(filled, keys)
+            AnsibleTagHelper.as_native_type(rendered_value)
+            if isinstance(rendered_value, str)
+            else self._to_plain_value(rendered_value, keys)
         )
 
 

@@ -36,7 +36,7 @@ def ssh_arguments(
         # A ProxyCommand, because ProxyJump would connect to the bastion without our key and our known hosts.
         files = (*ssh_options.identity_file_args(key), *ssh_options.known_hosts_args(state.known_hosts))
         # The outer ssh expands percent signs once more.
-        command = ["ssh", "-W", "%h:%p", "-q", *(word.replace("%", "%%") for word in files)]
+        command = ["ssh", "-W", "%h:%p", "-q", *(argument.replace("%", "%%") for argument in files)]
         command += ["-o", "IdentitiesOnly=yes", "-o", "StrictHostKeyChecking=accept-new"]
         command += ["-o", "ServerAliveInterval=5", f"{outputs.ssh_user}@{bastion.public_address}"]
     else:

@@ -50,8 +50,8 @@ def read_outputs(state: states.ClusterState) -> cloud.CloudOutputs | None:
     except FileNotFoundError:
         return _read_stack_outputs(state)
     except (msgspec.DecodeError, OSError) as error:
-        if from_stack := _read_stack_outputs(state):
-            return from_stack
+        if stack_outputs := _read_stack_outputs(state):
+            return stack_outputs
         raise errors.StateError(
             f"{path} cannot be read: {error}",
             hint=(
@@ -69,8 +69,8 @@ def write_outputs(
     machines = tuple(
         msgspec.structs.replace(machine, joined=machine.provider_id in joined) for machine in outputs.machines
     )
-    updated = msgspec.structs.replace(outputs, machines=machines)
-    states.write_atomic(outputs_file(state), msgspec.json.format(msgspec.json.encode(updated)))
+    updated_outputs = msgspec.structs.replace(outputs, machines=machines)
+    states.write_atomic(outputs_file(state), msgspec.json.format(msgspec.json.encode(updated_outputs)))
 
 
 def mark_control_plane_joined(state: states.ClusterState) -> bool:
@@ -99,8 +99,8 @@ def _read_stack_outputs(state: states.ClusterState) -> cloud.CloudOutputs | None
     """Read the outputs from the local Pulumi state, or return None if there are none."""
     for path in (cloud_directory(state) / "backend" / ".pulumi" / "stacks").glob("*/*.json"):
         try:
-            latest = msgspec.json.decode(path.read_bytes())["checkpoint"]["latest"] or {}
-            for resource in latest.get("resources") or ():
+            latest_deployment = msgspec.json.decode(path.read_bytes())["checkpoint"]["latest"] or {}
+            for resource in latest_deployment.get("resources") or ():
                 if resource["type"] == "pulumi:pulumi:Stack" and (resource.get("outputs") or {}).get(
                     "cluster"
                 ):
@@ -117,7 +117,7 @@ def planned_machines(
 
     Raises: ValueError, as `layout.machines` does.
     """
-    existing = outputs.machines if outputs else ()
+    existing_machines = outputs.machines if outputs else ()
     pool_kubelets = {pool.name: pool.kubelet for pool in settings.cloud.pools}
     cloud_settings = cloud_layout.pin_to_zones(settings.cloud, outputs.zones) if outputs else settings.cloud
     return tuple(
@@ -129,13 +129,13 @@ def planned_machines(
             taints=spec.taints if spec.taints else None,
             kubelet=pool_kubelets.get(spec.pool, kubelets.KubeletSettings()),
         )
-        for spec in cloud_layout.plan_machines(settings.provider, cloud_settings, existing)
+        for spec in cloud_layout.plan_machines(settings.provider, cloud_settings, existing_machines)
         if spec.group != "bastion"
     )
 
 
-def _node_labels(pool: str, custom: dict[str, str]) -> dict[str, str]:
-    return {POOL_LABEL: pool, **custom} if pool else dict(custom)
+def _node_labels(pool: str, custom_labels: dict[str, str]) -> dict[str, str]:
+    return {POOL_LABEL: pool, **custom_labels} if pool else dict(custom_labels)
 
 
 def with_cloud_outputs(
@@ -152,8 +152,10 @@ def with_cloud_outputs(
         for machine in inventory.machines
     )
     api = inventory.settings.api
-    balancers = [machine.public_address for machine in outputs.machines if machine.group == "load_balancer"]
-    names = dict.fromkeys((*api.extra_sans, *balancers))
+    balancer_addresses = [
+        machine.public_address for machine in outputs.machines if machine.group == "load_balancer"
+    ]
+    names = dict.fromkeys((*api.extra_sans, *balancer_addresses))
     api = msgspec.structs.replace(api, host=api.host or outputs.api_host, extra_sans=tuple(names))
     cloud_settings = cloud_layout.pin_to_zones(inventory.settings.cloud, outputs.zones)
     settings = msgspec.structs.replace(inventory.settings, api=api, cloud=cloud_settings)

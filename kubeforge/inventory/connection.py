@@ -64,14 +64,14 @@ def wrap_as_root(machine: model.Machine, command: str) -> tuple[str, str]:
     password = machine.variables.get("ansible_become_password")
     if password is None:
         return f"sudo -n {command}", ""
-    wrapped = f"sudo -S -p '' sh -c {shlex.quote(_SKIP_PASSWORD)} sh {command}"
-    return wrapped, f"{password}\n{_END_OF_PASSWORD}\n"
+    wrapped_command = f"sudo -S -p '' sh -c {shlex.quote(_SKIP_PASSWORD)} sh {command}"
+    return wrapped_command, f"{password}\n{_END_OF_PASSWORD}\n"
 
 
 def ssh_arguments(machine: model.Machine) -> list[str]:
     """The inventory's own arguments for ssh, in Ansible's order: the first value of an option wins."""
     names = ("ansible_ssh_args", "ansible_ssh_common_args", "ansible_ssh_extra_args")
-    return [word for name in names for word in shlex.split(str(machine.variables.get(name) or ""))]
+    return [argument for name in names for argument in shlex.split(str(machine.variables.get(name) or ""))]
 
 
 def proxy_command(machine: model.Machine) -> str:
@@ -92,22 +92,22 @@ def proxy_command(machine: model.Machine) -> str:
 
 def jump_to_proxy_command(hops: str, target: str) -> str:
     """Convert a ProxyJump value such as `user@one:2222,two` to a ProxyCommand."""
-    *before, last = hops.split(",")
-    jump_args = ["-J", ",".join(before)] if before else []
-    if ":" in last and not last.startswith("ssh://"):
-        last = f"ssh://{last}"  # ssh accepts a port in the destination only in URL form
-    return shlex.join(["ssh", *jump_args, "-W", target, last])
+    *earlier_hops, last_hop = hops.split(",")
+    jump_args = ["-J", ",".join(earlier_hops)] if earlier_hops else []
+    if ":" in last_hop and not last_hop.startswith("ssh://"):
+        last_hop = f"ssh://{last_hop}"  # ssh accepts a port in the destination only in URL form
+    return shlex.join(["ssh", *jump_args, "-W", target, last_hop])
 
 
-def _proxy_options(words: list[str]) -> Iterator[tuple[str, str]]:
+def _proxy_options(arguments: list[str]) -> Iterator[tuple[str, str]]:
     """The proxies among ssh's arguments: `-o Name=value`, `-oName value`, `-J hops`."""
-    for word, following in itertools.pairwise([*words, ""]):
-        option = following if word == "-o" else word[2:] if word.startswith("-o") else ""
+    for argument, next_word in itertools.pairwise([*arguments, ""]):
+        option = next_word if argument == "-o" else argument[2:] if argument.startswith("-o") else ""
         match = re.match(r"(proxycommand|proxyjump)(?:\s*=\s*|\s+)(.*)", option, re.IGNORECASE)
         if match:
             yield match.group(1).lower(), match.group(2)
-        elif word.startswith("-J"):
-            yield "proxyjump", word[2:] or following
+        elif argument.startswith("-J"):
+            yield "proxyjump", argument[2:] or next_word
 
 
 def parallel_connections(inventory: model.Inventory) -> int:

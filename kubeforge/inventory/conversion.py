@@ -67,9 +67,9 @@ def _import_kubespray(reader: load.Reader) -> Imported:
         variables = _machine_variables(
             reader.build_machine(name, lambda _: "")
         ) | reader.evaluate_host_variables(name, ("kubelet",))
-        ordered = sorted(groups, key=lambda group: (group == "etcd", group))
-        for group in ordered:
-            result.groups[group][name] = variables if group == ordered[0] else {}
+        sorted_groups = sorted(groups, key=lambda group: (group == "etcd", group))
+        for group in sorted_groups:
+            result.groups[group][name] = variables if group == sorted_groups[0] else {}
     if result.groups["etcd"].keys() == result.groups["control_plane"].keys():
         del result.groups["etcd"]  # Stacked etcd is the default.
     for name in reader.hosts:

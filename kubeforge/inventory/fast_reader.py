@@ -144,10 +144,10 @@ class PlainInventory:
 
     def variables(self, host: str = "") -> Variables:
         """Merge variables as Ansible does: deeper groups win, then later names, and the host over all."""
-        merged = dict(self._group_variables.get("all", {}))
+        merged_variables = dict(self._group_variables.get("all", {}))
         for group in self._groups_of(host) if host else ():
-            merged |= self._group_variables[group]
-        return Variables(merged | self._variables_by_host.get(host, {}))
+            merged_variables |= self._group_variables[group]
+        return Variables(merged_variables | self._variables_by_host.get(host, {}))
 
 
 def read(sources: model.Sources) -> PlainInventory | None:

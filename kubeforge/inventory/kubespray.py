@@ -27,10 +27,10 @@ BASTION = "bastion"
 
 def pop_machine_addresses(variables: dict[str, Any]) -> str:
     """Take a machine's addresses out of its variables: `192.0.2.1`, or with IPv6 `192.0.2.1,2001:db8::1`."""
-    per_family = [
+    family_addresses = [
         next(filter(None, [variables.pop(name, None) for name in names]), "") for names in _ADDRESSES.values()
     ]
-    return ",".join(map(str, filter(None, per_family))) if per_family[0] else ""
+    return ",".join(map(str, filter(None, family_addresses))) if family_addresses[0] else ""
 
 
 def kubeforge_group_name(name: str) -> str:

@@ -70,9 +70,9 @@ def load(
     Raises: errors.ConfigError with every error found.
     """
     sources = source if isinstance(source, model.Sources) else model.Sources(paths=(str(source),))
-    simple = fast_reader.read(sources)
-    if simple is not None:
-        reader = Reader(simple)
+    fast_inventory = fast_reader.read(sources)
+    if fast_inventory is not None:
+        reader = Reader(fast_inventory)
         inventory = _build_inventory(reader, sources, resolve)
         # Only Ansible's reader knows the line numbers for messages.
         if not (reader.problems or inventory.invalid_values or inventory.tolerated_values):
@@ -102,15 +102,17 @@ def load_with_problems(path: Path) -> tuple[model.Inventory, list[str]]:
     return _build_inventory(reader, sources, None), list(dict.fromkeys(reader.problems))
 
 
-def _build_inventory(reader: Reader, sources: model.Sources, resolve: Resolve | None) -> model.Inventory:
+def _build_inventory(reader: Reader, sources: model.Sources, resolve_host: Resolve | None) -> model.Inventory:
     path = _state_anchor_path(sources.paths[0])
     settings, raw = reader.decode_settings()
-    resolve = resolve or functools.partial(resolve_hostname, version=settings.pod_cidr.first.version)
+    resolve_host = resolve_host or functools.partial(
+        resolve_hostname, version=settings.pod_cidr.first.version
+    )
     counts = {pool.name: pool.count for pool in pool_sizes.provider_pools(settings)}
     if clouds.is_cloud_provider(settings):
-        inventory = _cloud_inventory(reader, path, settings, raw, resolve)
+        inventory = _cloud_inventory(reader, path, settings, raw, resolve_host)
     else:
-        machines = tuple(reader.build_machine(name, resolve) for name in reader.roles_by_machine)
+        machines = tuple(reader.build_machine(name, resolve_host) for name in reader.roles_by_machine)
         inventory = model.Inventory(
             path=path, settings=settings, machines=machines, others=reader.other_hosts
         )
@@ -133,18 +135,18 @@ def _with_invalid_values(
     if not values:
         return inventory
     try:
-        installed = members.read(states.ClusterState.for_inventory(inventory.path, inventory.settings.name))
+        old_members = members.read(states.ClusterState.for_inventory(inventory.path, inventory.settings.name))
     except errors.StateError:
-        installed = {}  # The commands that need the record report this, and `state pull` must still run.
+        old_members = {}  # The commands that need the record report this, and `state pull` must still run.
     is_tolerated = {}
     for value in values:
         location = f"{reader.locate_key(value.keys)}: "
         if not any(problem.startswith(location) for problem in reader.problems):  # One error is enough.
-            is_tolerated[location + value.reason] = value.is_tolerated(installed)
+            is_tolerated[location + value.reason] = value.is_tolerated(old_members)
     return msgspec.structs.replace(
         inventory,
-        invalid_values=tuple(line for line, tolerated in is_tolerated.items() if not tolerated),
-        tolerated_values=tuple(line for line, tolerated in is_tolerated.items() if tolerated),
+        invalid_values=tuple(line for line, is_allowed in is_tolerated.items() if not is_allowed),
+        tolerated_values=tuple(line for line, is_allowed in is_tolerated.items() if is_allowed),
     )
 
 
@@ -156,11 +158,11 @@ def _with_pool_machines(reader: Reader, inventory: model.Inventory) -> model.Inv
     state = states.ClusterState.for_inventory(inventory.path, inventory.settings.name)
     settings = pool_sizes.apply(inventory.settings, pool_sizes.read(state))
     try:
-        planned = local_pools.planned_machines(settings, inventory.machines, members.read(state))
+        planned_machines = local_pools.planned_machines(settings, inventory.machines, members.read(state))
     except ValueError as error:
         reader.add_problem((*source_locations.SETTINGS, settings.provider, "network"), str(error))
         return inventory
-    pool_machines = tuple(reader.with_group_variables(machine) for machine in planned)
+    pool_machines = tuple(reader.with_group_variables(machine) for machine in planned_machines)
     return msgspec.structs.replace(
         inventory, settings=settings, machines=(*inventory.machines, *pool_machines)
     )
@@ -171,10 +173,10 @@ def open_reader(sources: model.Sources) -> Reader:
 
     Raises: errors.ConfigError when there is no such file, or Ansible cannot read it.
     """
-    missing = [path for path in sources.paths if "," not in path and not Path(path).exists()]
-    if missing:
+    missing_paths = [path for path in sources.paths if "," not in path and not Path(path).exists()]
+    if missing_paths:
         raise errors.ConfigError(
-            [f"{path}: the inventory does not exist" for path in missing],
+            [f"{path}: the inventory does not exist" for path in missing_paths],
             hint="create one with `kubeforge init`, or name yours with -i",
         )
     for path in map(Path, sources.paths):
@@ -189,11 +191,11 @@ def open_reader(sources: model.Sources) -> Reader:
     return Reader(reading.AnsibleInventory(sources))
 
 
-def _state_anchor_path(first: str) -> Path:
+def _state_anchor_path(first_source: str) -> Path:
     """Return the path next to which the state is stored: the file, or a name inside the directory."""
-    if "," in first and not Path(first).exists():
+    if "," in first_source and not Path(first_source).exists():
         return Path("inventory").resolve()
-    path = Path(first).resolve()
+    path = Path(first_source).resolve()
     return path / "inventory" if path.is_dir() else path
 
 
@@ -202,7 +204,7 @@ def _cloud_inventory(
     path: Path,
     settings: schema.ClusterSettings,
     raw: Mapping[str, Any],
-    resolve: Resolve,
+    resolve_host: Resolve,
 ) -> model.Inventory:
     """Build a cloud inventory from the planned machines, their addresses and the user's own workers."""
     for name, groups in reader.roles_by_machine.items():
@@ -220,9 +222,9 @@ def _cloud_inventory(
         network = msgspec.structs.replace(settings.network, mode="vxlan")
         settings = msgspec.structs.replace(settings, network=network)
     if settings.monitoring.enabled:
-        access = msgspec.structs.replace(settings.cloud.access, metrics=True)
+        access_settings = msgspec.structs.replace(settings.cloud.access, metrics=True)
         settings = msgspec.structs.replace(
-            settings, cloud=msgspec.structs.replace(settings.cloud, access=access)
+            settings, cloud=msgspec.structs.replace(settings.cloud, access=access_settings)
         )
     reader.problems += validate_provisioned.cloud_problems(settings, reader.locate_key)
     inventory = model.Inventory(path=path, settings=settings, machines=())
@@ -235,12 +237,15 @@ def _cloud_inventory(
     machines = tuple(
         reader.with_group_variables(machine) for machine in clouds.planned_machines(settings, outputs)
     )
-    external = tuple(
-        hybrid.mark_outside_cloud(reader.build_machine(name, resolve)) for name in reader.roles_by_machine
+    external_machines = tuple(
+        hybrid.mark_outside_cloud(reader.build_machine(name, resolve_host))
+        for name in reader.roles_by_machine
     )
     if reader.problems:
         return inventory
-    inventory = msgspec.structs.replace(inventory, machines=(*machines, *external), others=reader.other_hosts)
+    inventory = msgspec.structs.replace(
+        inventory, machines=(*machines, *external_machines), others=reader.other_hosts
+    )
     return clouds.with_cloud_outputs(inventory, state, outputs)
 
 
@@ -267,7 +272,9 @@ class Reader:
         other_hosts = []
         for name, groups in self.hosts.items():
             role_groups = tuple(
-                dict.fromkeys(g for g in map(kubespray.kubeforge_group_name, groups) if g in model.GROUPS)
+                dict.fromkeys(
+                    group for group in map(kubespray.kubeforge_group_name, groups) if group in model.GROUPS
+                )
             )
             if role_groups or (not groups and name != "localhost"):
                 self.roles_by_machine[name] = role_groups
@@ -319,10 +326,10 @@ class Reader:
     def decode_settings(self) -> tuple[schema.ClusterSettings, Mapping[str, Any]]:
         """Return the decoded settings and their raw values."""
         raw = self.raw_settings()
-        decoded = decode.decode(
+        decoded_settings = decode.decode(
             raw, schema.ClusterSettings, source_locations.SETTINGS, self.locate_key, self.problems
         )
-        return decoded, raw if isinstance(raw, dict) else {}
+        return decoded_settings, raw if isinstance(raw, dict) else {}
 
     def raw_settings(self) -> Any:
         """Return the `kubeforge` variable, merged over the settings imported from kubespray."""
@@ -330,10 +337,12 @@ class Reader:
         self._reject_misspelled_variables(global_variables, ("all", "vars"))
         raw = self._kubeforge_variable(global_variables)
         if self._from_kubespray and self.roles_by_machine and isinstance(raw, dict | None):
-            imported = self._kubespray_settings()
-            if tracking.TrackedValue(raw)["dns.provider"].value == "external" and imported.pop("dns", None):
+            imported_settings = self._kubespray_settings()
+            if tracking.TrackedValue(raw)["dns.provider"].value == "external" and imported_settings.pop(
+                "dns", None
+            ):
                 self.unread_variables["the DNS variables"] = "dns.provider is external"
-            return result.deep_merge(imported, raw or {})
+            return result.deep_merge(imported_settings, raw or {})
         return raw
 
     def tracked_variables(self, host: str, without: Collection[str]) -> tracking.TrackedValue:
@@ -357,14 +366,14 @@ class Reader:
                 *kubespray.MACHINE_VARIABLES,
             )
 
-        first = min(
+        first_machine = min(
             self.roles_by_machine, key=lambda name: "control_plane" not in self.roles_by_machine[name]
         )
-        first_host_vars = self._host_variables(first)
-        imported = kubespray_importer.import_kubespray_variables(
-            self.tracked_variables(first, set(filter(is_read_elsewhere, first_host_vars)))
+        first_host_vars = self._host_variables(first_machine)
+        imported_settings = kubespray_importer.import_kubespray_variables(
+            self.tracked_variables(first_machine, set(filter(is_read_elsewhere, first_host_vars)))
         )
-        self.unread_variables = imported.unsupported | self.unread_variables
+        self.unread_variables = imported_settings.unsupported | self.unread_variables
         for host in self.roles_by_machine:
             variables = self._host_variables(host)
             for name in variables:
@@ -376,23 +385,23 @@ class Reader:
                     name
                 ) != first_host_vars.raw_value(name):
                     self.unread_variables[name] = (
-                        f"{host} has another value than {first}, whose value applies to all"
+                        f"{host} has another value than {first_machine}, whose value applies to all"
                     )
-        return imported.settings
+        return imported_settings.settings
 
-    def _kubeforge_variable(self, shared: Variables) -> Any:
+    def _kubeforge_variable(self, shared_variables: Variables) -> Any:
         """Return the `kubeforge` variable. Any group may set it, but all hosts must agree."""
-        defining = [
+        defining_scopes = [
             scope
-            for scope in (shared, *map(self._host_variables, self.roles_by_machine))
+            for scope in (shared_variables, *map(self._host_variables, self.roles_by_machine))
             if "kubeforge" in scope
         ]
-        if not defining:
+        if not defining_scopes:
             return {}
-        raw = self._evaluate_or_report(defining[0], "kubeforge", source_locations.SETTINGS)
-        for candidate in defining[1:]:
+        raw = self._evaluate_or_report(defining_scopes[0], "kubeforge", source_locations.SETTINGS)
+        for candidate in defining_scopes[1:]:
             if (
-                candidate.raw_value("kubeforge") is not defining[0].raw_value("kubeforge")
+                candidate.raw_value("kubeforge") is not defining_scopes[0].raw_value("kubeforge")
                 and candidate.value("kubeforge", source_locations.SETTINGS) != raw
             ):
                 self.add_problem(
@@ -430,92 +439,100 @@ class Reader:
 
     def _machine_variables(self, variables: Variables, host_keys: source_locations.Keys) -> dict[str, Any]:
         """Return a machine's connection and KubeForge variables, and all others unless from kubespray."""
-        selected: dict[str, Any] = {}
+        selected_variables: dict[str, Any] = {}
         for name in variables:
             if name in KUBEFORGE_VARIABLES or name.startswith("ansible_"):
-                selected[name] = self._evaluate_or_report(variables, name, (*host_keys, name))
+                selected_variables[name] = self._evaluate_or_report(variables, name, (*host_keys, name))
             elif self._from_kubespray:
                 if name in kubespray.MACHINE_VARIABLES:
-                    selected[name] = self._evaluate_or_report(variables, name, (*host_keys, name))
+                    selected_variables[name] = self._evaluate_or_report(variables, name, (*host_keys, name))
             elif name != "kubeforge" and (value := variables.unevaluated_value(name)) is not None:
-                selected[name] = value
-        return connection.normalize_aliases(selected)
+                selected_variables[name] = value
+        return connection.normalize_aliases(selected_variables)
 
     def with_group_variables(self, machine: model.Machine) -> model.Machine:
         """Apply the variables of `all` and its groups to a machine that no file lists."""
         self._parsed_inventory.add(machine.name, machine.groups)
-        merged = self._machine_variables(self._parsed_inventory.variables(machine.name), ("all", "vars"))
-        kubelet = self._decode_kubelet_settings(merged, ("all", "vars"))
+        merged_variables = self._machine_variables(
+            self._parsed_inventory.variables(machine.name), ("all", "vars")
+        )
+        kubelet = self._decode_kubelet_settings(merged_variables, ("all", "vars"))
         if machine.kubelet != kubelets.KubeletSettings():
             kubelet = machine.kubelet
         for key in KUBEFORGE_VARIABLES:
-            if key in merged:
+            if key in merged_variables:
                 self.add_problem(
                     ("all", "vars", key), f"{key} applies only to machines that you provide; remove it"
                 )
-        return msgspec.structs.replace(machine, variables=merged, kubelet=kubelet)
+        return msgspec.structs.replace(machine, variables=merged_variables, kubelet=kubelet)
 
     def _decode_kubelet_settings(
-        self, merged: dict[str, Any], host_keys: source_locations.Keys
+        self, merged_variables: dict[str, Any], host_keys: source_locations.Keys
     ) -> kubelets.KubeletSettings:
         field_keys = (*host_keys, "kubelet")
         return decode.decode(
-            merged.pop("kubelet", None), kubelets.KubeletSettings, field_keys, self.locate_key, self.problems
+            merged_variables.pop("kubelet", None),
+            kubelets.KubeletSettings,
+            field_keys,
+            self.locate_key,
+            self.problems,
         )
 
     def build_machine(self, name: str, resolve: Resolve) -> model.Machine:
         host_keys = self.host_key_path(name)
         variables = self._host_variables(name)
         self._reject_misspelled_variables(variables, host_keys)
-        merged = self._machine_variables(variables, host_keys)
-        self._reject_invalid_connection(merged, host_keys)
+        merged_variables = self._machine_variables(variables, host_keys)
+        self._reject_invalid_connection(merged_variables, host_keys)
         if self._from_kubespray:
-            for kubespray_name, our_name in (
+            for kubespray_name, kubeforge_name in (
                 ("node_labels", KUBEFORGE_VARIABLES[1]),
                 ("node_taints", KUBEFORGE_VARIABLES[2]),
             ):
-                if kubespray_name in merged:
-                    merged.setdefault(our_name, merged.pop(kubespray_name))
-            addresses = kubespray.pop_machine_addresses(merged)
+                if kubespray_name in merged_variables:
+                    merged_variables.setdefault(kubeforge_name, merged_variables.pop(kubespray_name))
+            addresses = kubespray.pop_machine_addresses(merged_variables)
             if addresses:
-                merged.setdefault("kubeforge_address", addresses)
-            if kubespray.BASTION in self.hosts and "ansible_ssh_common_args" not in merged:
-                merged["ansible_ssh_common_args"] = self._bastion_ssh_args(merged)
+                merged_variables.setdefault("kubeforge_address", addresses)
+            if kubespray.BASTION in self.hosts and "ansible_ssh_common_args" not in merged_variables:
+                merged_variables["ansible_ssh_common_args"] = self._bastion_ssh_args(merged_variables)
         labels = labels_and_taints.parse_labels(
-            self.add_problem, merged.pop("kubeforge_node_labels", None), host_keys
+            self.add_problem, merged_variables.pop("kubeforge_node_labels", None), host_keys
         )
         taints = labels_and_taints.parse_taints(
-            self.add_problem, merged.pop("kubeforge_node_taints", None), host_keys
+            self.add_problem, merged_variables.pop("kubeforge_node_taints", None), host_keys
         )
-        kubelet = self._decode_kubelet_settings(merged, host_keys)
+        kubelet = self._decode_kubelet_settings(merged_variables, host_keys)
         address, second_address = machine_addresses.choose_addresses(
-            self.add_problem, name, merged, host_keys, resolve
+            self.add_problem, name, merged_variables, host_keys, resolve
         )
         return model.Machine(
             name=name,
             address=address,
             second=second_address,
             groups=self.roles_by_machine[name],
-            variables=merged,
+            variables=merged_variables,
             labels=labels,
             taints=taints,
             kubelet=kubelet,
         )
 
-    def _reject_invalid_connection(self, merged: dict[str, Any], host_keys: source_locations.Keys) -> None:
+    def _reject_invalid_connection(
+        self, merged_variables: dict[str, Any], host_keys: source_locations.Keys
+    ) -> None:
         """Reject connection variables that Ansible parsed differently than the user intended."""
         for name in ("ansible_host", "ansible_user", "ansible_port"):
-            value = str(merged.get(name) or "")
+            value = str(merged_variables.get(name) or "")
             if re.search(r"\s[#;]", value):
                 self.add_problem(
                     (*host_keys, name), f"{value!r}: a value in [group:vars] cannot be followed by a comment"
                 )
-                del merged[name]
+                del merged_variables[name]
             elif name == "ansible_port" and value and not value.isdecimal():
                 self.add_problem((*host_keys, name), f"{value!r} is not a port number")
-                del merged[name]
+                del merged_variables[name]
 
-        plugin = str(merged.get("ansible_connection") or "ssh").rpartition(".")[2]
+        plugin = str(merged_variables.get("ansible_connection") or "ssh").rpartition(".")[2]
         if plugin not in ("ssh", "smart", "paramiko", "paramiko_ssh"):
             # `local` would install the machine's services on the admin host.
             self.add_problem(

@@ -19,12 +19,12 @@ def planned_machines(
 
     Raises: ValueError when the network has no address left.
     """
-    free = _free_addresses(settings, hosts, present)
+    free_addresses = _free_addresses(settings, hosts, present)
     host_names = {host.name for host in hosts}
     machines = []
     for pool in settings.hosted_settings.pools:
         for name in _pool_machine_names(pool, host_names, present):
-            address = present[name].address if name in present else next(free, "")
+            address = present[name].address if name in present else next(free_addresses, "")
             if not address:
                 addresses = settings.libvirt.pool_addresses or settings.hosted_settings.network
                 raise ValueError(f"{addresses} has no address left for pool {pool.name}")
@@ -43,11 +43,11 @@ def planned_machines(
 
 
 def _pool_machine_names(
-    pool: local_machines.LocalPool, host_names: set[str], existing: Mapping[str, members.Member]
+    pool: local_machines.LocalPool, host_names: set[str], existing_members: Mapping[str, members.Member]
 ) -> list[str]:
     by_number = {
         int(number): member
-        for name, member in existing.items()
+        for name, member in existing_members.items()
         if name not in host_names and (number := name.removeprefix(f"{pool.name}-")).isdecimal()
     }
     numbers = [
@@ -55,36 +55,43 @@ def _pool_machine_names(
         for number, member in sorted(by_number.items())
         if member.size == pool.size and member.name not in pool.without
     ][: pool.count]
-    excluded = host_names | set(pool.without)
+    excluded_names = host_names | set(pool.without)
     new = (
         number
         for number in itertools.count(1)
-        if number not in by_number and f"{pool.name}-{number}" not in excluded
+        if number not in by_number and f"{pool.name}-{number}" not in excluded_names
     )
     numbers += itertools.islice(new, pool.count - len(numbers))
     return [f"{pool.name}-{number}" for number in sorted(numbers)]
 
 
 def _free_addresses(
-    settings: schema.ClusterSettings, hosts: Sequence[model.Machine], existing: Mapping[str, members.Member]
+    settings: schema.ClusterSettings,
+    hosts: Sequence[model.Machine],
+    existing_members: Mapping[str, members.Member],
 ) -> Iterator[str]:
     """Yield unused addresses from the top down, because users assign theirs from the bottom."""
-    used_addresses = {host.address for host in hosts} | {member.address for member in existing.values()}
+    used_addresses = {host.address for host in hosts} | {
+        member.address for member in existing_members.values()
+    }
     used_addresses |= {str(settings.api.vip), str(settings.libvirt.gateway)}
     try:
-        reserved = settings.metal_load_balancer.parsed_ranges
+        reserved_ranges = settings.metal_load_balancer.parsed_ranges
     except ValueError:
-        reserved = ()  # validation reports this error
+        reserved_ranges = ()  # validation reports this error
     capacity = families.address_count(
         settings.hosted_settings.network, is_dual=settings.pod_cidr.second is not None
     )
-    lowest, highest = 2, capacity - 2
+    lowest_offset, highest_offset = 2, capacity - 2
     if settings.provider == "libvirt" and settings.libvirt.pool_addresses:
-        allowed, start = settings.libvirt.pool_range(), int(settings.hosted_settings.network.first[0])
-        lowest, highest = max(lowest, allowed.first - start), min(highest, allowed.last - start)
-    for number in range(highest, lowest - 1, -1):
+        allowed_range, start = settings.libvirt.pool_range(), int(settings.hosted_settings.network.first[0])
+        lowest_offset, highest_offset = (
+            max(lowest_offset, allowed_range.first - start),
+            min(highest_offset, allowed_range.last - start),
+        )
+    for number in range(highest_offset, lowest_offset - 1, -1):
         address = settings.hosted_settings.network.first[number]
         if str(address) not in used_addresses and not any(
-            int(address) in address_range for address_range in reserved
+            int(address) in address_range for address_range in reserved_ranges
         ):
             yield str(address)

@@ -22,14 +22,14 @@ def choose_addresses(
     resolve: Callable[[str], str],
 ) -> tuple[str, str]:
     """Return the first and second address, and remove `kubeforge_address` from `merged`."""
-    configured = merged.pop("kubeforge_address", None)
-    target = str(configured or merged.get("ansible_host") or name)
+    configured_address = merged.pop("kubeforge_address", None)
+    target = str(configured_address or merged.get("ansible_host") or name)
     try:
         return families.parse_node_ips(target)
     except ValueError:
         pass
-    if configured:
-        text = f"{configured!r} is not an IP address, or one of each IP family: 192.0.2.1,2001:db8::1"
+    if configured_address:
+        text = f"{configured_address!r} is not an IP address, or one of each IP family: 192.0.2.1,2001:db8::1"
         report((*host_keys, "kubeforge_address"), text)
         return "", ""
     try:

@@ -70,10 +70,10 @@ def read(state: states.ClusterState) -> dict[str, Member]:
 
 def _read_from_generated_inventory(state: states.ClusterState) -> tuple[Member, ...]:
     """Read the members from the generated Ansible inventory, for clusters that predate the record."""
-    generated = state.ansible_dir / "inventory.yml"
-    if not generated.exists():
+    generated_path = state.ansible_dir / "inventory.yml"
+    if not generated_path.exists():
         return ()
-    all_group = yaml_reader.read(generated).value["all"]
+    all_group = yaml_reader.read(generated_path).value["all"]
     groups = {name: set(group["hosts"]) for name, group in all_group["children"].items()}
     return tuple(
         Member(
@@ -108,10 +108,10 @@ def remove_members(state: states.ClusterState, names: Collection[str]) -> None:
 
 def to_machine(member: Member, inventory: model.Inventory) -> model.Machine:
     """Return a member as a machine, with the key, jump host and password of a similar remaining one."""
-    alike = [item for item in inventory.machines if hybrid.is_outside_cloud(item) is member.own]
-    same_role = [item for item in alike if set(item.groups) & set(member.groups)]
-    neighbour = next(iter(same_role or alike), None)
-    variables = dict(neighbour.variables) if neighbour else {}
+    similar_machines = [item for item in inventory.machines if hybrid.is_outside_cloud(item) is member.own]
+    same_role_machines = [item for item in similar_machines if set(item.groups) & set(member.groups)]
+    similar_machine = next(iter(same_role_machines or similar_machines), None)
+    variables = dict(similar_machine.variables) if similar_machine else {}
     connection_vars = {"ansible_host": member.host, "ansible_port": member.port, "ansible_user": member.user}
     return model.Machine(
         name=member.name,

@@ -91,7 +91,9 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def workers(self) -> tuple[Machine, ...]:
-        return tuple(m for m in self.machines_in_group("workers") if "control_plane" not in m.groups)
+        return tuple(
+            machine for machine in self.machines_in_group("workers") if "control_plane" not in machine.groups
+        )
 
     @property
     def etcd(self) -> tuple[Machine, ...]:
@@ -103,9 +105,9 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def load_balancer(self) -> tuple[Machine, ...]:
         """Machines that run HAProxy: their own group, or else an HA control plane with `api.vip`."""
-        dedicated = self.machines_in_group("load_balancer")
-        if dedicated:
-            return dedicated
+        dedicated_machines = self.machines_in_group("load_balancer")
+        if dedicated_machines:
+            return dedicated_machines
         return self.control_plane if len(self.control_plane) > 1 and self.settings.api.vip else ()
 
     @property
@@ -142,12 +144,12 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
         kubelets = [machine.kubelet for machine in self.machines]
         kubelets += [pool.kubelet for pool in settings.cloud.pools]
         kubelets += [pool.kubelet for pool in settings.hosted_settings.pools]
-        traced = "tracing-config-file" in settings.component_flags.get("kube-apiserver", {}) or any(
+        uses_tracing = "tracing-config-file" in settings.component_flags.get("kube-apiserver", {}) or any(
             kubelet.config.get("tracing") is not None for kubelet in kubelets
         )
         return (
             *((f"node-{settings.provider}",) if settings.provider in providers.CLOUDS else ()),
-            *(("tracing",) if traced else ()),
+            *(("tracing",) if uses_tracing else ()),
         )
 
     @property
@@ -164,5 +166,5 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
         """Return a node's taints. By default, a control-plane-only node is tainted if there are workers."""
         if machine.taints is not None:
             return machine.taints
-        dedicated = "control_plane" in machine.groups and "workers" not in machine.groups and self.workers
-        return (CONTROL_PLANE_TAINT,) if dedicated else ()
+        is_dedicated = "control_plane" in machine.groups and "workers" not in machine.groups and self.workers
+        return (CONTROL_PLANE_TAINT,) if is_dedicated else ()

@@ -79,14 +79,14 @@ def apply(settings: schema.ClusterSettings, sizes: PoolSizes) -> schema.ClusterS
 def _with_recorded_size(pool: Pool, sizes: PoolSizes) -> Pool:
     if pool.name not in sizes:
         return pool
-    count, excluded = _effective_size(pool, sizes[pool.name])
-    return msgspec.structs.replace(pool, count=count, without=excluded)
+    count, excluded_names = _effective_size(pool, sizes[pool.name])
+    return msgspec.structs.replace(pool, count=count, without=excluded_names)
 
 
 def _effective_size(
-    pool: cloud.NodePool | local_machines.LocalPool, recorded: PoolSize
+    pool: cloud.NodePool | local_machines.LocalPool, recorded_size: PoolSize
 ) -> tuple[int, tuple[str, ...]]:
-    count = recorded.count if recorded.asked == pool.count else pool.count
+    count = recorded_size.count if recorded_size.asked == pool.count else pool.count
     if pool.max is not None:
         count = min(count, pool.max)
-    return max(count, pool.min or 0), tuple(dict.fromkeys((*pool.without, *recorded.without)))
+    return max(count, pool.min or 0), tuple(dict.fromkeys((*pool.without, *recorded_size.without)))

@@ -35,17 +35,17 @@ class SourceLocations:
         for source in self._inventory_files:
             if os.path.abspath(source) == file:
                 return str(source)
-        relative = os.path.relpath(file)
-        return file if relative.startswith("..") else relative
+        relative_path = os.path.relpath(file)
+        return file if relative_path.startswith("..") else relative_path
 
     def locate_key(self, keys: Keys) -> str:
         """Return `file:line: a.b.c` for a key, with the line of the nearest parent that is known."""
         for length in range(len(keys), 0, -1):
-            if recorded := self._recorded_locations.get(keys[:length]):
-                dotted_keys = ".".join(self._keys_as_written(keys, recorded[0]))
-                return f"{self.display_name(recorded[0])}:{recorded[1]}: {dotted_keys}"
-            if searched := self._search_files(keys[:length]):
-                location, name = searched
+            if recorded_location := self._recorded_locations.get(keys[:length]):
+                dotted_keys = ".".join(self._keys_as_written(keys, recorded_location[0]))
+                return f"{self.display_name(recorded_location[0])}:{recorded_location[1]}: {dotted_keys}"
+            if searched_location := self._search_files(keys[:length]):
+                location, name = searched_location
                 return f"{location}: {'.'.join((*name, *keys[length:]))}"
         names = ", ".join(str(file) for file in self._inventory_files) or "the inventory"
         return f"{names}: {'.'.join(keys)}" if keys else names
@@ -76,10 +76,10 @@ class SourceLocations:
         for file in self._inventory_files:
             if not file.is_file():
                 continue
-            search = self._find_in_yaml if _is_yaml(file) else self._find_in_ini
-            hit = search(file, host, group)
-            if hit:
-                return hit
+            find_line = self._find_in_yaml if _is_yaml(file) else self._find_in_ini
+            location = find_line(file, host, group)
+            if location:
+                return location
         return None
 
     def _find_in_yaml(self, file: Path, host: str, group: str) -> tuple[str, Keys] | None:
@@ -101,9 +101,9 @@ class SourceLocations:
         except (errors.ConfigError, OSError):
             return None
         for number, line in enumerate(lines, start=1):
-            word = re.match(r"\s*([^\s=]*)(?!\S)", line)
+            key_match = re.match(r"\s*([^\s=]*)(?!\S)", line)
             if (group and re.match(rf"\[{re.escape(group)}[\]:]", line)) or (
-                host and word and word[1] and host in self._expand_host_pattern(word[1])
+                host and key_match and key_match[1] and host in self._expand_host_pattern(key_match[1])
             ):
                 return f"{file}:{number}", (group or host,)
         return None

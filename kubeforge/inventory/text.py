@@ -94,8 +94,10 @@ def clean_yaml(text: str) -> str:
         block = None
         parts = _ASCII_QUOTED.split(line)
         parts[::2] = [
-            _CURLY_QUOTED.sub(_straighten_quotes, _SPACE_NEAR_SYNTAX.sub(_normalize_matched_spaces, unquoted))
-            for unquoted in parts[::2]
+            _CURLY_QUOTED.sub(
+                _straighten_quotes, _SPACE_NEAR_SYNTAX.sub(_normalize_matched_spaces, unquoted_part)
+            )
+            for unquoted_part in parts[::2]
         ]
         line = "".join(parts)
         if _BLOCK_SCALAR_START.search(line):
@@ -110,7 +112,8 @@ def clean_ini(text: str) -> str:
         return text
     parts = _ASCII_QUOTED.split(text)
     parts[::2] = [
-        _CURLY_QUOTED.sub(_straighten_quotes, _normalize_spaces(unquoted)) for unquoted in parts[::2]
+        _CURLY_QUOTED.sub(_straighten_quotes, _normalize_spaces(unquoted_part))
+        for unquoted_part in parts[::2]
     ]
     return "".join(parts)
 
@@ -128,5 +131,9 @@ def _indent_width(line: str) -> int:
 
 
 def _straighten_quotes(match: re.Match[str]) -> str:
-    before, double, single = match.groups()
-    return f'{before}"{double}"' if double is not None else f"{before}'{single}'"
+    leading_text, double_quoted, single_quoted = match.groups()
+    return (
+        f'{leading_text}"{double_quoted}"'
+        if double_quoted is not None
+        else f"{leading_text}'{single_quoted}'"
+    )

@@ -19,8 +19,12 @@ def components(inventory: model.Inventory, machine: model.Machine) -> tuple[str,
 def upstream_components(inventory: model.Inventory, machine: model.Machine) -> tuple[str, ...]:
     """Return the components of a machine that run upstream's binary."""
     settings = inventory.settings.upstream
-    selected = settings.machines.get(machine.name, settings.components)
-    return tuple(name for name in components(inventory, machine) if name in selected or "all" in selected)
+    selected_components = settings.machines.get(machine.name, settings.components)
+    return tuple(
+        name
+        for name in components(inventory, machine)
+        if name in selected_components or "all" in selected_components
+    )
 
 
 def kubeforge_only_flags(component: str) -> list[str]:
@@ -39,13 +43,13 @@ def validate_upstream_settings(inventory: model.Inventory) -> software.Problems:
 
 def _upstream_setting_problems(inventory: model.Inventory) -> software.Problems:
     settings, version = inventory.settings, inventory.settings.upstream.version
-    for name, selected in settings.upstream.machines.items():
+    for name, selected_components in settings.upstream.machines.items():
         machine = inventory.find_machine(name)
         if machine is None:
             names = [machine.name for machine in inventory.cluster]
             yield ("machines", name), f"there is no such machine; {decode.did_you_mean(name, names)}"
-        elif absent := sorted(set(selected) - {"all", *components(inventory, machine)}):
-            yield ("machines", name), f"{name} does not run {' or '.join(absent)}"
+        elif absent_components := sorted(set(selected_components) - {"all", *components(inventory, machine)}):
+            yield ("machines", name), f"{name} does not run {' or '.join(absent_components)}"
     upstream_names = {
         name for machine in inventory.cluster for name in upstream_components(inventory, machine)
     }

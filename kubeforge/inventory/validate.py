@@ -158,8 +158,8 @@ def _validate_versions(inventory: model.Inventory) -> Problems:
         )
     if settings.watch.scan_interval.total_seconds() < 1:
         yield _setting_path("watch", "scan_interval"), "must be 1s or longer"
-    low, _, high = settings.node_port_range.partition("-")
-    if not 1 <= int(low) <= int(high) <= 65535:
+    low_port, _, high_port = settings.node_port_range.partition("-")
+    if not 1 <= int(low_port) <= int(high_port) <= 65535:
         yield (
             _setting_path("node_port_range"),
             f"{settings.node_port_range} is not a port range; write it like 30000-32767",
@@ -260,12 +260,12 @@ def _validate_names_and_addresses(inventory: model.Inventory) -> Problems:
 def _validate_api(inventory: model.Inventory) -> Problems:
     api = inventory.settings.api
     control_plane = inventory.control_plane
-    balancers = inventory.machines_in_group("load_balancer")
+    load_balancers = inventory.machines_in_group("load_balancer")
     if clouds.is_cloud_provider(inventory.settings):
         if api.vip:
             yield _setting_path("api", "vip"), "cloud networks do not support a virtual IP; remove it"
         return
-    if len(control_plane) > 1 and not balancers and not api.vip and not api.host:
+    if len(control_plane) > 1 and not load_balancers and not api.vip and not api.host:
         yield (
             _setting_path("api", "vip"),
             (
@@ -273,12 +273,15 @@ def _validate_api(inventory: model.Inventory) -> Problems:
                 "an unused address, or add a load_balancer group"
             ),
         )
-    if len(balancers) > 1 and not api.vip and not api.host:
+    if len(load_balancers) > 1 and not api.vip and not api.host:
         yield (
             _setting_path("api", "vip"),
-            (f"{len(balancers)} load balancers need one shared address; set api.vip to an unused address"),
+            (
+                f"{len(load_balancers)} load balancers need one "
+                "shared address; set api.vip to an unused address"
+            ),
         )
-    if api.vip and len(control_plane) == 1 and not balancers:
+    if api.vip and len(control_plane) == 1 and not load_balancers:
         yield _setting_path("api", "vip"), "a single control-plane machine needs no virtual IP; remove it"
 
 
@@ -338,10 +341,10 @@ def _validate_bgp(inventory: model.Inventory) -> Problems:
     for keys, text in bgp.validate_settings(settings, has_addresses=has_addresses):
         yield _setting_path("network", "bgp", *keys), text
     for number, peer in enumerate(settings.peers, start=1):
-        peered = [
+        peered_machines = [
             machine for machine in inventory.cluster if peer in settings.peers_for_labels(machine.labels)
         ]
-        if not peered and not inventory.settings.hosted_settings.pools:
+        if not peered_machines and not inventory.settings.hosted_settings.pools:
             yield (
                 _setting_path("network", "bgp", "peers", str(number), "node_selector"),
                 "no machine has these labels; set them with kubeforge_node_labels",

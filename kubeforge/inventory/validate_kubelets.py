@@ -30,10 +30,10 @@ def validate_kubelet_settings(inventory: model.Inventory) -> Iterator[tuple[sour
     for key_path, size, settings in _iter_kubelet_settings(inventory):
         if settings == kubelets.KubeletSettings():
             continue
-        reserved = (
+        reserved_resources = (
             local_machines.system_reserved_for_size(size) if inventory.settings.provider == "local" else {}
         )
-        for keys, text in kubelets.validate_settings(settings, reserved):
+        for keys, text in kubelets.validate_settings(settings, reserved_resources):
             yield (*key_path, "kubelet", *keys), text
         for flag, value in settings.flags.items():
             if problem := _flag_problem(flag, value):

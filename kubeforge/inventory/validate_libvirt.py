@@ -56,15 +56,18 @@ def _validate_hypervisor(settings: libvirt.LibvirtSettings) -> _Problems:
 
 
 def _validate_image(settings: libvirt.LibvirtSettings) -> _Problems:
-    forms = "sha256:DIGEST, sha512:DIGEST or the https URL of a checksum list"
+    checksum_formats = "sha256:DIGEST, sha512:DIGEST or the https URL of a checksum list"
     if "://" in settings.image:
         if not re.fullmatch(r"https?://[^/@\s]+/[!-~]+", settings.image) or not _is_url(settings.image):
             yield "image", "write a path, or an http or https URL without credentials"
         elif not settings.image_checksum:
-            yield "image", f"a downloaded image must be verified; set libvirt.image_checksum to {forms}"
+            yield (
+                "image",
+                f"a downloaded image must be verified; set libvirt.image_checksum to {checksum_formats}",
+            )
     checksum = settings.image_checksum
     if checksum and not (_CHECKSUM.fullmatch(checksum) and _is_url(checksum)):
-        yield "image_checksum", f"this is not a checksum; write {forms}"
+        yield "image_checksum", f"this is not a checksum; write {checksum_formats}"
 
 
 def _validate_network(settings: libvirt.LibvirtSettings) -> _Problems:
@@ -105,7 +108,7 @@ def _validate_machine(settings: libvirt.LibvirtSettings, machine: model.Machine)
         yield f"a VM's name is its hostname, which can have at most {_HOSTNAME_LENGTH} characters"
     if machine.second:
         yield "a VM's second address follows from its first; remove it from kubeforge_address"
-    fixed = {"ansible_user": libvirt.USER, "ansible_port": "22", "ansible_ssh_private_key_file": ""}
-    for name, value in fixed.items():
+    fixed_variables = {"ansible_user": libvirt.USER, "ansible_port": "22", "ansible_ssh_private_key_file": ""}
+    for name, value in fixed_variables.items():
         if str(machine.variables.get(name) or value) != value:
             yield f"KubeForge connects to its VMs as {libvirt.USER}, with a generated key; remove {name}"

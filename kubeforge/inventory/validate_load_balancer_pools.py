@@ -60,13 +60,13 @@ def validate_load_balancer_pools(inventory: model.Inventory) -> Problems:
                     (*key_path, name),
                     "this setting is for keepalived, but network.bgp announces the addresses; remove it",
                 )
-    first, last = settings.router_id_range
-    if not 1 <= first <= last <= 255:
+    first_id, last_id = settings.router_id_range
+    if not 1 <= first_id <= last_id <= 255:
         yield (
             (*key_path, "router_ids"),
             f"{settings.router_ids} is not a range within 1-255; write it like 100-250",
         )
-    elif first <= API_ROUTER_ID <= last:
+    elif first_id <= API_ROUTER_ID <= last_id:
         yield (
             (*key_path, "router_ids"),
             f"{API_ROUTER_ID} is reserved for the API's virtual IP; choose a range without it",
@@ -79,12 +79,12 @@ def validate_load_balancer_pools(inventory: model.Inventory) -> Problems:
     ):
         yield path_keys, "IPv4 addresses require an IPv4 pod_cidr; remove them, or add one"
     count = largest_family_size(ranges)
-    if first <= last and not is_routed and count > last - first + 1:
+    if first_id <= last_id and not is_routed and count > last_id - first_id + 1:
         yield (
             path_keys,
             (
                 f"{count} addresses need a virtual router ID each, but router_ids {settings.router_ids} "
-                f"has only {last - first + 1}; list fewer addresses or more IDs"
+                f"has only {last_id - first_id + 1}; list fewer addresses or more IDs"
             ),
         )
     for address_range in ranges:
@@ -95,22 +95,26 @@ def validate_load_balancer_pools(inventory: model.Inventory) -> Problems:
 def _address_range_conflicts(inventory: model.Inventory, address_range: AddressRange) -> Iterator[str]:
     settings = inventory.settings
     for name, networks in (("pod_cidr", settings.pod_cidr), ("service_cidr", settings.service_cidr)):
-        for reserved in networks.all_networks:
-            if address_range.overlaps(metal.to_address_range(reserved)):
+        for reserved_network in networks.all_networks:
+            if address_range.overlaps(metal.to_address_range(reserved_network)):
                 yield (
-                    f"{address_range} overlaps {name} {reserved}; "
+                    f"{address_range} overlaps {name} {reserved_network}; "
                     "choose free addresses of the machines' network"
                 )
     if settings.is_hosted:
-        first = settings.hosted_settings.network.first
-        secondary = families.secondary_machine_network(
+        machine_network = settings.hosted_settings.network.first
+        secondary_network = families.secondary_machine_network(
             settings.hosted_settings.network, is_dual=settings.pod_cidr.second is not None
         )
-        network = secondary if secondary and address_range.is_ipv6 != (first.version == 6) else first
-        is_elsewhere = settings.network.bgp.announces_load_balancers and not address_range.overlaps(
+        network = (
+            secondary_network
+            if secondary_network and address_range.is_ipv6 != (machine_network.version == 6)
+            else machine_network
+        )
+        is_bgp_routed = settings.network.bgp.announces_load_balancers and not address_range.overlaps(
             metal.to_address_range(network)
         )
-        if not is_elsewhere and not (
+        if not is_bgp_routed and not (
             int(network[2]) <= address_range.first and address_range.last <= int(network[-2])
         ):
             yield (

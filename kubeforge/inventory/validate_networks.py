@@ -14,7 +14,7 @@ _SETTINGS = ("all", "vars", "kubeforge")
 
 
 def machine_key_path(machine: model.Machine) -> tuple[str, ...]:
-    group = next((g for g in machine.groups if g in model.GROUPS), "")
+    group = next((group for group in machine.groups if group in model.GROUPS), "")
     if not group:
         return ("all", "hosts", machine.name)
     return ("all", "children", group, "hosts", machine.name)
@@ -54,12 +54,12 @@ def _validate_cidr_sizes(settings: schema.ClusterSettings) -> Problems:
     """Check CIDR sizes. Services need at least 10 addresses, and the API server tracks each one."""
     limits = {4: (12, 27), 6: (64, 123)}
     for network in settings.service_cidr.all_networks:
-        largest, smallest = limits[network.version]
-        if network.prefixlen > smallest:
-            text = f"{network} is too small for services; use /{smallest} or larger"
+        largest_prefix, smallest_prefix = limits[network.version]
+        if network.prefixlen > smallest_prefix:
+            text = f"{network} is too small for services; use /{smallest_prefix} or larger"
             yield (*_SETTINGS, "service_cidr"), text
-        if network.prefixlen < largest:
-            text = f"{network} is too large for the API server; use /{largest} or smaller"
+        if network.prefixlen < largest_prefix:
+            text = f"{network} is too large for the API server; use /{largest_prefix} or smaller"
             yield (*_SETTINGS, "service_cidr"), text
 
 
@@ -105,8 +105,8 @@ def _format_ip_families(networks: families.Networks) -> str:
 def _validate_local_network_families(settings: schema.ClusterSettings) -> Problems:
     """Check that the local machines' network has the cluster's IP families in the same order."""
     pods, network = settings.pod_cidr, settings.hosted_settings.network
-    secondary = families.secondary_machine_network(network, is_dual=pods.second is not None)
-    machine_networks = families.Networks(network.first, secondary)
+    secondary_network = families.secondary_machine_network(network, is_dual=pods.second is not None)
+    machine_networks = families.Networks(network.first, secondary_network)
     if machine_networks.ip_versions[: len(pods.ip_versions)] != pods.ip_versions:
         example = ",".join({4: "10.77.0.0/24", 6: "fd00:77::/64"}[version] for version in pods.ip_versions)
         yield (
@@ -133,8 +133,8 @@ def _validate_machine_addresses(inventory: model.Inventory) -> Problems:
                 ),
             )
             continue
-        reserved = {} if _is_cni_self_managed(settings) else {"pod_cidr": settings.pod_cidr}
-        for name, networks in (reserved | {"service_cidr": settings.service_cidr}).items():
+        reserved_cidrs = {} if _is_cni_self_managed(settings) else {"pod_cidr": settings.pod_cidr}
+        for name, networks in (reserved_cidrs | {"service_cidr": settings.service_cidr}).items():
             for text in filter(None, (machine.address, machine.second)):
                 if ipaddress.ip_address(text) in networks:
                     yield (
@@ -146,9 +146,9 @@ def _validate_machine_addresses(inventory: model.Inventory) -> Problems:
                 machine_key_path(machine),
                 f"{machine.address} is not {text}; give the machine an address from it",
             )
-        let_in = settings.cloud.access.nodes_from
+        allowed_sources = settings.cloud.access.nodes_from
         if hybrid.is_outside_cloud(machine) and not any(
-            ipaddress.ip_address(machine.address) in allowed for allowed in let_in
+            ipaddress.ip_address(machine.address) in allowed_network for allowed_network in allowed_sources
         ):
             yield (
                 machine_key_path(machine),
@@ -168,10 +168,10 @@ def _address_range_violation(settings: schema.ClusterSettings, text: str) -> str
     if address not in network:
         return f"in {settings.provider}.network {network}"
     capacity = families.address_count(network, is_dual=settings.pod_cidr.second is not None)
-    last = network.first[capacity - 2]
-    if int(address) <= int(last):
+    last_address = network.first[capacity - 2]
+    if int(address) <= int(last_address):
         return ""
-    return f"within {network.first[2]}-{last}, for which {network} has two addresses"
+    return f"within {network.first[2]}-{last_address}, for which {network} has two addresses"
 
 
 def _validate_pod_cidr_capacity(inventory: model.Inventory) -> Problems:

@@ -85,27 +85,30 @@ def _validate_provider_specific(settings: schema.ClusterSettings) -> Problems:
 
 
 def _validate_cloud_access(settings: schema.ClusterSettings) -> Problems:
-    access = settings.cloud.access
+    access_settings = settings.cloud.access
     providers_by_mode = {
         cloud_provider.tunnel.mode: name
         for name, cloud_provider in providers.CLOUDS.items()
         if cloud_provider.tunnel
     }
-    if providers_by_mode.get(access.mode, settings.provider) != settings.provider:
+    if providers_by_mode.get(access_settings.mode, settings.provider) != settings.provider:
         tunnel = providers.CLOUDS[settings.provider].tunnel
         alternatives = f"{tunnel.mode} or bastion" if tunnel else "bastion"
         yield (
             _setting_path("cloud", "access", "mode"),
             (
-                f"{access.mode} is only available in {providers_by_mode[access.mode]}; "
+                f"{access_settings.mode} is only available in {providers_by_mode[access_settings.mode]}; "
                 f"in {settings.provider} use {alternatives}"
             ),
         )
-    elif access.mode in providers_by_mode and access.ssh_from != cloud.AccessSettings().ssh_from:
+    elif (
+        access_settings.mode in providers_by_mode
+        and access_settings.ssh_from != cloud.AccessSettings().ssh_from
+    ):
         yield (
             _setting_path("cloud", "access", "ssh_from"),
             (
-                f"with mode {access.mode}, the account's permissions control SSH access instead of "
+                f"with mode {access_settings.mode}, the account's permissions control SSH access instead of "
                 "networks; remove this setting"
             ),
         )
@@ -171,9 +174,9 @@ def _validate_pools(
         if pool.name in seen:
             yield (*path_keys, "name"), f"the pool name {pool.name} is used twice; names must be unique"
         seen.add(pool.name)
-        low, high = pool.min or 0, pool.count if pool.max is None else pool.max
-        if not low <= pool.count <= high:
-            bounds = f"min {low}" if pool.max is None else f"min {low} and max {high}"
+        min_size, max_size = pool.min or 0, pool.count if pool.max is None else pool.max
+        if not min_size <= pool.count <= max_size:
+            bounds = f"min {min_size}" if pool.max is None else f"min {min_size} and max {max_size}"
             yield (
                 (*path_keys, "count"),
                 f"pool {pool.name}: count {pool.count} is not within {bounds}",
@@ -226,13 +229,13 @@ def _validate_existing_network(
     cloud_provider: interface.Cloud, settings: cloud.CloudSettings
 ) -> interface.Problems:
     """Check the settings of an existing network."""
-    existing = settings.existing
-    if existing.vpc and existing.network:
+    existing_network = settings.existing
+    if existing_network.vpc and existing_network.network:
         yield "existing.vpc", "is the same as cloud.existing.network; remove one of the two"
-    elif existing.network_id:
+    elif existing_network.network_id:
         yield from cloud_provider.network_problems(settings)
     else:
-        if existing.private or existing.public or existing.security_groups:
+        if existing_network.private or existing_network.public or existing_network.security_groups:
             yield (
                 "existing.network",
                 f"subnets and security groups belong to a network; name it in {cloud_provider.network}",

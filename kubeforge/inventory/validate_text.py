@@ -277,8 +277,8 @@ def _validate_no_unknown_keys(raw_settings: Mapping[str, Any]) -> InvalidValues:
         "registries": registries.RegistrySettings,
         "runtimes": runtimes.RuntimeSettings,
     }
-    for section, kind in sections.items():
-        valid_keys = [field.name for field in msgspec.structs.fields(kind)]
+    for section, struct_type in sections.items():
+        valid_keys = [field.name for field in msgspec.structs.fields(struct_type)]
         for name, entry in raw_settings.get(section, {}).items():
             for key in map(str, entry):
                 if key not in valid_keys:

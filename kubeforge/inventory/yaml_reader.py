@@ -108,18 +108,21 @@ def load_with_node_check(content: str, check: Callable[[yaml.Node], None]) -> An
 
 def syntax_error(path: Path, content: str, error: yaml.YAMLError) -> errors.ConfigError:
     """Build the error for invalid YAML, with its location and cause."""
-    mark = getattr(error, "problem_mark", None)
+    error_mark = getattr(error, "problem_mark", None)
     reason = getattr(error, "problem", None) or str(error) or "cannot be parsed"
     lines = content.splitlines()
-    if mark is None or mark.line >= len(lines):
-        location = f"{path}:{len(lines)}" if mark else str(path)
+    if error_mark is None or error_mark.line >= len(lines):
+        location = f"{path}:{len(lines)}" if error_mark else str(path)
         return errors.ConfigError([f"{location}: not valid YAML: {' '.join(reason.split())}"])
-    before, after = lines[mark.line][: mark.column], lines[mark.line][mark.column :]
-    if "\t" in before + after[:1]:
+    text_before, text_after = (
+        lines[error_mark.line][: error_mark.column],
+        lines[error_mark.line][error_mark.column :],
+    )
+    if "\t" in text_before + text_after[:1]:
         reason = "the line is indented with a tab; YAML allows only spaces"
     elif "cannot start any token" in reason:
-        reason = f"{after[:20]!r} cannot start a key or value; put such values in quotes"
-    return errors.ConfigError([f"{path}:{mark.line + 1}: not valid YAML: {reason}"])
+        reason = f"{text_after[:20]!r} cannot start a key or value; put such values in quotes"
+    return errors.ConfigError([f"{path}:{error_mark.line + 1}: not valid YAML: {reason}"])
 
 
 def _record_lines(

@@ -92,10 +92,18 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
 
 def collect_status(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> Status:
     """Ask all machines and the API server. What does not respond is part of the result, not an error."""
-    connected = provisioning.with_connections(inventory, state)
-    with futures.ThreadPoolExecutor(max_workers=min(_MAX_CONNECTIONS, len(connected.machines))) as pool:
-        results = pool.map(lambda machine: machine_status.read(connected, machine, state), connected.machines)
-        statuses = {machine.name: result for machine, result in zip(connected.machines, results, strict=True)}
+    connected_inventory = provisioning.with_connections(inventory, state)
+    with futures.ThreadPoolExecutor(
+        max_workers=min(_MAX_CONNECTIONS, len(connected_inventory.machines))
+    ) as pool:
+        results = pool.map(
+            lambda machine: machine_status.read(connected_inventory, machine, state),
+            connected_inventory.machines,
+        )
+        statuses = {
+            machine.name: result
+            for machine, result in zip(connected_inventory.machines, results, strict=True)
+        }
     try:
         api = asyncio.run(_ask(inventory, state, now))
     except rest.Unavailable as error:
@@ -107,16 +115,16 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
     )
     if state.adoption_file.exists():
         differences.append("The adoption is open: run `kubeforge adopt` with --finish or --undo.")
-    versions = {name: reported.versions for name, reported in statuses.items()}
-    reachable = [name for name, machine in statuses.items() if not machine.problem]
-    services = _check_services(connected, reachable, state, waits=not api.problem)
+    versions = {name: reported_status.versions for name, reported_status in statuses.items()}
+    reachable_names = [name for name, machine in statuses.items() if not machine.problem]
+    services = _check_services(connected_inventory, reachable_names, state, waits=not api.problem)
     expiries = [expiry for machine in statuses.values() for expiry in machine.endings]
-    expired = tuple(
+    expired_certs = tuple(
         diagnosis.expired_certificates([*expiries, *expiry_report.admin_certificate_expiry(state)], now)
     )
     full_disks = tuple(diagnosis.full_etcd_disks(services))
     has_known_cause = bool(full_disks or expiry_report.expired_etcd_certificates(expiries, now))
-    members_health = {machine.name: statuses[machine.name].etcd for machine in connected.etcd}
+    members_health = {machine.name: statuses[machine.name].etcd for machine in connected_inventory.etcd}
     etcd = tuple(etcd_health.etcd_health_problems(members_health, has_known_cause=has_known_cause))
     problems = (
         []
@@ -125,13 +133,13 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
     )
     if not api.problem:
         problems += diagnosis.node_problems(inventory, {node.name: node for node in api.nodes})
-    rollout = unfinished.describe_unfinished_rollout(state)
+    unfinished_rollout = unfinished.describe_unfinished_rollout(state)
     return Status(
-        inventory=connected,
+        inventory=connected_inventory,
         machines=statuses,
         api=api,
         etcd=etcd,
-        causes=(*expired, *full_disks),
+        causes=(*expired_certs, *full_disks),
         problems=tuple(problems),
         services=services,
         notes=(
@@ -140,7 +148,11 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
             *_missing_default_settings(inventory, state),
         ),
         warnings=(
-            *([rollout] if rollout else diagnosis.unfinished_changes(statuses, services)),
+            *(
+                [unfinished_rollout]
+                if unfinished_rollout
+                else diagnosis.unfinished_changes(statuses, services)
+            ),
             *(
                 f"The services of {name} were not checked: {report.error}"
                 for name, report in services.items()
@@ -158,7 +170,7 @@ def _check_services(
     reports = service_health.read_service_reports(inventory, names, state)
     deadline = time.monotonic() + STARTUP_GRACE_SECONDS * service_health.max_slowdown(reports)
     while waits and time.monotonic() < deadline:
-        starting = [
+        starting_names = [
             name
             for name, report in reports.items()
             if any(
@@ -167,10 +179,10 @@ def _check_services(
                 if service.running and service.problem
             )
         ]
-        if not starting:
+        if not starting_names:
             break
         time.sleep(1)
-        reports |= service_health.read_service_reports(inventory, starting, state)
+        reports |= service_health.read_service_reports(inventory, starting_names, state)
     return reports
 
 
@@ -183,8 +195,8 @@ async def _ask(inventory: model.Inventory, state: states.ClusterState, now: date
 
 def _missing_default_settings(inventory: model.Inventory, state: states.ClusterState) -> Iterator[str]:
     """What new clusters have and this one lacks."""
-    if missing := hardening.missing_protections(inventory.settings, state):
-        yield f"Off, because the cluster is older than these defaults: {', '.join(missing)}."
+    if missing_protections := hardening.missing_protections(inventory.settings, state):
+        yield f"Off, because the cluster is older than these defaults: {', '.join(missing_protections)}."
         yield "Switch them on with `hardening: standard`, or keep them off with `hardening: none`."
     has_custom_cert = "tls-cert-file" in inventory.settings.component_flags.get("kubelet", {})
     if not has_custom_cert and not state.verify_kubelets_marker.exists():
@@ -192,14 +204,23 @@ def _missing_default_settings(inventory: model.Inventory, state: states.ClusterS
 
 
 def _backup_status_lines(inventory: model.Inventory, api: ApiStatus) -> Iterator[str]:
-    last, directory = api.backup, locations.local_directory(inventory)
+    last_backup, directory = api.backup, locations.local_directory(inventory)
     if api.nodes:
-        summary = f"{last.time} by {last.operator}, {last.file}" if last and last.time else "none known"
+        summary = (
+            f"{last_backup.time} by {last_backup.operator}, {last_backup.file}"
+            if last_backup and last_backup.time
+            else "none known"
+        )
         yield f"Last backup: {summary}"
-    if last and directory and ":/" in last.file and not (directory / last.file.rpartition("/")[2]).exists():
+    if (
+        last_backup
+        and directory
+        and ":/" in last_backup.file
+        and not (directory / last_backup.file.rpartition("/")[2]).exists()
+    ):
         yield f"It is not in {directory} yet; fetch it with: kubeforge backup --fetch"
-    if last is not None and last.failed:
-        yield f"The backup of {last.failed} failed: {last.reason}"
+    if last_backup is not None and last_backup.failed:
+        yield f"The backup of {last_backup.failed} failed: {last_backup.reason}"
 
 
 def status_document(status: Status) -> dict[str, Any]:
@@ -233,16 +254,16 @@ def status_document(status: Status) -> dict[str, Any]:
 
 
 def _machine_document(
-    machine: model.Machine, reported: machine_status.MachineStatus, node: verify.NodeInfo | None
+    machine: model.Machine, reported_status: machine_status.MachineStatus, node: verify.NodeInfo | None
 ) -> dict[str, Any]:
     return {
         "name": machine.name,
         "address": machine.address,
         "groups": machine.groups,
-        "release": reported.release,
-        "upstream": reported.upstream,
-        "problem": reported.problem,
-        "services_active": reported.count,
-        "services_down": reported.down,
+        "release": reported_status.release,
+        "upstream": reported_status.upstream,
+        "problem": reported_status.problem,
+        "services_active": reported_status.count,
+        "services_down": reported_status.down,
         "node": node and {"ready": node.ready, "version": node.version, "pod_cidr": node.pod_cidr},
     }

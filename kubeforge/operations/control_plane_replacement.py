@@ -26,18 +26,18 @@ def run(
 
     Raises: errors.KubeforgeError, as `pipeline.run` does.
     """
-    state, times = context.state, Counter[str]()
+    state, stage_times = context.state, Counter[str]()
     # One run for each machine, plus one for the first new machine and one for an earlier unfinished run.
-    for remaining in reversed(range(len(clouds.machines_to_replace(inventory, state)) + 3)):
+    for attempts_left in reversed(range(len(clouds.machines_to_replace(inventory, state)) + 3)):
         outcome = pipeline.run(context, inventory, stages, packages=packages)
-        times.update(dict(outcome.times))
+        stage_times.update(dict(outcome.times))
         if outcome.verify is None or not clouds.is_cloud_provider(inventory.settings):
             break
         if clouds.mark_control_plane_joined(state) and context.held:
             context.held.publish(inventory.settings.name, new=False)
         names = clouds.machines_to_replace(inventory, state)
-        if not names or not remaining:
+        if not names or not attempts_left:
             break
         context.reporter.note(f"control plane: still to be replaced: {', '.join(names)}")
         inventory, packages = load(), False
-    return msgspec.structs.replace(outcome, times=tuple(times.items()))
+    return msgspec.structs.replace(outcome, times=tuple(stage_times.items()))

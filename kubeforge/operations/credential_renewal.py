@@ -64,7 +64,7 @@ async def rewrite_secrets(api: rest.Client) -> int:
         if not (token := page.continue_token):
             break
     for secret in secrets:
-        await _update_with_retry(api, resources.SECRETS, secret, lambda now: now)
+        await _update_with_retry(api, resources.SECRETS, secret, lambda current_obj: current_obj)
     return len(secrets)
 
 
@@ -79,7 +79,10 @@ async def renew_token_secrets(api: rest.Client) -> int:
             api,
             resources.SECRETS,
             secret,
-            lambda now: {**now, "data": {k: v for k, v in now["data"].items() if k != "token"}},
+            lambda current_obj: {
+                **current_obj,
+                "data": {k: v for k, v in current_obj["data"].items() if k != "token"},
+            },
         )
     return len(secrets)
 
@@ -93,14 +96,14 @@ async def distrust_ca(api: rest.Client, path: str, old: Sequence[x509.Certificat
     if name is None:
         return
 
-    def remove_old_ca(now: Object) -> Object:
-        trusted = x509.load_pem_x509_certificates(now["data"][name].encode())
-        remaining = (
+    def remove_old_ca(current_obj: Object) -> Object:
+        trusted_certs = x509.load_pem_x509_certificates(current_obj["data"][name].encode())
+        remaining_certs = (
             certificate.public_bytes(serialization.Encoding.PEM).decode()
-            for certificate in trusted
+            for certificate in trusted_certs
             if certificate not in old
         )
-        return {**now, "data": {**now["data"], name: "".join(remaining)}}
+        return {**current_obj, "data": {**current_obj["data"], name: "".join(remaining_certs)}}
 
     metadata = {"name": "extension-apiserver-authentication", "namespace": "kube-system"}
     await _update_with_retry(api, resources.CONFIG_MAPS, {"metadata": metadata}, remove_old_ca)
@@ -109,17 +112,17 @@ async def distrust_ca(api: rest.Client, path: str, old: Sequence[x509.Certificat
 async def _update_with_retry(
     api: rest.Client,
     resource: resources.GroupVersionResource,
-    current: Object,
+    current_obj: Object,
     change: Callable[[Object], Object],
 ) -> None:
-    name, namespace = current["metadata"]["name"], current["metadata"]["namespace"]
-    for remaining in reversed(range(_TRIES)):
+    name, namespace = current_obj["metadata"]["name"], current_obj["metadata"]["namespace"]
+    for attempts_left in reversed(range(_TRIES)):
         try:
             await api.update(resource, change(await api.get(resource, name, namespace)))
         except api_errors.StatusError as error:
             if api_errors.is_not_found(error):
                 return
-            if not api_errors.is_conflict(error) or not remaining:
+            if not api_errors.is_conflict(error) or not attempts_left:
                 raise
         else:
             return
@@ -142,20 +145,20 @@ def renew_kubelet_certificates(
         all_facts = _run_on_machines(
             pending_machines, lambda machine: preflight.gather_facts(machine, state.known_hosts)
         )
-        pending = [
+        pending_renewals = [
             (machine, text)
-            for machine, fact, text in zip(pending_machines, all_facts, outputs, strict=True)
-            if not kubelet_certificates.are_signed_by(fact, ca, now)
+            for machine, machine_facts, text in zip(pending_machines, all_facts, outputs, strict=True)
+            if not kubelet_certificates.are_signed_by(machine_facts, ca, now)
         ]
-        if not pending:
+        if not pending_renewals:
             return
         if time.monotonic() > deadline:
-            details = "; ".join(f"{machine.name}: {text.strip()}" for machine, text in pending)
+            details = "; ".join(f"{machine.name}: {text.strip()}" for machine, text in pending_renewals)
             raise errors.VerifyError(
                 f"some kubelets have no certificate from the new CA: {details}",
                 hint="nothing is lost, because both CAs are trusted; run the same command again",
             )
-        pending_machines = tuple(machine for machine, _ in pending)
+        pending_machines = tuple(machine for machine, _ in pending_renewals)
         for machine in pending_machines:
             progress(machine.name, "issuing new kubelet certificates")
         outputs = _run_on_machines(
@@ -220,16 +223,16 @@ def key_id(key: certificates.PrivateKey) -> str:
 
     Source: kubernetes/pkg/serviceaccount/jwt.go, keyIDFromPublicKey.
     """
-    public = key.public_key().public_bytes(
+    public_der = key.public_key().public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
-    return base64.urlsafe_b64encode(hashlib.sha256(public).digest()).rstrip(b"=").decode()
+    return base64.urlsafe_b64encode(hashlib.sha256(public_der).digest()).rstrip(b"=").decode()
 
 
 def _jwt_key_id(header: str) -> str:
     """Return the key ID in a JWT header, or an empty string if the text only resembles one."""
     try:
-        decoded = msgspec.json.decode(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)))
+        decoded_header = msgspec.json.decode(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)))
     except ValueError:
         return ""
-    return str(decoded.get("kid", "")) if isinstance(decoded, dict) else ""
+    return str(decoded_header.get("kid", "")) if isinstance(decoded_header, dict) else ""

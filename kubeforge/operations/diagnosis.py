@@ -17,11 +17,17 @@ _UNITS_INDEPENDENT_OF_API = ("etcd", "kube-apiserver", "haproxy")
 
 def expired_certificates(expiries: Iterable[expiry_report.Expiry], now: datetime.datetime) -> Iterator[str]:
     """Name the certificates that have expired."""
-    expired = sorted(expiry for expiry in expiries if expiry.when <= now)
-    cas = [expiry for expiry in expired if expiry.authority]
-    if selected := cas or expired:
-        names = ", ".join(f"{expiry.what} ({expiry.when:%Y-%m-%d})" for expiry in selected[:_MAX_NAMES_SHOWN])
-        names += f" and {len(selected) - _MAX_NAMES_SHOWN} more" if selected[_MAX_NAMES_SHOWN:] else ""
+    expired_certs = sorted(expiry for expiry in expiries if expiry.when <= now)
+    cas = [expiry for expiry in expired_certs if expiry.authority]
+    if selected_expiries := cas or expired_certs:
+        names = ", ".join(
+            f"{expiry.what} ({expiry.when:%Y-%m-%d})" for expiry in selected_expiries[:_MAX_NAMES_SHOWN]
+        )
+        names += (
+            f" and {len(selected_expiries) - _MAX_NAMES_SHOWN} more"
+            if selected_expiries[_MAX_NAMES_SHOWN:]
+            else ""
+        )
         if cas:
             yield f"A CA has expired: {names}. It cannot be renewed; restore a backup into a new cluster."
         else:

@@ -54,11 +54,13 @@ def read(inventory: model.Inventory, machine: model.Machine, state: states.Clust
             lines = machines.as_root(client, machine, script).splitlines()
     except ssh.Unreachable as error:
         return MachineStatus(problem=error.cause)
-    down = tuple(unit for unit, unit_state in zip(units, lines, strict=False) if unit_state != "active")
+    inactive_units = tuple(
+        unit for unit, unit_state in zip(units, lines, strict=False) if unit_state != "active"
+    )
     release_line = lines[len(units)] if len(lines) > len(units) else ""
     return MachineStatus(
-        down=(*down, *(f"BGP to {peer}" for peer in down_bgp_peers(lines))),
-        count=len(units) - len(down),
+        down=(*inactive_units, *(f"BGP to {peer}" for peer in down_bgp_peers(lines))),
+        count=len(units) - len(inactive_units),
         release=identity.parse_release(release_line),
         endings=tuple(expiry_report.read(machine.name, lines)),
         etcd=etcd_health.parse(lines) if is_member else None,

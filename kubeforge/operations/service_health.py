@@ -77,10 +77,10 @@ def required_units(inventory: model.Inventory, machine: model.Machine) -> list[s
 def read(inventory: model.Inventory, machine: model.Machine, state: states.ClusterState) -> Report:
     """Check a machine's services over SSH."""
     arguments = shlex.join([machine.address, *required_units(inventory, machine)])
-    program = resources.path(PROGRAM).read_text()
+    script = resources.path(PROGRAM).read_text()
     try:
         with ssh.connect(machine, state.known_hosts) as client:
-            output = machines.as_root(client, machine, f"/usr/bin/python3 -I - {arguments}", program)
+            output = machines.as_root(client, machine, f"/usr/bin/python3 -I - {arguments}", script)
         return msgspec.json.decode(output, type=Report)
     except ssh.Unreachable as error:
         return Report(error=error.cause)
@@ -92,10 +92,10 @@ def read_service_reports(
     inventory: model.Inventory, names: Sequence[str], state: states.ClusterState
 ) -> dict[str, Report]:
     """Check the machines with these names in parallel."""
-    selected = [machine for machine in inventory.machines if machine.name in names]
+    selected_machines = [machine for machine in inventory.machines if machine.name in names]
     with futures.ThreadPoolExecutor(max_workers=_MAX_CONNECTIONS) as pool:
-        reports = pool.map(lambda machine: read(inventory, machine, state), selected)
-        return {machine.name: report for machine, report in zip(selected, reports, strict=True)}
+        reports = pool.map(lambda machine: read(inventory, machine, state), selected_machines)
+        return {machine.name: report for machine, report in zip(selected_machines, reports, strict=True)}
 
 
 def max_slowdown(reports: Mapping[str, Report]) -> float:

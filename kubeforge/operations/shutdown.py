@@ -61,7 +61,7 @@ def stop(
     endpoint = inventory.settings.container_runtime.endpoint or runtimes.CONTAINERD
     # A runtime that is already down has no pods to stop.
     pods = f"[ ! -S {shlex.quote(endpoint.removeprefix('unix://'))} ] || {_STOP_PODS} {shlex.quote(endpoint)}"
-    skipped: list[str] = []
+    skipped_machines: list[str] = []
     for machines, step, script in (
         (inventory.machines, "checking the connection", "true"),
         (
@@ -78,11 +78,11 @@ def stop(
             "sync --file-system /var/lib/kubelet /var/lib/* 2>/dev/null; true",
         ),
     ):
-        skipped += _run_on_machines(state, machines, step, script, progress)
-        if skipped and not force:
+        skipped_machines += _run_on_machines(state, machines, step, script, progress)
+        if skipped_machines and not force:
             hint = "fix that and run this again, skip these machines with --force, or run: kubeforge start"
-            raise errors.MachineError(skipped, hint=hint)
-    return list(dict.fromkeys(skipped))
+            raise errors.MachineError(skipped_machines, hint=hint)
+    return list(dict.fromkeys(skipped_machines))
 
 
 def start(
@@ -92,16 +92,16 @@ def start(
 
     Raises: errors.MachineError, errors.VerifyError.
     """
-    skipped: list[str] = []
+    skipped_machines: list[str] = []
 
     def skip_or_raise(problems: list[str]) -> None:
-        skipped.extend(problems)
-        if skipped and not force:
+        skipped_machines.extend(problems)
+        if skipped_machines and not force:
             hint = (
                 "the controllers are still stopped, so no pod is evicted; bring these machines back and run "
                 "this again, or pass --force to have their pods rescheduled"
             )
-            raise errors.MachineError(skipped, hint=hint)
+            raise errors.MachineError(skipped_machines, hint=hint)
 
     skip_or_raise(
         _run_on_machines(state, inventory.etcd, "starting etcd", "systemctl start --no-block etcd", progress)
@@ -113,15 +113,15 @@ def start(
     progress("", "waiting for the API")
     _wait_for_api(state)
     # Nodes still show the status from before the shutdown. A kubelet that starts reports a new one.
-    stale = rollout.read_health(state).heartbeats
+    stale_heartbeats = rollout.read_health(state).heartbeats
     script = "systemctl restart --no-block kubelet"
     skip_or_raise(_run_on_machines(state, inventory.cluster, "starting the kubelet", script, progress))
-    skip_or_raise(_wait_for_nodes(inventory, state, stale, progress))
+    skip_or_raise(_wait_for_nodes(inventory, state, stale_heartbeats, progress))
     script = f"systemctl enable --now {_controller_units(inventory)}"
     skip_or_raise(
         _run_on_machines(state, inventory.control_plane, "starting the controllers", script, progress)
     )
-    return list(dict.fromkeys(skipped))
+    return list(dict.fromkeys(skipped_machines))
 
 
 def _wait_for_api(state: states.ClusterState) -> None:
@@ -137,22 +137,25 @@ def _wait_for_api(state: states.ClusterState) -> None:
 
 
 def _wait_for_nodes(
-    inventory: model.Inventory, state: states.ClusterState, stale: Mapping[str, str], progress: Progress
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    stale_heartbeats: Mapping[str, str],
+    progress: Progress,
 ) -> list[str]:
     """Wait until every node has reported again, and describe those that have not.
 
     They need not be Ready, because a CNI plugin's pods may wait for the controllers.
     """
-    wait = waiting.ProgressTimeout(NODES_DEADLINE, rollout.POLL)
+    timeout = waiting.ProgressTimeout(NODES_DEADLINE, rollout.POLL)
     while True:
         heartbeats = rollout.read_health(state).heartbeats
-        missing = [
+        missing_nodes = [
             node.name
             for node in inventory.cluster
-            if heartbeats.get(node.name) in (None, stale.get(node.name))
+            if heartbeats.get(node.name) in (None, stale_heartbeats.get(node.name))
         ]
-        wait.observe_state(len(missing))
-        if not missing or wait.is_expired:
-            return [f"{name}: its kubelet has not reported" for name in missing]
-        progress("", f"waiting for {len(missing)} nodes")
-        time.sleep(wait.poll_interval)
+        timeout.observe_state(len(missing_nodes))
+        if not missing_nodes or timeout.is_expired:
+            return [f"{name}: its kubelet has not reported" for name in missing_nodes]
+        progress("", f"waiting for {len(missing_nodes)} nodes")
+        time.sleep(timeout.poll_interval)

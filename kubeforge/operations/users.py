@@ -93,22 +93,22 @@ async def issue_kubeconfig(
         "data": {"user": user, "groups": ",".join(groups), "expires": expires.strftime(_TIME_FORMAT)},
     }
     async with admin_session(inventory, state) as api:
-        created = await api.create(api_resources.CONFIG_MAPS, record, NAMESPACE)
+        created_record = await api.create(api_resources.CONFIG_MAPS, record, NAMESPACE)
         token = user_token.sign_user_token(
             certificates.load_key((state.pki_dir / "sa.key").read_bytes()),
             user=user,
             groups=groups,
             record=name,
-            uid=created["metadata"]["uid"],
+            uid=created_record["metadata"]["uid"],
             expires=expires,
         )
         ca = (state.pki_dir / "ca.crt").read_bytes()
         client_config = config.ClientConfig(server=api.config.server, ca=ca, token=token)
-        async with rest.Client(client_config, user_agent=admin_client.FIELD_MANAGER) as person:
+        async with rest.Client(client_config, user_agent=admin_client.FIELD_MANAGER) as user_client:
             try:
-                await person.raw("GET", "/version")
+                await user_client.raw("GET", "/version")
             except api_errors.StatusError as error:
-                await _delete_record(api, credential_from_record(created))
+                await _delete_record(api, credential_from_record(created_record))
                 raise errors.VerifyError(
                     f"the API rejects the credentials of {user}: {error.message}",
                     hint="an older cluster needs `kubeforge up` to enable user tokens",

@@ -28,12 +28,12 @@ def installing(distribution: str) -> str:
     It names the package directly, because installing an extra requires KubeForge's source tree.
     """
     requirements = importlib.metadata.requires("kubeforge") or ()
-    pinned = [
+    pinned_requirements = [
         requirement.partition(";")[0].strip()
         for requirement in requirements
         if requirement.startswith(f"{distribution}==")
     ]
-    return f"pip install {(pinned or [distribution])[0]}"
+    return f"pip install {(pinned_requirements or [distribution])[0]}"
 
 
 def __getattr__(name: str) -> Any:

@@ -53,11 +53,16 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _build_rule(
-    to: Role, source: Peer, protocol: Literal["tcp", "udp"], ports: str, description: str
+    target_role: Role, source: Peer, protocol: Literal["tcp", "udp"], ports: str, description: str
 ) -> Rule:
-    first, _, last = ports.partition("-")
+    first_port, _, last_port = ports.partition("-")
     return Rule(
-        to=to, source=source, protocol=protocol, first=int(first), last=int(last or first), why=description
+        to=target_role,
+        source=source,
+        protocol=protocol,
+        first=int(first_port),
+        last=int(last_port or first_port),
+        why=description,
     )
 
 
@@ -73,26 +78,29 @@ _BASE_RULES = (
     ),
     _build_rule("control_plane", "control_plane", "tcp", "4443", "the API servers reach metrics servers"),
     *(
-        _build_rule(to, "control_plane", "tcp", "10250", "the API servers reach kubelets")
-        for to in _NODE_ROLES
+        _build_rule(target_role, "control_plane", "tcp", "10250", "the API servers reach kubelets")
+        for target_role in _NODE_ROLES
     ),
     *(
-        _build_rule(to, source, "udp", f"{VXLAN}", "traffic of pods between nodes")
-        for to in _NODE_ROLES
+        _build_rule(target_role, source, "udp", f"{VXLAN}", "traffic of pods between nodes")
+        for target_role in _NODE_ROLES
         for source in _NODE_ROLES
     ),
 )
 _METRICS_RULES = (
-    *(_build_rule(to, "workers", "tcp", "10250", "Prometheus scrapes kubelets") for to in _NODE_ROLES),
+    *(
+        _build_rule(target_role, "workers", "tcp", "10250", "Prometheus scrapes kubelets")
+        for target_role in _NODE_ROLES
+    ),
     _build_rule("control_plane", "workers", "tcp", "4443", "Prometheus scrapes metrics servers"),
     *(
         _build_rule("control_plane", source, "tcp", "10257-10259", "Prometheus scrapes controllers")
         for source in _NODE_ROLES
     ),
     *(
-        _build_rule(to, source, "tcp", str(port), f"Prometheus scrapes {name}")
+        _build_rule(target_role, source, "tcp", str(port), f"Prometheus scrapes {name}")
         for name, port in (("node-exporter", 9100), ("metrics-relay", monitoring.RELAY_PORT))
-        for to in _NODE_ROLES
+        for target_role in _NODE_ROLES
         for source in _NODE_ROLES
     ),
 )

@@ -126,8 +126,8 @@ def is_local_error(client: paramiko.SSHClient, error: Exception) -> bool:
     paramiko's own errors have no errno, and an error of its socket closes the transport.
     """
     transport = client.get_transport()
-    connected = transport is not None and transport.is_authenticated()
-    return connected and isinstance(error, OSError) and error.errno is not None
+    is_connected = transport is not None and transport.is_authenticated()
+    return is_connected and isinstance(error, OSError) and error.errno is not None
 
 
 def run(client: paramiko.SSHClient, command: str, stdin: str = "", timeout: float = 120.0) -> Output:
@@ -137,10 +137,10 @@ def run(client: paramiko.SSHClient, command: str, stdin: str = "", timeout: floa
 
     Raises: OSError, EOFError, paramiko.SSHException.
     """
-    running = framing.Command(client, command, timeout)
-    running.send(stdin, last=True)
-    output = running.stdout.read().decode(errors="replace")
-    code, problems = running.wait_for_exit()
+    remote_command = framing.Command(client, command, timeout)
+    remote_command.send(stdin, last=True)
+    output = remote_command.stdout.read().decode(errors="replace")
+    code, problems = remote_command.wait_for_exit()
     return Output(code, output, problems)
 
 

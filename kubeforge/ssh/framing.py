@@ -57,8 +57,8 @@ class UnframedStream(io.RawIOBase):
 
     def _feed(self, data: bytes) -> None:
         if not self.saw_start_marker:
-            noise, separator, data = (self.login_output + data).partition(self._marker)
-            self.login_output, self.saw_start_marker = noise[-_MAX_LOGIN_OUTPUT_BYTES:], bool(separator)
+            login_text, separator, data = (self.login_output + data).partition(self._marker)
+            self.login_output, self.saw_start_marker = login_text[-_MAX_LOGIN_OUTPUT_BYTES:], bool(separator)
         output, separator, _ = (self._held_back_bytes + data).partition(self._marker)
         self.saw_end_marker = bool(separator)
         # The closing marker may arrive in two pieces.
@@ -96,13 +96,13 @@ class Command:
 
     def wait_for_exit(self) -> tuple[int, str]:
         """Wait for the command to exit, after its output was read. Return its exit code and error output."""
-        before, separator, after = self._stderr.read().partition(self._marker)
+        login_stderr, separator, command_stderr = self._stderr.read().partition(self._marker)
         code = self.channel.recv_exit_status()
         self._stdin.close()
         if not self._unframed_stream.saw_start_marker:
-            message = (self._unframed_stream.login_output + before).decode(errors="replace").strip()
+            message = (self._unframed_stream.login_output + login_stderr).decode(errors="replace").strip()
             return code or 1, f"the login shell did not run our command: {' '.join(message.split())}"
-        errors = (after if separator else before).decode(errors="replace")
+        errors = (command_stderr if separator else login_stderr).decode(errors="replace")
         if not self._unframed_stream.saw_end_marker:
             return code or 1, errors or "the connection closed before the command's output was complete"
         return code, errors

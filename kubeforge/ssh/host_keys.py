@@ -63,10 +63,10 @@ def remove_hosts(file: Path, hosts: Set[str]) -> None:
     """Remove the keys of `hosts`, including those whose names OpenSSH has hashed."""
     with _save_lock:
         if hosts and file.exists():
-            remaining = [
+            remaining_lines = [
                 line for line in file.read_text().splitlines() if not _line_matches_hosts(line, hosts)
             ]
-            states.write_atomic(file, "".join(f"{line}\n" for line in remaining))
+            states.write_atomic(file, "".join(f"{line}\n" for line in remaining_lines))
 
 
 def _line_matches_hosts(line: str, hosts: Set[str]) -> bool:

@@ -35,8 +35,8 @@ def find_key_file_problem(path: Path) -> tuple[str, str] | None:
             f"{path} is a PuTTY key",
             f"convert it: puttygen {quoted_path} -O private-openssh -o {quoted_path}.openssh",
         )
-    decoded = text.to_utf8(data)
-    if decoded != data:
+    decoded_data = text.to_utf8(data)
+    if decoded_data != data:
         return (
             f"the private key {path} was saved as Unicode text",
             "save it as plain text without a byte-order mark",

@@ -22,9 +22,9 @@ from kubeforge.state import local as states
 
 def has_new_machines(inventory: model.Inventory, state: states.ClusterState) -> bool:
     """Return whether a provider has to create machines that have never been in the cluster."""
-    recorded = members.read(state)
+    recorded_members = members.read(state)
     return inventory.settings.provider != "none" and any(
-        machine.name not in recorded for machine in inventory.machines
+        machine.name not in recorded_members for machine in inventory.machines
     )
 
 

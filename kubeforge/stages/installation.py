@@ -32,10 +32,10 @@ from kubeforge.state import encryption, identity
 
 def clear_webhooks(context: Context, outcome: Outcome) -> Outcome:
     """Remove the admission webhooks of add-ons that would fail this run before it reaches the add-ons."""
-    removed = webhooks.delete_broken_webhooks(outcome.webhooks, context.state)
-    for line in removed:
+    removed_webhooks = webhooks.delete_broken_webhooks(outcome.webhooks, context.state)
+    for line in removed_webhooks:
         context.reporter.note(line)
-    return update_outcome(outcome, webhooks_removed=len(removed))
+    return update_outcome(outcome, webhooks_removed=len(removed_webhooks))
 
 
 def remove_members(context: Context, outcome: Outcome) -> Outcome:
@@ -47,18 +47,20 @@ def remove_members(context: Context, outcome: Outcome) -> Outcome:
         for member in outcome.departing
         if (machine := outcome.inventory.find_machine(member.name))
     }
-    removed = {member.name for member in outcome.departing}
-    leaving = tuple(name for name in outcome.leaving if name not in removed)
-    return update_outcome(outcome, facts=outcome.facts | fresh_facts, leaving=leaving)
+    removed_names = {member.name for member in outcome.departing}
+    leaving_names = tuple(name for name in outcome.leaving if name not in removed_names)
+    return update_outcome(outcome, facts=outcome.facts | fresh_facts, leaving=leaving_names)
 
 
-def _remove_from_cluster(context: Context, outcome: Outcome, leaving: tuple[members.Member, ...]) -> None:
+def _remove_from_cluster(
+    context: Context, outcome: Outcome, leaving_members: tuple[members.Member, ...]
+) -> None:
     if context.held:
-        context.held.release_locks(*(member.name for member in leaving))
-    remaining = {machine.name for machine in outcome.inventory.machines}
+        context.held.release_locks(*(member.name for member in leaving_members))
+    remaining_names = {machine.name for machine in outcome.inventory.machines}
     step = context.reporter.step
     for warning in membership.remove_machines(
-        outcome.inventory, context.state, leaving, step, rejoining=remaining
+        outcome.inventory, context.state, leaving_members, step, rejoining=remaining_names
     ):
         context.reporter.note(f"warning: {warning}")
 
@@ -78,10 +80,10 @@ def run_upgrade(context: Context, outcome: Outcome) -> Outcome:
     """Roll out this release to the machines that run another one."""
     assert outcome.upgrade is not None
     _publish_state(context, outcome)
-    changed = upgrade.run(
+    changed_by_machine = upgrade.run(
         outcome.inventory, context.state, outcome.bundles, outcome.upgrade, context.reporter, context.now
     )
-    return update_outcome(outcome, converge=converge.Result(changed=changed))
+    return update_outcome(outcome, converge=converge.Result(changed=changed_by_machine))
 
 
 def run_converge(context: Context, outcome: Outcome) -> Outcome:
@@ -120,8 +122,9 @@ def _roll_out_roles(context: Context, outcome: Outcome) -> converge.Result:
         switch=outcome.software.switch,
         scope=context.scope,
         opens_firewalls=any(
-            context.scope.includes_machine(name) and not ownership.belongs_to_cluster(fact, fingerprint)
-            for name, fact in outcome.facts.items()
+            context.scope.includes_machine(name)
+            and not ownership.belongs_to_cluster(machine_facts, fingerprint)
+            for name, machine_facts in outcome.facts.items()
         )
         if context.scope.limit
         else False,
@@ -145,15 +148,18 @@ def _publish_state(context: Context, outcome: Outcome) -> None:
 def _migrate_datastore(context: Context, outcome: Outcome) -> None:
     """Migrate the control-plane machine from SQLite to etcd before other members join."""
     inventory, fingerprint = outcome.inventory, identity.cluster_fingerprint(context.state)
-    if not any(immutable_settings.migrates_to_etcd(inventory, fact) for fact in outcome.facts.values()):
+    if not any(
+        immutable_settings.migrates_to_etcd(inventory, machine_facts)
+        for machine_facts in outcome.facts.values()
+    ):
         return
-    before = tuple(
+    installed_machines = tuple(
         machine
         for machine in inventory.machines
         if ownership.belongs_to_cluster(outcome.facts[machine.name], fingerprint)
     )
     converge.run(
-        msgspec.structs.replace(inventory, machines=before),
+        msgspec.structs.replace(inventory, machines=installed_machines),
         context.state,
         outcome.bundles,
         context.reporter.step,
@@ -179,14 +185,14 @@ def load_images(context: Context, outcome: Outcome) -> Outcome:
 def apply_builtin_objects(context: Context, outcome: Outcome) -> Outcome:
     """Apply the built-in objects and label the nodes."""
     token = outcome.pki.bootstrap_token if outcome.pki else ""
-    changed = builtin_objects.run(
+    changed_objects = builtin_objects.run(
         outcome.inventory, context.state, token, context.reporter.step, context.scope.limit
     )
     pki.remove_bootstrap_token(context.state)
-    if emptied := draining.uncordon_drained_nodes(context.state):
-        context.reporter.note(f"uncordoned after a failed run: {', '.join(emptied)}")
-    extended = addon_stage.has_addon_records(context.state)
-    return update_outcome(outcome, addons=(*outcome.addons, *changed), extended=extended)
+    if uncordoned_nodes := draining.uncordon_drained_nodes(context.state):
+        context.reporter.note(f"uncordoned after a failed run: {', '.join(uncordoned_nodes)}")
+    has_addons = addon_stage.has_addon_records(context.state)
+    return update_outcome(outcome, addons=(*outcome.addons, *changed_objects), extended=has_addons)
 
 
 def run_verify(context: Context, outcome: Outcome) -> Outcome:
@@ -206,26 +212,26 @@ def retire_machines(context: Context, outcome: Outcome) -> Outcome:
         _remove_from_cluster(context, outcome, outcome.departing_last)
         # The remaining machines still allow traffic from the removed ones.
         _roll_out_roles(context, outcome)
-    removed = {member.name for member in outcome.departing_last}
-    if leaving := [name for name in outcome.leaving if name not in removed]:
-        _delete_machines(context, outcome.inventory, leaving)
+    removed_names = {member.name for member in outcome.departing_last}
+    if leaving_names := [name for name in outcome.leaving if name not in removed_names]:
+        _delete_machines(context, outcome.inventory, leaving_names)
     if context.held:
         # Publish the new membership for other administrators.
         context.held.publish(outcome.inventory.settings.name, new=False)
     return outcome
 
 
-def _delete_machines(context: Context, inventory: model.Inventory, leaving: Sequence[str]) -> None:
+def _delete_machines(context: Context, inventory: model.Inventory, leaving_names: Sequence[str]) -> None:
     provider = provisioning.provider(inventory, context.state)
     if provider is None:
         return
-    drain.drain_nodes(inventory, context.state, leaving, context.reporter.step)
+    drain.drain_nodes(inventory, context.state, leaving_names, context.reporter.step)
     try:
         provider.delete_machines(context.reporter.step)
     except interface.ProvisionError as error:
         raise provisioning.to_provision_failure(error) from error
-    drain.delete_nodes(context.state, leaving)
-    members.remove_members(context.state, leaving)
+    drain.delete_nodes(context.state, leaving_names)
+    members.remove_members(context.state, leaving_names)
 
 
 def reconcile_addons(context: Context, outcome: Outcome) -> Outcome:

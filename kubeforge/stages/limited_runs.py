@@ -37,14 +37,16 @@ def check(
     """Raises: errors.UsageError if the run would have to change machines outside the limit."""
     if scope.limit is None:
         return
-    excluded = [name for name in _api_critical_machines(inventory) if name not in scope.limit]
+    excluded_names = [name for name in _api_critical_machines(inventory) if name not in scope.limit]
 
     def limit_conflicts() -> Iterator[str]:
         if leaving:
             yield f"removing {_format_names(leaving)} changes the other machines too"
-        if joining := [name for name in _api_critical_machines(inventory) if name in new and excluded]:
-            yield f"{_format_names(joining)} is new, which also changes {_format_names(excluded)}"
-        if upgrades_etcd and any(machine.name in excluded for machine in inventory.etcd):
+        if joining_names := [
+            name for name in _api_critical_machines(inventory) if name in new and excluded_names
+        ]:
+            yield f"{_format_names(joining_names)} is new, which also changes {_format_names(excluded_names)}"
+        if upgrades_etcd and any(machine.name in excluded_names for machine in inventory.etcd):
             yield "a new minor version of etcd has to reach all members in one run"
 
     if reason := next(limit_conflicts(), ""):
@@ -59,13 +61,15 @@ def upgrade_within_limit(inventory: model.Inventory, scope: Scope, upgrade: Upgr
     if upgrade is None or scope.limit is None:
         return upgrade
     waves = [Wave(wave.kind, tuple(filter(scope.includes_machine, wave.machines))) for wave in upgrade.waves]
-    outdated = [name for wave in upgrade.waves for name in wave.machines]
-    excluded = [
-        name for name in _api_critical_machines(inventory) if name in outdated and name not in scope.limit
+    outdated_names = [name for wave in upgrade.waves for name in wave.machines]
+    excluded_names = [
+        name
+        for name in _api_critical_machines(inventory)
+        if name in outdated_names and name not in scope.limit
     ]
-    if excluded and any(scope.includes_machine(machine.name) for machine in inventory.workers):
+    if excluded_names and any(scope.includes_machine(machine.name) for machine in inventory.workers):
         raise errors.UsageError(
-            f"workers cannot get release {upgrade.to} before {_format_names(excluded)}",
+            f"workers cannot get release {upgrade.to} before {_format_names(excluded_names)}",
             hint="add those machines to --limit, or upgrade them first",
         )
     waves = [wave for wave in waves if wave.machines]

@@ -35,8 +35,8 @@ class Stage(msgspec.Struct, frozen=True):
 
 def _has_addons(outcome: Outcome, *, first: bool) -> bool:
     """Return whether add-ons are due at this point. They go `first` if they provide networking."""
-    comes_first = network_plugins.needs_addons(outcome.inventory.settings)
-    return comes_first == first and bool(outcome.sources or outcome.extended)
+    needs_network_addon = network_plugins.needs_addons(outcome.inventory.settings)
+    return needs_network_addon == first and bool(outcome.sources or outcome.extended)
 
 
 def _has_files_or_provider(outcome: Outcome) -> bool:
@@ -44,8 +44,8 @@ def _has_files_or_provider(outcome: Outcome) -> bool:
     return bool(settings.addons or settings.images.archives) or settings.provider != "none"
 
 
-def _pluralize(number: int, noun: str) -> str:
-    return f"{number} {noun}{'' if number == 1 else 's'}"
+def _pluralize(count: int, noun: str) -> str:
+    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 def _converge_summary(outcome: Outcome) -> str:
@@ -94,7 +94,9 @@ STAGES = (
     Stage(
         "bundle",
         preparation.build_bundles,
-        lambda outcome: ", ".join(sorted({b.target.name for b in outcome.bundles.values()})),
+        lambda outcome: ", ".join(
+            sorted({node_bundle.target.name for node_bundle in outcome.bundles.values()})
+        ),
     ),
     Stage(
         "etcd",

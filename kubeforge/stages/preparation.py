@@ -44,26 +44,30 @@ def provision_machines(context: Context, outcome: Outcome) -> Outcome:
     if provider is None:
         return outcome
     try:
-        existing = provider.describe()
+        existing_machines = provider.describe()
         if outcome.inventory.settings.provider == "local" and not context.start_empty:
-            names = [machine.name for machine in existing]
+            names = [machine.name for machine in existing_machines]
             if reason := lost_datastore.detect_loss_from_machines(outcome.inventory, context.state, names):
                 raise lost_datastore.lost_datastore_error(outcome.inventory, reason)
-        before = {machine.name: machine.identity for machine in existing if machine.running}
+        old_identities = {machine.name: machine.identity for machine in existing_machines if machine.running}
         specs = provisioning.machine_specs(outcome.inventory)
-        new = {spec.name for spec in specs} - set(before)
-        fewer = any(machine.leaving for machine in existing)
-        if (new or fewer) and (cost := provisioning.describe_cost(outcome.inventory, context.state)):
+        new_names = {spec.name for spec in specs} - set(old_identities)
+        has_removals = any(machine.leaving for machine in existing_machines)
+        if (new_names or has_removals) and (
+            cost := provisioning.describe_cost(outcome.inventory, context.state)
+        ):
             context.reporter.note(cost)
         machines = provider.ensure(specs, context.reporter.step)
         machine_states = provider.describe()
     except interface.ProvisionError as error:
         raise provisioning.to_provision_failure(error) from error
-    remade = [machine.name for machine in machine_states if before.get(machine.name, "") != machine.identity]
-    if new or remade:
+    recreated_names = [
+        machine.name for machine in machine_states if old_identities.get(machine.name, "") != machine.identity
+    ]
+    if new_names or recreated_names:
         ansible.drop_ssh_connections(context.state)
     # Delete the Nodes of recreated machines, which would keep the old machine's identity.
-    drain.delete_nodes(context.state, [name for name in remade if name in before])
+    drain.delete_nodes(context.state, [name for name in recreated_names if name in old_identities])
     return update_outcome(
         outcome,
         inventory=provisioning.add_connection_details(outcome.inventory, machines, context.state),
@@ -77,11 +81,20 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
     if context.held:
         context.held.acquire_locks(outcome.inventory.control_plane)  # includes newly created machines
     fingerprint = identity.cluster_fingerprint(context.state)
-    excluded = preflight.cached_facts_outside_limit(outcome.inventory, context.state, context.scope.limit)
-    facts_by_name = preflight.run(
-        outcome.inventory, context.state.known_hosts, context.reporter.step, fingerprint, excluded
+    excluded_facts = preflight.cached_facts_outside_limit(
+        outcome.inventory, context.state, context.scope.limit
     )
-    cluster_id = next((fact.identity.cluster for fact in facts_by_name.values() if fact.identity), None)
+    facts_by_name = preflight.run(
+        outcome.inventory, context.state.known_hosts, context.reporter.step, fingerprint, excluded_facts
+    )
+    cluster_id = next(
+        (
+            machine_facts.identity.cluster
+            for machine_facts in facts_by_name.values()
+            if machine_facts.identity
+        ),
+        None,
+    )
     identity.ensure_cluster_identity(context.state, outcome.inventory.settings.name, context.now, cluster_id)
     if blocking_machines := kubelet_certificates.enable_verification(
         outcome.inventory, facts_by_name, context.state, context.now
@@ -94,37 +107,51 @@ def check_machines(context: Context, outcome: Outcome) -> Outcome:
     if problems := removal_plan.removal_problems(outcome.inventory, current_members):
         raise errors.ConfigError(problems, hint="nothing was changed")
     new_machines = {
-        name for name, fact in facts_by_name.items() if not ownership.belongs_to_cluster(fact, fingerprint)
+        name
+        for name, machine_facts in facts_by_name.items()
+        if not ownership.belongs_to_cluster(machine_facts, fingerprint)
     }
     if reason := lost_datastore.detect_loss_from_facts(outcome.inventory, context.state, facts_by_name):
         if not context.start_empty:
             raise lost_datastore.lost_datastore_error(outcome.inventory, reason)
         context.reporter.note(f"warning: starting with an empty datastore, because {reason}")
-        installed = sorted(facts_by_name.keys() - new_machines)
+        installed_names = sorted(facts_by_name.keys() - new_machines)
         lost_datastore.allow_empty_datastore(
-            outcome.inventory, context.state, installed, context.reporter.step
+            outcome.inventory, context.state, installed_names, context.reporter.step
         )
     for warning in lost_volumes.lost_volume_warnings(outcome.inventory, context.state, new_machines):
         context.reporter.note(f"warning: {warning}")
-    first, last = removal_plan.split_before_and_after_converge(outcome.inventory, current_members)
+    early_removals, late_removals = removal_plan.split_before_and_after_converge(
+        outcome.inventory, current_members
+    )
     inventory = checks.with_second_addresses(outcome.inventory, facts_by_name)
     outcome = update_outcome(
-        outcome, inventory=inventory, facts=facts_by_name, departing=first, departing_last=last
+        outcome,
+        inventory=inventory,
+        facts=facts_by_name,
+        departing=early_removals,
+        departing_last=late_removals,
     )
-    pending = software.prepare_software_changes(
+    pending_changes = software.prepare_software_changes(
         inventory, facts_by_name, context.state, lambda text: context.reporter.step("", text)
     )
-    leaving = [*(member.name for member in (*first, *last)), *outcome.leaving]
+    leaving_names = [*(member.name for member in (*early_removals, *late_removals)), *outcome.leaving]
     limited_runs.check(
-        inventory, context.scope, new=new_machines, leaving=leaving, upgrades_etcd=bool(pending.etcd_steps)
+        inventory,
+        context.scope,
+        new=new_machines,
+        leaving=leaving_names,
+        upgrades_etcd=bool(pending_changes.etcd_steps),
     )
     preflight.cache_facts(context.state, facts_by_name)
-    if pending.switch.risks and not context.risks_confirmed:
+    if pending_changes.switch.risks and not context.risks_confirmed:
         raise errors.UnconfirmedChange(
-            pending.switch.risks, hint="confirm these risks with: kubeforge up --yes"
+            pending_changes.switch.risks, hint="confirm these risks with: kubeforge up --yes"
         )
     return update_outcome(
-        outcome, software=pending, webhooks=webhooks.find_stale_webhooks(outcome.sources, context.state)
+        outcome,
+        software=pending_changes,
+        webhooks=webhooks.find_stale_webhooks(outcome.sources, context.state),
     )
 
 
@@ -133,10 +160,10 @@ def ensure_pki(context: Context, outcome: Outcome) -> Outcome:
     if context.state.is_new_cluster:
         states.write_atomic(context.state.uninitialized_marker, "")
     renewals.import_renewed_certificates(outcome.inventory, context.state, context.now)
-    joining = kubelet_certificates.nodes_needing_bootstrap(
+    joining_names = kubelet_certificates.nodes_needing_bootstrap(
         outcome.inventory, outcome.facts, context.state, context.now
     )
-    result = pki.run(outcome.inventory, context.state, context.now, joining=joining)
+    result = pki.run(outcome.inventory, context.state, context.now, joining=joining_names)
     for warning in result.warnings:
         context.reporter.note(f"warning: {warning}")
     return update_outcome(outcome, pki=result)
@@ -144,22 +171,26 @@ def ensure_pki(context: Context, outcome: Outcome) -> Outcome:
 
 def build_bundles(context: Context, outcome: Outcome) -> Outcome:
     """Build the bundles that let nodes install offline."""
-    target_of = node_targets(outcome)
-    built = bundle.run(
-        list(target_of.values()),
+    target_by_machine = node_targets(outcome)
+    bundles_by_target = bundle.run(
+        list(target_by_machine.values()),
         outcome.inventory.settings.images,
         context.state,
         lambda text: context.reporter.step("", text),
         extras=outcome.inventory.node_extras,
     )
-    settings, home = outcome.inventory.settings.scheduler, outcome.inventory.path.parent
-    scheduler_plugins.run(settings, home, context.state, lambda text: context.reporter.step("", text))
+    settings, inventory_dir = outcome.inventory.settings.scheduler, outcome.inventory.path.parent
+    scheduler_plugins.run(
+        settings, inventory_dir, context.state, lambda text: context.reporter.step("", text)
+    )
     pending_upgrade = upgrade.plan_upgrade(
         outcome.inventory, outcome.facts, identity.cluster_fingerprint(context.state)
     )
     pending_upgrade = limited_runs.upgrade_within_limit(outcome.inventory, context.scope, pending_upgrade)
     return update_outcome(
-        outcome, bundles={name: built[target] for name, target in target_of.items()}, upgrade=pending_upgrade
+        outcome,
+        bundles={name: bundles_by_target[target] for name, target in target_by_machine.items()},
+        upgrade=pending_upgrade,
     )
 
 
@@ -167,6 +198,8 @@ def node_targets(outcome: Outcome) -> dict[str, python_dependencies.Target]:
     """Return each node's Python and CPU."""
     facts_by_name = outcome.facts
     return {
-        m.name: python_dependencies.Target(facts_by_name[m.name].python_version, facts_by_name[m.name].arch)
-        for m in outcome.inventory.cluster
+        machine.name: python_dependencies.Target(
+            facts_by_name[machine.name].python_version, facts_by_name[machine.name].arch
+        )
+        for machine in outcome.inventory.cluster
     }

@@ -100,9 +100,9 @@ def ensure_cluster_identity(
     state: states.ClusterState, name: str, now: datetime.datetime, reported: Cluster | None = None
 ) -> Cluster:
     """Return the cluster's identity. If it has none, save the machines' (`reported`) or generate one."""
-    existing = read(state)
-    if existing is None:
-        existing = reported or Cluster(
+    existing_identity = read(state)
+    if existing_identity is None:
+        existing_identity = reported or Cluster(
             id=str(uuid.uuid4()),
             name=name,
             created=now.astimezone(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
@@ -110,8 +110,10 @@ def ensure_cluster_identity(
             hardened=state.is_new_cluster,
             portable_containers=state.is_new_cluster,
         )
-        states.write_atomic(state.identity_file, msgspec.json.format(msgspec.json.encode(existing)) + b"\n")
-    return existing
+        states.write_atomic(
+            state.identity_file, msgspec.json.format(msgspec.json.encode(existing_identity)) + b"\n"
+        )
+    return existing_identity
 
 
 def current_administrator() -> str:

@@ -37,12 +37,12 @@ def write_atomic(path: Path, data: bytes | str, mode: int = PRIVATE_FILE) -> boo
 
 def make_dir(path: Path) -> Path:
     """Create `path` and its missing parents with mode 0700."""
-    missing = []
-    current = path
-    while not current.exists():
-        missing.append(current)
-        current = current.parent
-    for directory in reversed(missing):
+    missing_dirs = []
+    current_dir = path
+    while not current_dir.exists():
+        missing_dirs.append(current_dir)
+        current_dir = current_dir.parent
+    for directory in reversed(missing_dirs):
         directory.mkdir(mode=PRIVATE_DIR, exist_ok=True)
     return path
 
@@ -188,9 +188,9 @@ class ClusterState:
         """Create the directory, with a .gitignore in its parent so that keys are never committed."""
         try:
             make_dir(self.root)
-            ignore = self.root.parent / ".gitignore"
-            if not ignore.exists():
-                write_atomic(ignore, "*\n", mode=0o644)
+            gitignore = self.root.parent / ".gitignore"
+            if not gitignore.exists():
+                write_atomic(gitignore, "*\n", mode=0o644)
         except OSError as error:
             raise errors.StateError(
                 f"cannot write the state directory {self.root}: {error.strerror}",
@@ -211,9 +211,9 @@ class ClusterState:
             try:
                 fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError as error:
-                holder = os.read(handle, 32).decode(errors="replace").strip() or "unknown"
+                holder_pid = os.read(handle, 32).decode(errors="replace").strip() or "unknown"
                 raise StateLockedError(
-                    f"another kubeforge run (process {holder}) is using this cluster",
+                    f"another kubeforge run (process {holder_pid}) is using this cluster",
                     hint="wait for it to finish, or stop it",
                 ) from error
             os.ftruncate(handle, 0)

@@ -18,13 +18,13 @@ def replaced(arguments: list[str]) -> list[str]:
     Raises: OSError.
     """
     result: list[str] = []
-    remaining = iter(arguments)
-    for argument in remaining:
+    remaining_args = iter(arguments)
+    for argument in remaining_args:
         name, separator, value = argument.partition("=")
         if name != _FLAG:
             result.append(argument)
             continue
-        address = value if separator else next(remaining, "")
+        address = value if separator else next(remaining_args, "")
         # The stand-in is local, so bypass any proxy.
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         with opener.open(address.split(",")[0].rstrip("/") + etcd.DATASTORE, timeout=10) as response:

@@ -66,9 +66,9 @@ class FaultInjector:
             self._client("PUT", _FAULTS_PATH + name, document)
         except ApiError as error:
             raise ValueError(str(error).removeprefix(f"{name}: ")) from None
-        order = FaultRule(self._client, name)
-        self._rules.append(order)
-        return order
+        fault_rule = FaultRule(self._client, name)
+        self._rules.append(fault_rule)
+        return fault_rule
 
     def lose_node(self, name: str) -> None:
         """Make a simulated node unresponsive, as after a power failure, until the test ends."""
@@ -80,7 +80,7 @@ class FaultInjector:
 
     def cancel(self) -> None:
         """Remove all rules and restore lost nodes."""
-        for order in self._rules:
-            order.cancel()
+        for rule in self._rules:
+            rule.cancel()
         for node in self._lost_nodes:
             self._set_node_state(node, None)

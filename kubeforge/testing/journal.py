@@ -27,7 +27,7 @@ _SERVER_SET_FIELDS = ("uid", "resourceVersion", "creationTimestamp", "generation
 
 def flags(log: Path) -> tuple[str, ...]:
     """Write the audit policy, and return the `control_plane.dev` flags that enable the audit log."""
-    passing = [
+    ignored_resources = [
         {"group": "authentication.k8s.io"},
         {"group": "authorization.k8s.io"},
         {"group": "", "resources": ["events"]},
@@ -45,7 +45,7 @@ def flags(log: Path) -> tuple[str, ...]:
                 "apiVersion": "audit.k8s.io/v1",
                 "kind": "Policy",
                 "omitStages": ["RequestReceived"],
-                "rules": [{"level": "None", "resources": passing}, rule, {"level": "None"}],
+                "rules": [{"level": "None", "resources": ignored_resources}, rule, {"level": "None"}],
             }
         )
     )
@@ -94,49 +94,53 @@ class Journal:
 
         Raises: ApiError, OSError, TimeoutError.
         """
-        created: dict[Touched, None] = {}
-        changed: dict[Touched, Any] = {}
+        created_objects: dict[Touched, None] = {}
+        changed_objects: dict[Touched, Any] = {}
         for event in self._read_write_events():
             for written_object in _written_objects(event):
-                before = (
+                baseline_obj = (
                     None
                     if _is_namespaced(event)
                     else self._baseline_objects.get(_object_key(event, written_object))
                 )
-                if before is not None:
-                    changed[written_object] = before
+                if baseline_obj is not None:
+                    changed_objects[written_object] = baseline_obj
                 elif event["responseStatus"]["code"] == 201 and "subresource" not in event["objectRef"]:
-                    created[written_object] = None
-        for written_object in reversed(created):
+                    created_objects[written_object] = None
+        for written_object in reversed(created_objects):
             if written_object.collection == _NAMESPACES:
                 self._namespace_deleter.remove(written_object.name)
                 continue
             removal.remove(self._client, written_object.path)
             if written_object.collection.endswith("/customresourcedefinitions"):
                 removal.wait_gone(self._client, written_object.path)  # the next test may recreate it
-        for written_object, before in changed.items():
+        for written_object, baseline_obj in changed_objects.items():
             for attempts_left in reversed(range(_MAX_ATTEMPTS)):
                 try:
-                    self._restore_object(written_object, before)
+                    self._restore_object(written_object, baseline_obj)
                     break
                 except ApiError as error:  # controllers write it too
                     if error.code != 409 or not attempts_left:
                         raise
 
-    def _restore_object(self, written: Touched, before: dict[str, Any]) -> None:
-        now = self._client.has(written.path)
-        if now is not None and "deletionTimestamp" in now["metadata"]:
-            removal.remove(self._client, written.path)
-            removal.wait_gone(self._client, written.path)
-            now = None
-        metadata = {key: value for key, value in before["metadata"].items() if key not in _SERVER_SET_FIELDS}
-        if now is None:
-            now = self._client("POST", written.collection, {**before, "metadata": metadata})
+    def _restore_object(self, written_object: Touched, baseline_obj: dict[str, Any]) -> None:
+        live_obj = self._client.has(written_object.path)
+        if live_obj is not None and "deletionTimestamp" in live_obj["metadata"]:
+            removal.remove(self._client, written_object.path)
+            removal.wait_gone(self._client, written_object.path)
+            live_obj = None
+        metadata = {
+            key: value for key, value in baseline_obj["metadata"].items() if key not in _SERVER_SET_FIELDS
+        }
+        if live_obj is None:
+            live_obj = self._client("POST", written_object.collection, {**baseline_obj, "metadata": metadata})
         else:
-            metadata["resourceVersion"] = now["metadata"]["resourceVersion"]
-            now = self._client("PUT", written.path, {**before, "metadata": metadata})
-        if "status" in before and now.get("status") != before["status"]:
-            self._client("PUT", f"{written.path}/status", {**now, "status": before["status"]})
+            metadata["resourceVersion"] = live_obj["metadata"]["resourceVersion"]
+            live_obj = self._client("PUT", written_object.path, {**baseline_obj, "metadata": metadata})
+        if "status" in baseline_obj and live_obj.get("status") != baseline_obj["status"]:
+            self._client(
+                "PUT", f"{written_object.path}/status", {**live_obj, "status": baseline_obj["status"]}
+            )
 
     def _read_write_events(self) -> Iterator[dict[str, Any]]:
         """Yield this worker's successful writes since the last call."""
@@ -157,16 +161,22 @@ class Journal:
                 for resource in version.get("resources", ()):
                     if resource["scope"] == "Namespaced" or not {"list", "create"} <= set(resource["verbs"]):
                         continue
-                    base = f"{prefix}/{name}" if name else prefix
-                    listing = self._client("GET", f"{base}/{version['version']}/{resource['resource']}")
-                    kind = {"apiVersion": listing["apiVersion"], "kind": resource["responseKind"]["kind"]}
+                    base_path = f"{prefix}/{name}" if name else prefix
+                    listing = self._client("GET", f"{base_path}/{version['version']}/{resource['resource']}")
+                    type_meta = {
+                        "apiVersion": listing["apiVersion"],
+                        "kind": resource["responseKind"]["kind"],
+                    }
                     for item in listing["items"]:
-                        yield f"{resource['resource']}.{name}/{item['metadata']['name']}", {**item, **kind}
+                        yield (
+                            f"{resource['resource']}.{name}/{item['metadata']['name']}",
+                            {**item, **type_meta},
+                        )
 
 
-def _object_key(event: dict[str, Any], written: Touched) -> str:
+def _object_key(event: dict[str, Any], written_object: Touched) -> str:
     object_ref = event["objectRef"]
-    return f"{object_ref['resource']}.{object_ref.get('apiGroup', '')}/{written.name}"
+    return f"{object_ref['resource']}.{object_ref.get('apiGroup', '')}/{written_object.name}"
 
 
 def _is_namespaced(event: dict[str, Any]) -> bool:
@@ -179,13 +189,13 @@ def _written_objects(event: dict[str, Any]) -> Iterator[Touched]:
     object_ref = event["objectRef"]
     response = event.get("responseObject") or {}
     group = object_ref.get("apiGroup", "")
-    base = f"/apis/{group}/{object_ref['apiVersion']}" if group else f"/api/{object_ref['apiVersion']}"
+    base_path = f"/apis/{group}/{object_ref['apiVersion']}" if group else f"/api/{object_ref['apiVersion']}"
     if _is_namespaced(event):
-        base += f"/namespaces/{object_ref['namespace']}"
+        base_path += f"/namespaces/{object_ref['namespace']}"
     if event["verb"] == "deletecollection":
         names = [item["metadata"]["name"] for item in response.get("items") or ()]
     else:
         names = [object_ref.get("name") or response.get("metadata", {}).get("name")]
     for name in names:
         if name:
-            yield Touched(f"{base}/{object_ref['resource']}", name)
+            yield Touched(f"{base_path}/{object_ref['resource']}", name)

@@ -39,11 +39,11 @@ def kube_cluster(kube_options: Options, tmp_path_factory: pytest.TempPathFactory
     worker = os.environ.get("PYTEST_XDIST_WORKER", "")
     directory = tmp_path_factory.getbasetemp()
     with shared.used(directory.parent if worker else directory, kube_options) as cluster:
-        running = session.Session(cluster, worker or "main")
+        kube_session = session.Session(cluster, worker or "main")
         try:
-            yield running
+            yield kube_session
         finally:
-            running.close()
+            kube_session.close()
 
 
 @pytest.fixture
@@ -75,8 +75,8 @@ def kube_faults(
     kube_cluster: Session, kube_namespace: str, request: pytest.FixtureRequest
 ) -> Iterator[FaultInjector]:
     """Injects faults into this test's requests: `kube_faults(refuse=429, count=3)`."""
-    with kube_cluster.accidents(kube_namespace, request.node.nodeid) as ordered:
-        yield ordered
+    with kube_cluster.accidents(kube_namespace, request.node.nodeid) as injector:
+        yield injector
 
 
 @pytest.fixture

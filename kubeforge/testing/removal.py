@@ -25,16 +25,16 @@ def remove(client: Client, path: str) -> None:
     Raises: ApiError, OSError.
     """
     try:
-        deleted = client("DELETE", path, _IMMEDIATE_DELETE_OPTIONS)
+        delete_response = client("DELETE", path, _IMMEDIATE_DELETE_OPTIONS)
     except ApiError as error:
         if error.code != 404:
             raise
         return
-    finalizers = deleted.get("metadata", {}).get("finalizers") or []
-    builtin = [name for name in finalizers if _BUILTIN_FINALIZER.match(name)]
-    if builtin != finalizers:
+    finalizers = delete_response.get("metadata", {}).get("finalizers") or []
+    builtin_finalizers = [name for name in finalizers if _BUILTIN_FINALIZER.match(name)]
+    if builtin_finalizers != finalizers:
         try:
-            client.merge(path, {"metadata": {"finalizers": builtin}})
+            client.merge(path, {"metadata": {"finalizers": builtin_finalizers}})
         except ApiError as error:
             if error.code != 404:  # already deleted
                 raise

@@ -63,8 +63,8 @@ class Session:
     def begin(self, test: str) -> str:
         """Create a test's namespace with its default service account, and return its name."""
         self._journal.begin()
-        readable = _NON_ALPHANUMERIC.sub("-", test.lower()).strip("-")[:40].strip("-")
-        name = f"{readable or 'test'}-{self._worker}-{next(self._namespace_counter)}"
+        readable_name = _NON_ALPHANUMERIC.sub("-", test.lower()).strip("-")[:40].strip("-")
+        name = f"{readable_name or 'test'}-{self._worker}-{next(self._namespace_counter)}"
         self._create_if_missing("/api/v1/namespaces", name)
         self._create_if_missing(f"/api/v1/namespaces/{name}/serviceaccounts", "default")
         return name
@@ -93,8 +93,8 @@ class Session:
     @contextlib.contextmanager
     def accidents(self, namespace: str, test: str) -> Any:
         """Yield a test's fault injector, and cancel its faults afterwards."""
-        ordered = accidents.FaultInjector(self._client, namespace, test, self.user)
+        injector = accidents.FaultInjector(self._client, namespace, test, self.user)
         try:
-            yield ordered
+            yield injector
         finally:
-            ordered.cancel()
+            injector.cancel()

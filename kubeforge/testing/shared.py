@@ -35,22 +35,22 @@ def used(folder: Path, options: launch.Options) -> Iterator[Cluster]:
     """
     folder = folder / "kubeforge"
     folder.mkdir(mode=0o700, exist_ok=True)
-    ready = folder / "cluster.json"
-    running: launch.RunningCluster | None = None
+    ready_file = folder / "cluster.json"
+    running_cluster: launch.RunningCluster | None = None
     users = os.open(folder / "users", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         with _exclusive_lock(folder):
             fcntl.flock(users, fcntl.LOCK_SH)  # waits for a cluster that is shutting down
-            cluster = _running_cluster(ready)
+            cluster = _running_cluster(ready_file)
             if cluster is None:
-                running, cluster = _start_cluster(folder, options)
-                ready.write_bytes(msgspec.json.encode(cluster))
+                running_cluster, cluster = _start_cluster(folder, options)
+                ready_file.write_bytes(msgspec.json.encode(cluster))
         yield cluster
     finally:
-        if running is not None:
+        if running_cluster is not None:
             fcntl.flock(users, fcntl.LOCK_EX)  # waits for the others
-            ready.unlink(missing_ok=True)
-            running.stop()
+            ready_file.unlink(missing_ok=True)
+            running_cluster.stop()
         os.close(users)
 
 
@@ -61,10 +61,10 @@ def _exclusive_lock(directory: Path) -> Iterator[None]:
         yield
 
 
-def _running_cluster(ready: Path) -> Cluster | None:
+def _running_cluster(ready_file: Path) -> Cluster | None:
     """The cluster that runs; None when there is none, or its starter has died."""
     try:
-        cluster = msgspec.json.decode(ready.read_bytes(), type=Cluster)
+        cluster = msgspec.json.decode(ready_file.read_bytes(), type=Cluster)
         os.kill(cluster.pid, 0)
     except (FileNotFoundError, ProcessLookupError):
         return None
@@ -74,8 +74,10 @@ def _running_cluster(ready: Path) -> Cluster | None:
 def _start_cluster(directory: Path, options: launch.Options) -> tuple[launch.RunningCluster, Cluster]:
     journal_path = directory / f"journal-{os.getpid()}"
     arguments = (*options.arguments, *journal.flags(journal_path))
-    faults = options.faults or options.accidents or "{}"  # without rules, so that tests can add some
-    running = launch.start(
-        msgspec.structs.replace(options, arguments=arguments, faults=faults, accidents=None)
+    fault_rules = options.faults or options.accidents or "{}"  # without rules, so that tests can add some
+    running_cluster = launch.start(
+        msgspec.structs.replace(options, arguments=arguments, faults=fault_rules, accidents=None)
     )
-    return running, Cluster(str(running.kubeconfig), running.server, running.pid, str(journal_path))
+    return running_cluster, Cluster(
+        str(running_cluster.kubeconfig), running_cluster.server, running_cluster.pid, str(journal_path)
+    )

@@ -105,8 +105,8 @@ def _parse_children(node: FieldSet) -> FieldSet:
         children = _parse_children(child)
         if MEMBER in child or not children:
             children = {MEMBER: LEAF, **children} if children else LEAF
-        existing = result.get(element)
-        result[element] = children if existing is None else _union_of_nodes(existing, children)
+        existing_node = result.get(element)
+        result[element] = children if existing_node is None else _union_of_nodes(existing_node, children)
     return result
 
 
@@ -115,15 +115,15 @@ def _parse_element(text: str) -> str | None:
         raise InvalidFields("key must be 2 characters long:")
     if text[1] != ":":
         raise InvalidFields(f"missing colon: {text}")
-    kind, content = text[0], text[2:]
-    if kind == "f":
+    element_type, content = text[0], text[2:]
+    if element_type == "f":
         return text
     try:
-        if kind == "v":
+        if element_type == "v":
             return value_element(_decode(content))
-        if kind == "i":
+        if element_type == "i":
             return f"i:{go_numbers.parse(content)}"
-        if kind == "k":
+        if element_type == "k":
             keys = _decode(content)
             if not isinstance(keys, dict):
                 raise InvalidFields(f"{text}: the keys must be an object")
@@ -198,14 +198,14 @@ def _sort_elements(elements: list[str]) -> list[str]:
 
 
 def _element_sort_key(element: str) -> tuple[Any, ...]:
-    kind, content = element[0], element[2:]
-    if kind == "k":
+    element_type, content = element[0], element[2:]
+    if element_type == "k":
         return 2, [(name, _value_sort_key(value)) for name, value in _decode(content).items()]
-    if kind == "v":
+    if element_type == "v":
         return 3, _value_sort_key(_decode(content))
-    if kind == "i":
+    if element_type == "i":
         return 4, int(content)
-    return (1, content) if kind == "f" else (0,)
+    return (1, content) if element_type == "f" else (0,)
 
 
 def _value_sort_key(value: Any) -> tuple[int, Any]:
@@ -234,14 +234,14 @@ def _union_children(left: FieldSet, right: FieldSet) -> FieldSet:
     for element, right_child in right.items():
         left_child = left.get(element)
         if left_child is None:
-            added = right_child
+            merged_child = right_child
         else:
-            added = _union_of_nodes(left_child, right_child)
-            if added is left_child:
+            merged_child = _union_of_nodes(left_child, right_child)
+            if merged_child is left_child:
                 continue
         if result is None:
             result = dict(left)
-        result[element] = added
+        result[element] = merged_child
     if result is None:
         return left
     return result
@@ -300,16 +300,16 @@ def difference(one: FieldSet, other: FieldSet) -> FieldSet:
 
 
 def _replace_child(
-    left: FieldSet, result: FieldSet | None, element: str, before: FieldSet, after: FieldSet | None
+    left: FieldSet, result: FieldSet | None, element: str, old_child: FieldSet, new_child: FieldSet | None
 ) -> FieldSet | None:
-    if after is before:
+    if new_child is old_child:
         return result
     if result is None:
         result = dict(left)
-    if after is None:
+    if new_child is None:
         del result[element]
     else:
-        result[element] = after
+        result[element] = new_child
     return result
 
 
@@ -329,13 +329,13 @@ def recursive_difference(one: FieldSet, other: FieldSet) -> FieldSet:
         if child is None:
             continue
         if not other_child or MEMBER in other_child:
-            after = None
+            new_child = None
         elif not child:
-            after = child
+            new_child = child
         else:
             children = recursive_difference(child, other_child)
-            after = _normalize_node(children)
-        result = _replace_child(one, result, element, child, after)
+            new_child = _normalize_node(children)
+        result = _replace_child(one, result, element, child, new_child)
     return one if result is None else result
 
 
@@ -375,12 +375,12 @@ def format_path(path: Path) -> str:
 
 
 def _format_element(element: str) -> str:
-    kind, content = element[0], element[2:]
-    if kind == "f":
+    element_type, content = element[0], element[2:]
+    if element_type == "f":
         return "." + content
-    if kind == "v":
+    if element_type == "v":
         return f"[={content}]"
-    if kind == "k":
+    if element_type == "k":
         keys = _decode(content)
         return "[" + ",".join(f"{name}={_encode(value).decode()}" for name, value in keys.items()) + "]"
     return f"[{content}]"

@@ -151,10 +151,10 @@ class AssociativeList(Type):
         if not value or not isinstance(value, list):
             return LEAF
         node: FieldSet = {MEMBER: LEAF}
-        added = self.element_type.added_field_set
+        added_field_set = self.element_type.added_field_set
         for item in value:
             name = self.path_element(item)
-            node[name] = LEAF if name in node else added(item)
+            node[name] = LEAF if name in node else added_field_set(item)
         return node
 
     def compare(self, old: Any, new: Any) -> Difference:
@@ -162,34 +162,38 @@ class AssociativeList(Type):
             return MODIFIED
         if not isinstance(old or [], list) or not isinstance(new or [], list):
             return MODIFIED
-        before = self._group_by_path_element(old)
-        after = self._group_by_path_element(new)
-        added: FieldSet = {}
-        modified: FieldSet = {}
-        removed: FieldSet = {}
+        old_by_element = self._group_by_path_element(old)
+        new_by_element = self._group_by_path_element(new)
+        added_fields: FieldSet = {}
+        modified_fields: FieldSet = {}
+        removed_fields: FieldSet = {}
         element = self.element_type
-        for name, new_items in after.items():
-            old_items = before.get(name)
+        for name, new_items in new_by_element.items():
+            old_items = old_by_element.get(name)
             if old_items is None:
-                added[name] = element.added_field_set(new_items[0]) if len(new_items) == 1 else LEAF
+                added_fields[name] = element.added_field_set(new_items[0]) if len(new_items) == 1 else LEAF
             elif old_items == new_items and (not element.is_untyped or is_json_equal(old_items, new_items)):
                 continue
             elif len(old_items) == 1 and len(new_items) == 1:
                 add_field_difference(
-                    name, element.compare(old_items[0], new_items[0]), added, modified, removed
+                    name,
+                    element.compare(old_items[0], new_items[0]),
+                    added_fields,
+                    modified_fields,
+                    removed_fields,
                 )
             elif len(old_items) > 1 and len(new_items) > 1:
-                modified[name] = LEAF
+                modified_fields[name] = LEAF
             elif len(old_items) > 1:
-                added[name] = element.added_field_set(new_items[0])
-                removed[name] = LEAF
+                added_fields[name] = element.added_field_set(new_items[0])
+                removed_fields[name] = LEAF
             else:
-                removed[name] = element.added_field_set(old_items[0])
-                added[name] = LEAF
-        for name, old_items in before.items():
-            if name not in after:
-                removed[name] = element.added_field_set(old_items[0]) if len(old_items) == 1 else LEAF
-        return Difference(added or None, modified or None, removed or None)
+                removed_fields[name] = element.added_field_set(old_items[0])
+                added_fields[name] = LEAF
+        for name, old_items in old_by_element.items():
+            if name not in new_by_element:
+                removed_fields[name] = element.added_field_set(old_items[0]) if len(old_items) == 1 else LEAF
+        return Difference(added_fields or None, modified_fields or None, removed_fields or None)
 
     def _group_by_path_element(self, items: Any) -> dict[str, list[Any]]:
         groups: dict[str, list[Any]] = {}
@@ -209,28 +213,33 @@ class AssociativeList(Type):
         return _merge_preserving_order(self.element_type, live_items, config_items)
 
     def _merge_pairwise(
-        self, live: list[Any], live_items: list[tuple[str, Any]], config_items: list[tuple[str, Any]]
+        self, live_list: list[Any], live_items: list[tuple[str, Any]], config_items: list[tuple[str, Any]]
     ) -> Any:
-        merged = self.element_type.merge
+        merge_element = self.element_type.merge
         result = [
-            merged(item, applied) for (_, item), (_, applied) in zip(live_items, config_items, strict=True)
+            merge_element(item, applied_item)
+            for (_, item), (_, applied_item) in zip(live_items, config_items, strict=True)
         ]
-        return live if len(result) == len(live) and all(map(operator.is_, result, live)) else result
+        return (
+            live_list
+            if len(result) == len(live_list) and all(map(operator.is_, result, live_list))
+            else result
+        )
 
     def remove_fields(self, value: Any, fields: FieldSet) -> Any:
         if not isinstance(value, list) or not value:
             return None
-        remaining: list[Any] = []
+        remaining_items: list[Any] = []
         for item in value:
             try:
                 node = fields.get(self.path_element(item))
             except BadElement:
                 node = None
             if node is None:
-                remaining.append(item)
+                remaining_items.append(item)
             elif node and MEMBER not in node:
-                remaining.append(self.element_type.remove_fields(item, node))
-        return remaining or None
+                remaining_items.append(self.element_type.remove_fields(item, node))
+        return remaining_items or None
 
     def ensure_named_fields_are_members(self, fields: FieldSet) -> FieldSet:
         return _map_children(fields, self.element_type.ensure_named_fields_are_members)
@@ -244,11 +253,11 @@ def _map_children(fields: FieldSet, change: Callable[[FieldSet], FieldSet]) -> F
     result: FieldSet | None = None
     for element, node in fields.items():
         if node:
-            changed = change(node)
-            if changed is not node:
+            new_node = change(node)
+            if new_node is not node:
                 if result is None:
                     result = dict(fields)
-                result[element] = changed
+                result[element] = new_node
     return fields if result is None else result
 
 
@@ -256,13 +265,13 @@ def _merge_preserving_order(
     element: Type, live_items: list[tuple[str, Any]], config_items: list[tuple[str, Any]]
 ) -> list[Any]:
     """Merges two lists. Shared items take the applied order, and other live items keep their position."""
-    live: dict[str, Any] = {}
+    live_by_element: dict[str, Any] = {}
     for name, item in live_items:
         # Items that share a name are not merged with the configuration's, which replaces them.
-        live[name] = ABSENT if name in live else item
+        live_by_element[name] = ABSENT if name in live_by_element else item
     config = dict(config_items)
-    common_elements = iter([name for name, _ in config_items if name in live])
-    following = next(common_elements, None)
+    common_elements = iter([name for name, _ in config_items if name in live_by_element])
+    next_common = next(common_elements, None)
     merged_names: set[str] = set()
     result: list[Any] = []
     live_index = right = 0
@@ -271,11 +280,11 @@ def _merge_preserving_order(
             name = live_items[live_index][0]
             if name == config_items[right][0]:
                 merged_names.add(name)
-                result.append(element.merge(live[name], config[name]))
+                result.append(element.merge(live_by_element[name], config[name]))
                 live_index, right = live_index + 1, right + 1
-                following = next(common_elements, None)
+                next_common = next(common_elements, None)
                 continue
-            if name in config and following is not None and following != name:
+            if name in config and next_common is not None and next_common != name:
                 live_index += 1
                 continue
         if live_index < len(live_items):
@@ -289,10 +298,10 @@ def _merge_preserving_order(
         if right < len(config_items):
             name = config_items[right][0]
             merged_names.add(name)
-            result.append(element.merge(live.get(name, ABSENT), config[name]))
+            result.append(element.merge(live_by_element.get(name, ABSENT), config[name]))
             right += 1
-            if following == name:
-                following = next(common_elements, None)
+            if next_common == name:
+                next_common = next(common_elements, None)
     return result
 
 
@@ -337,19 +346,19 @@ class MapList(AssociativeList):
         try:
             if len(self.key_fields) == 1:
                 cache_key = item[self.key_fields[0]]
-                remembered = type(cache_key) is str
+                is_cacheable = type(cache_key) is str
             else:
                 cache_key = tuple([item[key] for key in self.key_fields])
-                remembered = _CACHEABLE_KEY_TYPES.issuperset(map(type, cache_key))
-            if remembered and (cached := self._path_element_cache.get(cache_key)) is not None:
-                return cached
+                is_cacheable = _CACHEABLE_KEY_TYPES.issuperset(map(type, cache_key))
+            if is_cacheable and (cached_element := self._path_element_cache.get(cache_key)) is not None:
+                return cached_element
             text = ""
-            for key, before in self._key_prefixes:
-                text += before + json_text(item[key])
+            for key, key_prefix in self._key_prefixes:
+                text += key_prefix + json_text(item[key])
             text += "}"
         except (KeyError, TypeError):
             return self._path_element_with_defaults(item)
-        if remembered:
+        if is_cacheable:
             self._path_element_cache.store(cache_key, text)
         return text
 
@@ -357,8 +366,8 @@ class MapList(AssociativeList):
         if isinstance(live, list) and isinstance(config, list) and len(live) == len(config) and live:
             pairs = list(zip(live, config, strict=True))
             if self._has_same_key_order(pairs):
-                merged = self.element_type.merge
-                result = [merged(item, applied) for item, applied in pairs]
+                merge_element = self.element_type.merge
+                result = [merge_element(item, applied_item) for item, applied_item in pairs]
                 return live if all(map(operator.is_, result, live)) else result
         return super().merge(live, config)
 
@@ -368,8 +377,8 @@ class MapList(AssociativeList):
         try:
             for key in self.key_fields:
                 default = defaults.get(key)
-                for item, applied in pairs:
-                    if item.get(key, default) != applied.get(key, default):
+                for item, applied_item in pairs:
+                    if item.get(key, default) != applied_item.get(key, default):
                         return False
         except AttributeError:
             return False
@@ -387,6 +396,6 @@ class MapList(AssociativeList):
                     f'associative list with keys has an element that omits key field "{key}" '
                     "(and doesn't have default value)"
                 )
-        for key, before in self._key_prefixes:
-            text += before + json_text(item[key] if key in item else self.key_defaults[key])
+        for key, key_prefix in self._key_prefixes:
+            text += key_prefix + json_text(item[key] if key in item else self.key_defaults[key])
         return text + "}"

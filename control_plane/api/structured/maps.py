@@ -64,8 +64,13 @@ DeclaredField = tuple[str, Type, bool, frozenset[type] | None]
 
 
 def declare_field(name: str, field_type: Type) -> DeclaredField:
-    leaf = isinstance(field_type, (Scalar, AtomicList, AtomicMap, AtomicAny))
-    return "f:" + name, field_type, leaf, field_type.allowed_types if isinstance(field_type, Scalar) else None
+    is_leaf = isinstance(field_type, (Scalar, AtomicList, AtomicMap, AtomicAny))
+    return (
+        "f:" + name,
+        field_type,
+        is_leaf,
+        field_type.allowed_types if isinstance(field_type, Scalar) else None,
+    )
 
 
 class GranularMap(Type):
@@ -112,7 +117,7 @@ class GranularMap(Type):
             problems.append(f"{path}: expected map, got &{{{format_go_value(value)}}}")
             return
         fields, element = self.declared_fields, self.element_type
-        undeclared = ""
+        undeclared_name = ""
         for name, item in value.items():
             declaration = fields.get(name)
             if declaration is not None:
@@ -120,9 +125,9 @@ class GranularMap(Type):
             elif element is not None:
                 element.check(item, f"{path}.{name}", problems)
             else:
-                undeclared = min(undeclared or name, name)
-        if undeclared:
-            problems.append(f"{path}.{undeclared}: field not declared in schema")
+                undeclared_name = min(undeclared_name or name, name)
+        if undeclared_name:
+            problems.append(f"{path}.{undeclared_name}: field not declared in schema")
 
     def to_field_set(self, value: Any, member: bool, strict: bool = False) -> FieldSet | None:
         if not value:
@@ -159,11 +164,11 @@ class GranularMap(Type):
         if not value or type(value) is not dict:
             return LEAF
         node: FieldSet = {MEMBER: LEAF}
-        fields, omitted = self.declared_fields, self.omitempty_fields
+        fields, omit_empty_names = self.declared_fields, self.omitempty_fields
         for name, item in value.items():
             declaration = fields.get(name)
             if declaration is not None:
-                if item or name not in omitted:
+                if item or name not in omit_empty_names:
                     node[declaration[0]] = LEAF if declaration[2] else declaration[1].added_field_set(item)
             else:
                 node["f:" + name] = (self.element_type or _UNDECLARED).added_field_set(item)
@@ -179,42 +184,50 @@ class GranularMap(Type):
 
     def compare_fields(self, old: Any, new: Any, skipped: Any) -> Difference:
         """The differences in all fields but `skipped` (names)."""
-        added: FieldSet = {}
-        modified: FieldSet = {}
-        removed: FieldSet = {}
-        fields, zero_values, omitted = self.declared_fields, self.zero_values, self.omitempty_fields
+        added_fields: FieldSet = {}
+        modified_fields: FieldSet = {}
+        removed_fields: FieldSet = {}
+        fields, zero_values, omit_empty_names = self.declared_fields, self.zero_values, self.omitempty_fields
         for name, new_value in new.items():
             old_value = old.get(name, ABSENT)
             if old_value is new_value or name in skipped:
                 continue
-            if not new_value and name in omitted:
+            if not new_value and name in omit_empty_names:
                 if old_value:
                     element, field_type, _, _ = fields[name]
-                    removed[element] = field_type.added_field_set(old_value)
+                    removed_fields[element] = field_type.added_field_set(old_value)
                 continue
-            if old_value is ABSENT or (not old_value and name in omitted):
+            if old_value is ABSENT or (not old_value and name in omit_empty_names):
                 old_value = zero_values.get(name, ABSENT)
             element, field_type, leaf, _ = fields.get(name) or self.lookup_field(name)
             if old_value is ABSENT:
-                added[element] = LEAF if leaf else field_type.added_field_set(new_value)
+                added_fields[element] = LEAF if leaf else field_type.added_field_set(new_value)
             elif old_value != new_value or (
                 field_type.is_untyped and not is_json_equal(old_value, new_value)
             ):
                 add_field_difference(
-                    element, field_type.compare(old_value, new_value), added, modified, removed
+                    element,
+                    field_type.compare(old_value, new_value),
+                    added_fields,
+                    modified_fields,
+                    removed_fields,
                 )
         for name, old_value in old.items():
-            if name in new or name in skipped or (not old_value and name in omitted):
+            if name in new or name in skipped or (not old_value and name in omit_empty_names):
                 continue
             element, field_type, _, _ = fields.get(name) or self.lookup_field(name)
             new_value = zero_values.get(name, ABSENT)
             if new_value is ABSENT:
-                removed[element] = field_type.added_field_set(old_value)
+                removed_fields[element] = field_type.added_field_set(old_value)
             elif old_value != new_value:
                 add_field_difference(
-                    element, field_type.compare(old_value, new_value), added, modified, removed
+                    element,
+                    field_type.compare(old_value, new_value),
+                    added_fields,
+                    modified_fields,
+                    removed_fields,
                 )
-        return Difference(added or None, modified or None, removed or None)
+        return Difference(added_fields or None, modified_fields or None, removed_fields or None)
 
     def merge(self, live: Any, config: Any) -> Any:
         if live is ABSENT or not isinstance(live, dict) or not live:
@@ -223,18 +236,18 @@ class GranularMap(Type):
             return live
         fields = self.declared_fields
         result: dict[str, Any] | None = None
-        for name, applied in config.items():
+        for name, applied_value in config.items():
             live_value = live.get(name, ABSENT)
-            if live_value is ABSENT and not applied and name in self.omitempty_fields:
+            if live_value is ABSENT and not applied_value and name in self.omitempty_fields:
                 continue
             declaration = fields.get(name)
             if declaration is None:
-                value = (self.element_type or _UNDECLARED).merge(live_value, applied)
+                value = (self.element_type or _UNDECLARED).merge(live_value, applied_value)
             elif declaration[3] is not None:
                 # Keep the live object for an equal scalar, so that identity shows it is unchanged.
-                value = live_value if live_value == applied else applied
+                value = live_value if live_value == applied_value else applied_value
             else:
-                value = declaration[1].merge(live_value, applied)
+                value = declaration[1].merge(live_value, applied_value)
             if value is live_value:
                 continue
             if result is None:
@@ -245,15 +258,15 @@ class GranularMap(Type):
     def remove_fields(self, value: Any, fields: FieldSet) -> Any:
         if not isinstance(value, dict) or not value:
             return None
-        remaining: dict[str, Any] = {}
+        remaining_map: dict[str, Any] = {}
         for name, item in value.items():
             element, field_type, _, _ = self.lookup_field(name)
             node = fields.get(element)
             if node is None:
-                remaining[name] = item
+                remaining_map[name] = item
             elif node and MEMBER not in node:
-                remaining[name] = field_type.remove_fields(item, node)
-        return remaining or None
+                remaining_map[name] = field_type.remove_fields(item, node)
+        return remaining_map or None
 
     def ensure_named_fields_are_members(self, fields: FieldSet) -> FieldSet:
         result: FieldSet | None = None
@@ -261,15 +274,15 @@ class GranularMap(Type):
             if not node or element[:2] != "f:":
                 continue
             declaration = self.declared_fields.get(element[2:])
-            changed = (
+            new_node = (
                 declaration[1] if declaration else self.element_type or _UNDECLARED
             ).ensure_named_fields_are_members(node)
-            if declaration and MEMBER not in changed:
-                changed = {MEMBER: LEAF, **changed}
-            if changed is not node:
+            if declaration and MEMBER not in new_node:
+                new_node = {MEMBER: LEAF, **new_node}
+            if new_node is not node:
                 if result is None:
                     result = dict(fields)
-                result[element] = changed
+                result[element] = new_node
         return fields if result is None else result
 
     def reconcile_field_set(self, fields: FieldSet) -> FieldSet:
@@ -281,11 +294,11 @@ class GranularMap(Type):
             field_type = declaration[1] if declaration else self.element_type
             if field_type is None:
                 continue
-            changed = field_type.reconcile_field_set(node)
-            if changed is not node:
+            new_node = field_type.reconcile_field_set(node)
+            if new_node is not node:
                 if result is None:
                     result = dict(fields)
-                result[element] = changed
+                result[element] = new_node
         return fields if result is None else result
 
 
@@ -316,10 +329,10 @@ class CachingMap(GranularMap):
         if len(text) > self._MAX_LENGTH:
             return compute()
         cache_key = hash((text, *operation))
-        cached: T | None = self._field_set_cache.get(cache_key)
-        if cached is None:
-            cached = self._field_set_cache.store(cache_key, _presort_result(compute()))
-        return cached
+        cached_field_set: T | None = self._field_set_cache.get(cache_key)
+        if cached_field_set is None:
+            cached_field_set = self._field_set_cache.store(cache_key, _presort_result(compute()))
+        return cached_field_set
 
     def to_field_set(self, value: Any, member: bool, strict: bool = False) -> FieldSet | None:
         compute = partial(GranularMap.to_field_set, self, value, member, strict)
@@ -349,12 +362,14 @@ class KeyCachingMap(GranularMap):
         if not value or type(value) is not dict:
             return LEAF
         keys = tuple(value)
-        cached = self._field_set_cache.get(keys)
-        if cached is None:
-            cached = GranularMap.added_field_set(self, value)
+        cached_field_set = self._field_set_cache.get(keys)
+        if cached_field_set is None:
+            cached_field_set = GranularMap.added_field_set(self, value)
             if memo.total_key_length(keys) <= self._MAX_LENGTH:
-                cached = self._field_set_cache.store(keys, fieldset.sort_and_mark_shared(cached))
-        return cached
+                cached_field_set = self._field_set_cache.store(
+                    keys, fieldset.sort_and_mark_shared(cached_field_set)
+                )
+        return cached_field_set
 
 
 def _presort_result(result: Any) -> Any:
@@ -369,19 +384,19 @@ def _reachable_types(root: Type) -> Iterator[Type]:
     seen: set[int] = set()
     pending_types: list[Type] = [root]
     while pending_types:
-        current = pending_types.pop()
-        if id(current) in seen:
+        current_type = pending_types.pop()
+        if id(current_type) in seen:
             continue
-        seen.add(id(current))
-        yield current
-        if isinstance(current, AtomicMap):
-            pending_types.append(current.granular_map)
-        elif isinstance(current, (AtomicList, AssociativeList)):
-            pending_types.append(current.element_type)
-        elif isinstance(current, GranularMap):
-            pending_types += [field[1] for field in current.declared_fields.values()]
-            if current.element_type is not None:
-                pending_types.append(current.element_type)
+        seen.add(id(current_type))
+        yield current_type
+        if isinstance(current_type, AtomicMap):
+            pending_types.append(current_type.granular_map)
+        elif isinstance(current_type, (AtomicList, AssociativeList)):
+            pending_types.append(current_type.element_type)
+        elif isinstance(current_type, GranularMap):
+            pending_types += [field[1] for field in current_type.declared_fields.values()]
+            if current_type.element_type is not None:
+                pending_types.append(current_type.element_type)
 
 
 class Deduced(Type):
@@ -400,9 +415,9 @@ class Deduced(Type):
         old_is_map, new_is_map = isinstance(old, dict), isinstance(new, dict)
         if (old_is_map or old is None) and (new_is_map or new is None):
             return _FREE_MAP.compare(old, new)
-        added = _FREE_MAP.compare({}, new).added if new_is_map and new else None
-        removed = _FREE_MAP.compare({}, old).added if old_is_map and old else None
-        return Difference(added, LEAF if not (old_is_map and new_is_map) else None, removed)
+        added_fields = _FREE_MAP.compare({}, new).added if new_is_map and new else None
+        removed_fields = _FREE_MAP.compare({}, old).added if old_is_map and old else None
+        return Difference(added_fields, LEAF if not (old_is_map and new_is_map) else None, removed_fields)
 
     def merge(self, live: Any, config: Any) -> Any:
         if isinstance(live, dict) and (isinstance(config, dict) or config is None):

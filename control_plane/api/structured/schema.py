@@ -51,8 +51,8 @@ _KEY_CACHED_FIELDS: Final = frozenset(("labels", "annotations"))
 
 def builtin_type(kind: meta.GroupVersionKind) -> Type | None:
     """The type of a built-in kind's objects, or None if the kind is not built in."""
-    definition = definitions.definition_of(kind)
-    return None if definition is None else type_of_definition(definition)
+    definition_name = definitions.definition_of(kind)
+    return None if definition_name is None else type_of_definition(definition_name)
 
 
 _type_cache: dict[str, Type] = {}
@@ -60,12 +60,12 @@ _type_cache: dict[str, Type] = {}
 
 def type_of_definition(name: str) -> Type:
     """The type of an OpenAPI definition."""
-    cached = _type_cache.get(name)
-    if cached is not None:
-        return cached
-    described = definitions.type_of(name)
-    if described.form != "object":
-        return _type_of_field(definitions.Field("", described))
+    cached_type = _type_cache.get(name)
+    if cached_type is not None:
+        return cached_type
+    api_type = definitions.type_of(name)
+    if api_type.form != "object":
+        return _type_of_field(definitions.Field("", api_type))
     if name in definitions.SCHEMA_UNIONS:
         return types.DEDUCED
     properties = definitions.fields_of_definition(name)
@@ -79,8 +79,8 @@ def type_of_definition(name: str) -> Type:
         _always_present_zero_values(properties.values()),
         _omitempty_collection_fields(properties.values()),
     )
-    atomic = definitions.definitions()[name].get("x-kubernetes-map-type") == "atomic"
-    result: Type = types.AtomicMap(struct) if atomic else struct
+    is_atomic = definitions.definitions()[name].get("x-kubernetes-map-type") == "atomic"
+    result: Type = types.AtomicMap(struct) if is_atomic else struct
     # Register the type before filling it, because schemas can be recursive.
     _type_cache[name] = result
     for field in properties.values():
@@ -109,28 +109,28 @@ def _omitempty_collection_fields(properties: Iterable[definitions.Field]) -> fro
 
 
 def _type_of_field(field: definitions.Field) -> Type:
-    described = field.type
-    if described.form == "list":
-        assert described.element is not None
-        return _list_type(field, described.element)
-    if described.form == "map":
-        assert described.element is not None
+    api_type = field.type
+    if api_type.form == "list":
+        assert api_type.element is not None
+        return _list_type(field, api_type.element)
+    if api_type.form == "map":
+        assert api_type.element is not None
         map_class = types.KeyCachingMap if field.name in _KEY_CACHED_FIELDS else types.GranularMap
-        inner = map_class({}, _type_of_element(described.element))
-        return types.AtomicMap(inner) if field.map_type == "atomic" else inner
-    if described.form == "object":
-        return _override_map_type(type_of_definition(described.definition), field.map_type)
-    if described.form == "any":
-        return _UNTYPED_TYPES.get(described.go, types.DEDUCED)
-    return _SCALARS[described.form]
+        inner_map_type = map_class({}, _type_of_element(api_type.element))
+        return types.AtomicMap(inner_map_type) if field.map_type == "atomic" else inner_map_type
+    if api_type.form == "object":
+        return _override_map_type(type_of_definition(api_type.definition), field.map_type)
+    if api_type.form == "any":
+        return _UNTYPED_TYPES.get(api_type.go, types.DEDUCED)
+    return _SCALARS[api_type.form]
 
 
-def _type_of_element(described: definitions.Type) -> Type:
+def _type_of_element(api_type: definitions.Type) -> Type:
     """The type of an element of a list or a map."""
-    if described.form == "list":
-        assert described.element is not None
-        return types.AtomicList(_type_of_element(described.element))
-    return _type_of_field(definitions.Field("", described))
+    if api_type.form == "list":
+        assert api_type.element is not None
+        return types.AtomicList(_type_of_element(api_type.element))
+    return _type_of_field(definitions.Field("", api_type))
 
 
 def _override_map_type(merge_type: Type, map_type: str) -> Type:
@@ -143,27 +143,27 @@ def _override_map_type(merge_type: Type, map_type: str) -> Type:
 
 
 def _list_type(field: definitions.Field, element: definitions.Type) -> Type:
-    relation, keys = field.list_type, field.list_map_keys
-    if not relation and "merge" in field.patch_strategies:
-        relation, keys = ("map", (field.patch_merge_key,)) if field.patch_merge_key else ("set", ())
+    list_type, keys = field.list_type, field.list_map_keys
+    if not list_type and "merge" in field.patch_strategies:
+        list_type, keys = ("map", (field.patch_merge_key,)) if field.patch_merge_key else ("set", ())
     element_type = _type_of_element(element)
-    if relation == "set":
+    if list_type == "set":
         return types.SetList(element_type)
-    if relation == "map":
+    if list_type == "map":
         return types.MapList(element_type, keys, _key_defaults(element.definition, keys))
     return types.AtomicList(element_type)
 
 
-def _key_defaults(definition: str, keys: tuple[str, ...]) -> dict[str, Any]:
-    properties, required = (
-        definitions.fields_of_definition(definition),
-        definitions.required_fields(definition),
+def _key_defaults(definition_name: str, keys: tuple[str, ...]) -> dict[str, Any]:
+    properties, required_fields = (
+        definitions.fields_of_definition(definition_name),
+        definitions.required_fields(definition_name),
     )
     result: dict[str, Any] = {}
     for key in keys:
-        if (definition, key) in _KEY_DEFAULTS:
-            result[key] = _KEY_DEFAULTS[definition, key]
-        elif key in required and properties[key].type.form in _ZERO:
+        if (definition_name, key) in _KEY_DEFAULTS:
+            result[key] = _KEY_DEFAULTS[definition_name, key]
+        elif key in required_fields and properties[key].type.form in _ZERO:
             result[key] = _ZERO[properties[key].type.form]
     return result
 
@@ -197,11 +197,11 @@ def _with_object_fields(merge_type: Type) -> Type:
     return types.GranularMap(_object_fields(), types.DEDUCED)
 
 
-def _structural_type(schema: Mapping[str, Any], preserve: bool) -> Type:
-    preserve = preserve or bool(schema.get("x-kubernetes-preserve-unknown-fields"))
+def _structural_type(schema: Mapping[str, Any], preserve_unknown: bool) -> Type:
+    preserve_unknown = preserve_unknown or bool(schema.get("x-kubernetes-preserve-unknown-fields"))
     schema_type = schema.get("type", "")
     if schema_type == "array":
-        return _structural_list_type(schema, preserve)
+        return _structural_list_type(schema, preserve_unknown)
     if schema_type == "string":
         return types.STRING if schema.get("format", "") in ("", "byte") else types.UNTYPED
     if schema_type in ("integer", "number"):
@@ -212,20 +212,20 @@ def _structural_type(schema: Mapping[str, Any], preserve: bool) -> Type:
         return types.UNTYPED
     if schema_type != "object":
         return types.DEDUCED
-    return _structural_map_type(schema, preserve)
+    return _structural_map_type(schema, preserve_unknown)
 
 
-def _structural_map_type(schema: Mapping[str, Any], preserve: bool) -> Type:
+def _structural_map_type(schema: Mapping[str, Any], preserve_unknown: bool) -> Type:
     properties = schema.get("properties") or {}
     fields = {
-        name: types.declare_field(name, _structural_type(child, preserve))
+        name: types.declare_field(name, _structural_type(child, preserve_unknown))
         for name, child in properties.items()
     }
-    additional = schema.get("additionalProperties")
+    additional_schema = schema.get("additionalProperties")
     element: Type | None
-    if isinstance(additional, Mapping):
-        element = _structural_type(additional, preserve)
-    elif additional is True or (additional is None and (preserve or not properties)):
+    if isinstance(additional_schema, Mapping):
+        element = _structural_type(additional_schema, preserve_unknown)
+    elif additional_schema is True or (additional_schema is None and (preserve_unknown or not properties)):
         element = types.DEDUCED
     else:
         element = None
@@ -235,17 +235,17 @@ def _structural_map_type(schema: Mapping[str, Any], preserve: bool) -> Type:
     return types.AtomicMap(result) if schema.get("x-kubernetes-map-type") == "atomic" else result
 
 
-def _structural_list_type(schema: Mapping[str, Any], preserve: bool) -> Type:
+def _structural_list_type(schema: Mapping[str, Any], preserve_unknown: bool) -> Type:
     items = schema.get("items")
-    relation = schema.get("x-kubernetes-list-type", "atomic")
+    list_type = schema.get("x-kubernetes-list-type", "atomic")
     if not isinstance(items, Mapping):
         return types.AtomicList(types.ATOMIC_ANY)
-    element = _structural_type(items, preserve)
-    if relation == "set":
+    element = _structural_type(items, preserve_unknown)
+    if list_type == "set":
         return types.SetList(element)
-    if relation == "map":
+    if list_type == "map":
         keys = tuple(schema.get("x-kubernetes-list-map-keys") or ())
-        described = items.get("properties") or {}
-        defaults = {key: described.get(key, {}).get("default") for key in keys}
+        item_properties = items.get("properties") or {}
+        defaults = {key: item_properties.get(key, {}).get("default") for key in keys}
         return types.MapList(element, keys, {key: item for key, item in defaults.items() if item is not None})
     return types.AtomicList(element)

@@ -55,15 +55,15 @@ class _Changes(msgspec.Struct, frozen=True):
     removed: FieldSet
 
 
-def _compute_changes(merge_type: Type, old: Any, new: Any, reset: Filter | None) -> _Changes:
+def _compute_changes(merge_type: Type, old: Any, new: Any, reset_filter: Filter | None) -> _Changes:
     if old is new:
         return _NO_CHANGES
     difference: Difference = merge_type.compare(old, new)
-    changed = fieldset.union(difference.added or EMPTY, difference.modified or EMPTY)
-    removed = difference.removed or EMPTY
-    if reset is not None:
-        changed, removed = reset(changed), reset(removed)
-    return _Changes(changed, removed)
+    changed_fields = fieldset.union(difference.added or EMPTY, difference.modified or EMPTY)
+    removed_fields = difference.removed or EMPTY
+    if reset_filter is not None:
+        changed_fields, removed_fields = reset_filter(changed_fields), reset_filter(removed_fields)
+    return _Changes(changed_fields, removed_fields)
 
 
 _NO_CHANGES: Final = _Changes(EMPTY, EMPTY)
@@ -109,25 +109,27 @@ class Updater:
         """
         applied_fields = self._merge_type.to_field_set(config, False, True) or EMPTY
         managers = await self._reconcile_managers(managers)
-        new = self._merge_type.merge(live, config)
+        merged_obj = self._merge_type.merge(live, config)
         if self._reset_filter is not None:
             applied_fields = self._reset_filter(applied_fields)
-        owned = fieldset.difference(applied_fields, self._unowned_fields)
-        last = managers.get(manager)
-        if last is not None and last.fields == owned:
-            owned = last.fields
-        if last is not None and (owned is not last.fields or last.version != self._api_version):
+        owned_fields = fieldset.difference(applied_fields, self._unowned_fields)
+        last_entry = managers.get(manager)
+        if last_entry is not None and last_entry.fields == owned_fields:
+            owned_fields = last_entry.fields
+        if last_entry is not None and (
+            owned_fields is not last_entry.fields or last_entry.version != self._api_version
+        ):
             # Unowned fields such as the name count as applied, so that they and their parents are not pruned.
             all_managers = {**managers, manager: VersionedFieldSet(applied_fields, self._api_version, True)}
-            new = await self._prune_unapplied_fields(new, all_managers, manager, last)
-        managers = {**managers, manager: VersionedFieldSet(owned, self._api_version, True)}
-        return new, await self._update_other_managers(live, new, None, managers, manager, force)
+            merged_obj = await self._prune_unapplied_fields(merged_obj, all_managers, manager, last_entry)
+        managers = {**managers, manager: VersionedFieldSet(owned_fields, self._api_version, True)}
+        return merged_obj, await self._update_other_managers(live, merged_obj, None, managers, manager, force)
 
     # ---- owners
 
     async def _update_other_managers(
         self,
-        live: Any,
+        live_obj: Any,
         new: Any,
         changes: _Changes | None,
         managers: Managers,
@@ -146,36 +148,36 @@ class Updater:
                     result[name] = entry
                 continue
             if entry.version not in by_version:
-                by_version[entry.version] = await self._changes_in_version(entry.version, live, new)
+                by_version[entry.version] = await self._changes_in_version(entry.version, live_obj, new)
             version_changes = by_version[entry.version]
             if version_changes is None:
                 continue
-            remaining = entry.fields
+            remaining_fields = entry.fields
             if version_changes.changed:
-                remaining = fieldset.difference(remaining, version_changes.changed)
-                if remaining is not entry.fields and not force:
+                remaining_fields = fieldset.difference(remaining_fields, version_changes.changed)
+                if remaining_fields is not entry.fields and not force:
                     conflicts.append((name, fieldset.intersection(entry.fields, version_changes.changed)))
             if version_changes.removed:
-                remaining = fieldset.difference(remaining, version_changes.removed)
-            if remaining is entry.fields:
-                if remaining:
+                remaining_fields = fieldset.difference(remaining_fields, version_changes.removed)
+            if remaining_fields is entry.fields:
+                if remaining_fields:
                     result[name] = entry
-            elif remaining:
-                result[name] = VersionedFieldSet(remaining, entry.version, entry.applied)
+            elif remaining_fields:
+                result[name] = VersionedFieldSet(remaining_fields, entry.version, entry.applied)
         if conflicts:
             raise Conflicts(
                 [(name, path) for name, fields in conflicts for path in fieldset.iter_member_paths(fields)]
             )
         return result
 
-    async def _changes_in_version(self, version: str, live: Any, new: Any) -> _Changes | None:
+    async def _changes_in_version(self, version: str, live_obj: Any, new: Any) -> _Changes | None:
         if version == self._api_version:
-            return _compute_changes(self._merge_type, live, new, self._reset_filter)
-        before = await self._version_converter.convert_to_version(live, version)
-        after = await self._version_converter.convert_to_version(new, version)
-        if before is None or after is None:
+            return _compute_changes(self._merge_type, live_obj, new, self._reset_filter)
+        old_obj = await self._version_converter.convert_to_version(live_obj, version)
+        new_obj = await self._version_converter.convert_to_version(new, version)
+        if old_obj is None or new_obj is None:
             return None
-        return _compute_changes(before[1], before[0], after[0], self._reset_filter)
+        return _compute_changes(old_obj[1], old_obj[0], new_obj[0], self._reset_filter)
 
     async def _reconcile_managers(self, managers: Mapping[Hashable, VersionedFieldSet]) -> Managers:
         """Adapts field sets to the current schema, and drops the managers of unserved versions."""
@@ -206,54 +208,61 @@ class Updater:
     # ---- what a configuration no longer states
 
     async def _prune_unapplied_fields(
-        self, merged: Any, managers: Managers, manager: Hashable, last: VersionedFieldSet
+        self, merged_obj: Any, managers: Managers, manager: Hashable, last_entry: VersionedFieldSet
     ) -> Any:
         """Removes the fields that the manager no longer applies, unless another manager owns them."""
-        if not last.fields:
-            return merged
-        current = managers[manager]
-        if last.version == current.version and (
-            last.fields is current.fields or not fieldset.difference(last.fields, current.fields)
+        if not last_entry.fields:
+            return merged_obj
+        current_entry = managers[manager]
+        if last_entry.version == current_entry.version and (
+            last_entry.fields is current_entry.fields
+            or not fieldset.difference(last_entry.fields, current_entry.fields)
         ):
             # All previous fields are still applied, so they and their parents stay.
-            return merged
-        conversion = await self._convert_from_own_version(merged, last.version)
+            return merged_obj
+        conversion = await self._convert_from_own_version(merged_obj, last_entry.version)
         if conversion is None:
-            return merged
-        converted, merge_type = conversion
-        pruned = merge_type.remove_fields(converted, merge_type.ensure_named_fields_are_members(last.fields))
-        pruned = await self._add_back_owned_fields(converted, pruned, last.version, managers)
-        # Prune only previously applied fields. Other unowned fields must stay.
-        conversion = await self._convert_between_versions(pruned[0], pruned[1], last.version)
-        if conversion is None:
-            return merged
-        pruned_fields = merge_type.ensure_named_fields_are_members(_field_set_of(merge_type, conversion[0]))
-        merged_fields = merge_type.ensure_named_fields_are_members(_field_set_of(merge_type, converted))
-        removed = fieldset.intersection(
-            fieldset.difference(merged_fields, pruned_fields),
-            merge_type.ensure_named_fields_are_members(last.fields),
+            return merged_obj
+        converted_obj, merge_type = conversion
+        pruned_obj = merge_type.remove_fields(
+            converted_obj, merge_type.ensure_named_fields_are_members(last_entry.fields)
         )
-        result = merge_type.remove_fields(converted, removed) if removed else converted
-        restored = await self._convert_between_versions(result, last.version, self._api_version)
-        return merged if restored is None else restored[0]
+        pruned_obj = await self._add_back_owned_fields(
+            converted_obj, pruned_obj, last_entry.version, managers
+        )
+        # Prune only previously applied fields. Other unowned fields must stay.
+        conversion = await self._convert_between_versions(pruned_obj[0], pruned_obj[1], last_entry.version)
+        if conversion is None:
+            return merged_obj
+        pruned_fields = merge_type.ensure_named_fields_are_members(_field_set_of(merge_type, conversion[0]))
+        merged_fields = merge_type.ensure_named_fields_are_members(_field_set_of(merge_type, converted_obj))
+        removed_fields = fieldset.intersection(
+            fieldset.difference(merged_fields, pruned_fields),
+            merge_type.ensure_named_fields_are_members(last_entry.fields),
+        )
+        result = merge_type.remove_fields(converted_obj, removed_fields) if removed_fields else converted_obj
+        restored_obj = await self._convert_between_versions(result, last_entry.version, self._api_version)
+        return merged_obj if restored_obj is None else restored_obj[0]
 
     async def _add_back_owned_fields(
-        self, merged: Any, pruned: Any, version: str, managers: Managers
+        self, merged_obj: Any, pruned_obj: Any, version: str, managers: Managers
     ) -> tuple[Any, str]:
         """Adds owned fields back to a pruned object, and returns it with its version."""
-        owned: dict[str, FieldSet] = {version: EMPTY}
+        owned_by_version: dict[str, FieldSet] = {version: EMPTY}
         for entry in managers.values():
-            owned[entry.version] = fieldset.union(owned.get(entry.version, EMPTY), entry.fields)
+            owned_by_version[entry.version] = fieldset.union(
+                owned_by_version.get(entry.version, EMPTY), entry.fields
+            )
         current_version = version
-        for target, fields in owned.items():
-            converted = await self._convert_between_versions(merged, current_version, target)
-            converted_pruned = await self._convert_between_versions(pruned, current_version, target)
-            if converted is None or converted_pruned is None:
+        for target, fields in owned_by_version.items():
+            converted_obj = await self._convert_between_versions(merged_obj, current_version, target)
+            converted_pruned = await self._convert_between_versions(pruned_obj, current_version, target)
+            if converted_obj is None or converted_pruned is None:
                 continue
-            current_version, merge_type = target, converted[1]
-            merged = converted[0]
-            unowned = fieldset.difference(
-                merge_type.ensure_named_fields_are_members(_field_set_of(merge_type, merged)),
+            current_version, merge_type = target, converted_obj[1]
+            merged_obj = converted_obj[0]
+            unowned_fields = fieldset.difference(
+                merge_type.ensure_named_fields_are_members(_field_set_of(merge_type, merged_obj)),
                 fieldset.union(
                     merge_type.ensure_named_fields_are_members(
                         _field_set_of(merge_type, converted_pruned[0])
@@ -261,8 +270,10 @@ class Updater:
                     merge_type.ensure_named_fields_are_members(fields),
                 ),
             )
-            pruned = merge_type.remove_fields(merged, unowned) if unowned else merged
-        return pruned, current_version
+            pruned_obj = (
+                merge_type.remove_fields(merged_obj, unowned_fields) if unowned_fields else merged_obj
+            )
+        return pruned_obj, current_version
 
     async def _convert_from_own_version(self, obj: Any, version: str) -> tuple[Any, Type] | None:
         return await self._convert_between_versions(obj, self._api_version, version)

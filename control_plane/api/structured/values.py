@@ -126,18 +126,18 @@ class Scalar(Type):
     def check(self, value: Any, path: str, problems: list[str]) -> None:
         if value is None:
             return
-        kind = self.scalar_type
+        scalar_name = self.scalar_type
         value_type = type(value)
-        if kind == "string":
+        if scalar_name == "string":
             if value_type is not str:
                 problems.append(
                     f"{path}: expected string, "
                     f"got &value.valueUnstructured{{Value:{format_go_syntax(value)}}}"
                 )
-        elif kind == "numeric":
+        elif scalar_name == "numeric":
             if value_type is not int and value_type is not float:
                 problems.append(f"{path}: expected numeric (int or float), got {go_type_name(value)}")
-        elif kind == "boolean":
+        elif scalar_name == "boolean":
             if value_type is not bool:
                 problems.append(f"{path}: expected boolean, got &{{{format_go_value(value)}}}")
         elif value_type is dict or value_type is list:
@@ -200,16 +200,16 @@ def add_field_difference(
 
 def is_json_equal(left: Any, right: Any) -> bool:
     """Whether two values that Python calls equal are equal in JSON, where true is not 1."""
-    kind = type(left)
-    if kind is bool or type(right) is bool:
+    value_type = type(left)
+    if value_type is bool or type(right) is bool:
         return left is right
-    if kind is dict:
+    if value_type is dict:
         return all(
             is_json_equal(item, right[name])
             for name, item in left.items()
             if type(item) in _STRICT_COMPARE_TYPES
         )
-    if kind is list:
+    if value_type is list:
         return all(
             is_json_equal(*pair)
             for pair in zip(left, right, strict=True)

@@ -30,9 +30,13 @@ class Chain:
         key = (attributes.group, attributes.resource, attributes.subresource, attributes.operation)
         plugins = self._mutating_plugin_cache.get(key)
         if plugins is None:
-            plugins = tuple(p for p in self.plugins if p.is_mutating(Target(*key[:3]), key[3]))
+            plugins = tuple(
+                admission_plugin
+                for admission_plugin in self.plugins
+                if admission_plugin.is_mutating(Target(*key[:3]), key[3])
+            )
             self._mutating_plugin_cache.store(key, plugins)
-        start, rejected = time.perf_counter(), True
+        start, is_rejected = time.perf_counter(), True
         try:
             for plugin in plugins:
                 await plugin.mutate(attributes)
@@ -43,20 +47,26 @@ class Chain:
                 reinvocation.again = True
                 for plugin in plugins:
                     await plugin.mutate(attributes)
-            rejected = False
+            is_rejected = False
         finally:
-            METRICS.observe("admit", attributes.operation, time.perf_counter() - start, rejected=rejected)
+            METRICS.observe("admit", attributes.operation, time.perf_counter() - start, rejected=is_rejected)
 
     async def validate(self, attributes: AdmissionAttributes) -> None:
         key = (attributes.group, attributes.resource, attributes.subresource, attributes.operation)
         plugins = self._validating_plugin_cache.get(key)
         if plugins is None:
-            plugins = tuple(p for p in self.plugins if p.is_validating(Target(*key[:3]), key[3]))
+            plugins = tuple(
+                admission_plugin
+                for admission_plugin in self.plugins
+                if admission_plugin.is_validating(Target(*key[:3]), key[3])
+            )
             self._validating_plugin_cache.store(key, plugins)
-        start, rejected = time.perf_counter(), True
+        start, is_rejected = time.perf_counter(), True
         try:
             for plugin in plugins:
                 await plugin.validate(attributes)
-            rejected = False
+            is_rejected = False
         finally:
-            METRICS.observe("validate", attributes.operation, time.perf_counter() - start, rejected=rejected)
+            METRICS.observe(
+                "validate", attributes.operation, time.perf_counter() - start, rejected=is_rejected
+            )

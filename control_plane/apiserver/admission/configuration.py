@@ -75,8 +75,8 @@ def load(path: str, known_plugins: Collection[str]) -> Mapping[str, Object]:
     result: dict[str, Object] = {}
     for plugin in config.plugins:
         if plugin.name not in known_plugins:
-            close = suggestions.closest_match(plugin.name, known_plugins)
-            hint = f"; did you mean {close}?" if close else ""
+            suggestion = suggestions.closest_match(plugin.name, known_plugins)
+            hint = f"; did you mean {suggestion}?" if suggestion else ""
             raise UsageError(f'{path}: admission plugin "{plugin.name}" is unknown{hint}')
         if plugin.name in result:
             raise UsageError(f'{path}: admission plugin "{plugin.name}" is configured twice')

@@ -39,5 +39,5 @@ async def evaluate(
     while True:
         try:
             return await offloading.offload(user, run)
-        except authz.CheckPending as pending:
-            check_cache.results[pending.check] = await authorize(pending.check)
+        except authz.CheckPending as pending_error:
+            check_cache.results[pending_error.check] = await authorize(pending_error.check)

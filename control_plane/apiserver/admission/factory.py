@@ -62,7 +62,7 @@ def build_admission(
         configurations,
         find_kind,
     )
-    enabled: list[plugin.Plugin] = [PLUGINS[name](parts) for name in enabled_plugin_names(options)]
+    enabled_plugins: list[plugin.Plugin] = [PLUGINS[name](parts) for name in enabled_plugin_names(options)]
     steps: list[plugin.Plugin] = [
         policies.build_policy_parameters_plugin(parts.objects, versions, authorizer)
     ]
@@ -71,5 +71,17 @@ def build_admission(
         steps.append(
             rbac_escalation.RBACEscalation(escalation.EscalationCheck(authorizer, authorizer.rbac_authorizer))
         )
-    last = [p for p in enabled if p.name in _FINAL_PLUGINS]
-    return chain.Chain([*(p for p in enabled if p not in last), *steps, *last])
+    final_plugins = [
+        admission_plugin for admission_plugin in enabled_plugins if admission_plugin.name in _FINAL_PLUGINS
+    ]
+    return chain.Chain(
+        [
+            *(
+                admission_plugin
+                for admission_plugin in enabled_plugins
+                if admission_plugin not in final_plugins
+            ),
+            *steps,
+            *final_plugins,
+        ]
+    )

@@ -92,9 +92,9 @@ def load(directory: str, plugin: str, check: Check) -> LoadedManifests:
     kinds = KINDS[plugin]
     by_kind: dict[str, dict[str, Object]] = {kind: {} for kind in kinds}
     source_files: dict[tuple[str, str], str] = {}
-    hashed, any_data = hashlib.sha256(), False
+    hasher, any_data = hashlib.sha256(), False
     for path, data in _read_manifest_files(directory):
-        hashed.update(data + b"\0")
+        hasher.update(data + b"\0")
         any_data = True
         try:
             for document in _parse_documents(data):
@@ -110,7 +110,7 @@ def load(directory: str, plugin: str, check: Check) -> LoadedManifests:
             raise UsageError(f"error loading {path}: {' '.join(text.split())}") from error
     _check_references(directory, plugin, by_kind)
     objects = {kind: [obj for _, obj in sorted(by_name.items())] for kind, by_name in by_kind.items()}
-    return LoadedManifests(objects, f"sha256:{hashed.hexdigest()}" if any_data else "")
+    return LoadedManifests(objects, f"sha256:{hasher.hexdigest()}" if any_data else "")
 
 
 def _read_manifest_files(directory: str) -> Iterator[tuple[str, bytes]]:
@@ -127,9 +127,9 @@ def _parse_documents(data: bytes) -> Iterator[Any]:
 
     Raises: ValueError.
     """
-    repeated = yamltext.duplicate_key_messages(data)
-    if repeated:
-        raise ValueError(f"strict decoding error: {', '.join(repeated)}")
+    duplicate_messages = yamltext.duplicate_key_messages(data)
+    if duplicate_messages:
+        raise ValueError(f"strict decoding error: {', '.join(duplicate_messages)}")
     for document in yamltext.load_all(data):
         if document is None:
             continue
@@ -245,12 +245,12 @@ class ManifestDirectories:
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
             for directory in self._directories:
-                following = config_reload.follow(
+                reload_loop = config_reload.follow(
                     directory.path,
                     directory.reload,
                     directory.file_stamps,
                     look=config_reload.directory_stamps,
                 )
-                group.create_task(following, name=f"admission manifests in {directory.path}")
+                group.create_task(reload_loop, name=f"admission manifests in {directory.path}")
             # Returning would stop the server.
             await asyncio.Event().wait()

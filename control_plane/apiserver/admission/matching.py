@@ -111,21 +111,24 @@ class Rule(msgspec.Struct, frozen=True):
         )
 
     def _matches_resource(self, resource: str, subresource: str) -> bool:
-        return any(name in ("*", resource) and sub in ("*", subresource) for name, sub in self.resources)
+        return any(
+            name in ("*", resource) and rule_subresource in ("*", subresource)
+            for name, rule_subresource in self.resources
+        )
 
     def _matches_scope(self, attributes: AdmissionAttributes, group: str, resource: str) -> bool:
         if self.scope == "*":
             return True
         # A request for a Namespace carries its name as namespace, and is still cluster-scoped.
-        cluster = not attributes.namespace or (group == "" and resource == NAMESPACES)
-        return cluster if self.scope == "Cluster" else not cluster
+        is_cluster_scoped = not attributes.namespace or (group == "" and resource == NAMESPACES)
+        return is_cluster_scoped if self.scope == "Cluster" else not is_cluster_scoped
 
 
 def parse_rule(rule: Object) -> Rule:
     resources = []
     for text in rule.get("resources") or ():
-        name, _, sub = str(text).partition("/")
-        resources.append((name, sub))
+        name, _, subresource = str(text).partition("/")
+        resources.append((name, subresource))
     return Rule(
         operations=frozenset(rule.get("operations") or ()),
         groups=frozenset(rule.get("apiGroups") or ()),
@@ -212,19 +215,19 @@ class Matcher:
         if criteria.exclude_rules and self._match_rules(criteria.exclude_rules, criteria, attributes):
             return None
         if criteria.rules or not criteria.without_rules:
-            matched = self._match_rules(criteria.rules, criteria, attributes)
+            matched_resource = self._match_rules(criteria.rules, criteria, attributes)
         else:
-            matched = requested_resource(attributes)
-        if matched is None:
+            matched_resource = requested_resource(attributes)
+        if matched_resource is None:
             return None
         if not criteria.object_selector.is_empty and not self._matches_object_selector(
             criteria.object_selector, attributes
         ):
             return None
         if criteria.namespace_selector.is_empty:
-            return matched
+            return matched_resource
         return (
-            matched
+            matched_resource
             if await self._matches_namespace_selector(criteria.namespace_selector, attributes)
             else None
         )
@@ -240,15 +243,20 @@ class Matcher:
                 return requested_resource(attributes)
         if not criteria.equivalent:
             return None
-        equivalents = self._version_converter.equivalents(group, version, resource, attributes.subresource)
-        if not equivalents:
+        equivalents_resources = self._version_converter.equivalents(
+            group, version, resource, attributes.subresource
+        )
+        if not equivalents_resources:
             return None
         for rule in rules:
-            for equivalent in equivalents:
-                if rule.matches(attributes, equivalent.group, equivalent.version, equivalent.resource) and (
-                    not rule.names or attributes.name in rule.names
-                ):
-                    return equivalent
+            for equivalent_resource in equivalents_resources:
+                if rule.matches(
+                    attributes,
+                    equivalent_resource.group,
+                    equivalent_resource.version,
+                    equivalent_resource.resource,
+                ) and (not rule.names or attributes.name in rule.names):
+                    return equivalent_resource
         return None
 
     @staticmethod

@@ -46,9 +46,9 @@ def cumulative_buckets(bounds: tuple[float, ...], row: list[float]) -> list[tupl
     """Returns cumulative histogram buckets. The last element of ``row`` is the sum."""
     result: list[tuple[str, float]] = []
     total = 0.0
-    for bound, count in zip((*map(str, bounds), "+Inf"), row, strict=False):
+    for upper_bound, count in zip((*map(str, bounds), "+Inf"), row, strict=False):
         total += count
-        result.append((bound, total))
+        result.append((upper_bound, total))
     return result
 
 

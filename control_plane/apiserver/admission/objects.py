@@ -28,9 +28,9 @@ class Objects:
 
     async def get(self, prefix: str, namespace: str, name: str) -> Object | None:
         """Returns the object, and reads the datastore on a cache miss because the cache can lag."""
-        cached = self.peek(prefix, namespace, name)
-        if cached is not None:
-            return cached
+        cached_obj = self.peek(prefix, namespace, name)
+        if cached_obj is not None:
+            return cached_obj
         entry = await self.store.get(prefix, namespace, name)
         return None if entry is None else self._decode(prefix, entry)
 
@@ -40,9 +40,9 @@ class Objects:
 
     def _decode(self, prefix: str, entry: Entry) -> Object:
         key = (prefix, entry.namespace, entry.name)
-        cached = self._decoded_objects.get(key)
-        if cached is not None and cached[0] is entry:
-            return cached[1]
+        cached_entry = self._decoded_objects.get(key)
+        if cached_entry is not None and cached_entry[0] is entry:
+            return cached_entry[1]
         obj = entry.decode()
         self._decoded_objects.store(key, (entry, obj))
         return obj

@@ -70,8 +70,8 @@ def forbidden_error(attributes: AdmissionAttributes, detail: str) -> errors.Stat
 
 def format_aggregate(problems: Iterable[str]) -> str:
     """Formats messages like upstream's aggregate errors."""
-    distinct = list(dict.fromkeys(problems))
-    return distinct[0] if len(distinct) == 1 else "[" + ", ".join(distinct) + "]"
+    distinct_problems = list(dict.fromkeys(problems))
+    return distinct_problems[0] if len(distinct_problems) == 1 else "[" + ", ".join(distinct_problems) + "]"
 
 
 def unknown_error(message: str) -> errors.StatusError:

@@ -211,15 +211,17 @@ def enabled_plugin_names(options: AdmissionOptions) -> list[str]:
     ):
         for name in names:
             if name not in known_names:
-                close = suggestions.closest_match(name, known_names)
-                hint = f"; did you mean {close}?" if close else ""
+                suggestion = suggestions.closest_match(name, known_names)
+                hint = f"; did you mean {suggestion}?" if suggestion else ""
                 raise ValueError(f'{flag} plugin "{name}" is unknown{hint}')
             if flag.startswith("enable") and name in UNSUPPORTED:
                 raise ValueError(f'{flag} plugin "{name}" is not supported by this release')
-    conflicting = sorted({*options.enable_admission_plugins} & {*options.disable_admission_plugins})
-    if conflicting:
+    conflicting_names = sorted({*options.enable_admission_plugins} & {*options.disable_admission_plugins})
+    if conflicting_names:
         raise ValueError(
-            f"{conflicting} in enable-admission-plugins and disable-admission-plugins overlapped"
+            f"{conflicting_names} in enable-admission-plugins and disable-admission-plugins overlapped"
         )
-    enabled = (ON_BY_DEFAULT | {*options.enable_admission_plugins}) - {*options.disable_admission_plugins}
-    return [name for name in PLUGINS if name in enabled]
+    enabled_names = (ON_BY_DEFAULT | {*options.enable_admission_plugins}) - {
+        *options.disable_admission_plugins
+    }
+    return [name for name in PLUGINS if name in enabled_names]

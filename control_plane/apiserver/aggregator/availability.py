@@ -79,20 +79,24 @@ def check_service(store: Store, remote: Remote) -> Verdict | None:
 
 def with_condition(obj: Object, verdict: Verdict, now: datetime) -> Object:
     """Returns the APIService with the condition set, or the same object if nothing changes."""
-    existing = services.available_condition(obj)
-    if existing is not None and (existing.get("status"), existing.get("reason"), existing.get("message")) == (
+    existing_condition = services.available_condition(obj)
+    if existing_condition is not None and (
+        existing_condition.get("status"),
+        existing_condition.get("reason"),
+        existing_condition.get("message"),
+    ) == (
         verdict.status,
         verdict.reason,
         verdict.message,
     ):
         return obj
-    since = meta.format_time(now)
-    if existing is not None and existing.get("status") == verdict.status:
-        since = existing.get("lastTransitionTime") or since
+    transition_time = meta.format_time(now)
+    if existing_condition is not None and existing_condition.get("status") == verdict.status:
+        transition_time = existing_condition.get("lastTransitionTime") or transition_time
     condition = {
         "type": services.AVAILABLE,
         "status": verdict.status,
-        "lastTransitionTime": since,
+        "lastTransitionTime": transition_time,
         "reason": verdict.reason,
         "message": verdict.message,
     }
@@ -147,9 +151,9 @@ class Availability:
         if not self._api_services.remotes_by_gv:
             return
         name = event.entry.labels.get(resolver.SERVICE_NAME_LABEL) or event.entry.name
-        for remote in self._api_services.remotes_by_gv.values():
-            if (remote.namespace, remote.service) == (event.entry.namespace, name):
-                self._enqueue(remote.name)
+        for remote_server in self._api_services.remotes_by_gv.values():
+            if (remote_server.namespace, remote_server.service) == (event.entry.namespace, name):
+                self._enqueue(remote_server.name)
 
     async def run(self) -> None:
         """Checks queued APIServices until cancelled."""
@@ -158,7 +162,7 @@ class Availability:
             self._api_services.subscribe(self._on_api_service_changed)
             self._api_services.store.subscribe(resolver.SERVICES, self._on_service_changed)
             self._api_services.store.subscribe(resolver.ENDPOINT_SLICES, self._on_service_changed)
-        running: dict[str, asyncio.Task[None]] = {}
+        running_tasks: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
             group.create_task(self._resync(), name="apiservice resync")
             while True:
@@ -166,13 +170,13 @@ class Availability:
                 self._queue_changed_event.clear()
                 queued_names, self._queue = self._queue, {}
                 for name in queued_names:
-                    if name in running and not running[name].done():
+                    if name in running_tasks and not running_tasks[name].done():
                         # A check is in progress, so repeat it afterwards.
-                        running[name].add_done_callback(self._requeue_callback(name))
+                        running_tasks[name].add_done_callback(self._requeue_callback(name))
                         continue
-                    running[name] = group.create_task(self._sync(name), name=f"apiservice {name}")
-                for name in [name for name, task in running.items() if task.done()]:
-                    del running[name]
+                    running_tasks[name] = group.create_task(self._sync(name), name=f"apiservice {name}")
+                for name in [name for name, task in running_tasks.items() if task.done()]:
+                    del running_tasks[name]
 
     def _requeue_callback(self, name: str) -> Callable[[asyncio.Task[None]], None]:
         return lambda task: self._enqueue(name)
@@ -180,8 +184,8 @@ class Availability:
     async def _resync(self) -> None:
         while True:
             await self._clock.sleep(RESYNC)
-            for remote in self._api_services.remotes_by_gv.values():
-                self._enqueue(remote.name)
+            for remote_server in self._api_services.remotes_by_gv.values():
+                self._enqueue(remote_server.name)
 
     async def _sync(self, name: str) -> None:
         try:
@@ -194,38 +198,42 @@ class Availability:
         if obj is None:
             METRICS.forget(name)
             return
-        remote = services.parse_remote(obj)
-        verdict = LOCAL if remote is None else await self.check(remote)
-        before = services.available_condition(obj)
+        remote_server = services.parse_remote(obj)
+        availability = LOCAL if remote_server is None else await self.check(remote_server)
+        old_condition = services.available_condition(obj)
         try:
-            await self._update_condition(name, remote, verdict)
+            await self._update_condition(name, remote_server, availability)
         except (errors.StatusError, BackendUnavailable) as error:
             log.error("unable to write the status of APIService %s: %s", name, error)
             await self._clock.sleep(RETRY)
             self._enqueue(name)
             return
-        if remote is None:
+        if remote_server is None:
             return
-        available = verdict.status == "True"
-        METRICS.observe(name, available=available)
-        if not available and (before is None or before.get("status") != "False"):
-            METRICS.record_unavailable(name, verdict.reason)
-        if not available:
-            log.info("APIService %s is not available: %s: %s", name, verdict.reason, verdict.message)
+        is_available = availability.status == "True"
+        METRICS.observe(name, available=is_available)
+        if not is_available and (old_condition is None or old_condition.get("status") != "False"):
+            METRICS.record_unavailable(name, availability.reason)
+        if not is_available:
+            log.info(
+                "APIService %s is not available: %s: %s", name, availability.reason, availability.message
+            )
 
-    async def _update_condition(self, name: str, checked: Remote | None, verdict: Verdict) -> None:
+    async def _update_condition(
+        self, name: str, checked_remote: Remote | None, availability: Verdict
+    ) -> None:
         obj = self._api_services.get(name)
-        if obj is None or with_condition(obj, verdict, self._clock.now()) is obj:
+        if obj is None or with_condition(obj, availability, self._clock.now()) is obj:
             return
 
-        def change(current: Object) -> Object:
-            current_remote = services.parse_remote(current)
+        def change(current_service: Object) -> Object:
+            current_remote = services.parse_remote(current_service)
             # The APIService may have changed during the check.
-            if (current_remote is None) != (checked is None) or _service_target(
+            if (current_remote is None) != (checked_remote is None) or _service_target(
                 current_remote
-            ) != _service_target(checked):
-                return current
-            return with_condition(current, verdict, self._clock.now())
+            ) != _service_target(checked_remote):
+                return current_service
+            return with_condition(current_service, availability, self._clock.now())
 
         try:
             await self._api_writer.update(API_SERVICES, "", name, change, subresource="status")
@@ -242,8 +250,8 @@ class Availability:
         tasks = [asyncio.create_task(self._probe_server(remote)) for _ in range(ATTEMPTS)]
         problem = ""
         try:
-            for done in asyncio.as_completed(tasks):
-                problem = await done
+            for finished_task in asyncio.as_completed(tasks):
+                problem = await finished_task
                 if not problem:
                     return PASSED
         finally:
@@ -252,16 +260,16 @@ class Availability:
             await asyncio.gather(*tasks, return_exceptions=True)
         return Verdict("False", "FailedDiscoveryCheck", problem)
 
-    async def _probe_server(self, remote: Remote) -> str:
+    async def _probe_server(self, remote_server: Remote) -> str:
         """Probes the server and returns the error, or an empty string on success."""
-        url = remote.path_prefix
+        url = remote_server.path_prefix
         try:
-            host, port = self._transport.resolve(remote)
+            host, port = self._transport.resolve(remote_server)
             url_host = f"[{host}]" if ":" in host else host
-            url = f"https://{url_host}:{port}{remote.path_prefix}"
+            url = f"https://{url_host}:{port}{remote_server.path_prefix}"
             response = await self._transport.get(
-                remote,
-                remote.path_prefix,
+                remote_server,
+                remote_server.path_prefix,
                 {"Accept": "application/json"},
                 timeout=CHECK_TIMEOUT,
                 limit=_BODY_LIMIT,
@@ -281,5 +289,9 @@ class Availability:
         return ""
 
 
-def _service_target(remote: Remote | None) -> tuple[str, str, int] | None:
-    return None if remote is None else (remote.namespace, remote.service, remote.port)
+def _service_target(remote_server: Remote | None) -> tuple[str, str, int] | None:
+    return (
+        None
+        if remote_server is None
+        else (remote_server.namespace, remote_server.service, remote_server.port)
+    )

@@ -59,21 +59,21 @@ def resources_from_aggregated_discovery(document: Any, group: str, version: str)
 
 def _with_response_kinds(resource: Object) -> Object:
     """Adds an empty ``responseKind`` where it is missing, because older clients crash without one."""
-    no_kind = {"group": "", "version": "", "kind": ""}
-    completed = {**resource, "responseKind": resource.get("responseKind") or no_kind}
+    empty_gvk = {"group": "", "version": "", "kind": ""}
+    completed_resource = {**resource, "responseKind": resource.get("responseKind") or empty_gvk}
     if resource.get("subresources"):
-        completed["subresources"] = [
-            {**subresource, "responseKind": subresource.get("responseKind") or no_kind}
+        completed_resource["subresources"] = [
+            {**subresource, "responseKind": subresource.get("responseKind") or empty_gvk}
             for subresource in resource["subresources"]
         ]
-    return completed
+    return completed_resource
 
 
 def resources_from_resource_list(document: Any, group: str, version: str) -> tuple[Object, ...]:
     """Converts a legacy APIResourceList to the aggregated discovery format."""
     by_name: dict[str, Object] = {}
     for row in document.get("resources") or ():
-        name, _, sub = str(row.get("name") or "").partition("/")
+        name, _, subresource = str(row.get("name") or "").partition("/")
         kind = {
             "group": row.get("group") or group,
             "version": row.get("version") or version,
@@ -89,9 +89,9 @@ def resources_from_resource_list(document: Any, group: str, version: str) -> tup
                 "verbs": [],
             },
         )
-        if sub:
+        if subresource:
             entry.setdefault("subresources", []).append(
-                {"subresource": sub, "responseKind": kind, "verbs": list(row.get("verbs") or ())}
+                {"subresource": subresource, "responseKind": kind, "verbs": list(row.get("verbs") or ())}
             )
             continue
         entry |= {
@@ -132,7 +132,7 @@ class Discovery:
         while True:
             generation = self._api_services.generation
             await self._refresh_all_remotes()
-            is_stale = any(cached.stale for cached in self._remote_resources.values())
+            is_stale = any(cached_resources.stale for cached_resources in self._remote_resources.values())
             await self._api_services.wait_for_change(
                 generation, retry if is_stale else REFRESH_INTERVAL, self._clock
             )
@@ -142,27 +142,31 @@ class Discovery:
     async def _refresh_all_remotes(self) -> None:
         remotes = dict(self._api_services.remotes_by_gv)
         self._remote_resources = {
-            key: cached for key, cached in self._remote_resources.items() if key in remotes
+            key: cached_resources
+            for key, cached_resources in self._remote_resources.items()
+            if key in remotes
         }
         await asyncio.gather(*map(self._refresh_remote, remotes.values()))
 
-    async def _refresh_remote(self, remote: Remote) -> None:
+    async def _refresh_remote(self, remote_server: Remote) -> None:
         """Publishes a server's resources at once, so that a server that hangs does not delay them."""
-        resources = await self._fetch_discovery(remote)
-        key = (remote.group, remote.version)
-        cached = self._remote_resources.get(key, RemoteResources())
-        fetched = (
-            RemoteResources(cached.resources) if resources is None else RemoteResources(resources, False)
+        resources = await self._fetch_discovery(remote_server)
+        key = (remote_server.group, remote_server.version)
+        cached_resources = self._remote_resources.get(key, RemoteResources())
+        fetched_resources = (
+            RemoteResources(cached_resources.resources)
+            if resources is None
+            else RemoteResources(resources, False)
         )
-        self._remote_resources[key] = fetched
-        if fetched != cached:
+        self._remote_resources[key] = fetched_resources
+        if fetched_resources != cached_resources:
             self._discovery_revision += 1
 
-    async def _fetch_discovery(self, remote: Remote) -> tuple[Object, ...] | None:
-        group, version = remote.group, remote.version
+    async def _fetch_discovery(self, remote_server: Remote) -> tuple[Object, ...] | None:
+        group, version = remote_server.group, remote_server.version
         try:
             response = await self._transport.get(
-                remote,
+                remote_server,
                 "/apis" if group else "/api",
                 {"Accept": _ACCEPT},
                 timeout=TIMEOUT,
@@ -177,8 +181,8 @@ class Discovery:
                 if resources is not None:
                     return resources
             response = await self._transport.get(
-                remote,
-                remote.path_prefix,
+                remote_server,
+                remote_server.path_prefix,
                 {"Accept": "application/json"},
                 timeout=TIMEOUT,
                 limit=_MAX_RESPONSE_BYTES,
@@ -187,27 +191,27 @@ class Discovery:
                 raise ValueError(f"status {response.status}")
             return resources_from_resource_list(_decode_json_object(response.body), group, version)
         except Exception as error:  # A bad response must not stop this server.
-            log.warning("cannot discover what APIService %s serves: %r", remote.name, error)
+            log.warning("cannot discover what APIService %s serves: %r", remote_server.name, error)
             return None
 
     # -- documents
 
     def _get_or_build_document(self, key: str, build: Any) -> Any:
-        stamp = (self._catalog.change_counter, self._api_services.generation, self._discovery_revision)
-        cached = self._document_cache.get(key)
-        if cached is None or cached[0] != stamp:
-            cached = self._document_cache[key] = (stamp, build())
-        return cached[1]
+        cache_stamp = (self._catalog.change_counter, self._api_services.generation, self._discovery_revision)
+        cached_document = self._document_cache.get(key)
+        if cached_document is None or cached_document[0] != cache_stamp:
+            cached_document = self._document_cache[key] = (cache_stamp, build())
+        return cached_document[1]
 
     def _build_group_order(self) -> dict[str, list[str]]:
-        remote = self._api_services.remotes_by_gv
+        remotes = self._api_services.remotes_by_gv
         return priorities.order_by_priority(
             (
-                *(item.priority for item in remote.values()),
+                *(item.priority for item in remotes.values()),
                 *(
                     priorities.local_priority(*pair)
                     for pair in self._catalog.group_versions()
-                    if pair not in remote
+                    if pair not in remotes
                 ),
             )
         )
@@ -239,8 +243,8 @@ class Discovery:
         return result
 
     def _build_aggregated_document(self, version: discovery.AggregatedVersion) -> tuple[bytes, str]:
-        local, _ = discovery.aggregated_discovery_document(self._catalog, "/apis", version)
-        document = msgspec.json.decode(local)
+        local_document, _ = discovery.aggregated_discovery_document(self._catalog, "/apis", version)
+        document = msgspec.json.decode(local_document)
         local_entries = {
             ((item.get("metadata") or {}).get("name") or "", entry["version"]): entry
             for item in document["items"]
@@ -261,11 +265,11 @@ class Discovery:
     ) -> Object:
         if (group, version) not in self._api_services.remotes_by_gv:
             return local_entries[group, version]
-        cached = self._remote_resources.get((group, version), RemoteResources())
+        cached_resources = self._remote_resources.get((group, version), RemoteResources())
         entry: Object = {"version": version}
-        if cached.resources:
-            entry["resources"] = list(cached.resources)
-        return entry | {"freshness": "Stale" if cached.stale else "Current"}
+        if cached_resources.resources:
+            entry["resources"] = list(cached_resources.resources)
+        return entry | {"freshness": "Stale" if cached_resources.stale else "Current"}
 
 
 def _build_api_group(name: str, versions: Iterable[str]) -> Object:

@@ -87,13 +87,15 @@ class Aggregator:
         self._transport = transport.Transport(
             resolver, options.proxy_client_cert_file, options.proxy_client_key_file
         )
-        write = writer.Writer(registries)
+        object_writer = writer.Writer(registries)
         self._proxy = proxy.Proxy(
             self._transport, reject_redirects=options.aggregator_reject_forwarding_redirects
         )
-        self._registration_controller = registration.Registration(catalog, self._api_services, write, clock)
+        self._registration_controller = registration.Registration(
+            catalog, self._api_services, object_writer, clock
+        )
         self._availability_controller = availability.Availability(
-            self._api_services, write, self._transport, clock
+            self._api_services, object_writer, self._transport, clock
         )
         self._discovery = discovery.Discovery(catalog, self._api_services, self._transport, clock)
         self._openapi_documents = openapi.Documents(
@@ -133,9 +135,9 @@ class Aggregator:
                 raise RuntimeError("not finished")
 
         async def complete() -> None:
-            missing = self._registration_controller.unsynced_api_services()
-            if missing:
-                raise RuntimeError(f"missing APIService: [{' '.join(missing)}]")
+            unsynced_services = self._registration_controller.unsynced_api_services()
+            if unsynced_services:
+                raise RuntimeError(f"missing APIService: [{' '.join(unsynced_services)}]")
 
         return {
             **{f"poststarthook/{name}": registered for name in _POST_START_HOOKS},
@@ -148,12 +150,12 @@ class Aggregator:
         self, request: http.Request, context: RequestContext, query: dict[str, list[str]]
     ) -> Awaitable[http.Response | None]:
         """Dispatches a request. It is not a coroutine, because most requests only pass through."""
-        remote = self._api_services.remotes_by_gv
-        if remote:
+        remotes = self._api_services.remotes_by_gv
+        if remotes:
             info = context.info
             if not info.is_resource_request:
                 return self._serve_non_resource_request(request, context, query)
-            backend = remote.get((info.group, info.version))
+            backend = remotes.get((info.group, info.version))
             if backend is not None:
                 return self._proxy.serve(request, context, backend)
         return self._local_handler(request, context, query)
@@ -161,8 +163,8 @@ class Aggregator:
     async def _serve_non_resource_request(
         self, request: http.Request, context: RequestContext, query: dict[str, list[str]]
     ) -> http.Response | None:
-        handled, response = await self._try_serve_discovery_or_openapi(request, context, query)
-        return response if handled else await self._local_handler(request, context, query)
+        is_handled, response = await self._try_serve_discovery_or_openapi(request, context, query)
+        return response if is_handled else await self._local_handler(request, context, query)
 
     async def _try_serve_discovery_or_openapi(
         self, request: http.Request, context: RequestContext, query: dict[str, list[str]]
@@ -171,11 +173,11 @@ class Aggregator:
         parts = request.path.rstrip("/").split("/")[1:]
         match parts:
             case ["apis", group, version, *_] if (group, version) in self._api_services.remotes_by_gv:
-                remote = self._api_services.remotes_by_gv[group, version]
-                return True, await self._proxy.serve(request, context, remote)
+                api_service = self._api_services.remotes_by_gv[group, version]
+                return True, await self._proxy.serve(request, context, api_service)
             case ["api", version, *_] if ("", version) in self._api_services.remotes_by_gv:
-                remote = self._api_services.remotes_by_gv["", version]
-                return True, await self._proxy.serve(request, context, remote)
+                api_service = self._api_services.remotes_by_gv["", version]
+                return True, await self._proxy.serve(request, context, api_service)
         match parts:
             case ["apis"]:
                 return True, self._serve_group_list(request, query)
@@ -191,9 +193,9 @@ class Aggregator:
             case ["openapi", "v3", *path]:
                 remote_server = self._openapi_documents.remote_for_path("/".join(path))
                 if remote_server is not None:
-                    converted = self._openapi_documents.converted_v3_gzip(remote_server)
-                    if converted:
-                        return True, _gzip_response(request, converted, negotiation.JSON, ())
+                    converted_gzip = self._openapi_documents.converted_v3_gzip(remote_server)
+                    if converted_gzip:
+                        return True, _gzip_response(request, converted_gzip, negotiation.JSON, ())
                     return True, await self._proxy.serve(request, context, remote_server, _OPENAPI_USER)
             case [""] | []:
                 return True, self._serve_root_paths(request)
@@ -213,37 +215,41 @@ class Aggregator:
     def _serve_document(
         request: http.Request, query: dict[str, list[str]], document: Object
     ) -> http.Response:
-        form = negotiation.negotiate_resource_format(request.headers, dict(query))
-        return responses.response_from_object(request, document, form)
+        response_format = negotiation.negotiate_resource_format(request.headers, dict(query))
+        return responses.response_from_object(request, document, response_format)
 
     def _serve_root_paths(self, request: http.Request) -> http.Response:
         paths = set(self._local_handler.listed_paths())
-        for remote in self._api_services.remotes_by_gv.values():
-            if remote.group:
-                paths |= {f"/apis/{remote.group}", remote.path_prefix}
+        for remote_server in self._api_services.remotes_by_gv.values():
+            if remote_server.group:
+                paths |= {f"/apis/{remote_server.group}", remote_server.path_prefix}
         return responses.response_from_object(
             request, {"paths": sorted(paths)}, negotiation.ResponseFormat(pretty=True)
         )
 
     async def _serve_openapi_v2(self, request: http.Request) -> http.Response:
-        accept = request.headers.get("accept", "")
+        accept_header = request.headers.get("accept", "")
         names = (local_openapi.V2_PROTOBUF, local_openapi.V2_PROTOBUF_VALID)
-        protobuf = any(name in accept for name in names)
-        if accept and not protobuf and not any(kind in accept for kind in ("json", "*/*", "application/*")):
+        wants_protobuf = any(name in accept_header for name in names)
+        if (
+            accept_header
+            and not wants_protobuf
+            and not any(media_type in accept_header for media_type in ("json", "*/*", "application/*"))
+        ):
             return http.text_response(406, "only application/json is served here\n")
-        media = local_openapi.V2_PROTOBUF_VALID if protobuf else negotiation.JSON
+        media_type = local_openapi.V2_PROTOBUF_VALID if wants_protobuf else negotiation.JSON
         etag = self._openapi_documents.v2_etag()
         if request.headers.get("if-none-match") == etag:
-            return router.response_with_etag(request, b"", etag, media)
-        packed = await asyncio.to_thread(self._openapi_documents.v2_gzip, protobuf=protobuf)
-        return _gzip_response(request, packed, media, (("Etag", etag),))
+            return router.response_with_etag(request, b"", etag, media_type)
+        gzip_body = await asyncio.to_thread(self._openapi_documents.v2_gzip, protobuf=wants_protobuf)
+        return _gzip_response(request, gzip_body, media_type, (("Etag", etag),))
 
 
 def _gzip_response(
-    request: http.Request, packed: bytes, media: str, headers: Iterable[tuple[str, str]]
+    request: http.Request, gzip_body: bytes, media_type: str, headers: Iterable[tuple[str, str]]
 ) -> http.Response:
     """Serves a gzipped document, and decompresses it if the client requires that."""
     all_headers = [*headers, ("Vary", "Accept")]
     if response_compression.accepts_gzip(request):
-        return http.Response(200, packed, media, [*all_headers, ("Content-Encoding", "gzip")])
-    return http.Response(200, gzip_codec.decompress(packed), media, all_headers)
+        return http.Response(200, gzip_body, media_type, [*all_headers, ("Content-Encoding", "gzip")])
+    return http.Response(200, gzip_codec.decompress(gzip_body), media_type, all_headers)

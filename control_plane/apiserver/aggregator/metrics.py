@@ -34,8 +34,8 @@ class AvailabilityMetrics:
             "Gauge of APIServices which are marked as unavailable broken down by APIService name.",
             labels=("name",),
         )
-        for name, unavailable in self._unavailable_by_name.items():
-            gauge.add_metric((name,), float(unavailable))
+        for name, is_unavailable in self._unavailable_by_name.items():
+            gauge.add_metric((name,), float(is_unavailable))
         yield gauge
         total = CounterMetricFamily(
             "aggregator_unavailable_apiservice",

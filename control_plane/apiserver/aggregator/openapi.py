@@ -74,29 +74,29 @@ def merge_v2_documents(local: bytes, remote_specs: list[tuple[str, bytes]]) -> b
     """
     result = msgspec.json.decode(local, type=OpenAPIV2Document)
     for root, data in remote_specs:
-        added = msgspec.json.decode(data, type=OpenAPIV2Document)
-        _merge_document_into(result, added, root)
+        added_document = msgspec.json.decode(data, type=OpenAPIV2Document)
+        _merge_document_into(result, added_document, root)
     result.paths = dict(sorted(result.paths.items()))
     result.definitions = dict(sorted(result.definitions.items()))
     return msgspec.json.encode(result)
 
 
-def _merge_document_into(result: OpenAPIV2Document, added: OpenAPIV2Document, root: str) -> None:
+def _merge_document_into(result: OpenAPIV2Document, added_document: OpenAPIV2Document, root: str) -> None:
     paths = {
         path: item
-        for path, item in added.paths.items()
+        for path, item in added_document.paths.items()
         if (path == root or path.startswith(root + "/")) and path not in result.paths
     }
-    referenced = _referenced_definitions(paths.values(), added.definitions)
+    referenced_definitions = _referenced_definitions(paths.values(), added_document.definitions)
     names: dict[bytes, bytes] = {}
-    for name in referenced:
+    for name in referenced_definitions:
         new_name = name
-        number = 2
+        suffix_number = 2
         while new_name in result.definitions and not _definitions_equal(
-            result.definitions[new_name], added.definitions[name]
+            result.definitions[new_name], added_document.definitions[name]
         ):
-            new_name = f"{name}_v{number}"
-            number += 1
+            new_name = f"{name}_v{suffix_number}"
+            suffix_number += 1
         if new_name != name:
             names[name.encode()] = new_name.encode()
 
@@ -111,10 +111,10 @@ def _merge_document_into(result: OpenAPIV2Document, added: OpenAPIV2Document, ro
 
     for path, item in paths.items():
         result.paths[path] = renamed(item)
-    for name in referenced:
+    for name in referenced_definitions:
         new_name = names.get(name.encode(), name.encode()).decode()
-        result.definitions.setdefault(new_name, renamed(added.definitions[name]))
-    for name, parameter in added.parameters.items():
+        result.definitions.setdefault(new_name, renamed(added_document.definitions[name]))
+    for name, parameter in added_document.parameters.items():
         result.parameters.setdefault(name, parameter)
 
 
@@ -138,14 +138,14 @@ def _strip_extensions_and_descriptions(value: Any) -> Any:
     return [_strip_extensions_and_descriptions(item) for item in value] if isinstance(value, list) else value
 
 
-def _referenced_definitions(paths: Any, definitions: dict[str, msgspec.Raw]) -> list[str]:
+def _referenced_definitions(paths: Any, schemas_by_name: dict[str, msgspec.Raw]) -> list[str]:
     visited: dict[str, None] = {}
     pending_names = [match.decode() for item in paths for match in _REFERENCE.findall(bytes(item))]
     while pending_names:
         name = pending_names.pop()
-        if name not in visited and name in definitions:
+        if name not in visited and name in schemas_by_name:
             visited[name] = None
-            pending_names += [match.decode() for match in _REFERENCE.findall(bytes(definitions[name]))]
+            pending_names += [match.decode() for match in _REFERENCE.findall(bytes(schemas_by_name[name]))]
     return list(visited)
 
 
@@ -175,46 +175,54 @@ class Documents:
 
     async def refresh(self) -> None:
         remotes = list(self._api_services.remotes_by_gv.values())
-        documents = await asyncio.gather(*(self._fetch_or_keep_cached(remote) for remote in remotes))
-        self._remote_documents = {remote.name: item for remote, item in zip(remotes, documents, strict=True)}
+        documents = await asyncio.gather(
+            *(self._fetch_or_keep_cached(remote_server) for remote_server in remotes)
+        )
+        self._remote_documents = {
+            remote_server.name: item for remote_server, item in zip(remotes, documents, strict=True)
+        }
 
-    async def _fetch_or_keep_cached(self, remote: Remote) -> RemoteDocuments:
+    async def _fetch_or_keep_cached(self, remote_server: Remote) -> RemoteDocuments:
         """Fetches a server's documents, or keeps the cached ones while it is unavailable."""
-        before = self._remote_documents.get(remote.name, RemoteDocuments())
-        if not remote.available:
-            return before
+        cached_docs = self._remote_documents.get(remote_server.name, RemoteDocuments())
+        if not remote_server.available:
+            return cached_docs
         try:
-            return await self._fetch_documents(remote, before)
+            return await self._fetch_documents(remote_server, cached_docs)
         except Exception as error:  # A bad response must not stop this server.
-            log.warning("the OpenAPI documents of APIService %s are unusable: %r", remote.name, error)
-            return before
+            log.warning("the OpenAPI documents of APIService %s are unusable: %r", remote_server.name, error)
+            return cached_docs
 
-    async def _fetch_documents(self, remote: Remote, before: RemoteDocuments) -> RemoteDocuments:
-        v3 = await self._fetch_v3_url(remote, before.v3 if not before.made else "")
-        v2, etag = await self._fetch_document(remote, "/openapi/v2", before.v2, before.v2_etag)
-        if v3 or not v2:
-            return RemoteDocuments(v3, v2, etag)
-        if before.made and before.v2 == v2:
-            return before
-        converted = await asyncio.to_thread(openapi_conversion.convert_v2_to_v3, v2, remote.path_prefix)
-        digest = hashlib.sha512(converted).hexdigest().upper()
-        address = f"/openapi/v3{remote.path_prefix}?hash={digest}"
-        return RemoteDocuments(address, v2, etag, gzip_codec.compress(converted))
+    async def _fetch_documents(self, remote_server: Remote, cached_docs: RemoteDocuments) -> RemoteDocuments:
+        v3_url = await self._fetch_v3_url(remote_server, cached_docs.v3 if not cached_docs.made else "")
+        v2, etag = await self._fetch_document(
+            remote_server, "/openapi/v2", cached_docs.v2, cached_docs.v2_etag
+        )
+        if v3_url or not v2:
+            return RemoteDocuments(v3_url, v2, etag)
+        if cached_docs.made and cached_docs.v2 == v2:
+            return cached_docs
+        v3_document = await asyncio.to_thread(
+            openapi_conversion.convert_v2_to_v3, v2, remote_server.path_prefix
+        )
+        digest = hashlib.sha512(v3_document).hexdigest().upper()
+        address = f"/openapi/v3{remote_server.path_prefix}?hash={digest}"
+        return RemoteDocuments(address, v2, etag, gzip_codec.compress(v3_document))
 
-    async def _fetch_v3_url(self, remote: Remote, before: str) -> str:
-        data, _ = await self._fetch_document(remote, "/openapi/v3", b"", "")
+    async def _fetch_v3_url(self, remote_server: Remote, cached_url: str) -> str:
+        data, _ = await self._fetch_document(remote_server, "/openapi/v3", b"", "")
         if not data:
-            return before
+            return cached_url
         try:
             index = msgspec.json.decode(data, type=Index)
         except msgspec.DecodeError as error:
-            log.warning("APIService %s: /openapi/v3 is not a valid index: %s", remote.name, error)
-            return before
-        entry = index.paths.get(remote.path_prefix[1:])
+            log.warning("APIService %s: /openapi/v3 is not a valid index: %s", remote_server.name, error)
+            return cached_url
+        entry = index.paths.get(remote_server.path_prefix[1:])
         return entry.serverRelativeURL if entry is not None else ""
 
     async def _fetch_document(
-        self, remote: Remote, target: str, before: bytes, etag: str
+        self, remote_server: Remote, target: str, cached_body: bytes, etag: str
     ) -> tuple[bytes, str]:
         """Returns a document and its ETag, or the cached pair if it is unchanged or unavailable."""
         headers = {"Accept": "application/json"}
@@ -222,7 +230,7 @@ class Documents:
             headers["If-None-Match"] = etag
         try:
             response = await self._transport.get(
-                remote, target, headers, timeout=TIMEOUT, limit=_MAX_RESPONSE_BYTES
+                remote_server, target, headers, timeout=TIMEOUT, limit=_MAX_RESPONSE_BYTES
             )
             if response.status == 200:
                 return response.body, response.headers.get("etag", "")
@@ -231,49 +239,49 @@ class Documents:
             if response.status != 304:
                 raise ValueError(f"status {response.status}")
         except (transport.NoService, transport.Unreachable, OSError, TimeoutError, ValueError) as error:
-            log.warning("cannot get %s of APIService %s: %s", target, remote.name, error or "timeout")
-        return before, etag
+            log.warning("cannot get %s of APIService %s: %s", target, remote_server.name, error or "timeout")
+        return cached_body, etag
 
     # -- version 3
 
     def v3_index(self) -> bytes:
         index = msgspec.json.decode(self._local_openapi.v3_index())
-        for remote in self._api_services.remotes_by_gv.values():
-            cached = self._remote_documents.get(remote.name)
-            if cached is not None and cached.v3:
-                index["paths"][remote.path_prefix[1:]] = {"serverRelativeURL": cached.v3}
+        for remote_server in self._api_services.remotes_by_gv.values():
+            cached_docs = self._remote_documents.get(remote_server.name)
+            if cached_docs is not None and cached_docs.v3:
+                index["paths"][remote_server.path_prefix[1:]] = {"serverRelativeURL": cached_docs.v3}
         index["paths"] = dict(sorted(index["paths"].items()))
         return msgspec.json.encode(index)
 
     def remote_for_path(self, group_version_path: str) -> Remote | None:
         """Returns the aggregated server that owns a v3 document, if any."""
-        for remote in self._api_services.remotes_by_gv.values():
-            if remote.path_prefix[1:] == group_version_path:
-                return remote
+        for remote_server in self._api_services.remotes_by_gv.values():
+            if remote_server.path_prefix[1:] == group_version_path:
+                return remote_server
         return None
 
     def converted_v3_gzip(self, remote: Remote) -> bytes:
         """Returns the compressed v3 conversion, which is empty if the server has its own."""
-        cached = self._remote_documents.get(remote.name)
-        return b"" if cached is None else cached.made
+        cached_docs = self._remote_documents.get(remote.name)
+        return b"" if cached_docs is None else cached_docs.made
 
     # -- version 2
 
     def v2_etag(self) -> str:
         digest = hashlib.sha512(self._local_openapi.v2_etag().encode())
-        for name, cached in sorted(self._remote_documents.items()):
+        for name, cached_docs in sorted(self._remote_documents.items()):
             digest.update(name.encode())
-            digest.update(cached.v2)
+            digest.update(cached_docs.v2)
         return f'"{digest.hexdigest().upper()}"'
 
     def v2_gzip(self, *, protobuf: bool) -> bytes:
         """Returns the merged v2 document. Call it in a thread, because it takes seconds."""
-        etag, form = self.v2_etag(), "protobuf" if protobuf else "json"
-        cached = self._merged_v2_cache.get(form)
-        if cached is None or cached[0] != etag:
+        etag, encoding = self.v2_etag(), "protobuf" if protobuf else "json"
+        cached_document = self._merged_v2_cache.get(encoding)
+        if cached_document is None or cached_document[0] != etag:
             data = self._merged_v2_protobuf() if protobuf else self._merged_v2_json()
-            cached = self._merged_v2_cache[form] = (etag, gzip_codec.compress(data))
-        return cached[1]
+            cached_document = self._merged_v2_cache[encoding] = (etag, gzip_codec.compress(data))
+        return cached_document[1]
 
     def _merged_v2_protobuf(self) -> bytes:
         try:
@@ -284,16 +292,16 @@ class Documents:
 
     def _merged_v2_json(self) -> bytes:
         remote_specs = []
-        for remote in sorted(self._api_services.remotes_by_gv.values(), key=lambda item: item.name):
-            cached = self._remote_documents.get(remote.name)
-            if cached is not None and cached.v2:
-                remote_specs.append((remote.path_prefix, cached.v2))
-        usable = []
+        for remote_server in sorted(self._api_services.remotes_by_gv.values(), key=lambda item: item.name):
+            cached_docs = self._remote_documents.get(remote_server.name)
+            if cached_docs is not None and cached_docs.v2:
+                remote_specs.append((remote_server.path_prefix, cached_docs.v2))
+        usable_documents = []
         for root, data in remote_specs:
             try:
                 merge_v2_documents(b"{}", [(root, data)])
             except (msgspec.DecodeError, RecursionError) as error:
                 log.warning("the OpenAPI document of %s cannot be merged: %r", root, error)
                 continue
-            usable.append((root, data))
-        return merge_v2_documents(gzip_codec.decompress(self._local_openapi.v2_gzip()), usable)
+            usable_documents.append((root, data))
+        return merge_v2_documents(gzip_codec.decompress(self._local_openapi.v2_gzip()), usable_documents)

@@ -68,27 +68,29 @@ def _vendor_extensions(item: Object) -> Object:
 
 def _convert_path_item(item: Object, document: Object) -> Object:
     result = _vendor_extensions(item)
-    non_body = [
+    non_body_params = [
         _convert_parameter(param)
         for param in _resolve_parameters(item, document)
         if param.get("in") != "body"
     ]
-    if non_body:
-        result["parameters"] = non_body
+    if non_body_params:
+        result["parameters"] = non_body_params
     for method in _METHODS:
         if isinstance(item.get(method), dict):
             result[method] = _convert_operation(item[method], document)
     return result
 
 
-def _resolve_parameters(holder: Object, document: Object) -> list[Object]:
+def _resolve_parameters(parent: Object, document: Object) -> list[Object]:
     """Returns the parameters with their references resolved."""
     shared_parameters = dict(_iter_object_members(document.get("parameters")))
-    resolved = []
-    for parameter in _objects_in_list(holder.get("parameters")):
+    resolved_parameters = []
+    for parameter in _objects_in_list(parent.get("parameters")):
         reference = str(parameter.get("$ref") or "")
-        resolved.append(shared_parameters.get(reference.rpartition("/")[2], {}) if reference else parameter)
-    return [parameter for parameter in resolved if parameter]
+        resolved_parameters.append(
+            shared_parameters.get(reference.rpartition("/")[2], {}) if reference else parameter
+        )
+    return [parameter for parameter in resolved_parameters if parameter]
 
 
 def _convert_parameter(parameter: Object) -> Object:
@@ -109,26 +111,28 @@ def _convert_operation(operation: Object, document: Object) -> Object:
         operation
     )
     parameters = _resolve_parameters(operation, document)
-    non_body = [_convert_parameter(param) for param in parameters if param.get("in") != "body"]
-    if non_body:
-        result["parameters"] = non_body
+    non_body_params = [_convert_parameter(param) for param in parameters if param.get("in") != "body"]
+    if non_body_params:
+        result["parameters"] = non_body_params
     body = next((param for param in parameters if param.get("in") == "body"), None)
     if body is not None:
         content = {"schema": body.get("schema") or {}}
-        consumes = _media_types(operation, document, "consumes")
-        result["requestBody"] = {"content": {media: content for media in consumes}}
+        request_media_types = _media_types(operation, document, "consumes")
+        result["requestBody"] = {"content": {media_type: content for media_type in request_media_types}}
         if body.get("required"):
             result["requestBody"]["required"] = True
-    produces = _media_types(operation, document, "produces")
+    response_media_types = _media_types(operation, document, "produces")
     result["responses"] = {
-        code: _convert_response(response, produces)
+        code: _convert_response(response, response_media_types)
         for code, response in _iter_object_members(operation.get("responses"))
     }
     return result
 
 
-def _convert_response(response: Object, produces: list[str]) -> Object:
+def _convert_response(response: Object, response_media_types: list[str]) -> Object:
     result: Object = {"description": response.get("description") or ""} | _vendor_extensions(response)
     if isinstance(response.get("schema"), dict):
-        result["content"] = {media: {"schema": response["schema"]} for media in produces}
+        result["content"] = {
+            media_type: {"schema": response["schema"]} for media_type in response_media_types
+        }
     return result

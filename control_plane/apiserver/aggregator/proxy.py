@@ -44,10 +44,10 @@ class Proxy:
             return _error_response(503, "service unavailable")
         target = request.raw_path + (f"?{request.query}" if request.query else "")
         # Only a request without a body can be retried on another connection.
-        reusable = (
+        is_reusable = (
             request.method in _BODYLESS_METHODS and not request.has_unread_body and not request.is_upgrade
         )
-        headers = proxy.forwarded_headers(request, keep=reusable)
+        headers = proxy.forwarded_headers(request, keep=is_reusable)
         headers += transport.identity_headers(user or context.user)
         audit_id = next((value for name, value in request.extra_headers if name == "Audit-Id"), "")
         if audit_id:
@@ -55,7 +55,7 @@ class Proxy:
             headers.append(("Audit-ID", audit_id))
         try:
             source = await self._transport.open_request(
-                remote, request.method, target, headers, fresh=not reusable
+                remote, request.method, target, headers, fresh=not is_reusable
             )
         except transport.NoService as error:
             log.error("error resolving %s/%s: %s", remote.namespace, remote.service, error)

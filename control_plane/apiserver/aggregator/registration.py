@@ -30,7 +30,7 @@ def desired_api_service(group: str, version: str) -> Object | None:
     """Returns the desired APIService of a local group version, or None if it needs none."""
     if group == priorities.APIREGISTRATION_GROUP:
         return None
-    builtin = (group, version) in priorities.BUILTIN_PRIORITIES
+    is_builtin = (group, version) in priorities.BUILTIN_PRIORITIES
     rank = priorities.local_priority(group, version)
     spec: Object = {
         "version": version,
@@ -42,7 +42,7 @@ def desired_api_service(group: str, version: str) -> Object | None:
     return {
         "apiVersion": "apiregistration.k8s.io/v1",
         "kind": "APIService",
-        "metadata": {"name": rank.name, "labels": {LABEL: ON_START if builtin else ALWAYS}},
+        "metadata": {"name": rank.name, "labels": {LABEL: ON_START if is_builtin else ALWAYS}},
         "spec": spec,
     }
 
@@ -106,12 +106,15 @@ class Registration:
             [*desired_by_name, *(entry.name for entry in self._api_services.store.scan(services.PREFIX))]
         )
         for name in names:
-            desired = desired_by_name.get(name)
-            if self._last_synced_states.get(name) == (self._stored_revision(name), desired is not None):
+            desired_service = desired_by_name.get(name)
+            if self._last_synced_states.get(name) == (
+                self._stored_revision(name),
+                desired_service is not None,
+            ):
                 continue
-            await self._sync_api_service(name, desired)
+            await self._sync_api_service(name, desired_service)
             self._synced_names.add(name)
-            self._last_synced_states[name] = (self._stored_revision(name), desired is not None)
+            self._last_synced_states[name] = (self._stored_revision(name), desired_service is not None)
         for name in self._last_synced_states.keys() - names.keys():
             del self._last_synced_states[name]
             if name not in self._names_at_startup:
@@ -121,23 +124,27 @@ class Registration:
         entry = self._api_services.store.peek(services.PREFIX, "", name)
         return 0 if entry is None else entry.revision
 
-    async def _sync_api_service(self, name: str, desired: Object | None) -> None:
-        current = self._api_services.get(name)
-        synced = name in self._synced_names
-        if desired is not None and synced and desired["metadata"]["labels"][LABEL] == ON_START:
+    async def _sync_api_service(self, name: str, desired_service: Object | None) -> None:
+        current_service = self._api_services.get(name)
+        was_synced = name in self._synced_names
+        if (
+            desired_service is not None
+            and was_synced
+            and desired_service["metadata"]["labels"][LABEL] == ON_START
+        ):
             return
-        if current is None:
-            if desired is not None:
-                await self._api_writer.create(API_SERVICES, desired)
+        if current_service is None:
+            if desired_service is not None:
+                await self._api_writer.create(API_SERVICES, desired_service)
             return
-        managed = meta.labels_of(current).get(LABEL)
-        if managed not in (ON_START, ALWAYS):
+        managed_label = meta.labels_of(current_service).get(LABEL)
+        if managed_label not in (ON_START, ALWAYS):
             return
-        if managed == ON_START and (name not in self._names_at_startup or synced):
+        if managed_label == ON_START and (name not in self._names_at_startup or was_synced):
             return
-        if desired is None:
+        if desired_service is None:
             await self._api_writer.delete(API_SERVICES, "", name)
             return
-        if current.get("spec") != desired["spec"]:
-            spec = desired["spec"]
+        if current_service.get("spec") != desired_service["spec"]:
+            spec = desired_service["spec"]
             await self._api_writer.update(API_SERVICES, "", name, lambda old: {**old, "spec": spec})

@@ -106,13 +106,13 @@ class Services:
             return
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiters.add(waiter)
-        sleeper = asyncio.ensure_future(clock.sleep(seconds))
+        sleep_task = asyncio.ensure_future(clock.sleep(seconds))
         try:
-            await asyncio.wait((waiter, sleeper), return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait((waiter, sleep_task), return_when=asyncio.FIRST_COMPLETED)
         finally:
             self._waiters.discard(waiter)
             waiter.cancel()
-            sleeper.cancel()
+            sleep_task.cancel()
 
     def get(self, name: str) -> Object | None:
         entry = self.store.peek(PREFIX, "", name)
@@ -120,11 +120,11 @@ class Services:
 
     def _on_event(self, event: Event) -> None:
         name = event.entry.name
-        new = None if event.type == "DELETED" else parse_remote(event.entry.decode())
-        if self._remotes_by_name.get(name) != new:
+        new_server = None if event.type == "DELETED" else parse_remote(event.entry.decode())
+        if self._remotes_by_name.get(name) != new_server:
             self._remotes_by_name.pop(name, None)
-            if new is not None:
-                self._remotes_by_name[name] = new
+            if new_server is not None:
+                self._remotes_by_name[name] = new_server
             self.remotes_by_gv = {(item.group, item.version): item for item in self._remotes_by_name.values()}
             self.generation += 1
             for waiter in self._waiters:

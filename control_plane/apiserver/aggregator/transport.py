@@ -109,13 +109,13 @@ class Transport:
         certificate, key = self._client_cert_files
         if not certificate:
             return
-        stamp = (os.stat(certificate).st_mtime_ns, os.stat(key).st_mtime_ns)
-        if stamp == self._client_cert_file_stamp:
+        file_stamps = (os.stat(certificate).st_mtime_ns, os.stat(key).st_mtime_ns)
+        if file_stamps == self._client_cert_file_stamp:
             return
         with open(certificate, "rb") as file, open(key, "rb") as key_file:
             new_credentials = credentials.Credentials(certificate=file.read(), key=key_file.read())
         credentials.tls_context(b"", new_credentials, insecure=True)
-        self._client_credentials, self._client_cert_file_stamp = new_credentials, stamp
+        self._client_credentials, self._client_cert_file_stamp = new_credentials, file_stamps
         self._tls_contexts.clear()
         self._close_idle_connections()
 
@@ -125,18 +125,18 @@ class Transport:
                 connection.close()
         self._idle_connections.clear()
 
-    def _tls_context(self, remote: Remote) -> ssl.SSLContext:
+    def _tls_context(self, remote_server: Remote) -> ssl.SSLContext:
         try:
             self._reload_client_certificate()
         except (OSError, ValueError) as error:
             if not self._client_cert_file_stamp:
                 raise Unreachable(str(error)) from error
-        key = (remote.ca_bundle, remote.insecure)
+        key = (remote_server.ca_bundle, remote_server.insecure)
         context = self._tls_contexts.get(key)
         if context is None:
             try:
                 context = credentials.tls_context(
-                    remote.ca_bundle, self._client_credentials, insecure=remote.insecure
+                    remote_server.ca_bundle, self._client_credentials, insecure=remote_server.insecure
                 )
             except ValueError as error:
                 raise Unreachable(str(error)) from error
@@ -179,21 +179,21 @@ class Transport:
         all_headers = list(headers)
         key = (host, port, remote.server_name, remote.ca_bundle, remote.insecure)
         while not fresh:
-            pooled = self._pop_idle_connection(key)
-            if pooled is None:
+            pooled_connection = self._pop_idle_connection(key)
+            if pooled_connection is None:
                 break
             try:
-                upstream.send_request_head(pooled, host, port, method, target, all_headers)
-                await pooled.wait_for_headers(HEAD_TIMEOUT)
+                upstream.send_request_head(pooled_connection, host, port, method, target, all_headers)
+                await pooled_connection.wait_for_headers(HEAD_TIMEOUT)
             except BaseException as error:
-                pooled.close()
+                pooled_connection.close()
                 if isinstance(error, TimeoutError):
                     raise Unreachable(error_messages.describe_transport_error(error)) from error
                 if isinstance(error, OSError):
                     # The idle connection was closed, so try another.
                     continue
                 raise
-            return pooled
+            return pooled_connection
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT):
                 connection = await self._connect(host, port, context, remote.server_name)

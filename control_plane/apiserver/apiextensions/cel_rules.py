@@ -61,9 +61,9 @@ def compile_rule(rule: Object, type_: types.Type) -> CompiledRule:
     text = (rule.get("rule") or "").strip()
     if not text:
         return CompiledRule(rule, None, "rule is not specified", None, "", False)
-    old = types.optional_of(type_) if rule.get("optionalOldSelf") else type_
+    old_self_type = types.optional_of(type_) if rule.get("optionalOldSelf") else type_
     environment = Environment.kubernetes_base_environment().extend(
-        {"self": type_, "oldSelf": old}, sized_by=type_
+        {"self": type_, "oldSelf": old_self_type}, sized_by=type_
     )
     try:
         program = environment.compile(rule["rule"], result=types.BOOL)
@@ -103,12 +103,12 @@ class RuleSet:
 
         Raises: TooCostly if ``quick`` is set and evaluation would block the event loop.
         """
-        run = _Evaluation(_INLINE_COST_LIMIT if quick else limits.RUNTIME_CEL_COST_BUDGET, quick)
+        evaluation = _Evaluation(_INLINE_COST_LIMIT if quick else limits.RUNTIME_CEL_COST_BUDGET, quick)
         with contextlib.suppress(_CostBudgetExhausted):
             self._root_node.validate(
-                run, new, old, path, value_validation.MISSING if old is None else old, _never_unchanged
+                evaluation, new, old, path, value_validation.MISSING if old is None else old, _never_unchanged
             )
-        return run.field_errors
+        return evaluation.field_errors
 
 
 class _Evaluation:
@@ -147,13 +147,13 @@ class _Node:
 
     def _compiled_rules(self) -> list[CompiledRule]:
         if self._rules is None:
-            compiled: list[CompiledRule] = []
+            compiled_rules: list[CompiledRule] = []
             type_ = cel_schemas.from_schema(self.schema, is_resource_root=self.is_root)
             if type_ is not None:
-                compiled = [compile_rule(rule, type_) for rule in self.schema[schemas.VALIDATIONS]]
+                compiled_rules = [compile_rule(rule, type_) for rule in self.schema[schemas.VALIDATIONS]]
                 self._to_cel_value = cel_schemas.json_converter(type_)
             # Set last, because other threads use the rules and the converter as soon as this is set.
-            self._rules = compiled
+            self._rules = compiled_rules
         return self._rules
 
     def validate(
@@ -171,28 +171,36 @@ class _Node:
         if isinstance(new, dict):
             self._validate_map(run, new, old, path, correlated, ancestors)
         elif isinstance(new, list) and self.item_node is not None:
-            before = value_validation.correlate_old_items(new, old, self.list_map_keys)
-            inherited = (
+            old_items = value_validation.correlate_old_items(new, old, self.list_map_keys)
+            ancestor_check = (
                 ancestors
                 if correlated is value_validation.MISSING
                 else partial(schemas.is_json_equal, new, correlated)
             )
             for index, child in enumerate(new):
-                old_item = value_validation.MISSING if before is None else before[index]
+                old_item = value_validation.MISSING if old_items is None else old_items[index]
                 self.item_node.validate(
                     run,
                     child,
                     None if old_item is value_validation.MISSING else old_item,
                     f"{path}[{index}]",
                     old_item if correlated is not value_validation.MISSING else value_validation.MISSING,
-                    inherited,
+                    ancestor_check,
                 )
 
     def _validate_map(
-        self, run: _Evaluation, new: Object, old: Any, path: str, correlated: Any, ancestors: _UnchangedCheck
+        self,
+        evaluation: _Evaluation,
+        new: Object,
+        old: Any,
+        path: str,
+        correlated_old: Any,
+        ancestors: _UnchangedCheck,
     ) -> None:
-        before: Mapping[str, Any] = old if isinstance(old, dict) else {}
-        inherited: _UnchangedCheck | None = ancestors if correlated is value_validation.MISSING else None
+        old_map: Mapping[str, Any] = old if isinstance(old, dict) else {}
+        ancestor_check: _UnchangedCheck | None = (
+            ancestors if correlated_old is value_validation.MISSING else None
+        )
         for name, child in new.items():
             node = self.property_nodes.get(name)
             if node is not None:
@@ -201,77 +209,85 @@ class _Node:
                 node, field_path = self.value, f"{path}[{name}]"
             else:
                 continue
-            if inherited is None:
-                inherited = partial(schemas.is_json_equal, new, correlated)
-            existed = isinstance(correlated, dict) and name in correlated
+            if ancestor_check is None:
+                ancestor_check = partial(schemas.is_json_equal, new, correlated_old)
+            has_old_value = isinstance(correlated_old, dict) and name in correlated_old
             node.validate(
-                run,
+                evaluation,
                 child,
-                before.get(name),
+                old_map.get(name),
                 field_path,
-                correlated[name] if existed else value_validation.MISSING,
-                inherited,
+                correlated_old[name] if has_old_value else value_validation.MISSING,
+                ancestor_check,
             )
 
     def _evaluate_rules(
-        self, run: _Evaluation, new: Any, old: Any, path: str, correlated: Any, ancestors: _UnchangedCheck
+        self,
+        evaluation: _Evaluation,
+        new: Any,
+        old: Any,
+        path: str,
+        correlated_old: Any,
+        ancestors: _UnchangedCheck,
     ) -> None:
-        if run.remaining_budget <= 0:
-            if run.on_event_loop:
+        if evaluation.remaining_budget <= 0:
+            if evaluation.on_event_loop:
                 raise TooExpensiveError
-            run.field_errors.append(self._invalid_error(path, OUT_OF_BUDGET))
+            evaluation.field_errors.append(self._invalid_error(path, OUT_OF_BUDGET))
             raise _CostBudgetExhausted
-        compiled = self._compiled_rules()
+        compiled_rules = self._compiled_rules()
         convert = self._to_cel_value
         cel_value = new if convert is None else convert(new)
-        before = old if old is None or convert is None else convert(old)
-        for rule in compiled:
+        old_self = old if old is None or convert is None else convert(old)
+        for rule in compiled_rules:
             if rule.error:
-                run.field_errors.append(self._invalid_error(path, f"rule compile error: {rule.error}"))
+                evaluation.field_errors.append(self._invalid_error(path, f"rule compile error: {rule.error}"))
                 continue
             assert rule.program is not None
-            optional = bool(rule.rule.get("optionalOldSelf"))
-            if rule.uses_old and old is None and not optional:
+            optional_old_self = bool(rule.rule.get("optionalOldSelf"))
+            if rule.uses_old and old is None and not optional_old_self:
                 continue
             bindings: dict[str, Any] = {"self": cel_value}
-            if optional:
-                bindings["oldSelf"] = cel_values.NONE if old is None else cel_values.Optional(True, before)
+            if optional_old_self:
+                bindings["oldSelf"] = cel_values.NONE if old is None else cel_values.Optional(True, old_self)
             elif rule.uses_old:
-                bindings["oldSelf"] = before
-            if self._evaluate_rule(run, rule, bindings, path):
+                bindings["oldSelf"] = old_self
+            if self._evaluate_rule(evaluation, rule, bindings, path):
                 continue
-            failure = self._rule_failure_error(run, rule, bindings, new, path)
-            if rule.uses_old or not _is_ratcheted(new, correlated, ancestors):
-                run.field_errors.append(failure)
+            failure = self._rule_failure_error(evaluation, rule, bindings, new, path)
+            if rule.uses_old or not _is_ratcheted(new, correlated_old, ancestors):
+                evaluation.field_errors.append(failure)
             else:
-                warned = ratcheted_warnings.get()
-                if warned is not None:
-                    warned.append(str(failure))
+                warnings = ratcheted_warnings.get()
+                if warnings is not None:
+                    warnings.append(str(failure))
 
     def _evaluate_rule(
-        self, run: _Evaluation, rule: CompiledRule, bindings: Mapping[str, Any], path: str
+        self, evaluation: _Evaluation, rule: CompiledRule, bindings: Mapping[str, Any], path: str
     ) -> bool:
         """Returns False if the rule evaluates to false. Evaluation errors are recorded here."""
         assert rule.program is not None
         cost_limit = (
-            min(run.remaining_budget, limits.PER_CALL_LIMIT) if run.on_event_loop else limits.PER_CALL_LIMIT
+            min(evaluation.remaining_budget, limits.PER_CALL_LIMIT)
+            if evaluation.on_event_loop
+            else limits.PER_CALL_LIMIT
         )
         result, error, cost = rule.program.run(bindings, cost_limit)
-        if run.on_event_loop and cost > run.remaining_budget:
+        if evaluation.on_event_loop and cost > evaluation.remaining_budget:
             raise TooExpensiveError
-        if error is None and cost <= run.remaining_budget:
-            run.remaining_budget -= cost
+        if error is None and cost <= evaluation.remaining_budget:
+            evaluation.remaining_budget -= cost
             return result is True
         name = _rule_text(rule.rule)
         if isinstance(error, cel_errors.CostLimitExceeded):
-            run.field_errors.append(
+            evaluation.field_errors.append(
                 self._invalid_error(path, f"'{error}': {_CALL_COST_EXCEEDED} rule: {name}")
             )
             raise _CostBudgetExhausted
-        if cost > run.remaining_budget:
-            run.field_errors.append(self._invalid_error(path, OUT_OF_BUDGET))
+        if cost > evaluation.remaining_budget:
+            evaluation.field_errors.append(self._invalid_error(path, OUT_OF_BUDGET))
             raise _CostBudgetExhausted
-        run.remaining_budget -= cost
+        evaluation.remaining_budget -= cost
         if str(error).startswith("no such overload"):
             detail = (
                 f"'{error}': call arguments did not match a supported operator, function or macro "
@@ -279,16 +295,16 @@ class _Node:
             )
         else:
             detail = f"{error} evaluating rule: {name}"
-        run.field_errors.append(self._invalid_error(path, detail))
+        evaluation.field_errors.append(self._invalid_error(path, detail))
         return True
 
     def _invalid_error(self, path: str, detail: str) -> FieldError:
         return errors.field_invalid(path or "<nil>", self.schema_type, detail)
 
     def _rule_failure_error(
-        self, run: _Evaluation, rule: CompiledRule, bindings: Mapping[str, Any], new: Any, path: str
+        self, evaluation: _Evaluation, rule: CompiledRule, bindings: Mapping[str, Any], new: Any, path: str
     ) -> FieldError:
-        detail = self._failure_message(run, rule, bindings, path)
+        detail = self._failure_message(evaluation, rule, bindings, path)
         field_path = path
         if rule.rule.get("fieldPath"):
             try:
@@ -311,26 +327,26 @@ class _Node:
         return errors.field_invalid(field_path, new, detail)
 
     def _failure_message(
-        self, run: _Evaluation, rule: CompiledRule, bindings: Mapping[str, Any], path: str
+        self, evaluation: _Evaluation, rule: CompiledRule, bindings: Mapping[str, Any], path: str
     ) -> str:
         if rule.message is not None:
             text, error, cost = rule.message.run(bindings)
             source = msgspec.json.encode(rule.rule["messageExpression"]).decode()
             if isinstance(error, cel_errors.CostLimitExceeded):
-                run.field_errors.append(
+                evaluation.field_errors.append(
                     self._invalid_error(path, f"{_CALL_COST_EXCEEDED} messageExpression: {source}")
                 )
                 raise _CostBudgetExhausted
-            if cost > run.remaining_budget:
-                if run.on_event_loop:
+            if cost > evaluation.remaining_budget:
+                if evaluation.on_event_loop:
                     raise TooExpensiveError
                 detail = (
                     "messageExpression evaluation failed due to running out of cost budget, no further "
                     "validation rules will be run"
                 )
-                run.field_errors.append(self._invalid_error(path, detail))
+                evaluation.field_errors.append(self._invalid_error(path, detail))
                 raise _CostBudgetExhausted
-            run.remaining_budget -= cost
+            evaluation.remaining_budget -= cost
             if error is None and isinstance(text, str):
                 text = text.strip()
                 within_limit = len(text.encode()) <= limits.MAX_EVALUATED_MESSAGE_EXPRESSION_SIZE_BYTES
@@ -347,9 +363,9 @@ def _child_node(schema: Object | None) -> _Node | None:
     return _Node(schema, is_root=bool(schema.get(schemas.EMBEDDED)))
 
 
-def _is_ratcheted(new: Any, correlated: Any, ancestors: _UnchangedCheck) -> bool:
-    if correlated is not value_validation.MISSING:
-        return schemas.is_json_equal(new, correlated)
+def _is_ratcheted(new: Any, correlated_old: Any, ancestors: _UnchangedCheck) -> bool:
+    if correlated_old is not value_validation.MISSING:
+        return schemas.is_json_equal(new, correlated_old)
     return ancestors()
 
 

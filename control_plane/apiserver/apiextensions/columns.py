@@ -36,7 +36,7 @@ _AGE_COLUMN: Object = {
 def build_columns(columns: list[Object], age: Callable[[str, datetime], str]) -> Columns:
     """Builds a CRD's table columns. ``age`` formats timestamps, and an invalid path gives empty cells."""
     paths: list[tuple[str, jsonpath.Path | None]] = []
-    definitions = [_NAME_COLUMN]
+    column_definitions = [_NAME_COLUMN]
     for column in columns or [_AGE_COLUMN]:
         text = column.get("jsonPath") or ""
         column_type = column.get("type") or ""
@@ -45,7 +45,7 @@ def build_columns(columns: list[Object], age: Callable[[str, datetime], str]) ->
         except jsonpath.BadPath:
             path = None
         paths.append((column_type, path))
-        definitions.append(
+        column_definitions.append(
             {
                 "name": column.get("name") or "",
                 "type": column_type,
@@ -58,32 +58,34 @@ def build_columns(columns: list[Object], age: Callable[[str, datetime], str]) ->
 
     def row_cells(obj: Object, now: datetime) -> list[Any]:
         row: list[Any] = [meta.name_of(obj)]
-        for kind, path in paths:
+        for cell_type, path in paths:
             matches = path.find(obj) if path is not None else []
-            row.append(_cell_value(kind, matches[0], now, age) if matches else None)
+            row.append(_cell_value(cell_type, matches[0], now, age) if matches else None)
         return row
 
     return Columns(
-        tuple(definitions), row_cells, _projected_fields([path.text for _, path in paths if path is not None])
+        tuple(column_definitions),
+        row_cells,
+        _projected_fields([path.text for _, path in paths if path is not None]),
     )
 
 
 def _projected_fields(paths: list[str]) -> tuple[str, ...] | None:
     """The fields that the paths start in, or None if they can lead anywhere."""
-    starts = [match[1] for path in paths if "$" not in path and (match := _PATH_START.match(path))]
-    return tuple(sorted(set(starts))) if len(starts) == len(paths) <= _PROJECTED_COLUMNS else None
+    root_fields = [match[1] for path in paths if "$" not in path and (match := _PATH_START.match(path))]
+    return tuple(sorted(set(root_fields))) if len(root_fields) == len(paths) <= _PROJECTED_COLUMNS else None
 
 
-def _cell_value(kind: str, value: Any, now: datetime, age: Callable[[str, datetime], str]) -> Any:
-    number = isinstance(value, (int, float)) and not isinstance(value, bool)
-    if kind == "string":
+def _cell_value(column_type: str, value: Any, now: datetime, age: Callable[[str, datetime], str]) -> Any:
+    is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
+    if column_type == "string":
         return "" if value is None else format_go_value(value)
-    if kind == "integer":
-        return int(value) if number else None
-    if kind == "number":
-        return float(value) if number else None
-    if kind == "boolean":
+    if column_type == "integer":
+        return int(value) if is_number else None
+    if column_type == "number":
+        return float(value) if is_number else None
+    if column_type == "boolean":
         return value if isinstance(value, bool) else None
-    if kind == "date" and isinstance(value, str):
+    if column_type == "date" and isinstance(value, str):
         return age(value, now)
     return None

@@ -58,9 +58,9 @@ class CompiledSchema:
     def schema(self) -> Object:
         return crd_info.schema_of(_decode(self._read_crd()), self._version)
 
-    def _crd_json_contains(self, word: str) -> bool:
+    def _crd_json_contains(self, keyword: str) -> bool:
         """Whether the CRD's JSON contains this string, which is faster to check than the schema."""
-        return f'"{word}"'.encode() in self._read_crd()
+        return f'"{keyword}"'.encode() in self._read_crd()
 
     @cached_property
     def _pruner(self) -> pruning.Pruner | None:
@@ -130,8 +130,8 @@ class CompiledSchema:
 
         Raises: StatusError 400, 415.
         """
-        media = content_type.partition(";")[0].strip().lower()
-        if media in ("", codec.JSON):
+        media_type = content_type.partition(";")[0].strip().lower()
+        if media_type in ("", codec.JSON):
             nesting.check(data)
             try:
                 obj = _decode(data)
@@ -143,8 +143,10 @@ class CompiledSchema:
                     return self._coerce_and_prune(
                         codec.Decoded(obj), kind, _NEEDS_NUMBER_NORMALIZATION.search(data) is not None
                     )
-        slow = codec.decode(data, kind, content_type=content_type or codec.JSON, check_duplicates=True)
-        return self._coerce_and_prune(slow, kind, True)
+        fallback_body = codec.decode(
+            data, kind, content_type=content_type or codec.JSON, check_duplicates=True
+        )
+        return self._coerce_and_prune(fallback_body, kind, True)
 
     def check(self, obj: Object, kind: GroupVersionKind) -> codec.Decoded:
         """Type-checks and prunes the result of a patch.
@@ -156,27 +158,30 @@ class CompiledSchema:
         return self._coerce_and_prune(codec.Decoded(dict(obj)), kind)
 
     def _coerce_and_prune(
-        self, decoded: codec.Decoded, kind: GroupVersionKind, numbers: bool = True
+        self, decoded_body: codec.Decoded, kind: GroupVersionKind, has_numbers: bool = True
     ) -> codec.Decoded:
-        """Coerces metadata and prunes unknown fields. ``numbers`` also normalizes numbers."""
-        obj, unknown = decoded.obj, list(decoded.unknown_fields)
+        """Coerces metadata and prunes unknown fields. ``has_numbers`` also normalizes numbers."""
+        obj, unknown_paths = decoded_body.obj, list(decoded_body.unknown_fields)
         try:
-            if numbers:
+            if has_numbers:
                 obj = _normalize_numbers(obj)
             if "metadata" in obj:
-                obj["metadata"] = embedded.coerce_object_meta(obj["metadata"], "metadata", unknown)
+                obj["metadata"] = embedded.coerce_object_meta(obj["metadata"], "metadata", unknown_paths)
             if self._pruner is not None:
-                pruned: list[str] = []
-                self._pruner(obj, "", pruned)
-                unknown += sorted(pruned)
+                pruned_paths: list[str] = []
+                self._pruner(obj, "", pruned_paths)
+                unknown_paths += sorted(pruned_paths)
             if self._metadata_coercer is not None:
-                self._metadata_coercer(obj, unknown)
+                self._metadata_coercer(obj, unknown_paths)
         except RecursionError as error:
             raise errors.bad_request(
                 f'{kind.kind} in version "{kind.version}" cannot be handled as a {kind.kind}: {_TOO_DEEP}'
             ) from error
         return codec.Decoded(
-            obj, tuple(dict.fromkeys(unknown)), decoded.duplicate_fields, decoded.repeated_keys
+            obj,
+            tuple(dict.fromkeys(unknown_paths)),
+            decoded_body.duplicate_fields,
+            decoded_body.repeated_keys,
         )
 
     # -- objects
@@ -192,11 +197,11 @@ class CompiledSchema:
 
     def normalize_stored_object(self, obj: Object) -> None:
         """Prunes, coerces and defaults a stored object in place before it is served."""
-        unknown: list[str] = []
+        unknown_paths: list[str] = []
         if self._pruner is not None:
-            self._pruner(obj, "", unknown)
+            self._pruner(obj, "", unknown_paths)
         if self._stored_metadata_coercer is not None:
-            self._stored_metadata_coercer(obj, unknown)
+            self._stored_metadata_coercer(obj, unknown_paths)
         if self._defaulter is not None:
             self._defaulter(obj)
 
@@ -215,13 +220,13 @@ class CompiledSchema:
         if self._embedded_validator is not None:
             self._embedded_validator(new, field_errors)
         if self._list_type_validator is not None:
-            twins: list[FieldError] = []
-            self._list_type_validator(new, "", twins)
-            if twins and old is not None:
-                before: list[FieldError] = []
-                self._list_type_validator(old, "", before)
-                twins = [] if before else twins
-            field_errors += twins
+            list_type_errors: list[FieldError] = []
+            self._list_type_validator(new, "", list_type_errors)
+            if list_type_errors and old is not None:
+                old_errors: list[FieldError] = []
+                self._list_type_validator(old, "", old_errors)
+                list_type_errors = [] if old_errors else list_type_errors
+            field_errors += list_type_errors
         if not self.has_cel_rules or evaluation.deferred.get():
             return
         if any(error.reason in _BLOCKING_ERROR_TYPES for error in field_errors):

@@ -21,16 +21,20 @@ from control_plane.apiserver.apiextensions.api_approval import approval_state, i
 def put(status: Object, kind: str, value: str, reason: str, message: str, now: datetime) -> None:
     """Sets a condition, and updates its transition time if its status changes."""
     conditions = list(status.get("conditions") or ())
-    old = next((entry for entry in conditions if entry.get("type") == kind), None)
-    new = {"type": kind, "status": value, "reason": reason, "message": message}
-    if old is not None and old.get("status") == value and old.get("lastTransitionTime"):
-        new["lastTransitionTime"] = old["lastTransitionTime"]
+    old_condition = next((entry for entry in conditions if entry.get("type") == kind), None)
+    new_condition = {"type": kind, "status": value, "reason": reason, "message": message}
+    if (
+        old_condition is not None
+        and old_condition.get("status") == value
+        and old_condition.get("lastTransitionTime")
+    ):
+        new_condition["lastTransitionTime"] = old_condition["lastTransitionTime"]
     else:
-        new["lastTransitionTime"] = meta.format_time(now)
-    if old is None:
-        conditions.append(new)
-    elif {**old, **new} != old:
-        conditions[conditions.index(old)] = {**old, **new}
+        new_condition["lastTransitionTime"] = meta.format_time(now)
+    if old_condition is None:
+        conditions.append(new_condition)
+    elif {**old_condition, **new_condition} != old_condition:
+        conditions[conditions.index(old_condition)] = {**old_condition, **new_condition}
     status["conditions"] = conditions
 
 
@@ -63,18 +67,18 @@ def _used_names(other_crds: Iterable[Object]) -> tuple[set[str], set[str]]:
     return resources - {""}, kinds - {""}
 
 
-def _name_conflict_message(name: str, accepted: object, used: set[str]) -> str:
-    if name == accepted or name not in used:
+def _name_conflict_message(name: str, accepted_name: object, used_names: set[str]) -> str:
+    if name == accepted_name or name not in used_names:
         return ""
     return f"{msgspec.json.encode(name).decode()} is already in use"
 
 
 def _sync_accepted_names(obj: Object, status: Object, other_crds: list[Object], now: datetime) -> None:
     requested_names = obj["spec"]["names"]
-    accepted: Mapping[str, Any] = status.get("acceptedNames") or {}
+    accepted_names: Mapping[str, Any] = status.get("acceptedNames") or {}
     resources, kinds = _used_names(other_crds)
     # A CRD keeps the names that it was granted, even if another CRD requests them later.
-    new = dict(accepted)
+    new_names = dict(accepted_names)
     problem: tuple[str, str] | None = None
     for field, used_names, reason in (
         ("plural", resources, "PluralConflict"),
@@ -85,38 +89,38 @@ def _sync_accepted_names(obj: Object, status: Object, other_crds: list[Object], 
     ):
         requested_value = requested_names.get(field)
         if field == "shortNames":
-            before = accepted.get(field) or ()
+            old_names = accepted_names.get(field) or ()
             conflicts = [
                 text
                 for name in requested_value or ()
-                if (text := _name_conflict_message(name, name if name in before else None, used_names))
+                if (text := _name_conflict_message(name, name if name in old_names else None, used_names))
             ]
             text = conflicts[0] if len(conflicts) == 1 else f"[{', '.join(conflicts)}]" if conflicts else ""
         else:
-            text = _name_conflict_message(requested_value or "", accepted.get(field), used_names)
+            text = _name_conflict_message(requested_value or "", accepted_names.get(field), used_names)
         if text:
             problem = (reason, text)
         elif requested_value:
-            new[field] = requested_value
+            new_names[field] = requested_value
         else:
-            new.pop(field, None)
+            new_names.pop(field, None)
     if requested_names.get("categories"):
-        new["categories"] = requested_names["categories"]
+        new_names["categories"] = requested_names["categories"]
     else:
-        new.pop("categories", None)
-    status["acceptedNames"] = {"kind": "", "plural": "", **new}
+        new_names.pop("categories", None)
+    status["acceptedNames"] = {"kind": "", "plural": "", **new_names}
     was_accepted = crd_info.is_condition_true({"status": status}, "NamesAccepted")
     if problem is not None:
         put(status, "NamesAccepted", "False", *problem, now)
     else:
         put(status, "NamesAccepted", "True", "NoConflicts", "no conflicts found", now)
-    established = crd_info.find_condition({"status": status}, "Established")
-    if established is not None and established.get("status") == "True":
+    established_condition = crd_info.find_condition({"status": status}, "Established")
+    if established_condition is not None and established_condition.get("status") == "True":
         return
     if problem is not None:
-        if established is None:
+        if established_condition is None:
             put(status, "Established", "False", "NotAccepted", "not all names are accepted", now)
-    elif not was_accepted or established is None:
+    elif not was_accepted or established_condition is None:
         # The names are published first, so that every API server serves the CRD by the time it is
         # Established.
         put(status, "Established", "False", "Installing", "the initial names have been accepted", now)

@@ -55,7 +55,7 @@ class Controllers:
     def _on_event(self, event: Event) -> None:
         name = event.entry.name
         self._enqueue(name)
-        before = self._accepted_names.pop(name, None)
+        old_names = self._accepted_names.pop(name, None)
         if event.type != "DELETED":
             try:
                 crd = crd_info.decode_without_schemas(event.entry.data)
@@ -67,9 +67,9 @@ class Controllers:
                 "spec": {"group": crd["spec"]["group"]},
                 "status": {"acceptedNames": names},
             }
-        if before is not None and before != self._accepted_names.get(name):
+        if old_names is not None and old_names != self._accepted_names.get(name):
             # Names may have become free for others of the group.
-            group = before["spec"]["group"]
+            group = old_names["spec"]["group"]
             for other_name, names in self._accepted_names.items():
                 if other_name != name and names["spec"]["group"] == group:
                     self._enqueue(other_name)
@@ -139,8 +139,8 @@ class Controllers:
         ):
             return False
 
-        def status(current: Object) -> Object:
-            return conditions.desired_status(current, list(self._other_crds_in_group(current)), now)
+        def status(current_crd: Object) -> Object:
+            return conditions.desired_status(current_crd, list(self._other_crds_in_group(current_crd)), now)
 
         try:
             await self._update_status(name, status)
@@ -151,13 +151,13 @@ class Controllers:
     async def _update_status(self, name: str, build_status: Callable[[Object], Object]) -> None:
         """Writes the status that ``build_status`` computes, with the API server as its field manager."""
 
-        async def transform(current: Object | None, revision: int) -> Object:
-            assert current is not None
+        async def transform(current_crd: Object | None, revision: int) -> Object:
+            assert current_crd is not None
             # Without the spec, which may be large and does not change.
-            old = {"metadata": current["metadata"], "status": current.get("status") or {}}
-            new = {"metadata": dict(current["metadata"]), "status": build_status(current)}
-            await self._field_manager.update(old, new, _MANAGER)
-            return {**current, **new}
+            old_crd = {"metadata": current_crd["metadata"], "status": current_crd.get("status") or {}}
+            new_crd = {"metadata": dict(current_crd["metadata"]), "status": build_status(current_crd)}
+            await self._field_manager.update(old_crd, new_crd, _MANAGER)
+            return {**current_crd, **new_crd}
 
         await self._store.update(crd_info.PREFIX, "", name, transform)
 
@@ -171,8 +171,8 @@ class Controllers:
     async def _set_terminating(self, name: str, status: str, reason: str, message: str) -> None:
         now = self._clock.now()
 
-        def terminating(current: Object) -> Object:
-            new_status = dict(current.get("status") or {})
+        def terminating(current_crd: Object) -> Object:
+            new_status = dict(current_crd.get("status") or {})
             conditions.put(new_status, "Terminating", status, reason, message, now)
             return new_status
 
@@ -183,67 +183,72 @@ class Controllers:
             await self._set_terminating(name, "False", "NeverEstablished", "resource was never established")
             await self._remove_finalizer(name)
             return 0.0
-        terminating = crd_info.find_condition(obj, "Terminating") or {}
-        if terminating.get("reason") not in ("InstanceDeletionInProgress", "InstanceDeletionFailed"):
+        terminating_condition = crd_info.find_condition(obj, "Terminating") or {}
+        if terminating_condition.get("reason") not in (
+            "InstanceDeletionInProgress",
+            "InstanceDeletionFailed",
+        ):
             await self._set_terminating(
                 name, "True", "InstanceDeletionInProgress", "CustomResource deletion is in progress"
             )
-        parsed = crd_info.parse(obj)
-        version = next((version for version in parsed.versions if version.storage and version.served), None)
-        version = version or next((version for version in parsed.versions if version.served), None)
+        parsed_crd = crd_info.parse(obj)
+        version = next(
+            (version for version in parsed_crd.versions if version.storage and version.served), None
+        )
+        version = version or next((version for version in parsed_crd.versions if version.served), None)
         if version is None:
-            remaining = await self._delete_unserved_instances(parsed)
+            remaining_count = await self._delete_unserved_instances(parsed_crd)
         else:
             try:
-                remaining = await self._delete_instances(parsed, version.name)
+                remaining_count = await self._delete_instances(parsed_crd, version.name)
             except StatusError as error:
                 message = f"could not issue all deletes: {error}"
                 await self._set_terminating(name, "True", "InstanceDeletionFailed", message)
                 raise
-        if remaining:
+        if remaining_count:
             return _PENDING_SECONDS
         await self._set_terminating(name, "False", "InstanceDeletionCompleted", "removed all instances")
         await self._remove_finalizer(name)
         return 0.0
 
-    async def _delete_instances(self, parsed: crd_info.CrdInfo, version: str) -> int:
+    async def _delete_instances(self, parsed_crd: crd_info.CrdInfo, version: str) -> int:
         """Deletes the custom resources and returns how many are still held by finalizers."""
-        registry = self._catalog.lookup_registry(parsed.group, version, parsed.plural)
+        registry = self._catalog.lookup_registry(parsed_crd.group, version, parsed_crd.plural)
         if registry is None:
-            raise errors.internal_error(f"{parsed.name} is not served")
-        context = _request_context("deletecollection", parsed.group, version, parsed.plural)
+            raise errors.internal_error(f"{parsed_crd.name} is not served")
+        context = _request_context("deletecollection", parsed_crd.group, version, parsed_crd.plural)
 
         def validating(obj: Object) -> Validating:
             return no_validation
 
         await registry.delete_collection(context, "", DeleteOptions(), ListOptions(), validating)
-        return self._store.count(parsed.prefix) if self._store.is_registered(parsed.prefix) else 0
+        return self._store.count(parsed_crd.prefix) if self._store.is_registered(parsed_crd.prefix) else 0
 
-    async def _delete_unserved_instances(self, parsed: crd_info.CrdInfo) -> int:
+    async def _delete_unserved_instances(self, parsed_crd: crd_info.CrdInfo) -> int:
         """Deletes objects directly when no version is served, because no client can finalize them."""
-        if not self._store.is_registered(parsed.prefix):
+        if not self._store.is_registered(parsed_crd.prefix):
             return 0
-        for entry in self._store.scan(parsed.prefix):
+        for entry in self._store.scan(parsed_crd.prefix):
             try:
-                await self._store.delete(parsed.prefix, entry.namespace, entry.name)
+                await self._store.delete(parsed_crd.prefix, entry.namespace, entry.name)
             except KeyError:
                 continue
-        return self._store.count(parsed.prefix)
+        return self._store.count(parsed_crd.prefix)
 
     async def _remove_finalizer(self, name: str) -> None:
         """Removes the cleanup finalizer, and the CRD if it has no others. The spec is not validated."""
 
-        async def without(current: Object | None, revision: int) -> Object:
-            assert current is not None
-            metadata = dict(current["metadata"])
+        async def without(current_crd: Object | None, revision: int) -> Object:
+            assert current_crd is not None
+            metadata = dict(current_crd["metadata"])
             finalizers = metadata.pop("finalizers", None) or ()
-            remaining = [entry for entry in finalizers if entry != crd_info.CLEANUP_FINALIZER]
-            if remaining:
-                metadata["finalizers"] = remaining
-            return {**current, "metadata": metadata}
+            remaining_finalizers = [entry for entry in finalizers if entry != crd_info.CLEANUP_FINALIZER]
+            if remaining_finalizers:
+                metadata["finalizers"] = remaining_finalizers
+            return {**current_crd, "metadata": metadata}
 
-        async def unheld(current: Object, revision: int) -> None:
-            if current["metadata"].get("finalizers"):
+        async def unheld(current_crd: Object, revision: int) -> None:
+            if current_crd["metadata"].get("finalizers"):
                 raise errors.conflict(crd_info.RESOURCE, name, group=crd_info.GROUP)
 
         with contextlib.suppress(KeyError):  # It was deleted concurrently.

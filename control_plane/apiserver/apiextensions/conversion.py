@@ -135,18 +135,20 @@ class WebhookConverter:
             return objects
         to_convert = [objects[index] for index in indexes]
         source = str(to_convert[0].get("apiVersion"))
-        fail = self._error_factory(source)
+        make_error = self._error_factory(source)
         start = time.perf_counter()
         failure = "conversion_webhook_call_failure"
         succeeded = False
         try:
-            converted = await self._call_webhook(to_convert, api_version, fail)
+            converted_objects = await self._call_webhook(to_convert, api_version, make_error)
             failure = "conversion_webhook_invalid_converted_object_failure"
             pacer = offloading.Pacer()
-            for index, before, after in zip(indexes, to_convert, converted, strict=True):
+            for index, original_obj, converted_obj in zip(
+                indexes, to_convert, converted_objects, strict=True
+            ):
                 if pacer.is_pause_due:
                     await pacer.pause()
-                objects[index] = _restore_object_meta(before, after, api_version, fail)
+                objects[index] = _restore_object_meta(original_obj, converted_obj, api_version, make_error)
                 await offloading.run(self._compiled_schemas[version].prune, objects[index])
             succeeded = True
         finally:
@@ -159,7 +161,7 @@ class WebhookConverter:
         return objects
 
     async def _call_webhook(
-        self, to_convert: list[Object], api_version: str, fail: ErrorFactory
+        self, to_convert: list[Object], api_version: str, make_error: ErrorFactory
     ) -> list[Object]:
         uid = str(uuid.uuid4())
         review: Object = {
@@ -170,66 +172,74 @@ class WebhookConverter:
         try:
             reply = await self._client_manager(self._client_config).post(review, TIMEOUT)
         except (CallFailed, StatusError, ValueError) as error:
-            raise fail(str(error)) from error
-        expected = f"apiextensions.k8s.io/{self._review_version}"
-        if reply.get("kind") != "ConversionReview" or reply.get("apiVersion") != expected:
-            actual = f"{reply.get('apiVersion')}, Kind={reply.get('kind')}"
-            raise fail(f"expected webhook response of {expected}, Kind=ConversionReview, got {actual}")
+            raise make_error(str(error)) from error
+        expected_version = f"apiextensions.k8s.io/{self._review_version}"
+        if reply.get("kind") != "ConversionReview" or reply.get("apiVersion") != expected_version:
+            actual_gvk = f"{reply.get('apiVersion')}, Kind={reply.get('kind')}"
+            raise make_error(
+                f"expected webhook response of {expected_version}, Kind=ConversionReview, got {actual_gvk}"
+            )
         response = reply.get("response")
         if not isinstance(response, dict):
-            raise fail("no response provided")
+            raise make_error("no response provided")
         if self._review_version == "v1" and response.get("uid") != uid:
-            raise fail(f'expected response.uid="{uid}", got "{response.get("uid") or ""}"')
+            raise make_error(f'expected response.uid="{uid}", got "{response.get("uid") or ""}"')
         result = response.get("result")
         status = result.get("status") if isinstance(result, dict) else ""
         if status != "Success":
             message = (result.get("message") if isinstance(result, dict) else "") or ""
             if status == "Failure":
-                raise fail(message)
-            raise fail(f"response.result.status was '{status or ''}', not 'Success'")
-        converted = response.get("convertedObjects")
-        if not isinstance(converted, list):
-            converted = []
-        if len(converted) != len(to_convert):
-            raise fail(f"webhook returned {len(converted)} objects, expected {len(to_convert)}")
-        return converted
+                raise make_error(message)
+            raise make_error(f"response.result.status was '{status or ''}', not 'Success'")
+        converted_objects = response.get("convertedObjects")
+        if not isinstance(converted_objects, list):
+            converted_objects = []
+        if len(converted_objects) != len(to_convert):
+            raise make_error(f"webhook returned {len(converted_objects)} objects, expected {len(to_convert)}")
+        return converted_objects
 
 
-def _restore_object_meta(before: Object, after: object, api_version: str, fail: ErrorFactory) -> Object:
+def _restore_object_meta(
+    original_obj: Object, converted_obj: object, api_version: str, make_error: ErrorFactory
+) -> Object:
     """Validates a converted object and restores the metadata that a webhook must not change."""
-    if not isinstance(after, dict):
-        raise fail("the converted object is not a JSON object")
-    if after.get("apiVersion") != api_version:
-        raise _invalid_object_error(f"expected {api_version}, got {after.get('apiVersion')}", before, fail)
-    if after.get("kind") != before.get("kind"):
-        raise _invalid_object_error(f"kind changed to {after.get('kind')}", before, fail)
-    metadata, old = after.get("metadata"), before.get("metadata") or {}
+    if not isinstance(converted_obj, dict):
+        raise make_error("the converted object is not a JSON object")
+    if converted_obj.get("apiVersion") != api_version:
+        raise _invalid_object_error(
+            f"expected {api_version}, got {converted_obj.get('apiVersion')}", original_obj, make_error
+        )
+    if converted_obj.get("kind") != original_obj.get("kind"):
+        raise _invalid_object_error(f"kind changed to {converted_obj.get('kind')}", original_obj, make_error)
+    metadata, old_metadata = converted_obj.get("metadata"), original_obj.get("metadata") or {}
     if not isinstance(metadata, dict):
-        raise _invalid_object_error("metadata is missing", before, fail)
+        raise _invalid_object_error("metadata is missing", original_obj, make_error)
     for field in _IMMUTABLE_FIELDS:
-        if (metadata.get(field) or "") != (old.get(field) or ""):
+        if (metadata.get(field) or "") != (old_metadata.get(field) or ""):
             raise _invalid_object_error(
                 f"must have the same {'UID' if field == 'uid' else field}: "
-                f"{metadata.get(field) or ''} != {old.get(field) or ''}",
-                before,
-                fail,
+                f"{metadata.get(field) or ''} != {old_metadata.get(field) or ''}",
+                original_obj,
+                make_error,
             )
-    preserved = {key: value for key, value in old.items() if key not in _MUTABLE_METADATA_FIELDS}
+    preserved_metadata = {
+        key: value for key, value in old_metadata.items() if key not in _MUTABLE_METADATA_FIELDS
+    }
     for field in _MUTABLE_METADATA_FIELDS:
         string_map = metadata.get(field)
         if string_map is None:
             continue
         if not isinstance(string_map, dict) or not all(isinstance(text, str) for text in string_map.values()):
-            raise _invalid_object_error(f"{field} must be a map of strings", before, fail)
+            raise _invalid_object_error(f"{field} must be a map of strings", original_obj, make_error)
         if string_map:
-            preserved[field] = string_map
-    return {**after, "metadata": preserved}
+            preserved_metadata[field] = string_map
+    return {**converted_obj, "metadata": preserved_metadata}
 
 
-def _invalid_object_error(text: str, before: Object, fail: ErrorFactory) -> StatusError:
-    metadata = before.get("metadata") or {}
+def _invalid_object_error(text: str, original_obj: Object, make_error: ErrorFactory) -> StatusError:
+    metadata = original_obj.get("metadata") or {}
     name = "/".join(part for part in (metadata.get("namespace"), metadata.get("name")) if part)
-    return fail(f"invalid converted object for {name}: {text}")
+    return make_error(f"invalid converted object for {name}: {text}")
 
 
 def _parse_client_config(config: Object) -> client.ClientConfig:

@@ -45,13 +45,19 @@ def validate(spec: Object, established: bool, old: Object | None) -> Iterable[Fi
         yield errors.field_required(f"{path}.webhookClientConfig", "required when strategy is set to Webhook")
     else:
         yield from _validate_client_config(config, f"{path}.webhookClientConfig", established, old)
-    before = ((old or {}).get("conversion") or {}).get("webhook") or {}
-    known_before = before.get("conversionReviewVersions") or []
-    recognized = old is None or not known_before or any(name in _REVIEW_VERSIONS for name in known_before)
-    yield from _validate_review_versions(versions, f"{path}.conversionReviewVersions", recognized)
+    old_webhook = ((old or {}).get("conversion") or {}).get("webhook") or {}
+    old_review_versions = old_webhook.get("conversionReviewVersions") or []
+    require_known_version = (
+        old is None
+        or not old_review_versions
+        or any(name in _REVIEW_VERSIONS for name in old_review_versions)
+    )
+    yield from _validate_review_versions(versions, f"{path}.conversionReviewVersions", require_known_version)
 
 
-def _validate_review_versions(versions: list[str], path: str, recognized: bool) -> Iterable[FieldError]:
+def _validate_review_versions(
+    versions: list[str], path: str, require_known_version: bool
+) -> Iterable[FieldError]:
     if not versions:
         yield errors.field_required(path)
         return
@@ -61,23 +67,23 @@ def _validate_review_versions(versions: list[str], path: str, recognized: bool) 
             continue
         for problem in validation_names.is_dns1035_label(name):
             yield errors.field_invalid(f"{path}[{index}]", name, problem)
-    if recognized and not any(name in _REVIEW_VERSIONS for name in versions):
+    if require_known_version and not any(name in _REVIEW_VERSIONS for name in versions):
         text = f"must include at least one of {', '.join(_REVIEW_VERSIONS)}"
         yield errors.field_invalid(path, versions, text)
 
 
 def _validate_client_config(
-    config: Object, path: str, established: bool, old: Object | None
+    config: Object, path: str, is_established: bool, old: Object | None
 ) -> Iterable[FieldError]:
     field_errors: list[FieldError] = []
     webhooks.validate_url_or_service(config, path, field_errors)
     yield from field_errors
     bundle = config.get("caBundle")
-    if bundle and established:
-        before = ((((old or {}).get("conversion") or {}).get("webhook") or {}).get("clientConfig") or {}).get(
-            "caBundle"
-        )
-        if not before or not _ca_bundle_error(before):
+    if bundle and is_established:
+        old_bundle = (
+            (((old or {}).get("conversion") or {}).get("webhook") or {}).get("clientConfig") or {}
+        ).get("caBundle")
+        if not old_bundle or not _ca_bundle_error(old_bundle):
             problem = _ca_bundle_error(bundle)
             if problem:
                 yield errors.field_invalid(f"{path}.caBundle", bundle, problem)

@@ -151,16 +151,18 @@ def decode_without_schemas(data: bytes) -> Object:
 
     Raises: ValueError.
     """
-    stored = _decode_stored(data)
-    spec = msgspec.to_builtins(_decode_spec(stored.spec))
-    return {"metadata": stored.metadata, "spec": spec, "status": stored.status}
+    stored_crd = _decode_stored(data)
+    spec = msgspec.to_builtins(_decode_spec(stored_crd.spec))
+    return {"metadata": stored_crd.metadata, "spec": spec, "status": stored_crd.status}
 
 
 def read(data: bytes) -> CrdInfo:
     """Parses a CRD from its stored bytes."""
-    stored = _decode_stored(data)
-    spec = msgspec.to_builtins(_decode_spec(stored.spec))
-    return parse({"metadata": stored.metadata, "spec": spec, "status": stored.status}, bytes(stored.spec))
+    stored_crd = _decode_stored(data)
+    spec = msgspec.to_builtins(_decode_spec(stored_crd.spec))
+    return parse(
+        {"metadata": stored_crd.metadata, "spec": spec, "status": stored_crd.status}, bytes(stored_crd.spec)
+    )
 
 
 def parse(obj: Object, source: bytes = b"") -> CrdInfo:
@@ -200,14 +202,16 @@ def parse(obj: Object, source: bytes = b"") -> CrdInfo:
 
 def _default_deprecation_warning(name: str, spec: Object) -> str:
     """Returns the default deprecation warning, which recommends a newer version if there is one."""
-    group, kind, order = spec["group"], spec["names"]["kind"], version_order.version_priority
+    group, kind, priority_of = spec["group"], spec["names"]["kind"], version_order.version_priority
     candidates = [
         version["name"]
         for version in spec["versions"]
         if version.get("served") and not version.get("deprecated")
     ]
-    newer = sorted((candidate for candidate in candidates if order(candidate) < order(name)), key=order)
-    advice = f"; use {group}/{newer[0]} {kind}" if newer else ""
+    newer_versions = sorted(
+        (candidate for candidate in candidates if priority_of(candidate) < priority_of(name)), key=priority_of
+    )
+    advice = f"; use {group}/{newer_versions[0]} {kind}" if newer_versions else ""
     return f"{group}/{name} {kind} is deprecated{advice}"
 
 
@@ -215,9 +219,9 @@ def _parse_version(entry: Object, spec: Object) -> Version:
     subresources = entry.get("subresources") or {}
     scale: Any = subresources.get("scale")
     name = entry["name"]
-    deprecation = ""
+    deprecation_warning = ""
     if entry.get("deprecated"):
-        deprecation = entry.get("deprecationWarning") or _default_deprecation_warning(name, spec)
+        deprecation_warning = entry.get("deprecationWarning") or _default_deprecation_warning(name, spec)
     return Version(
         name=name,
         served=bool(entry.get("served")),
@@ -233,7 +237,7 @@ def _parse_version(entry: Object, spec: Object) -> Version:
         selectable=tuple(
             field["jsonPath"].removeprefix(".") for field in entry.get("selectableFields") or ()
         ),
-        deprecation=deprecation,
+        deprecation=deprecation_warning,
     )
 
 

@@ -37,11 +37,11 @@ _TOO_DEEP = "the schema is nested too deeply"
 
 def name_validator_for(obj: Object) -> CheckName:
     spec = obj.get("spec") or {}
-    expected = f"{(spec.get('names') or {}).get('plural') or ''}.{spec.get('group') or ''}"
+    expected_name = f"{(spec.get('names') or {}).get('plural') or ''}.{spec.get('group') or ''}"
 
-    def check_name(name: str, prefix: bool) -> list[str]:
-        messages = validation_names.name_is_dns_subdomain(name, prefix)
-        return messages if name == expected else [*messages, 'must be spec.names.plural+"."+spec.group']
+    def check_name(name: str, is_prefix: bool) -> list[str]:
+        messages = validation_names.name_is_dns_subdomain(name, is_prefix)
+        return messages if name == expected_name else [*messages, 'must be spec.names.plural+"."+spec.group']
 
     return check_name
 
@@ -76,13 +76,13 @@ def validate_status(new: Object, old: Object) -> list[FieldError]:
 def crd_warnings(obj: Object, old: Object | None) -> list[str]:
     """Returns warnings for ineffective settings that the old object did not have."""
     messages = _ineffective_setting_warnings(obj)
-    before = _ineffective_setting_warnings(old) if messages and old is not None else ()
-    return [text for text in messages if text not in before]
+    old_warnings = _ineffective_setting_warnings(old) if messages and old is not None else ()
+    return [text for text in messages if text not in old_warnings]
 
 
 def _ineffective_setting_warnings(obj: Object) -> list[str]:
     names: set[str] = set()
-    sets: set[str] = set()
+    set_item_types: set[str] = set()
     for version in (obj.get("spec") or {}).get("versions") or ():
         for schema in schemas.walk((version.get("schema") or {}).get("openAPIV3Schema")):
             if schema.get("format") and not _is_known_format(schema["format"], schema.get("type") or ""):
@@ -90,23 +90,24 @@ def _ineffective_setting_warnings(obj: Object) -> list[str]:
             if schema.get(schemas.LIST_TYPE) == "set":
                 item_type = (schemas.items(schema) or {}).get("type")
                 if item_type in ("object", "array"):
-                    sets.add(item_type)
+                    set_item_types.add(item_type)
     return [
         *(f"unrecognized format {json_quote(name)}" for name in sorted(names)),
         *(
-            f'x-kubernetes-list-type: set for items of type "{kind}" is not supported by server-side apply '
+            f'x-kubernetes-list-type: set for items of type "{item_type}" '
+            "is not supported by server-side apply "
             "or CEL validation rules"
-            for kind in sorted(sets)
+            for item_type in sorted(set_item_types)
         ),
     ]
 
 
-def _is_known_format(name: str, kind: str) -> bool:
+def _is_known_format(name: str, schema_type: str) -> bool:
     from control_plane.apiserver.apiextensions import formats
 
-    if kind in ("", "string"):
+    if schema_type in ("", "string"):
         return formats.checker_for_format(name) is not None
-    return name in _NUMBER_FORMATS.get(kind, ())
+    return name in _NUMBER_FORMATS.get(schema_type, ())
 
 
 #: CRDs larger than this many bytes are validated in a thread.
@@ -117,7 +118,9 @@ _validation_deferred: ContextVar[bool] = ContextVar("definition_validation_defer
 class CrdRegistry(GenericRegistry):
     """Stores CRDs. Deletion only marks a CRD, so that its custom resources are removed first."""
 
-    def _with_offloaded_validation(self, context: RequestContext, validating: Validating) -> Validating:
+    def _with_offloaded_validation(
+        self, context: RequestContext, validate_admission: Validating
+    ) -> Validating:
         async def validate_in_worker(new: Object | None, old: Object | None) -> None:
             if new is not None:
                 if old is None:
@@ -127,9 +130,9 @@ class CrdRegistry(GenericRegistry):
                 if field_errors:
                     raise self.invalid_error(meta.name_of(new), field_errors)
                 messages = await offloading.offload(context.user.name, crd_warnings, new, old)
-                existing = set(context.warnings)
-                context.warnings += [text for text in messages if text not in existing]
-            await validating(new, old)
+                existing_warnings = set(context.warnings)
+                context.warnings += [text for text in messages if text not in existing_warnings]
+            await validate_admission(new, old)
 
         return validate_in_worker
 
@@ -157,13 +160,17 @@ class CrdRegistry(GenericRegistry):
         allow_create: bool = False,
     ) -> tuple[Reply, bool]:
         entry = self.store.peek(self.prefix, "", name)
-        write = super().update
+        base_update = super().update
         if entry is not None and len(entry.data) <= _MAX_INLINE_VALIDATION_BYTES:
-            return await write(context, namespace, name, transform, validating, allow_create=allow_create)
+            return await base_update(
+                context, namespace, name, transform, validating, allow_create=allow_create
+            )
         token = _validation_deferred.set(True)
         try:
-            slow = self._with_offloaded_validation(context, validating)
-            return await write(context, namespace, name, transform, slow, allow_create=allow_create)
+            validate_in_worker = self._with_offloaded_validation(context, validating)
+            return await base_update(
+                context, namespace, name, transform, validate_in_worker, allow_create=allow_create
+            )
         finally:
             _validation_deferred.reset(token)
 
@@ -198,23 +205,25 @@ class CrdRegistry(GenericRegistry):
             return await self._mark_for_deletion(name, options, validating), False
         return await super().delete(context, namespace, name, options, validating)
 
-    async def _mark_for_deletion(self, name: str, options: DeleteOptions, validating: Validating) -> Reply:
-        async def set_terminating(existing: Object | None, revision: int) -> Object:
-            assert existing is not None
-            deletion.check_preconditions(existing, options, self.resource.kind, self.resource.group)
-            await validating(None, existing)
+    async def _mark_for_deletion(
+        self, name: str, options: DeleteOptions, validate_admission: Validating
+    ) -> Reply:
+        async def set_terminating(existing_crd: Object | None, revision: int) -> Object:
+            assert existing_crd is not None
+            deletion.check_preconditions(existing_crd, options, self.resource.kind, self.resource.group)
+            await validate_admission(None, existing_crd)
             now = self.clock.now()
-            metadata = dict(existing["metadata"])
+            metadata = dict(existing_crd["metadata"])
             metadata.setdefault("deletionTimestamp", meta.format_time(now))
             finalizers = list(metadata.get("finalizers") or ())
             if crd_info.CLEANUP_FINALIZER not in finalizers:
                 finalizers.append(crd_info.CLEANUP_FINALIZER)
             metadata["finalizers"] = finalizers
-            status = dict(existing.get("status") or {})
+            status = dict(existing_crd.get("status") or {})
             conditions.put(
                 status, "Terminating", "True", "InstanceDeletionPending", _DELETION_PENDING_MESSAGE, now
             )
-            return {**existing, "metadata": metadata, "status": status}
+            return {**existing_crd, "metadata": metadata, "status": status}
 
         try:
             return await self.store.update(self.prefix, "", name, set_terminating)
@@ -223,5 +232,5 @@ class CrdRegistry(GenericRegistry):
 
 
 def build_registries(generic: GenericRegistry) -> dict[str, Registry]:
-    main = CrdRegistry.from_generic(generic)
-    return {"": main, "status": StatusRegistry(main)}
+    main_registry = CrdRegistry.from_generic(generic)
+    return {"": main_registry, "status": StatusRegistry(main_registry)}

@@ -44,14 +44,14 @@ def validate(obj: Object) -> list[FieldError]:
 
 def validate_update(new: Object, old: Object) -> list[FieldError]:
     spec, old_spec = new.get("spec") or {}, old.get("spec") or {}
-    established = crd_info.is_condition_true(old, "Established")
-    field_errors = _validate_spec(spec, schema_validation.Options(), established=established, old=old_spec)
+    is_established = crd_info.is_condition_true(old, "Established")
+    field_errors = _validate_spec(spec, schema_validation.Options(), established=is_established, old=old_spec)
     if field_errors:
         # Finding the tolerated errors scans all old schemas, which few updates need.
         options = schema_validation.Options.for_update(old_spec, spec)
-        field_errors = _validate_spec(spec, options, established=established, old=old_spec)
+        field_errors = _validate_spec(spec, options, established=is_established, old=old_spec)
     names, old_names = spec.get("names") or {}, old_spec.get("names") or {}
-    if established:
+    if is_established:
         _validate_immutable(spec.get("scope"), old_spec.get("scope"), "spec.scope", field_errors)
         _validate_immutable(names.get("kind"), old_names.get("kind"), "spec.names.kind", field_errors)
     _validate_immutable(spec.get("group"), old_spec.get("group"), "spec.group", field_errors)
@@ -79,16 +79,18 @@ def validate_status(obj: Object) -> list[FieldError]:
 
 def _validate_stored_versions(obj: Object) -> list[FieldError]:
     path = "status.storedVersions"
-    stored = (obj.get("status") or {}).get("storedVersions") or []
-    if not stored:
+    stored_versions = (obj.get("status") or {}).get("storedVersions") or []
+    if not stored_versions:
         return [errors.field_invalid(path, None, "must have at least one stored version")]
     field_errors: list[FieldError] = []
-    unmatched = {name: index for index, name in enumerate(stored)}
+    unmatched_versions = {name: index for index, name in enumerate(stored_versions)}
     for version in (obj.get("spec") or {}).get("versions") or ():
         name = version.get("name") or ""
-        if unmatched.pop(name, None) is None and version.get("storage"):
-            field_errors.append(errors.field_invalid(path, stored, f"must have the storage version {name}"))
-    for name, index in unmatched.items():
+        if unmatched_versions.pop(name, None) is None and version.get("storage"):
+            field_errors.append(
+                errors.field_invalid(path, stored_versions, f"must have the storage version {name}")
+            )
+    for name, index in unmatched_versions.items():
         text = (
             f"missing from spec.versions; {name} was previously a storage version, and must remain in "
             "spec.versions until a storage migration ensures no data remains persisted in "
@@ -169,20 +171,22 @@ def _validate_spec(
         field_errors += _validate_version(version, path, common_fields, options)
         names.add(name)
     if len(names) != len(versions):
-        printed = internal_form.format_versions(versions, common_fields)
+        internal_versions = internal_form.format_versions(versions, common_fields)
         field_errors.append(
-            internal_form.invalid_error("spec.versions", printed, "must contain unique version names")
+            internal_form.invalid_error(
+                "spec.versions", internal_versions, "must contain unique version names"
+            )
         )
     if sum(1 for version in versions if version.get("storage")) != 1:
         text = "must have exactly one version marked as storage version"
-        reported = None
+        reported_versions = None
         if spec.get("versions") is not None:
-            reported = internal_form.format_versions(versions, common_fields)
-        field_errors.append(internal_form.invalid_error("spec.versions", reported, text))
+            reported_versions = internal_form.format_versions(versions, common_fields)
+        field_errors.append(internal_form.invalid_error("spec.versions", reported_versions, text))
     # Upstream's internal form names the first version once more.
-    first = versions[0].get("name") if versions else ""
-    if first and (problems := validation_names.is_dns1035_label(first)):
-        field_errors.append(errors.field_invalid("spec.version", first, ",".join(problems)))
+    first_name = versions[0].get("name") if versions else ""
+    if first_name and (problems := validation_names.is_dns1035_label(first_name)):
+        field_errors.append(errors.field_invalid("spec.version", first_name, ",".join(problems)))
     spec_names = spec.get("names") or {}
     for field in ("plural", "singular", "kind", "listKind"):
         if not spec_names.get(field):
@@ -193,11 +197,13 @@ def _validate_spec(
     return field_errors
 
 
-def _validate_enum(value: Any, accepted: Iterable[str], path: str, field_errors: list[FieldError]) -> None:
+def _validate_enum(
+    value: Any, accepted_values: Iterable[str], path: str, field_errors: list[FieldError]
+) -> None:
     if not value:
         field_errors.append(errors.field_required(path))
-    elif value not in accepted:
-        field_errors.append(errors.field_not_supported(path, value, accepted))
+    elif value not in accepted_values:
+        field_errors.append(errors.field_not_supported(path, value, accepted_values))
 
 
 def _version_schema(version: Object) -> Object | None:
@@ -209,55 +215,56 @@ def _fields_shared_by_versions(versions: list[Object]) -> frozenset[str]:
     """Returns the fields that are identical in all versions, which upstream moves to the top level."""
     if not versions:
         return frozenset()
-    first = versions[0]
+    first_version = versions[0]
     return frozenset(
         field
         for field in ("schema", "subresources", "additionalPrinterColumns", "selectableFields")
-        if first.get(field) and all(version.get(field) == first.get(field) for version in versions)
+        if first_version.get(field)
+        and all(version.get(field) == first_version.get(field) for version in versions)
     )
 
 
 def _validate_version(
-    version: Object, path: str, hoisted: frozenset[str], options: schema_validation.Options
+    version: Object, path: str, top_level_fields: frozenset[str], options: schema_validation.Options
 ) -> Iterable[FieldError]:
     for problem in _deprecation_warning_errors(version):
         field_path = f"{path}.deprecationWarning"
         yield errors.field_invalid(field_path, version.get("deprecationWarning"), problem)
     schema = _version_schema(version)
-    if schema is not None and "schema" not in hoisted:
+    if schema is not None and "schema" not in top_level_fields:
         yield from schema_validation.validate(
             schema,
             f"{path}.schema",
             _has_status_subresource(version),
             options.for_version(version.get("name") or ""),
         )
-    if "subresources" not in hoisted:
+    if "subresources" not in top_level_fields:
         yield from _validate_subresources(version.get("subresources") or {}, f"{path}.subresources")
-    if "additionalPrinterColumns" not in hoisted:
+    if "additionalPrinterColumns" not in top_level_fields:
         yield from _validate_printer_columns(version, f"{path}.additionalPrinterColumns")
-    if version.get("selectableFields") and "selectableFields" not in hoisted:
+    if version.get("selectableFields") and "selectableFields" not in top_level_fields:
         yield from _validate_selectable_fields(version, f"{path}.selectableFields", options)
 
 
 def _validate_top_level_fields(
-    versions: list[Object], hoisted: frozenset[str], options: schema_validation.Options
+    versions: list[Object], top_level_fields: frozenset[str], options: schema_validation.Options
 ) -> Iterable[FieldError]:
     if not versions:
         return
-    first = versions[0]
-    if "schema" in hoisted:
+    first_version = versions[0]
+    if "schema" in top_level_fields:
         has_status = any(_has_status_subresource(version) for version in versions)
-        schema = _version_schema(first)
+        schema = _version_schema(first_version)
         if schema is not None:
             yield from schema_validation.validate(
-                schema, "spec.validation", has_status, options.for_version(first.get("name") or "")
+                schema, "spec.validation", has_status, options.for_version(first_version.get("name") or "")
             )
-    if "subresources" in hoisted:
-        yield from _validate_subresources(first["subresources"], "spec.subresources")
-    if "additionalPrinterColumns" in hoisted:
-        yield from _validate_printer_columns(first, "spec.additionalPrinterColumns")
-    if "selectableFields" in hoisted:
-        yield from _validate_selectable_fields(first, "spec.selectableFields", options)
+    if "subresources" in top_level_fields:
+        yield from _validate_subresources(first_version["subresources"], "spec.subresources")
+    if "additionalPrinterColumns" in top_level_fields:
+        yield from _validate_printer_columns(first_version, "spec.additionalPrinterColumns")
+    if "selectableFields" in top_level_fields:
+        yield from _validate_selectable_fields(first_version, "spec.selectableFields", options)
 
 
 def _has_status_subresource(version: Object) -> bool:
@@ -308,15 +315,15 @@ def _validate_printer_columns(version: Object, path: str) -> Iterable[FieldError
         field_path = f"{path}[{index}]"
         if not column.get("name"):
             yield errors.field_required(f"{field_path}.name")
-        column_type, form = column.get("type") or "", column.get("format") or ""
+        column_type, column_format = column.get("type") or "", column.get("format") or ""
         choices = f"must be one of {','.join(_COLUMN_TYPES)}"
         if not column_type:
             yield errors.field_required(f"{field_path}.type", choices)
         elif column_type not in _COLUMN_TYPES:
             yield errors.field_invalid(f"{field_path}.type", column_type, choices)
-        if form and form not in _COLUMN_FORMATS:
+        if column_format and column_format not in _COLUMN_FORMATS:
             text = f"must be one of {','.join(_COLUMN_FORMATS)}"
-            yield errors.field_invalid(f"{field_path}.format", form, text)
+            yield errors.field_invalid(f"{field_path}.format", column_format, text)
         if not column.get("jsonPath"):
             yield errors.field_required(f"{field_path}.JSONPath")
         else:
@@ -332,14 +339,14 @@ def _validate_subresources(subresources: Object, path: str) -> Iterable[FieldErr
     scale = subresources.get("scale")
     if not isinstance(scale, dict):
         return
-    for field, prefixes, required in (
+    for field, prefixes, is_required in (
         ("specReplicasPath", (".spec.",), True),
         ("statusReplicasPath", (".status.",), True),
         ("labelSelectorPath", (".spec.", ".status."), False),
     ):
         text, field_path = scale.get(field) or "", f"{path}.scale.{field}"
         if not text:
-            if required:
+            if is_required:
                 yield errors.field_required(field_path)
             continue
         problems = list(_validate_simple_json_path(text, field_path))

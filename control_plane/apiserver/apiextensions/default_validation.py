@@ -38,16 +38,16 @@ def _relativize_message(message: str, field: str, path: str) -> str:
     return message.replace(f"{field} in body", f"{field.removeprefix(path).removeprefix('.')} in body")
 
 
-def _validate_default(schema: Object, path: str, pruned: bool) -> Iterator[FieldError]:
+def _validate_default(schema: Object, path: str, check_pruning: bool) -> Iterator[FieldError]:
     default = schema["default"]
     pruned_default = defaulting.copy_json(default)
-    if pruned and isinstance(pruned_default, (dict, list)):
-        prune = (
+    if check_pruning and isinstance(pruned_default, (dict, list)):
+        pruner = (
             pruning.compile_root_pruner(schema)
             if schema.get(schemas.EMBEDDED)
             else pruning.compile_nested_pruner(schema)
         )
-        prune(pruned_default, "", [])
+        pruner(pruned_default, "", [])
         if pruned_default != default:
             yield field_invalid(path, default, "must not have unknown fields")
     field_errors: list[FieldError] = []
@@ -64,9 +64,9 @@ def _validate_default(schema: Object, path: str, pruned: bool) -> Iterator[Field
         msgspec.structs.replace(error, message=_relativize_message(error.message, error.field, path))
         for error in field_errors
     ]
-    unique = listtypes.compile_list_type_validator(schema)
-    if unique is not None:
-        unique(default, path, field_errors)
+    list_type_validator = listtypes.compile_list_type_validator(schema)
+    if list_type_validator is not None:
+        list_type_validator(default, path, field_errors)
     if not field_errors and schemas.has_match_outside_junctors(
         schema, lambda node: bool(node.get(schemas.VALIDATIONS))
     ):

@@ -41,28 +41,28 @@ def _compile_defaulter(schema: Object) -> Defaulter:
         if field.get("default") is not None
     ]
     # Descend only into fields that have defaults.
-    nested = {
+    nested_defaulters = {
         name: _compile_defaulter(field) for name, field in properties.items() if _has_nested_defaults(field)
     }
     value_schema, item_schema = schemas.additional_properties(schema), schemas.items(schema)
-    of_value = _compile_member_defaulter(value_schema)
-    of_item = _compile_member_defaulter(item_schema)
+    value_defaulter = _compile_member_defaulter(value_schema)
+    item_defaulter = _compile_member_defaulter(item_schema)
 
     def apply_defaults(value: Any) -> None:
         if isinstance(value, dict):
             for name, default, nullable in defaults:
                 if name not in value or (value[name] is None and not nullable):
                     value[name] = copy_json(default)
-            for name, filler in nested.items():
+            for name, defaulter in nested_defaulters.items():
                 child = value.get(name)
                 if child is not None:
-                    filler(child)
-            if of_value is not None:
+                    defaulter(child)
+            if value_defaulter is not None:
                 for key in [key for key in value if key not in properties]:
-                    of_value(value, key)
-        elif isinstance(value, list) and of_item is not None:
+                    value_defaulter(value, key)
+        elif isinstance(value, list) and item_defaulter is not None:
             for index in range(len(value)):
-                of_item(value, index)
+                item_defaulter(value, index)
 
     return apply_defaults
 
@@ -78,12 +78,12 @@ def _compile_member_defaulter(schema: Object | None) -> Callable[[Any, Any], Non
     if schema is None or not has_defaults(schema):
         return None
     default, nullable = schema.get("default"), bool(schema.get("nullable"))
-    filler = _compile_defaulter(schema)
+    defaulter = _compile_defaulter(schema)
 
     def default_member(container: Any, key: Any) -> None:
         if container[key] is None and not nullable:
             container[key] = copy_json(default)
         if container[key] is not None:
-            filler(container[key])
+            defaulter(container[key])
 
     return default_member

@@ -39,8 +39,8 @@ def _compile_embedded_walker(
         if (walker := _compile_embedded_walker(field, visit)) is not None
     }
     values, members = schemas.additional_properties(node), schemas.items(node)
-    of_value = _compile_embedded_walker(values, visit) if values else None
-    of_item = _compile_embedded_walker(members, visit) if members else None
+    value_walker = _compile_embedded_walker(values, visit) if values else None
+    item_walker = _compile_embedded_walker(members, visit) if members else None
     is_embedded = _is_embedded(node)
 
     def walk(value: Any, path: str) -> None:
@@ -50,11 +50,11 @@ def _compile_embedded_walker(
             for name, child in value.items():
                 if name in fields:
                     fields[name](child, f"{path}.{name}" if path else name)
-                elif of_value is not None:
-                    of_value(child, f"{path}[{name}]")
-        elif isinstance(value, list) and of_item is not None:
+                elif value_walker is not None:
+                    value_walker(child, f"{path}[{name}]")
+        elif isinstance(value, list) and item_walker is not None:
             for index, child in enumerate(value):
-                of_item(child, f"{path}[{index}]")
+                item_walker(child, f"{path}[{index}]")
 
     return walk
 
@@ -65,11 +65,11 @@ def compile_embedded_validator(root: Object) -> Callable[[Any, list[FieldError]]
         return None
 
     def check(obj: Any, field_errors: list[FieldError]) -> None:
-        walk = _compile_embedded_walker(
+        walker = _compile_embedded_walker(
             root, lambda value, path: _validate_embedded_resource(value, path, field_errors)
         )
-        if walk is not None:
-            walk(obj, "")
+        if walker is not None:
+            walker(obj, "")
 
     return check
 
@@ -111,23 +111,23 @@ def compile_metadata_coercer(root: Object, *, drop: bool = False) -> Callable[[A
     if not schemas.has_match_outside_junctors(root, _is_embedded):
         return None
 
-    def coerce(obj: Any, unknown: list[str]) -> None:
-        walk = _compile_embedded_walker(
-            root, lambda value, path: _coerce_embedded_metadata(value, path, unknown, drop)
+    def coerce(obj: Any, unknown_paths: list[str]) -> None:
+        walker = _compile_embedded_walker(
+            root, lambda value, path: _coerce_embedded_metadata(value, path, unknown_paths, drop)
         )
-        if walk is not None:
-            walk(obj, "")
+        if walker is not None:
+            walker(obj, "")
 
     return coerce
 
 
-def _coerce_embedded_metadata(value: Object, path: str, unknown: list[str], drop: bool) -> None:
+def _coerce_embedded_metadata(value: Object, path: str, unknown_paths: list[str], drop_invalid: bool) -> None:
     if "metadata" not in value:
         return
     try:
-        value["metadata"] = coerce_object_meta(value["metadata"], f"{path}.metadata", unknown)
+        value["metadata"] = coerce_object_meta(value["metadata"], f"{path}.metadata", unknown_paths)
     except StatusError:
-        if not drop:
+        if not drop_invalid:
             raise
         del value["metadata"]
 
@@ -141,13 +141,13 @@ def coerce_object_meta(value: Any, path: str, unknown: list[str]) -> Object:
         return {}
     if isinstance(value, dict):
         try:
-            typed = msgspec.convert(
+            typed_metadata = msgspec.convert(
                 value, schema.struct_type(schema.OBJECT_META), dec_hook=typecheck.normalize_marker_value
             )
         except msgspec.ValidationError:
             pass
         else:
-            metadata: Object = msgspec.to_builtins(typed)
+            metadata: Object = msgspec.to_builtins(typed_metadata)
             return metadata
     walker = typecheck.Walker()
     try:

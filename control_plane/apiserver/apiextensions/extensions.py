@@ -20,10 +20,10 @@ class Extensions:
     """CRD support. Create it before the store starts, and run it in one worker of each API server."""
 
     def __init__(self, store: Store, catalog: Catalog, options: serving.ServingOptions) -> None:
-        generic = catalog.lookup_registry(crd_info.GROUP, "v1", crd_info.RESOURCE)
-        assert isinstance(generic, GenericRegistry)
+        generic_registry = catalog.lookup_registry(crd_info.GROUP, "v1", crd_info.RESOURCE)
+        assert isinstance(generic_registry, GenericRegistry)
         catalog.install_registries(
-            crd_info.GROUP, "v1", crd_info.RESOURCE, crd_registry.build_registries(generic)
+            crd_info.GROUP, "v1", crd_info.RESOURCE, crd_registry.build_registries(generic_registry)
         )
         self.crd_publisher = serving.CrdPublisher(store, catalog, options)
         self._controller_args = (store, catalog, options.clock)

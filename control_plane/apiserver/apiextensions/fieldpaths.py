@@ -34,18 +34,18 @@ def resolve_field_path(text: str, schema: Object, *, arrays: bool = True) -> tup
         if token == "[":
             if not arrays:
                 raise BadFieldPath("array notation is not allowed")
-            quoted = next(tokens, None)
-            if quoted is None:
+            quoted_token = next(tokens, None)
+            if quoted_token is None:
                 raise BadFieldPath(_UNEXPECTED_END)
-            if not _QUOTED.fullmatch(quoted):
-                raise BadFieldPath(f"expected single quoted string but got {quoted}")
-            name = _unescape(quoted[1:-1])
+            if not _QUOTED.fullmatch(quoted_token):
+                raise BadFieldPath(f"expected single quoted string but got {quoted_token}")
+            name = _unescape(quoted_token[1:-1])
             display_path, schema = _descend_to_field(display_path, schema, name)
-            closing = next(tokens, None)
-            if closing is None:
+            closing_token = next(tokens, None)
+            if closing_token is None:
                 raise BadFieldPath(_UNEXPECTED_END)
-            if closing != "]":
-                raise BadFieldPath(f"expected ] but got {closing}")
+            if closing_token != "]":
+                raise BadFieldPath(f"expected ] but got {closing_token}")
         elif token == ".":
             name_token = next(tokens, None)
             if name_token is None:

@@ -103,8 +103,8 @@ def _is_email(text: str) -> bool:
         address = parseaddr(text)[1]
     except RecursionError:  # nested comments
         return False
-    local, at_sign, domain = address.rpartition("@")
-    return bool(at_sign and local and domain) and not re.search(r"\s", address)
+    local_part, at_sign, domain = address.rpartition("@")
+    return bool(at_sign and local_part and domain) and not re.search(r"\s", address)
 
 
 def _is_hostname(text: str) -> bool:
@@ -131,13 +131,13 @@ def _isbn_checker(digits: int) -> Callable[[str], bool]:
 
 
 def _is_credit_card(text: str) -> bool:
-    number = re.sub(r"[^0-9]+", "", text)
-    if not _CREDIT_CARD.fullmatch(number):
+    digits = re.sub(r"[^0-9]+", "", text)
+    if not _CREDIT_CARD.fullmatch(digits):
         return False
     total = 0
-    for index, digit in enumerate(reversed(number)):
-        doubled = int(digit) * (1 + index % 2)
-        total += doubled - 9 if doubled > 9 else doubled
+    for index, digit in enumerate(reversed(digits)):
+        weighted_digit = int(digit) * (1 + index % 2)
+        total += weighted_digit - 9 if weighted_digit > 9 else weighted_digit
     return total % 10 == 0
 
 
@@ -168,11 +168,11 @@ def _is_date_time(text: str) -> bool:
 
 
 def _is_duration(text: str) -> bool:
-    unsigned = text[1:] if text.startswith(("-", "+")) else text
+    unsigned_text = text[1:] if text.startswith(("-", "+")) else text
     position = 0
-    while part := _GO_DURATION_PART.match(unsigned, position):
+    while part := _GO_DURATION_PART.match(unsigned_text, position):
         position = part.end()
-    if unsigned == "0" or 0 < position == len(unsigned):
+    if unsigned_text == "0" or 0 < position == len(unsigned_text):
         return True
     position = 0
     while (part := _WORD_DURATION_PART.match(text, position)) and part[1] in _DURATION_WORDS:

@@ -26,13 +26,13 @@ def invalid_error(path: str, formatted: Any, detail: str) -> FieldError:
 
 
 def _format_fields(value: Object, fields: Fields) -> Object:
-    formatted: Object = {}
-    for name, (wire, zero, printer) in fields.items():
-        field_value = value.get(wire)
-        formatted[name] = (
-            zero if field_value is None else field_value if printer is None else printer(field_value)
+    formatted_fields: Object = {}
+    for name, (wire_name, zero_value, printer) in fields.items():
+        field_value = value.get(wire_name)
+        formatted_fields[name] = (
+            zero_value if field_value is None else field_value if printer is None else printer(field_value)
         )
-    return formatted
+    return formatted_fields
 
 
 def format_rule(value: Object) -> Object:

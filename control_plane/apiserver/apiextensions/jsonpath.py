@@ -53,7 +53,7 @@ class Path:
 def _apply_steps(steps: list[Step], value: Any, root: Any) -> Iterator[Any]:
     matches = [value]
     for step in steps:
-        matches = [child for outer in matches for child in step(outer, root)]
+        matches = [child for parent in matches for child in step(parent, root)]
     yield from matches
 
 
@@ -150,15 +150,13 @@ def _split_union(text: str) -> list[str]:
 
 
 def _parse_subscript(text: str) -> Step:
-    quoted = _QUOTED.fullmatch(text)
-    if quoted is not None:
-        name = quoted[1] if quoted[1] is not None else quoted[2]
+    quoted_match = _QUOTED.fullmatch(text)
+    if quoted_match is not None:
+        name = quoted_match[1] if quoted_match[1] is not None else quoted_match[2]
         return _field_step(re.sub(r"\\(.)", r"\1", name))
     if _INDEX.fullmatch(text):
-        number = _parse_index(text)
-        return (
-            _slice_step(number, number + 1 or None, 1) if number < 0 else _slice_step(number, number + 1, 1)
-        )
+        index = _parse_index(text)
+        return _slice_step(index, index + 1 or None, 1) if index < 0 else _slice_step(index, index + 1, 1)
     match = _SLICE.fullmatch(text)
     if match is not None:
         start, stop, step = (_parse_index(part) if part else None for part in match.groups())
@@ -194,25 +192,27 @@ def _slice_step(start: int | None, stop: int | None, step: int) -> Step:
 
 
 def _union_step(choices: list[Step]) -> Step:
-    return lambda value, root: [match for choice in choices for match in choice(value, root)]
+    return lambda value, root: [match for branch in choices for match in branch(value, root)]
 
 
 def _recursive_descent_step(step: Step) -> Step:
     def descend(value: Any, root: Any) -> Iterator[Any]:
         pending_values = [value]
         while pending_values:
-            current = pending_values.pop(0)
-            yield from step(current, root)
-            pending_values += _wildcard_step(current, root)
+            current_value = pending_values.pop(0)
+            yield from step(current_value, root)
+            pending_values += _wildcard_step(current_value, root)
 
     return descend
 
 
 def _parse_filter(text: str) -> Step:
-    match = _COMPARISON.search(re.sub(r"'[^']*'|\"[^\"]*\"", lambda quoted: " " * len(quoted[0]), text))
+    match = _COMPARISON.search(
+        re.sub(r"'[^']*'|\"[^\"]*\"", lambda quoted_match: " " * len(quoted_match[0]), text)
+    )
     if match is None:
-        exists = _parse_operand(text)
-        return lambda value, root: [item for item in _wildcard_step(value, root) if exists(item, root)]
+        find_operand = _parse_operand(text)
+        return lambda value, root: [item for item in _wildcard_step(value, root) if find_operand(item, root)]
     left, right = _parse_operand(text[: match.start()].strip()), _parse_operand(text[match.end() :].strip())
     operator = match[0]
 
@@ -227,9 +227,9 @@ def _parse_filter(text: str) -> Step:
 
 
 def _parse_operand(text: str) -> Callable[[Any, Any], Iterable[Any]]:
-    quoted = _QUOTED.fullmatch(text)
-    if quoted is not None:
-        constant: Any = quoted[1] if quoted[1] is not None else quoted[2]
+    quoted_match = _QUOTED.fullmatch(text)
+    if quoted_match is not None:
+        constant: Any = quoted_match[1] if quoted_match[1] is not None else quoted_match[2]
         return lambda item, root: (constant,)
     if text in ("true", "false"):
         return lambda item, root: (text == "true",)
@@ -240,8 +240,8 @@ def _parse_operand(text: str) -> Callable[[Any, Any], Iterable[Any]]:
     else:
         return lambda item, root: (number,)
     steps = _Parser(text).parse_steps()
-    of_root = text.startswith("$")
-    return lambda item, root: list(_apply_steps(steps, root if of_root else item, root))
+    is_root_relative = text.startswith("$")
+    return lambda item, root: list(_apply_steps(steps, root if is_root_relative else item, root))
 
 
 def _compare_filter_operands(operator: str, left: list[Any], right: list[Any]) -> bool:
@@ -250,10 +250,10 @@ def _compare_filter_operands(operator: str, left: list[Any], right: list[Any]) -
     left_value, right_value = left[0], right[0]
     if operator in ("==", "!="):
         return schemas.is_json_equal(left_value, right_value) is (operator == "==")
-    numbers = all(
+    are_numbers = all(
         isinstance(value, (int, float)) and not isinstance(value, bool) for value in (left_value, right_value)
     )
-    if not numbers and not (isinstance(left_value, str) and isinstance(right_value, str)):
+    if not are_numbers and not (isinstance(left_value, str) and isinstance(right_value, str)):
         return False
     if operator.startswith("<"):
         return bool(left_value < right_value or (operator == "<=" and left_value == right_value))

@@ -48,17 +48,17 @@ def _compile_uniqueness_check(schema: Object) -> Check:
         if schemas.has_match_outside_junctors(field, _requires_unique_items)
     }
     value_schema, item_schema = schemas.additional_properties(schema), schemas.items(schema)
-    of_value = (
+    value_check = (
         _compile_uniqueness_check(value_schema)
         if value_schema and schemas.has_match_outside_junctors(value_schema, _requires_unique_items)
         else None
     )
-    of_item = (
+    item_check = (
         _compile_uniqueness_check(item_schema)
         if item_schema and schemas.has_match_outside_junctors(item_schema, _requires_unique_items)
         else None
     )
-    kind = schema.get(schemas.LIST_TYPE)
+    list_type = schema.get(schemas.LIST_TYPE)
     keys: tuple[str, ...] = tuple(schema.get(schemas.LIST_MAP_KEYS) or ())
 
     def check(value: Any, path: str, field_errors: list[FieldError]) -> None:
@@ -66,24 +66,24 @@ def _compile_uniqueness_check(schema: Object) -> Check:
             for name, child in value.items():
                 if name in fields:
                     fields[name](child, f"{path}.{name}" if path else name, field_errors)
-                elif of_value is not None:
-                    of_value(child, f"{path}[{name}]", field_errors)
+                elif value_check is not None:
+                    value_check(child, f"{path}[{name}]", field_errors)
             return
         if not isinstance(value, list):
             return
-        if kind in ("set", "map"):
+        if list_type in ("set", "map"):
             seen: dict[bytes, int] = {}
             for index, item in enumerate(value):
-                if kind == "map":
+                if list_type == "map":
                     if not isinstance(item, dict):
                         continue
                     item = {key: item[key] for key in keys if key in item}
                 identity = _comparison_key(item)
-                times = seen[identity] = seen.get(identity, 0) + 1
-                if times == 2:
+                occurrences = seen[identity] = seen.get(identity, 0) + 1
+                if occurrences == 2:
                     field_errors.append(errors.field_duplicate(f"{path}[{index}]", item))
-        if of_item is not None:
+        if item_check is not None:
             for index, item in enumerate(value):
-                of_item(item, f"{path}[{index}]", field_errors)
+                item_check(item, f"{path}[{index}]", field_errors)
 
     return check

@@ -52,8 +52,8 @@ def compile_number_validator(schema: Object, *, fractions: bool) -> Check | None
 
 
 def _compile_bounds_check(schema: Object) -> Check | None:
-    highest, lowest, factor = schema.get("maximum"), schema.get("minimum"), schema.get("multipleOf")
-    if highest is None and lowest is None and factor is None:
+    maximum, minimum, factor = schema.get("maximum"), schema.get("minimum"), schema.get("multipleOf")
+    if maximum is None and minimum is None and factor is None:
         return None
     exclusive_max, exclusive_min = bool(schema.get("exclusiveMaximum")), bool(schema.get("exclusiveMinimum"))
 
@@ -61,24 +61,24 @@ def _compile_bounds_check(schema: Object) -> Check | None:
         is_integer = isinstance(value, int)
         if factor is not None:
             _validate_multiple_of(value, int(factor) if is_integer else factor, path, field_errors)
-        if lowest is not None:
-            bound = int(lowest) if is_integer else lowest
+        if minimum is not None:
+            bound = int(minimum) if is_integer else minimum
             if value < bound or (exclusive_min and value == bound):
-                word = "greater than" if exclusive_min else "greater than or equal to"
-                field_errors.append(_bound_error(path, value, word, bound))
-        if highest is not None:
-            bound = int(highest) if is_integer else highest
+                comparison = "greater than" if exclusive_min else "greater than or equal to"
+                field_errors.append(_bound_error(path, value, comparison, bound))
+        if maximum is not None:
+            bound = int(maximum) if is_integer else maximum
             if value > bound or (exclusive_max and value == bound):
-                word = "less than" if exclusive_max else "less than or equal to"
-                field_errors.append(_bound_error(path, value, word, bound))
+                comparison = "less than" if exclusive_max else "less than or equal to"
+                field_errors.append(_bound_error(path, value, comparison, bound))
         return 0
 
     return check
 
 
-def _bound_error(path: str, value: Any, word: str, bound: float) -> FieldError:
+def _bound_error(path: str, value: Any, comparison: str, bound: float) -> FieldError:
     return errors.field_invalid(
-        _field_path(path), value, f"{path} in body should be {word} {go_numbers.format_float(bound)}"
+        _field_path(path), value, f"{path} in body should be {comparison} {go_numbers.format_float(bound)}"
     )
 
 

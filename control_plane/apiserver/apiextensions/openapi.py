@@ -23,9 +23,9 @@ _DESCRIPTION_SOURCE_KIND = "io.k8s.api.core.v1.Pod"
 
 
 @cache
-def _standard_field_descriptions(definition: str) -> dict[str, str]:
+def _standard_field_descriptions(definition_name: str) -> dict[str, str]:
     """Returns the descriptions of the standard fields, which clients expect on custom resources too."""
-    field_docs = descriptions.descriptions_for_definition(definition)[1]
+    field_docs = descriptions.descriptions_for_definition(definition_name)[1]
     return {
         name: field_docs[name] for name in ("apiVersion", "kind", "metadata", "items") if name in field_docs
     }
@@ -37,8 +37,8 @@ def fingerprint(crd: CrdInfo, version: Version) -> str:
 
 def build_definitions(crd: CrdInfo, version: Version, schema: Object) -> dict[str, Object]:
     """The definitions of the kind and of its list, by name."""
-    base = ".".join((*reversed(crd.group.split(".")), version.name))
-    name = f"{base}.{crd.kind}"
+    name_prefix = ".".join((*reversed(crd.group.split(".")), version.name))
+    name = f"{name_prefix}.{crd.kind}"
     kind_schema = _published_schema(schema)
     kind_schema.setdefault("type", "object")
     _add_standard_fields(kind_schema, _DESCRIPTION_SOURCE_KIND, "ObjectMeta")
@@ -63,17 +63,17 @@ def build_definitions(crd: CrdInfo, version: Version, schema: Object) -> dict[st
         kind_schema[_SELECTABLE] = list_schema[_SELECTABLE] = [
             {"fieldPath": path} for path in version.selectable
         ]
-    return {name: kind_schema, f"{base}.{crd.list_kind}": list_schema}
+    return {name: kind_schema, f"{name_prefix}.{crd.list_kind}": list_schema}
 
 
 def _group_version_kind(crd: CrdInfo, version: Version, kind: str) -> Object:
     return {"group": crd.group, "version": version.name, "kind": kind}
 
 
-def _add_standard_fields(schema: Object, described: str, metadata: str) -> None:
-    """Adds apiVersion, kind and metadata, with the descriptions of the built-in kind `described`."""
+def _add_standard_fields(schema: Object, definition_name: str, metadata: str) -> None:
+    """Adds apiVersion, kind and metadata, with the descriptions of the built-in kind `definition_name`."""
     properties = schema["properties"] = dict(schema.get("properties") or {})
-    field_docs = _standard_field_descriptions(described)
+    field_docs = _standard_field_descriptions(definition_name)
     for field in ("apiVersion", "kind"):
         properties[field] = {"description": field_docs[field], "type": "string"}
     properties["metadata"] = {
@@ -117,7 +117,7 @@ def _published_schema(schema: Object) -> Object:
         _unfold_int_or_string(result)
     if result.get(schemas.EMBEDDED):
         _add_standard_fields(result, _DESCRIPTION_SOURCE_KIND, "ObjectMeta")
-        required = result.get("required") or []
-        missing = [field for field in ("kind", "apiVersion") if field not in required]
-        result["required"] = [*required, *missing]
+        required_fields = result.get("required") or []
+        missing_fields = [field for field in ("kind", "apiVersion") if field not in required_fields]
+        result["required"] = [*required_fields, *missing_fields]
     return result

@@ -53,11 +53,11 @@ def _should_drop_null(schema: Object) -> bool:
 def _compile_pruner(schema: Object) -> Pruner:
     properties = schemas.properties(schema)
     fields: dict[str, Pruner | None] = dict.fromkeys(properties)
-    drops = frozenset(name for name, field in properties.items() if _should_drop_null(field))
-    embedded = bool(schema.get(schemas.EMBEDDED))
-    preserve = bool(schema.get(schemas.PRESERVE))
+    drop_null_fields = frozenset(name for name, field in properties.items() if _should_drop_null(field))
+    is_embedded = bool(schema.get(schemas.EMBEDDED))
+    preserve_unknown = bool(schema.get(schemas.PRESERVE))
     open_map = schemas.allows_additional_properties(schema)
-    additional = schemas.additional_properties(schema)
+    additional_schema = schemas.additional_properties(schema)
     item = schemas.items(schema)
     pruners: dict[str, Pruner] = {}
 
@@ -69,46 +69,46 @@ def _compile_pruner(schema: Object) -> Pruner:
 
     def map_value_pruner() -> Pruner:
         if "value" not in pruners:
-            pruners["value"] = prune_all if additional is None else _compile_pruner(additional)
+            pruners["value"] = prune_all if additional_schema is None else _compile_pruner(additional_schema)
         return pruners["value"]
 
     def item_pruner() -> Pruner:
         if "item" not in pruners:
             pruner = prune_all if item is None else _compile_pruner(item)
-            if preserve:
+            if preserve_unknown:
                 # List items inherit x-kubernetes-preserve-unknown-fields, except under fields with their own
                 # schema.
                 pruner = _prune_nothing if item is None else _compile_pruner({**item, schemas.PRESERVE: True})
             pruners["item"] = pruner
         return pruners["item"]
 
-    def prune(value: Any, path: str, unknown: list[str]) -> None:
+    def prune(value: Any, path: str, unknown_paths: list[str]) -> None:
         if isinstance(value, dict):
             pruned_keys: list[str] = []
             for key, child in value.items():
-                if embedded and key in schemas.META_FIELDS:
+                if is_embedded and key in schemas.META_FIELDS:
                     continue
                 if key in fields:
                     if child is None:
-                        if key in drops:
+                        if key in drop_null_fields:
                             pruned_keys.append(key)
                     elif isinstance(child, _CONTAINERS):
-                        (fields[key] or field_pruner(key))(child, _join_path(path, key), unknown)
+                        (fields[key] or field_pruner(key))(child, _join_path(path, key), unknown_paths)
                 elif open_map:
                     if isinstance(child, _CONTAINERS):
-                        map_value_pruner()(child, _join_path(path, key), unknown)
-                elif not preserve:
+                        map_value_pruner()(child, _join_path(path, key), unknown_paths)
+                elif not preserve_unknown:
                     pruned_keys.append(key)
-                    unknown.append(_join_path(path, key))
+                    unknown_paths.append(_join_path(path, key))
             for key in pruned_keys:
                 del value[key]
         elif isinstance(value, list):
             for index, child in enumerate(value):
                 if isinstance(child, _CONTAINERS):
-                    item_pruner()(child, f"{path}[{index}]", unknown)
+                    item_pruner()(child, f"{path}[{index}]", unknown_paths)
 
     return prune
 
 
-def _prune_nothing(value: Any, path: str, unknown: list[str]) -> None:
+def _prune_nothing(value: Any, path: str, unknown_paths: list[str]) -> None:
     """Preserves all fields."""

@@ -73,8 +73,8 @@ class _CustomResourceMixin:
         if not obj:
             return obj, merge_type
         # Conversion prunes in place, and the original still has to be written.
-        copied: Object = defaulting.copy_json(obj)
-        return (await offloading.await_on_loop(self.crd_versions.converter.convert([copied], name)))[
+        copied_obj: Object = defaulting.copy_json(obj)
+        return (await offloading.await_on_loop(self.crd_versions.converter.convert([copied_obj], name)))[
             0
         ], merge_type
 
@@ -82,7 +82,7 @@ class _CustomResourceMixin:
 class _RuleValidatingRegistry(_CustomResourceMixin, GenericRegistry):
     """A registry that evaluates CEL rules inline, or in a thread if they are expensive."""
 
-    def _with_cel_validation(self, context: RequestContext, validating: Validating) -> Validating:
+    def _with_cel_validation(self, context: RequestContext, validate_admission: Validating) -> Validating:
         async def validate_cel_rules(new: Object | None, old: Object | None) -> None:
             if new is not None:
                 field_errors = await offloading.offload(
@@ -90,7 +90,7 @@ class _RuleValidatingRegistry(_CustomResourceMixin, GenericRegistry):
                 )
                 if field_errors:
                     raise self.invalid_error((new.get("metadata") or {}).get("name") or "", field_errors)
-            await validating(new, old)
+            await validate_admission(new, old)
 
         return validate_cel_rules
 
@@ -102,8 +102,8 @@ class _RuleValidatingRegistry(_CustomResourceMixin, GenericRegistry):
         except TooExpensiveError:
             token = deferred.set(True)
             try:
-                slow = self._with_cel_validation(context, validating)
-                return await super().create(context, namespace, name, obj, slow)
+                validate_in_worker = self._with_cel_validation(context, validating)
+                return await super().create(context, namespace, name, obj, validate_in_worker)
             finally:
                 deferred.reset(token)
 
@@ -117,22 +117,26 @@ class _RuleValidatingRegistry(_CustomResourceMixin, GenericRegistry):
         *,
         allow_create: bool = False,
     ) -> tuple[Reply, bool]:
-        write = super().update
-        warned: list[str] = []
-        warn_token = ratcheted_warnings.set(warned)
+        base_update = super().update
+        warnings: list[str] = []
+        warn_token = ratcheted_warnings.set(warnings)
         try:
-            return await write(context, namespace, name, transform, validating, allow_create=allow_create)
+            return await base_update(
+                context, namespace, name, transform, validating, allow_create=allow_create
+            )
         except TooExpensiveError:
-            warned.clear()
+            warnings.clear()
             token = deferred.set(True)
             try:
-                slow = self._with_cel_validation(context, validating)
-                return await write(context, namespace, name, transform, slow, allow_create=allow_create)
+                validate_in_worker = self._with_cel_validation(context, validating)
+                return await base_update(
+                    context, namespace, name, transform, validate_in_worker, allow_create=allow_create
+                )
             finally:
                 deferred.reset(token)
         finally:
             ratcheted_warnings.reset(warn_token)
-            context.warnings += dict.fromkeys(warned)
+            context.warnings += dict.fromkeys(warnings)
 
 
 class CustomRegistry(_RuleValidatingRegistry):
@@ -164,23 +168,25 @@ class CustomRegistry(_RuleValidatingRegistry):
         result = await super().list(context, namespace, store_options)
         entries = await self.versions.convert_entries(result.page.entries)
         if filter_converted:
-            indexed = await offloading.paced_map(lambda entry: self._reindex_entries((entry,))[0], entries)
-            entries = [*filter(self._selector_predicate(options), indexed)]
+            indexed_entries = await offloading.paced_map(
+                lambda entry: self._reindex_entries((entry,))[0], entries
+            )
+            entries = [*filter(self._selector_predicate(options), indexed_entries)]
         page = msgspec.structs.replace(result.page, entries=entries)
         return ListResult(page, result.continue_token)
 
     def _selector_predicate(self, options: ListOptions | WatchOptions) -> Callable[[Entry], bool]:
-        selected = selection.parse_selectors(options.label_selector, options.field_selector, self.strategy)
-        return selected.matches or (lambda entry: True)
+        selector = selection.parse_selectors(options.label_selector, options.field_selector, self.strategy)
+        return selector.matches or (lambda entry: True)
 
     def _reindex_entries(self, entries: Sequence[Entry]) -> builtins.list[Entry]:
         """Converted entries with the labels and fields that they have now."""
         assert self.attributes is not None
-        indexed = []
+        indexed_entries = []
         for entry in entries:
             labels, fields = self.attributes(entry.decode())
-            indexed.append(msgspec.structs.replace(entry, labels=labels, fields=fields))
-        return indexed
+            indexed_entries.append(msgspec.structs.replace(entry, labels=labels, fields=fields))
+        return indexed_entries
 
     #: Extracts labels and selectable fields from objects of this version.
     attributes: Attributes | None = None
@@ -195,21 +201,21 @@ class CustomRegistry(_RuleValidatingRegistry):
             store_options = msgspec.structs.replace(options, label_selector="", field_selector="")
         open_watch = await super().watch(context, namespace, store_options)
         try:
-            initial = await self.versions.convert_entries(open_watch.initial)
+            initial_entries = await self.versions.convert_entries(open_watch.initial)
         except BaseException:
             open_watch.watch.close()
             raise
         matches = open_watch.matches
         if filter_converted:
-            selects = self._selector_predicate(options)
+            matches_selector = self._selector_predicate(options)
 
             def matches(entry: Entry) -> bool:
-                return selects(self._reindex_entries((entry,))[0])
+                return matches_selector(self._reindex_entries((entry,))[0])
 
-            initial = [entry for entry in initial if matches(entry)]
+            initial_entries = [entry for entry in initial_entries if matches(entry)]
         return msgspec.structs.replace(
             open_watch,
-            initial=initial,
+            initial=initial_entries,
             watch=ConvertedWatch(open_watch.watch, self.versions),
             matches=matches,
         )
@@ -226,10 +232,10 @@ class CustomRegistry(_RuleValidatingRegistry):
             raise errors.forbidden(self.resource.resource, name, text, self.resource.group)
 
     async def _create_by_update(
-        self, context: RequestContext, namespace: str, name: str, new: Object, validating: Validating
+        self, context: RequestContext, namespace: str, name: str, new: Object, validate_admission: Validating
     ) -> Finish | None:
         self._check_not_terminating(name)
-        return await super()._create_by_update(context, namespace, name, new, validating)
+        return await super()._create_by_update(context, namespace, name, new, validate_admission)
 
     async def update(
         self,
@@ -242,19 +248,19 @@ class CustomRegistry(_RuleValidatingRegistry):
         allow_create: bool = False,
     ) -> tuple[Reply, bool]:
         validating = self._with_status_defaulting(validating) if allow_create else validating
-        write = super().update
-        return await write(context, namespace, name, transform, validating, allow_create=allow_create)
+        base_update = super().update
+        return await base_update(context, namespace, name, transform, validating, allow_create=allow_create)
 
-    def _with_status_defaulting(self, validating: Validating) -> Validating:
+    def _with_status_defaulting(self, validate_admission: Validating) -> Validating:
         """Defaults the status of a new object after validation.
 
         Creation drops the status, so validators do not see its default, but the response must include it.
         """
         if not self.compiled_schema.has_status_default:
-            return validating
+            return validate_admission
 
         async def validate_and_default(new: Object | None, old: Object | None) -> None:
-            await validating(new, old)
+            await validate_admission(new, old)
             if new is not None and old is None:
                 self.compiled_schema.apply_defaults(new)
 

@@ -47,29 +47,31 @@ class RuleCostValidator:
             yield from self._validate_rule(rule, type_, f"{path}[{index}]", max_cardinality, uncorrelated)
 
     def _validate_rule(
-        self, rule: Object, type_: types.Type, path: str, max_cardinality: int, uncorrelated: str
+        self, rule: Object, type_: types.Type, path: str, max_cardinality: int, uncorrelatable_path: str
     ) -> Iterable[FieldError]:
-        compiled = cel_rules.compile_rule(rule, type_)
-        if compiled.program is not None:
-            cost = min(compiled.program.cost_estimate.max * max_cardinality, limits.MAX_UINT64)
+        compiled_rule = cel_rules.compile_rule(rule, type_)
+        if compiled_rule.program is not None:
+            cost = min(compiled_rule.program.cost_estimate.max * max_cardinality, limits.MAX_UINT64)
             yield from self._record_cost(f"{path}.rule", "estimated rule cost", cost)
-        if compiled.error:
-            yield internal_form.invalid_error(f"{path}.rule", internal_form.format_rule(rule), compiled.error)
-        if compiled.message_error:
+        if compiled_rule.error:
+            yield internal_form.invalid_error(
+                f"{path}.rule", internal_form.format_rule(rule), compiled_rule.error
+            )
+        if compiled_rule.message_error:
             expression_path = f"{path}.messageExpression"
             yield internal_form.invalid_error(
-                expression_path, internal_form.format_rule(rule), compiled.message_error
+                expression_path, internal_form.format_rule(rule), compiled_rule.message_error
             )
-        elif compiled.message is not None:
-            cost = compiled.message.cost_estimate.max
+        elif compiled_rule.message is not None:
+            cost = compiled_rule.message.cost_estimate.max
             yield from self._record_cost(
                 f"{path}.messageExpression", "estimated messageExpression cost", cost
             )
-        if compiled.program is not None and compiled.program.uses_variable("oldSelf"):
-            if uncorrelated:
+        if compiled_rule.program is not None and compiled_rule.program.uses_variable("oldSelf"):
+            if uncorrelatable_path:
                 text = (
                     "oldSelf cannot be used on the uncorrelatable portion of the schema within "
-                    f"{uncorrelated}"
+                    f"{uncorrelatable_path}"
                 )
                 yield errors.field_invalid(f"{path}.rule", rule["rule"], text)
         elif rule.get("optionalOldSelf") is not None:
@@ -100,8 +102,14 @@ class RuleCostValidator:
 
 
 def _cost_limit_message(name: str, cost: int, limit: int) -> str:
-    times = cost / limit
-    factor = "more than 100x" if times > 100 else f"{times:f}x" if times < 1.5 else f"{times:.1f}x"
+    cost_ratio = cost / limit
+    factor = (
+        "more than 100x"
+        if cost_ratio > 100
+        else f"{cost_ratio:f}x"
+        if cost_ratio < 1.5
+        else f"{cost_ratio:.1f}x"
+    )
     return (
         f"{name} exceeds budget by factor of {factor} (try simplifying the rule, or adding maxItems, "
         "maxProperties, and maxLength where arrays, maps, and strings are declared)"

@@ -35,9 +35,9 @@ class CustomScaleRegistry(BaseRegistry):
             raise errors.internal_error(
                 problem or f'the spec replicas field ".{self._scale_paths.replicas}" does not exist'
             )
-        current, _ = strategies.value_at_path(obj, self._scale_paths.status_replicas)
+        current_replicas, _ = strategies.value_at_path(obj, self._scale_paths.status_replicas)
         metadata = obj.get("metadata") or {}
-        status: Object = {"replicas": current or 0}
+        status: Object = {"replicas": current_replicas or 0}
         if self._scale_paths.selector:
             selector, _ = strategies.value_at_path(obj, self._scale_paths.selector)
             if selector:
@@ -68,21 +68,21 @@ class CustomScaleRegistry(BaseRegistry):
     ) -> tuple[Reply, bool]:
         scale_objects: dict[str, Object] = {}
 
-        async def apply_scale(current: Object | None) -> Object:
-            if current is None:
+        async def apply_scale(current_obj: Object | None) -> Object:
+            if current_obj is None:
                 raise self._main_registry.not_found_error(name)
-            old = self._scale_of(_with_replicas(current, self._scale_paths.replicas, None))
-            entries = current["metadata"].get("managedFields") or []
+            old_scale = self._scale_of(_with_replicas(current_obj, self._scale_paths.replicas, None))
+            entries = current_obj["metadata"].get("managedFields") or []
             scale_entries = scale_fields.to_scale_managed_fields(entries, self._replicas_paths)
             if scale_entries:
-                old["metadata"]["managedFields"] = scale_entries
-            new = await transform(old)
-            scales.check(new, name)
-            scale_objects["old"], scale_objects["new"] = old, new
+                old_scale["metadata"]["managedFields"] = scale_entries
+            new_scale = await transform(old_scale)
+            scales.check(new_scale, name)
+            scale_objects["old"], scale_objects["new"] = old_scale, new_scale
             result = _with_replicas(
-                current, self._scale_paths.replicas, (new.get("spec") or {}).get("replicas") or 0
+                current_obj, self._scale_paths.replicas, (new_scale.get("spec") or {}).get("replicas") or 0
             )
-            new_metadata = new.get("metadata") or {}
+            new_metadata = new_scale.get("metadata") or {}
             metadata = dict(result["metadata"])
             if new_metadata.get("resourceVersion"):
                 metadata["resourceVersion"] = new_metadata["resourceVersion"]
@@ -102,13 +102,13 @@ class CustomScaleRegistry(BaseRegistry):
 
 def _with_replicas(obj: Object, path: str, replicas: int | None) -> Object:
     """Returns a copy with the replica count set. None keeps the current value or sets 0."""
-    *parents, last = path.split(".")
+    *parents, last_key = path.split(".")
     result = dict(obj)
     parent = result
     for part in parents:
         child = parent.get(part)
         parent[part] = dict(child) if isinstance(child, dict) else {}
         parent = parent[part]
-    if replicas is not None or last not in parent:
-        parent[last] = replicas or 0
+    if replicas is not None or last_key not in parent:
+        parent[last_key] = replicas or 0
     return result

@@ -71,16 +71,16 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     @classmethod
     def for_update(cls, old: Object, new: Object) -> Options:
         versions = {version.get("name"): version for version in old.get("versions") or ()}
-        before = {name: _schema_of(version) for name, version in versions.items()}
-        old_schemas = [schema for schema in before.values() if schema is not None]
-        unchanged = {
+        schemas_by_version = {name: _schema_of(version) for name, version in versions.items()}
+        old_schemas = [schema for schema in schemas_by_version.values() if schema is not None]
+        unchanged_versions = {
             version.get("name") or ""
             for version in new.get("versions") or ()
-            if before.get(version.get("name")) is not None
-            and before[version.get("name")] == _schema_of(version)
+            if schemas_by_version.get(version.get("name")) is not None
+            and schemas_by_version[version.get("name")] == _schema_of(version)
         }
         return cls(
-            require_schema=all(schema is not None for schema in before.values()),
+            require_schema=all(schema is not None for schema in schemas_by_version.values()),
             require_known_types=not any(
                 schemas.has_matching_subschema(schema, _has_unknown_type) for schema in old_schemas
             ),
@@ -91,7 +91,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
             require_map_keys=not any(
                 list(_validate_all_subschemas(schema, _validate_list_map_keys)) for schema in old_schemas
             ),
-            unchanged=frozenset(unchanged),
+            unchanged=frozenset(unchanged_versions),
             many_selectable=frozenset(
                 version["name"]
                 for version in new.get("versions") or ()
@@ -117,8 +117,8 @@ def _validate_all_subschemas(schema: Object, check: Any) -> Iterable[FieldError]
 
 
 def _has_unpruned_defaults(schema: Object) -> bool:
-    tolerated = set(default_validation.validate(schema, "", pruned=False))
-    return any(error not in tolerated for error in default_validation.validate(schema, ""))
+    tolerated_errors = set(default_validation.validate(schema, "", pruned=False))
+    return any(error not in tolerated_errors for error in default_validation.validate(schema, ""))
 
 
 def _is_set(field: str, value: object) -> bool:
@@ -154,15 +154,15 @@ def validate(schema: Object, path: str, has_status: bool, options: Options) -> l
         )
     walker = _Walker(options)
     # A schema without a structural form is rejected below, field by field.
-    convertible = not schemas.has_matching_subschema(schema, _is_unsupported)
-    problems = structural.validate(schema, schema_path) if convertible else []
-    if convertible and not problems:
+    is_convertible = not schemas.has_matching_subschema(schema, _is_unsupported)
+    problems = structural.validate(schema, schema_path) if is_convertible else []
+    if is_convertible and not problems:
         resource = {**schema, schemas.EMBEDDED: True}
         problems = list(
             default_validation.validate(resource, schema_path, pruned=options.require_pruned_defaults)
         )
     field_errors += problems
-    walker.should_check_rules = convertible and not problems
+    walker.should_check_rules = is_convertible and not problems
     walker.walk(schema, schema_path, _SchemaContext(is_root=True, cardinality=1))
     field_errors += walker.field_errors + walker.rule_errors
     if walker.rule_cost_validator is not None:
@@ -253,10 +253,10 @@ class _Walker:
             )
 
     def _walk_additional_properties(self, schema: Object, path: str, context: _SchemaContext) -> None:
-        additional = schema.get("additionalProperties")
-        if additional is None:
+        additional_schema = schema.get("additionalProperties")
+        if additional_schema is None:
             return
-        if schemas.properties(schema) and additional is not True:
+        if schemas.properties(schema) and additional_schema is not True:
             text = "additionalProperties and properties are mutual exclusive"
             self.field_errors.append(errors.field_forbidden(f"{path}.additionalProperties", text))
         child_context = _nested_context(context, with_rules=context.with_rules)
@@ -267,7 +267,7 @@ class _Walker:
         child_context = msgspec.structs.replace(
             child_context, cardinality=_multiply_cardinality(context.cardinality, schema.get("maxProperties"))
         )
-        self.walk(additional, f"{path}.additionalProperties", child_context)
+        self.walk(additional_schema, f"{path}.additionalProperties", child_context)
 
     def _walk_properties(self, schema: Object, path: str, context: _SchemaContext) -> None:
         is_resource = context.is_root or bool(schema.get(schemas.EMBEDDED))
@@ -405,12 +405,12 @@ def _validate_list_map_keys(schema: Object, path: str) -> Iterable[FieldError]:
         yield errors.field_forbidden(f"{path}.items.nullable", text)
     if list_type == "set":
         return
-    required, fields = item.get("required") or (), schemas.properties(item)
+    required_fields, fields = item.get("required") or (), schemas.properties(item)
     for key in schema.get(schemas.LIST_MAP_KEYS) or ():
         if key not in fields:
             continue
         key_path = f"{path}.items.properties[{key}]"
-        if key not in required and fields[key].get("default") is None:
+        if key not in required_fields and fields[key].get("default") is None:
             text = (
                 "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required "
                 "property"

@@ -49,22 +49,22 @@ def walk(schema: Any) -> Iterator[Object]:
     """The schema and every schema in it."""
     pending_schemas: list[Any] = [schema]
     while pending_schemas:
-        current = pending_schemas.pop()
-        if not isinstance(current, dict):
+        current_schema = pending_schemas.pop()
+        if not isinstance(current_schema, dict):
             continue
-        yield current
-        item_schema = current.get("items")
+        yield current_schema
+        item_schema = current_schema.get("items")
         pending_schemas += item_schema if isinstance(item_schema, list) else [item_schema]
         pending_schemas += [
-            current.get("additionalProperties"),
-            current.get("additionalItems"),
-            current.get("not"),
+            current_schema.get("additionalProperties"),
+            current_schema.get("additionalItems"),
+            current_schema.get("not"),
         ]
         for name in _SCHEMA_LIST_KEYWORDS:
-            pending_schemas += current.get(name) or ()
+            pending_schemas += current_schema.get(name) or ()
         for name in _SCHEMA_MAP_KEYWORDS:
-            pending_schemas += (current.get(name) or {}).values()
-        pending_schemas += (current.get("dependencies") or {}).values()
+            pending_schemas += (current_schema.get(name) or {}).values()
+        pending_schemas += (current_schema.get("dependencies") or {}).values()
 
 
 def has_matching_subschema(schema: Any, predicate: Callable[[Object], bool]) -> bool:
@@ -78,13 +78,13 @@ def has_match_outside_junctors(schema: Object | None, predicate: Callable[[Objec
         return False
     pending_schemas = [schema]
     while pending_schemas:
-        current = pending_schemas.pop()
-        if predicate(current):
+        current_schema = pending_schemas.pop()
+        if predicate(current_schema):
             return True
-        pending_schemas += properties(current).values()
+        pending_schemas += properties(current_schema).values()
         pending_schemas += [
             subschema
-            for subschema in (items(current), additional_properties(current))
+            for subschema in (items(current_schema), additional_properties(current_schema))
             if subschema is not None
         ]
     return False

@@ -74,47 +74,49 @@ class CrdPublisher:
         if not crd.names_accepted:
             self._unpublish_crd(name)
             return
-        previous = self._crds.get(name)
-        unchanged = (
-            previous is not None and previous.fingerprint == crd.fingerprint and previous.uid == crd.uid
+        previous_crd = self._crds.get(name)
+        is_unchanged = (
+            previous_crd is not None
+            and previous_crd.fingerprint == crd.fingerprint
+            and previous_crd.uid == crd.uid
         )
-        if previous is not None and unchanged and previous.terminating == crd.terminating:
+        if previous_crd is not None and is_unchanged and previous_crd.terminating == crd.terminating:
             return
         data = event.entry.data
-        compiled = {
+        compiled_schemas = {
             version.name: CompiledSchema(lambda: data, version.name, preserve_unknown=crd.preserve_unknown)
             for version in crd.versions
         }
-        if not unchanged:
-            if previous is not None and previous.prefix != crd.prefix:
-                self._store.unregister(previous.prefix)
+        if not is_unchanged:
+            if previous_crd is not None and previous_crd.prefix != crd.prefix:
+                self._store.unregister(previous_crd.prefix)
             self._store.register(
                 crd.prefix,
                 strategy.build_attributes_getter(crd),
                 namespaced=crd.namespaced,
-                normalize=build_normalizer(crd, compiled),
+                normalize=build_normalizer(crd, compiled_schemas),
             )
         self._crds[name] = crd
-        self._catalog.publish_resources(name, self._build_served_resources(crd, compiled))
+        self._catalog.publish_resources(name, self._build_served_resources(crd, compiled_schemas))
 
     def _unpublish_crd(self, name: str) -> None:
-        previous = self._crds.pop(name, None)
-        if previous is not None:
+        previous_crd = self._crds.pop(name, None)
+        if previous_crd is not None:
             self._catalog.withdraw_resources(name)
-            self._store.unregister(previous.prefix)
+            self._store.unregister(previous_crd.prefix)
 
     def _build_served_resources(
-        self, crd: CrdInfo, compiled: Mapping[str, CompiledSchema]
+        self, crd: CrdInfo, compiled_schemas: Mapping[str, CompiledSchema]
     ) -> list[ServedResource]:
         converter: conversion.Converter
-        webhook = crd.conversion.get("strategy") == "Webhook"
-        if webhook:
-            converter = conversion.WebhookConverter(crd, compiled, self._client_manager.get_client)
+        uses_webhook = crd.conversion.get("strategy") == "Webhook"
+        if uses_webhook:
+            converter = conversion.WebhookConverter(crd, compiled_schemas, self._client_manager.get_client)
         else:
-            converter = conversion.NoneConverter(crd, compiled)
+            converter = conversion.NoneConverter(crd, compiled_schemas)
         served_versions = [version for version in crd.versions if version.served]
         return [
-            self._build_served_version(crd, version, compiled, converter, webhook)
+            self._build_served_version(crd, version, compiled_schemas, converter, uses_webhook)
             for version in served_versions
         ]
 
@@ -122,51 +124,54 @@ class CrdPublisher:
         self,
         crd: CrdInfo,
         version: Version,
-        compiled: Mapping[str, CompiledSchema],
+        compiled_schemas: Mapping[str, CompiledSchema],
         converter: conversion.Converter,
-        webhook: bool,
+        uses_webhook: bool,
     ) -> ServedResource:
         resource = crd.resource(version)
-        version_schema = compiled[version.name]
+        version_schema = compiled_schemas[version.name]
         versions = None
         store = self._store
         # Without a webhook the cache holds everything in the storage version.
-        if len(crd.versions) > 1 and (webhook or not version.storage):
+        if len(crd.versions) > 1 and (uses_webhook or not version.storage):
             api_version = crd.api_version(version.name)
-            stored = compiled[crd.storage_version]
+            storage_schema = compiled_schemas[crd.storage_version]
             versions = version_store.VersionStore(
                 store,
                 api_version,
                 crd.storage_version,
                 converter,
-                stored,
-                lambda: not webhook and version_schema.schema == stored.schema,
+                storage_schema,
+                lambda: not uses_webhook and version_schema.schema == storage_schema.schema,
             )
             store = version_store.as_store(versions)
-        main = registry.CustomRegistry(
+        main_registry = registry.CustomRegistry(
             resource, strategy.build_strategy(version, version_schema), store, self._options.clock
         )
         # Discovery lists fewer verbs for a terminating CRD, but clients must still be able to remove
         # finalizers.
-        main.verbs = frozenset(crd_info.VERBS)
-        main.compiled_schema = version_schema
-        main.crd_versions = registry.CrdVersions(
-            crd.group, compiled, frozenset(item.name for item in crd.versions if item.served), converter
+        main_registry.verbs = frozenset(crd_info.VERBS)
+        main_registry.compiled_schema = version_schema
+        main_registry.crd_versions = registry.CrdVersions(
+            crd.group,
+            compiled_schemas,
+            frozenset(item.name for item in crd.versions if item.served),
+            converter,
         )
-        main.versions = versions
-        main.select_converted = webhook
-        main.attributes = strategy.build_attributes_getter(crd)
-        main.terminating = crd.terminating
-        registries: dict[str, Registry] = {"": main}
+        main_registry.versions = versions
+        main_registry.select_converted = uses_webhook
+        main_registry.attributes = strategy.build_attributes_getter(crd)
+        main_registry.terminating = crd.terminating
+        registries: dict[str, Registry] = {"": main_registry}
         if version.status:
-            registries["status"] = registry.CustomStatusRegistry(main)
+            registries["status"] = registry.CustomStatusRegistry(main_registry)
         if version.scale is not None:
             replicas_paths = {
                 crd.api_version(item.name): scale_fields.replicas_path(f".{item.scale.replicas}")
                 for item in crd.versions
                 if item.scale is not None
             }
-            registries["scale"] = scale.CustomScaleRegistry(main, version.scale, replicas_paths)
+            registries["scale"] = scale.CustomScaleRegistry(main_registry, version.scale, replicas_paths)
         return ServedResource(
             resource=resource,
             registries=registries,
@@ -184,22 +189,22 @@ def build_normalizer(crd: CrdInfo, compiled: Mapping[str, CompiledSchema]) -> No
     """
     storage, group = crd.storage_version, crd.group
     api_version = crd.api_version(storage)
-    renames = crd.conversion.get("strategy") != "Webhook"
+    only_renames = crd.conversion.get("strategy") != "Webhook"
 
     def normalize(obj: Object) -> Object | None:
-        before = _encode(obj)
+        original_json = _encode(obj)
         stated_group, _, version = obj["apiVersion"].rpartition("/")
         if stated_group != group or obj["kind"] != crd.kind:
             return None
         schema = compiled.get(version) or compiled[storage]
         try:
             schema.normalize_stored_object(obj)
-            if renames and obj["apiVersion"] != api_version:
+            if only_renames and obj["apiVersion"] != api_version:
                 conversion.convert_without_webhook(obj, api_version, compiled[storage])
         except RecursionError as error:
             raise ValueError("is nested too deeply") from error
         if not obj["metadata"].get("generation"):
             obj["metadata"] = {**obj["metadata"], "generation": 1}
-        return obj if _encode(obj) != before else None
+        return obj if _encode(obj) != original_json else None
 
     return normalize

@@ -69,15 +69,15 @@ def _drop_status(context: RequestContext, obj: Object) -> None:
 
 def _finalizer_warnings(new: Object, old: Object | None) -> list[str]:
     """Warns about new finalizer names that are invalid or could collide with others."""
-    before = () if old is None else old["metadata"].get("finalizers") or ()
+    old_finalizers = () if old is None else old["metadata"].get("finalizers") or ()
     warnings: list[str] = []
-    for name in sorted(set(new["metadata"].get("finalizers") or ()) - set(before)):
+    for name in sorted(set(new["metadata"].get("finalizers") or ()) - set(old_finalizers)):
         prefix = f"metadata.finalizers: {json_quote(name)}"
         warnings += [f"{prefix}: {problem}" for problem in validation_names.is_qualified_name(name)]
         if "/" not in name and name not in _STANDARD_FINALIZERS:
-            better = "finalizer name including a path (/)" if "." in name else "finalizer name"
+            suggestion = "finalizer name including a path (/)" if "." in name else "finalizer name"
             warnings.append(
-                f"{prefix}: prefer a domain-qualified {better} to avoid accidental conflicts with other "
+                f"{prefix}: prefer a domain-qualified {suggestion} to avoid accidental conflicts with other "
                 "finalizer writers"
             )
     return warnings
@@ -101,9 +101,10 @@ def value_at_path(obj: Object, path: str) -> tuple[Any, str]:
     return value, ""
 
 
-def _accessor_error_message(value: Any, expected: str) -> str:
+def _accessor_error_message(value: Any, expected_type: str) -> str:
     return (
-        f"accessor error: {format_go_value(value)} is of the type {go_type_name(value)}, expected {expected}"
+        f"accessor error: {format_go_value(value)} is of the "
+        f"type {go_type_name(value)}, expected {expected_type}"
     )
 
 

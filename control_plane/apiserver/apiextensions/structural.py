@@ -66,19 +66,19 @@ def _validate_invariants(schema: Object, level: str, path: str) -> Iterator[Fiel
     all_of = schema.get("allOf") or []
     skip_all = bool(all_of) and all_of[0].get("anyOf") == _INT_OR_STRING
     yield from _validate_value_validation(schema, skip_any, skip_all, path)
-    embedded = bool(schema.get(schemas.EMBEDDED))
-    if embedded and schema_type != "object":
+    is_embedded = bool(schema.get(schemas.EMBEDDED))
+    if is_embedded and schema_type != "object":
         text = "must be object if x-kubernetes-embedded-resource is true"
         yield _wrong_type_error(path, schema_type, text)
     elif not schema_type and not schema.get(schemas.INT_OR_STRING) and not schema.get(schemas.PRESERVE):
         yield errors.field_required(f"{path}.type", _MISSING_TYPE_MESSAGES[level])
-    if embedded and schema.get("additionalProperties") is not None:
+    if is_embedded and schema.get("additionalProperties") is not None:
         text = "must not be used if x-kubernetes-embedded-resource is set"
         yield errors.field_forbidden(f"{path}.additionalProperties", text)
     if level == _ROOT and schema_type and schema_type != "object":
         yield errors.field_invalid(f"{path}.type", schema_type, "must be object at the root")
     yield from _validate_metadata_schema(schema, level, path)
-    if embedded and not schema.get(schemas.PRESERVE) and not fields:
+    if is_embedded and not schema.get(schemas.PRESERVE) and not fields:
         text = (
             "must not be empty if x-kubernetes-embedded-resource is true without "
             "x-kubernetes-preserve-unknown-fields"
@@ -86,10 +86,10 @@ def _validate_invariants(schema: Object, level: str, path: str) -> Iterator[Fiel
         yield errors.field_required(f"{path}.properties", text)
 
 
-def _wrong_type_error(path: str, kind: str, text: str) -> FieldError:
-    if not kind:
+def _wrong_type_error(path: str, schema_type: str, text: str) -> FieldError:
+    if not schema_type:
         return errors.field_required(f"{path}.type", text)
-    return errors.field_invalid(f"{path}.type", kind, text)
+    return errors.field_invalid(f"{path}.type", schema_type, text)
 
 
 def _validate_extensions(schema: Object, path: str) -> Iterator[FieldError]:

@@ -93,13 +93,13 @@ class _Compiler:
         allowed_types, nullable = _declared_types(schema), bool(schema.get("nullable"))
         format_check = _format_checker(schema.get("format") or "")
         # A known format makes upstream skip the type check of strings and lists, unless the type is numeric.
-        lenient = format_check is not None and not _NUMERIC.intersection(allowed_types)
-        label = ",".join(allowed_types)
-        accepted = frozenset(allowed_types)
-        typed = bool(allowed_types) or format_check is not None
-        base = (2 if typed else 0) + 4  # Upstream counts these checks as passed.
-        enum = _compile_enum_check(schema)
-        composite = _compile_composite_check(schema)
+        is_lenient = format_check is not None and not _NUMERIC.intersection(allowed_types)
+        type_names = ",".join(allowed_types)
+        accepted_types = frozenset(allowed_types)
+        has_type = bool(allowed_types) or format_check is not None
+        base_match_count = (2 if has_type else 0) + 4  # Upstream counts these checks as passed.
+        enum_check = _compile_enum_check(schema)
+        composite_check = _compile_composite_check(schema)
         by_kind: dict[str, Check | None] = {
             "string": _compile_string_check(schema, format_check),
             "array": _compile_list_check(schema),
@@ -107,7 +107,13 @@ class _Compiler:
         }
         by_kind["integer"] = numbers.compile_number_validator(schema, fractions=False)
         by_kind["number"] = numbers.compile_number_validator(schema, fractions=True)
-        bonus = {"string": 1 + (format_check is not None), "integer": 2, "number": 2, "array": 2, "object": 1}
+        extra_matches = {
+            "string": 1 + (format_check is not None),
+            "integer": 2,
+            "number": 2,
+            "array": 2,
+            "object": 1,
+        }
         # An unknown type is reported by schema validation.
         single_type = (
             next(iter(allowed_types))
@@ -123,28 +129,28 @@ class _Compiler:
         def check(value: Any, path: str, field_errors: list[FieldError], old: Any) -> int:
             if value is None:
                 if allowed_types and not nullable:
-                    field_errors.append(type_mismatch_error(path, label, "null"))
-                if enum is not None:
-                    enum(value, path, field_errors)
+                    field_errors.append(type_mismatch_error(path, type_names, "null"))
+                if enum_check is not None:
+                    enum_check(value, path, field_errors)
                 return 1
-            kind = get_type_name(value)
-            match_count = base + bonus.get(kind, 0)
-            if accepted and kind not in accepted:
-                is_integral = kind == "number" and "integer" in accepted and value.is_integer()
+            type_name = get_type_name(value)
+            match_count = base_match_count + extra_matches.get(type_name, 0)
+            if accepted_types and type_name not in accepted_types:
+                is_integral = type_name == "number" and "integer" in accepted_types and value.is_integer()
                 if not (
                     is_integral
-                    or (kind == "integer" and "number" in accepted)
-                    or (lenient and kind in ("string", "array"))
+                    or (type_name == "integer" and "number" in accepted_types)
+                    or (is_lenient and type_name in ("string", "array"))
                 ):
-                    field_errors.append(type_mismatch_error(path, label, kind))
+                    field_errors.append(type_mismatch_error(path, type_names, type_name))
                     match_count -= 1
-            if composite is not None:
-                match_count += composite(value, path, field_errors, old)
-            kind_check = by_kind.get(kind)
+            if composite_check is not None:
+                match_count += composite_check(value, path, field_errors, old)
+            kind_check = by_kind.get(type_name)
             if kind_check is not None:
                 match_count += kind_check(value, path, field_errors, old)
-            if enum is not None:
-                enum(value, path, field_errors)
+            if enum_check is not None:
+                enum_check(value, path, field_errors)
             return match_count
 
         return check
@@ -176,35 +182,35 @@ def _format_checker(name: str) -> Callable[[str], bool] | None:
 def _declared_types(schema: Object) -> tuple[str, ...]:
     if schema.get(schemas.INT_OR_STRING):
         return ("integer", "string")
-    declared = schema.get("type")
-    return (declared,) if declared else ()
+    declared_type = schema.get("type")
+    return (declared_type,) if declared_type else ()
 
 
 def _compile_enum_check(schema: Object) -> Callable[[Any, str, list[FieldError]], None] | None:
-    allowed: list[Any] | None = schema.get("enum")
-    if not allowed:
+    allowed_values: list[Any] | None = schema.get("enum")
+    if not allowed_values:
         return None
-    allowed_strings = frozenset(value for value in allowed if isinstance(value, str))
-    supported = [
-        value if isinstance(value, str) else msgspec.json.encode(value).decode() for value in allowed
+    allowed_strings = frozenset(value for value in allowed_values if isinstance(value, str))
+    supported_values = [
+        value if isinstance(value, str) else msgspec.json.encode(value).decode() for value in allowed_values
     ]
 
     def check(value: Any, path: str, field_errors: list[FieldError]) -> None:
         if isinstance(value, str):
             if value in allowed_strings:
                 return
-        elif value is not None and any(schemas.is_json_equal(value, choice) for choice in allowed):
+        elif value is not None and any(schemas.is_json_equal(value, choice) for choice in allowed_values):
             return
         bad_value = "null" if value is None else value
-        field_errors.append(errors.field_not_supported(error_field_path(path), bad_value, supported))
+        field_errors.append(errors.field_not_supported(error_field_path(path), bad_value, supported_values))
 
     return check
 
 
 def _compile_string_check(schema: Object, format_check: Callable[[str], bool] | None) -> Check | None:
-    longest, shortest = schema.get("maxLength"), schema.get("minLength")
+    max_length, min_length = schema.get("maxLength"), schema.get("minLength")
     pattern, name = schema.get("pattern") or "", schema.get("format") or ""
-    if longest is None and shortest is None and not pattern and format_check is None:
+    if max_length is None and min_length is None and not pattern and format_check is None:
         return None
     matcher: list[Any] = []
     pattern_text = pattern
@@ -224,10 +230,12 @@ def _compile_string_check(schema: Object, format_check: Callable[[str], bool] | 
         return matcher[0].search(value) is not None
 
     def check(value: str, path: str, field_errors: list[FieldError], old: Any) -> int:
-        if longest is not None and len(value) > longest:
-            field_errors.append(errors.field_too_long(error_field_path(path), longest))
-        elif shortest is not None and len(value) < shortest:
-            field_errors.append(invalid_value_error(path, value, f"should be at least {shortest} chars long"))
+        if max_length is not None and len(value) > max_length:
+            field_errors.append(errors.field_too_long(error_field_path(path), max_length))
+        elif min_length is not None and len(value) < min_length:
+            field_errors.append(
+                invalid_value_error(path, value, f"should be at least {min_length} chars long")
+            )
         elif pattern and not matches_pattern(value):
             field_errors.append(invalid_value_error(path, value, f"should match '{pattern_text}'"))
         if format_check is not None and not format_check(value):
@@ -239,30 +247,32 @@ def _compile_string_check(schema: Object, format_check: Callable[[str], bool] | 
 
 
 def _compile_list_check(schema: Object) -> Check | None:
-    maximum, fewest = schema.get("maxItems"), schema.get("minItems")
-    unique = bool(schema.get("uniqueItems"))
+    maximum, minimum = schema.get("maxItems"), schema.get("minItems")
+    unique_items = bool(schema.get("uniqueItems"))
     item = schemas.items(schema)
-    of_item = _LazyCheck(item) if item else None
+    item_check = _LazyCheck(item) if item else None
     keys: tuple[str, ...] = ()
     if schema.get(schemas.LIST_TYPE) == "map":
         keys = tuple(schema.get(schemas.LIST_MAP_KEYS) or ())
-    if of_item is None and maximum is None and fewest is None and not unique:
+    if item_check is None and maximum is None and minimum is None and not unique_items:
         return None
 
     def check(value: list[Any], path: str, field_errors: list[FieldError], old: Any) -> int:
         match_count = 0
-        if of_item is not None:
-            before = correlate_old_items(value, old, keys)
+        if item_check is not None:
+            old_items = correlate_old_items(value, old, keys)
             for index, child in enumerate(value):
-                old_value = MISSING if before is None else before[index]
+                old_value = MISSING if old_items is None else old_items[index]
                 match_count += _validate_with_ratcheting(
-                    of_item, child, f"{path}[{index}]", field_errors, old_value
+                    item_check, child, f"{path}[{index}]", field_errors, old_value
                 )
-        if fewest is not None and len(value) < fewest:
-            field_errors.append(invalid_value_error(path, len(value), f"should have at least {fewest} items"))
+        if minimum is not None and len(value) < minimum:
+            field_errors.append(
+                invalid_value_error(path, len(value), f"should have at least {minimum} items")
+            )
         if maximum is not None and len(value) > maximum:
             field_errors.append(errors.field_too_many(error_field_path(path), len(value), maximum))
-        if unique and _has_duplicates(value):
+        if unique_items and _has_duplicates(value):
             field_errors.append(invalid_value_error(path, "", "shouldn't contain duplicates"))
         return match_count
 
@@ -296,36 +306,42 @@ def list_map_key(item: Object, keys: tuple[str, ...]) -> tuple[str, ...]:
 def _validate_with_ratcheting(
     check: Check, value: Any, path: str, field_errors: list[FieldError], old: Any
 ) -> int:
-    before = len(field_errors)
+    old_error_count = len(field_errors)
     match_count = check(value, path, field_errors, old)
-    if len(field_errors) > before and old is not MISSING and schemas.is_json_equal(value, old):
-        del field_errors[before:]
+    if len(field_errors) > old_error_count and old is not MISSING and schemas.is_json_equal(value, old):
+        del field_errors[old_error_count:]
     return match_count
 
 
 def _compile_object_check(schema: Object) -> Check | None:
-    maximum, fewest = schema.get("maxProperties"), schema.get("minProperties")
-    required: list[str] = schema.get("required") or []
+    maximum, minimum = schema.get("maxProperties"), schema.get("minProperties")
+    required_fields: list[str] = schema.get("required") or []
     fields = {name: _LazyCheck(field) for name, field in schemas.properties(schema).items()}
     value_schema = schemas.additional_properties(schema)
-    of_value = _LazyCheck(value_schema) if value_schema else None
-    closed = schema.get("additionalProperties") is False
-    if not (fields or required or of_value or closed) and maximum is None and fewest is None:
+    value_check = _LazyCheck(value_schema) if value_schema else None
+    forbids_additional = schema.get("additionalProperties") is False
+    if (
+        not (fields or required_fields or value_check or forbids_additional)
+        and maximum is None
+        and minimum is None
+    ):
         return None
 
     def check(value: Object, path: str, field_errors: list[FieldError], old: Any) -> int:
         count = len(value)
-        if fewest is not None and count < fewest:
-            field_errors.append(invalid_value_error(path, count, f"should have at least {fewest} properties"))
+        if minimum is not None and count < minimum:
+            field_errors.append(
+                invalid_value_error(path, count, f"should have at least {minimum} properties")
+            )
         if maximum is not None and count > maximum:
             field_errors.append(errors.field_too_many(error_field_path(path), count, maximum))
-        before = old if isinstance(old, dict) else {}
+        old_map = old if isinstance(old, dict) else {}
         match_count = 0
         prefix = f"{path}." if path else ""
         for name, child in value.items():
-            field = fields.get(name) or of_value
+            field = fields.get(name) or value_check
             if field is not None:
-                old_value = before.get(name, MISSING)
+                old_value = old_map.get(name, MISSING)
                 if not path and name in ("apiVersion", "kind"):
                     old_value = MISSING  # Conversion hides changes to these fields.
                 start = len(field_errors)
@@ -336,11 +352,11 @@ def _compile_object_check(schema: Object) -> Check | None:
                     and schemas.is_json_equal(child, old_value)
                 ):
                     del field_errors[start:]
-            elif closed:
+            elif forbids_additional:
                 field_errors.append(errors.field_invalid(
                     error_field_path(path), "", f"{path}.{name} in body is a forbidden property"
                 ))  # fmt: skip
-        for name in required:
+        for name in required_fields:
             if name not in value:
                 field_errors.append(errors.field_required(error_field_path(prefix + name)))
         return match_count
@@ -352,8 +368,8 @@ def _compile_composite_check(schema: Object) -> Check | None:
     all_of = [_LazyCheck(subschema) for subschema in schema.get("allOf") or ()]
     any_of = [_LazyCheck(subschema) for subschema in schema.get("anyOf") or ()]
     one_of = [_LazyCheck(subschema) for subschema in schema.get("oneOf") or ()]
-    negated = _LazyCheck(schema["not"]) if isinstance(schema.get("not"), dict) else None
-    if not (all_of or any_of or one_of or negated):
+    not_check = _LazyCheck(schema["not"]) if isinstance(schema.get("not"), dict) else None
+    if not (all_of or any_of or one_of or not_check):
         return None
 
     def check(value: Any, path: str, field_errors: list[FieldError], old: Any) -> int:
@@ -362,10 +378,10 @@ def _compile_composite_check(schema: Object) -> Check | None:
             match_count += _validate_one_of(one_of, value, path, field_errors)
         if all_of:
             match_count += _validate_all_of(all_of, value, path, field_errors)
-        if negated is not None:
-            not_errors: list[FieldError] = []
-            negated(value, path, not_errors, MISSING)
-            if not not_errors:
+        if not_check is not None:
+            not_schema_errors: list[FieldError] = []
+            not_check(value, path, not_schema_errors, MISSING)
+            if not not_schema_errors:
                 field_errors.append(
                     _composite_error(f"{json_quote(path)} must not validate the schema (not)")
                 )
@@ -375,53 +391,53 @@ def _compile_composite_check(schema: Object) -> Check | None:
 
 
 def _validate_any_of(checks: list[_LazyCheck], value: Any, path: str, field_errors: list[FieldError]) -> int:
-    best: list[FieldError] = []
-    furthest = -1
+    best_errors: list[FieldError] = []
+    best_match_count = -1
     for check in checks:
         problems: list[FieldError] = []
         match_count = check(value, path, problems, MISSING)
         if not problems:
             return match_count
-        if match_count > furthest:
-            furthest, best = match_count, problems
+        if match_count > best_match_count:
+            best_match_count, best_errors = match_count, problems
     field_errors.append(_composite_error(f"{json_quote(path)} must validate at least one schema (anyOf)"))
-    field_errors += best
-    return furthest
+    field_errors += best_errors
+    return best_match_count
 
 
 def _validate_one_of(checks: list[_LazyCheck], value: Any, path: str, field_errors: list[FieldError]) -> int:
-    best: list[FieldError] = []
-    furthest = -1
-    valid = passed_first = 0
+    best_errors: list[FieldError] = []
+    best_match_count = -1
+    valid_count = first_match_count = 0
     for check in checks:
         problems: list[FieldError] = []
         match_count = check(value, path, problems, MISSING)
         if not problems:
-            valid += 1
-            best = []
-            passed_first = passed_first or match_count
-        elif not valid and match_count > furthest:
-            furthest, best = match_count, problems
-    if valid == 1:
-        return passed_first
-    detail = f"Found {valid} valid alternatives" if valid else "Found none valid"
+            valid_count += 1
+            best_errors = []
+            first_match_count = first_match_count or match_count
+        elif not valid_count and match_count > best_match_count:
+            best_match_count, best_errors = match_count, problems
+    if valid_count == 1:
+        return first_match_count
+    detail = f"Found {valid_count} valid alternatives" if valid_count else "Found none valid"
     field_errors.append(
         _composite_error(f"{json_quote(path)} must validate one and only one schema (oneOf). {detail}")
     )
-    field_errors += best
-    return max(furthest, 0)
+    field_errors += best_errors
+    return max(best_match_count, 0)
 
 
 def _validate_all_of(checks: list[_LazyCheck], value: Any, path: str, field_errors: list[FieldError]) -> int:
-    valid = match_count = 0
+    valid_count = match_count = 0
     for check in checks:
         problems: list[FieldError] = []
         match_count += check(value, path, problems, MISSING)
-        valid += not problems
+        valid_count += not problems
         field_errors += problems
-    if valid != len(checks):
-        tail = "" if valid else ". None validated"
+    if valid_count != len(checks):
+        suffix = "" if valid_count else ". None validated"
         field_errors.append(
-            _composite_error(f"{json_quote(path)} must validate all the schemas (allOf){tail}")
+            _composite_error(f"{json_quote(path)} must validate all the schemas (allOf){suffix}")
         )
     return match_count

@@ -75,21 +75,21 @@ class VersionStore:
         for index, entry in enumerate(result):
             if self._has_api_version(entry):
                 continue
-            cached = self._converted_cache.get((entry.key, entry.revision))
-            if cached is None:
+            cached_entry = self._converted_cache.get((entry.key, entry.revision))
+            if cached_entry is None:
                 uncached_indexes.append(index)
             else:
-                result[index] = cached
+                result[index] = cached_entry
         if uncached_indexes:
             objects = await offloading.paced_map(lambda index: result[index].decode(), uncached_indexes)
-            converted = await self._converter.convert(objects, self._served_version)
+            converted_objects = await self._converter.convert(objects, self._served_version)
             pacer = offloading.Pacer()
-            for index, obj in zip(uncached_indexes, converted, strict=True):
+            for index, obj in zip(uncached_indexes, converted_objects, strict=True):
                 if pacer.is_pause_due:
                     await pacer.pause()
                 entry = result[index]
-                ordered = {"kind": obj["kind"], "apiVersion": obj["apiVersion"], "metadata": None, **obj}
-                result[index] = msgspec.structs.replace(entry, data=_encode(ordered))
+                ordered_obj = {"kind": obj["kind"], "apiVersion": obj["apiVersion"], "metadata": None, **obj}
+                result[index] = msgspec.structs.replace(entry, data=_encode(ordered_obj))
                 self._cache_entry(result[index])
         return result
 
@@ -103,8 +103,8 @@ class VersionStore:
 
     def _cache_entry(self, entry: Entry) -> None:
         key = (entry.key, entry.revision)
-        cached = self._converted_cache.pop(key, None)
-        self._cache_bytes += len(entry.data) - (len(cached.data) if cached is not None else 0)
+        cached_entry = self._converted_cache.pop(key, None)
+        self._cache_bytes += len(entry.data) - (len(cached_entry.data) if cached_entry is not None else 0)
         self._converted_cache[key] = entry
         while len(self._converted_cache) > _MAX_CACHED_ENTRIES or self._cache_bytes > _MAX_CACHED_BYTES:
             self._cache_bytes -= len(self._converted_cache.popitem(last=False)[1].data)
@@ -113,11 +113,11 @@ class VersionStore:
         return entry if self._has_api_version(entry) else (await self.convert_entries((entry,)))[0]
 
     async def _to_storage_version(self, obj: Object) -> Object:
-        copied = {**obj, "metadata": dict(obj["metadata"])}
-        stored = (await self._converter.convert([copied], self._storage_version))[0]
+        copied_obj = {**obj, "metadata": dict(obj["metadata"])}
+        stored_obj = (await self._converter.convert([copied_obj], self._storage_version))[0]
         # Readers get these defaults, so the cache must have them after a local write too.
-        self._schema.apply_defaults(stored)
-        return stored
+        self._schema.apply_defaults(stored_obj)
+        return stored_obj
 
     async def _from_storage_version(self, obj: Object) -> Object:
         return (await self._converter.convert([obj], self._served_version))[0]
@@ -138,9 +138,9 @@ class VersionStore:
         ttl: int = 0,
         guards: Sequence[Guard] = (),
     ) -> Entry:
-        stored = await self._to_storage_version(obj)
+        stored_obj = await self._to_storage_version(obj)
         return await self.convert_entry(
-            await self._store.create(prefix, namespace, name, stored, ttl=ttl, guards=guards)
+            await self._store.create(prefix, namespace, name, stored_obj, ttl=ttl, guards=guards)
         )
 
     async def update(
@@ -154,9 +154,9 @@ class VersionStore:
         upsert: bool = False,
         guards: Sequence[Guard] = (),
     ) -> Entry:
-        async def transform_converted(current: Object | None, revision: int) -> Object:
-            served = None if current is None else await self._from_storage_version(current)
-            return await self._to_storage_version(await transform(served, revision))
+        async def transform_converted(current_obj: Object | None, revision: int) -> Object:
+            served_obj = None if current_obj is None else await self._from_storage_version(current_obj)
+            return await self._to_storage_version(await transform(served_obj, revision))
 
         entry = await self._store.update(
             prefix, namespace, name, transform_converted, ttl=ttl, upsert=upsert, guards=guards
@@ -164,12 +164,14 @@ class VersionStore:
         return await self.convert_entry(entry)
 
     async def delete(self, prefix: str, namespace: str, name: str, validate: Validate | None = None) -> Entry:
-        async def validate_converted(current: Object, revision: int) -> None:
+        async def validate_converted(current_obj: Object, revision: int) -> None:
             assert validate is not None
-            await validate(await self._from_storage_version(current), revision)
+            await validate(await self._from_storage_version(current_obj), revision)
 
-        deleted = await self._store.delete(prefix, namespace, name, validate_converted if validate else None)
-        return await self.convert_entry(deleted)
+        deleted_entry = await self._store.delete(
+            prefix, namespace, name, validate_converted if validate else None
+        )
+        return await self.convert_entry(deleted_entry)
 
 
 class ConvertedWatch:
@@ -185,13 +187,13 @@ class ConvertedWatch:
         events = await self._watch.next(timeout)
         if not events:
             return events
-        previous = [event.previous for event in events if event.previous is not None]
+        previous_entries = [event.previous for event in events if event.previous is not None]
         self._converting_revision = events[0].entry.revision
-        entries = await self._store.convert_entries([*(event.entry for event in events), *previous])
+        entries = await self._store.convert_entries([*(event.entry for event in events), *previous_entries])
         self._converting_revision = 0
-        before = iter(entries[len(events) :])
+        converted_previous = iter(entries[len(events) :])
         return [
-            Event(event.type, entry, None if event.previous is None else next(before))
+            Event(event.type, entry, None if event.previous is None else next(converted_previous))
             for event, entry in zip(events, entries, strict=False)
         ]
 

@@ -20,11 +20,11 @@ class AudienceAgnostic:
     async def authenticate_token(
         self, token: str, audiences: tuple[str, ...]
     ) -> interface.TokenResult | None:
-        matching = intersect_audiences(self._api_audiences, audiences)
-        if audiences and not matching:
+        matching_audiences = intersect_audiences(self._api_audiences, audiences)
+        if audiences and not matching_audiences:
             return None
         result = await self._inner_authenticator.authenticate_token(token, audiences)
-        return None if result is None else msgspec.structs.replace(result, audiences=matching)
+        return None if result is None else msgspec.structs.replace(result, audiences=matching_audiences)
 
 
 def intersect_audiences(left: tuple[str, ...], right: tuple[str, ...]) -> tuple[str, ...]:

@@ -77,9 +77,10 @@ class Expression:
         """
         result = self.evaluate(claims=claims)
         if not isinstance(result, str):
-            kind = self._description.removesuffix(" claim expression")
+            claim_name = self._description.removesuffix(" claim expression")
             raise ValueError(
-                f"oidc: error evaluating {self._description}: {kind} claim expression must return a string"
+                f"oidc: error evaluating {self._description}: "
+                f"{claim_name} claim expression must return a string"
             )
         return result
 

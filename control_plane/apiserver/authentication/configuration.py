@@ -156,8 +156,8 @@ def validate(config: AuthenticationConfiguration, disallowed_issuers: Sequence[s
             if jwt.issuer.discovery_url in discovery:
                 yield f'{path}.issuer.discoveryURL: Duplicate value: "{jwt.issuer.discovery_url}"'
             discovery.add(jwt.issuer.discovery_url)
-    anonymous = config.anonymous
-    if anonymous is not None and anonymous.conditions and not anonymous.enabled:
+    anonymous_config = config.anonymous
+    if anonymous_config is not None and anonymous_config.conditions and not anonymous_config.enabled:
         yield (
             "anonymous.conditions: Invalid value: enabled should be set to true when conditions are defined"
         )
@@ -179,11 +179,11 @@ def validate_jwt(jwt: JWTAuthenticator, path: str, disallowed_issuers: Sequence[
             yield from _validate_expression(rule.expression, rule_path, "user")
 
 
-def _validate_issuer(issuer: Issuer, path: str, disallowed: Sequence[str]) -> Iterator[str]:
+def _validate_issuer(issuer: Issuer, path: str, disallowed_urls: Sequence[str]) -> Iterator[str]:
     if not issuer.url:
         yield f"{path}.url: Required value"
     else:
-        yield from _validate_url(issuer.url, f"{path}.url", disallowed)
+        yield from _validate_url(issuer.url, f"{path}.url", disallowed_urls)
     if issuer.discovery_url:
         url_path = f"{path}.discoveryURL"
         if issuer.url and issuer.url.rstrip("/") == issuer.discovery_url.rstrip("/"):
@@ -205,10 +205,10 @@ def _validate_issuer(issuer: Issuer, path: str, disallowed: Sequence[str]) -> It
         yield f"{path}.egressSelectorType: egress selectors are not supported by KubeForge"
 
 
-def _validate_url(url: str, path: str, disallowed: Sequence[str]) -> Iterator[str]:
+def _validate_url(url: str, path: str, disallowed_urls: Sequence[str]) -> Iterator[str]:
     prefix = f'{path}: Invalid value: "{url}": '
-    if url in disallowed:
-        yield f"{prefix}URL must not overlap with disallowed issuers: [{' '.join(sorted(disallowed))}]"
+    if url in disallowed_urls:
+        yield f"{prefix}URL must not overlap with disallowed issuers: [{' '.join(sorted(disallowed_urls))}]"
     try:
         parts = urlsplit(url)
     except ValueError as error:
@@ -281,20 +281,22 @@ def _validate_claim_mappings(jwt: JWTAuthenticator, path: str) -> Iterator[str]:
     elif mappings.uid.expression:
         yield from _validate_expression(mappings.uid.expression, f"{path}.uid.expression", "claims")
     keys: set[str] = set()
-    for index, extra in enumerate(mappings.extra):
+    for index, extra_mapping in enumerate(mappings.extra):
         extra_path = f"{path}.extra[{index}]"
-        yield from _validate_extra_key(extra.key, f"{extra_path}.key")
-        if extra.key in keys:
-            yield f'{extra_path}.key: Duplicate value: "{extra.key}"'
+        yield from _validate_extra_key(extra_mapping.key, f"{extra_path}.key")
+        if extra_mapping.key in keys:
+            yield f'{extra_path}.key: Duplicate value: "{extra_mapping.key}"'
             continue
-        keys.add(extra.key)
-        if not extra.value_expression:
+        keys.add(extra_mapping.key)
+        if not extra_mapping.value_expression:
             yield f"{extra_path}.valueExpression: Required value"
         else:
-            yield from _validate_expression(extra.value_expression, f"{extra_path}.valueExpression", "claims")
+            yield from _validate_expression(
+                extra_mapping.value_expression, f"{extra_path}.valueExpression", "claims"
+            )
     expression = mappings.username.expression
     expressions = [rule.expression for rule in jwt.claim_validation_rules]
-    expressions += [expression, *(extra.value_expression for extra in mappings.extra)]
+    expressions += [expression, *(extra_mapping.value_expression for extra_mapping in mappings.extra)]
     if _uses_claim(expression, "email") and not any(
         _uses_claim(candidate, "email_verified") for candidate in expressions
     ):

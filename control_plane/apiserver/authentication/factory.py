@@ -144,7 +144,7 @@ def build_authenticator(
         signers = service_account_keys.load_verification_keys(options.verification_key_files)
         tokens.append(AudienceAgnostic(user_token.UserTokenAuthenticator(signers, store, now), audiences))
     # This comes after service accounts, because earlier authenticators also receive all later ones' tokens.
-    jwt, anonymous = _build_jwt_authenticators(options)
+    jwt, anonymous_config = _build_jwt_authenticators(options)
     if jwt is not None:
         tokens.append(AudienceAgnostic(_with_token_cache(jwt, success=_SUCCESS_TTL, failure=0.0), audiences))
     if options.authentication_token_webhook_config_file:
@@ -152,7 +152,7 @@ def build_authenticator(
     return union.UnionAuthenticator(
         authenticators,
         tokens,
-        anonymous=anonymous,
+        anonymous=anonymous_config,
         api_audiences=audiences,
         run=jwt.run if jwt is not None else None,
     )
@@ -190,18 +190,18 @@ def _build_jwt_authenticators(
     if options.authentication_config:
         from control_plane.apiserver.authentication import jwt_authenticators
 
-        authenticators, anonymous = jwt_authenticators.load(
+        authenticators, anonymous_config = jwt_authenticators.load(
             options.authentication_config, options.service_account_issuers
         )
-        if anonymous is None:
+        if anonymous_config is None:
             return authenticators, options.anonymous_auth
         if "anonymous-auth" in options.given:
             raise ValueError(
                 "--anonymous-auth flag cannot be set when anonymous field is configured in authentication "
                 "configuration file"
             )
-        paths = frozenset(condition.path for condition in anonymous.conditions)
-        return authenticators, paths if paths and anonymous.enabled else anonymous.enabled
+        paths = frozenset(condition.path for condition in anonymous_config.conditions)
+        return authenticators, paths if paths and anonymous_config.enabled else anonymous_config.enabled
     if not options.oidc_issuer_url:
         return None, options.anonymous_auth
     from control_plane.apiserver.authentication import configuration, jwt_authenticators
@@ -263,9 +263,9 @@ def _build_webhook_authenticator(options: AuthenticationOptions) -> interface.To
 
 
 def _with_token_cache(
-    inner: interface.TokenAuthenticator, *, success: float, failure: float
+    authenticator: interface.TokenAuthenticator, *, success: float, failure: float
 ) -> interface.TokenAuthenticator:
-    return token_cache.TokenCache(inner, success_ttl=success, failure_ttl=failure)
+    return token_cache.TokenCache(authenticator, success_ttl=success, failure_ttl=failure)
 
 
 def build_token_issuer(

@@ -109,12 +109,18 @@ class JWTAuthenticators:
             log.warning(
                 "%s: a change of anonymous takes effect when the server is restarted", self._config_path
             )
-        old, self._oidc_authenticators, self._config_digest = self._oidc_authenticators, issuers, digest
+        old_authenticators, self._oidc_authenticators, self._config_digest = (
+            self._oidc_authenticators,
+            issuers,
+            digest,
+        )
         log.info("authentication configuration reloaded from %s", self._config_path)
         counters.record_reload("success")
         counters.record_active_config(digest)
-        await _close_issuers(old)
-        for url in {issuer.issuer_url for issuer in old} - {issuer.issuer_url for issuer in issuers}:
+        await _close_issuers(old_authenticators)
+        for url in {issuer.issuer_url for issuer in old_authenticators} - {
+            issuer.issuer_url for issuer in issuers
+        }:
             oidc_metrics().remove_issuer(url)
 
 

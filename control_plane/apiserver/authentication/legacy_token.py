@@ -60,10 +60,10 @@ def check_secret(secret: Object, token: str) -> None:
     if meta.is_deleting(secret):
         raise errors.unauthorized("Token has been invalidated")
     try:
-        stored = base64.b64decode((secret.get("data") or {}).get("token") or "")
+        stored_token = base64.b64decode((secret.get("data") or {}).get("token") or "")
     except (binascii.Error, ValueError):
-        stored = b""
-    if not hmac.compare_digest(stored, token.encode()):
+        stored_token = b""
+    if not hmac.compare_digest(stored_token, token.encode()):
         raise errors.unauthorized("Token does not match server's copy")
 
 
@@ -100,12 +100,12 @@ async def track_last_used(store: Store, secret: Entry, now: float) -> None:
         return
     uid = meta.uid_of(secret.decode())
 
-    async def label(current: Object | None, revision: int) -> Object:
-        assert current is not None
-        if meta.uid_of(current) != uid:
-            return current
-        labels = {**(current["metadata"].get("labels") or {}), LAST_USED: str(today)}
-        return {**current, "metadata": {**current["metadata"], "labels": labels}}
+    async def label(current_secret: Object | None, revision: int) -> Object:
+        assert current_secret is not None
+        if meta.uid_of(current_secret) != uid:
+            return current_secret
+        labels = {**(current_secret["metadata"].get("labels") or {}), LAST_USED: str(today)}
+        return {**current_secret, "metadata": {**current_secret["metadata"], "labels": labels}}
 
     try:
         await store.update("secrets", secret.namespace, secret.name, label)

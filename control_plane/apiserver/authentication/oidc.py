@@ -87,8 +87,8 @@ class OidcAuthenticator:
         self._groups_expression = compile_expression(expressions[1], "group claim expression")
         self._uid_expression = compile_expression(expressions[2], "uid claim expression")
         self._extra_expressions = [
-            (extra.key, compile_expression(extra.value_expression, "extra claim expression"))
-            for extra in mappings.extra
+            (extra_mapping.key, compile_expression(extra_mapping.value_expression, "extra claim expression"))
+            for extra_mapping in mappings.extra
         ]
         for rule in claim_rules:
             program = claims.compile_claims_expression(rule.expression, boolean=True)
@@ -119,7 +119,7 @@ class OidcAuthenticator:
     ) -> interface.TokenResult | None:
         if untrusted_issuer(token) != self._settings.issuer.url:
             return None
-        started = time.perf_counter()
+        start_time = time.perf_counter()
         result = "failure"
         try:
             if not self._provider.is_ready:
@@ -136,7 +136,7 @@ class OidcAuthenticator:
             result = "success"
             return interface.TokenResult(user, audiences)
         finally:
-            elapsed = time.perf_counter() - started
+            elapsed = time.perf_counter() - start_time
             oidc_metrics().latency.labels(result, self._issuer_hash).observe(elapsed)
 
     def _user_from_claims(self, claims: Claims) -> request.UserInfo:
@@ -150,13 +150,14 @@ class OidcAuthenticator:
             self._groups_from_claims(claims),
             self._extra_from_claims(claims),
         )
-        for claim, expected in self._required_claims.items():
+        for claim, expected_value in self._required_claims.items():
             if claim not in claims:
                 raise ValueError(f"oidc: required claim {claim} not present in ID token")
-            actual = _string_claim(claims, claim, f"oidc: parse claim {claim}")
-            if actual != expected:
+            actual_value = _string_claim(claims, claim, f"oidc: parse claim {claim}")
+            if actual_value != expected_value:
                 raise ValueError(
-                    f"oidc: required claim {claim} value does not match. Got = {actual}, want = {expected}"
+                    f"oidc: required claim {claim} value does not match. "
+                    f"Got = {actual_value}, want = {expected_value}"
                 )
         for rule in self._claim_rules:
             rule.check("claim validation expression", claims=claims)
@@ -204,10 +205,12 @@ class OidcAuthenticator:
         return self._uid_expression.evaluate_string(claims) if self._uid_expression is not None else ""
 
     def _extra_from_claims(self, claims: Claims) -> dict[str, tuple[str, ...]]:
-        extra = {key: expression.evaluate_string_list(claims) for key, expression in self._extra_expressions}
+        user_extra = {
+            key: expression.evaluate_string_list(claims) for key, expression in self._extra_expressions
+        }
         if isinstance(token_id := claims.get("jti"), str) and token_id:
-            extra[client_users.CREDENTIAL_ID] = (f"JTI={token_id}",)
-        return {key: values for key, values in extra.items() if values}
+            user_extra[client_users.CREDENTIAL_ID] = (f"JTI={token_id}",)
+        return {key: values for key, values in user_extra.items() if values}
 
     # -- distributed claims
 
@@ -220,23 +223,23 @@ class OidcAuthenticator:
         names, sources = claims.get("_claim_names"), claims.get("_claim_sources")
         if not claim or claim in claims or names is None:
             return
-        trouble = "oidc: could not expand distributed claims: "
+        prefix = "oidc: could not expand distributed claims: "
         if not isinstance(names, dict) or not all(isinstance(source, str) for source in names.values()):
-            raise ValueError(f"{trouble}oidc: error parsing distributed claim names: no object")
+            raise ValueError(f"{prefix}oidc: error parsing distributed claim names: no object")
         if not isinstance(sources, dict):
-            raise ValueError(f"{trouble}oidc: no claim sources")
+            raise ValueError(f"{prefix}oidc: no claim sources")
         if claim not in names:
             return
         source = sources.get(names[claim])
         if not isinstance(source, dict):
             raise ValueError(
-                f"{trouble}id token _claim_names contained a source {names[claim]} missing in _claims_sources"
+                f"{prefix}id token _claim_names contained a source {names[claim]} missing in _claims_sources"
             )
         if source.get("endpoint"):
             try:
                 claims[claim] = await self._resolve_distributed_claim(claim, source)
             except (provider_requests.FetchError, InvalidToken) as error:
-                raise ValueError(f"{trouble}while getting distributed claim {claim!r}: {error}") from error
+                raise ValueError(f"{prefix}while getting distributed claim {claim!r}: {error}") from error
 
     async def _resolve_distributed_claim(self, claim: str, source: Mapping[str, Any]) -> Any:
         """Fetches and verifies one distributed claim.
@@ -269,10 +272,10 @@ class OidcAuthenticator:
         return resolved_claims[claim]
 
 
-def _string_claim(claims: Claims, name: str, trouble: str) -> str:
+def _string_claim(claims: Claims, name: str, error_prefix: str) -> str:
     if name not in claims:
-        raise ValueError(f"{trouble}: claim not present")
+        raise ValueError(f"{error_prefix}: claim not present")
     value = claims[name]
     if not isinstance(value, str):
-        raise ValueError(f"{trouble}: not a string")
+        raise ValueError(f"{error_prefix}: not a string")
     return value

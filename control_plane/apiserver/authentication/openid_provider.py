@@ -175,17 +175,17 @@ class Provider:
         now = self._now()
         if expires is None or now > expires:
             raise InvalidToken(f"oidc: token is expired (Token Expiry: {_format_go_time(expires)})")
-        before = _parse_numeric_date(payload.get("nbf"))
-        if before is not None and now + _NOT_BEFORE_LEEWAY < before:
+        not_before = _parse_numeric_date(payload.get("nbf"))
+        if not_before is not None and now + _NOT_BEFORE_LEEWAY < not_before:
             raise InvalidToken(
                 f"oidc: current time {_format_go_time(now)} "
-                f"before the nbf (not before) time: {_format_go_time(before)}"
+                f"before the nbf (not before) time: {_format_go_time(not_before)}"
             )
         algorithm = str(header.get("alg") or "")
         if algorithm not in self._algorithms:
-            expected = " ".join(f'"{name}"' for name in self._algorithms)
+            algorithms = " ".join(f'"{name}"' for name in self._algorithms)
             raise InvalidToken(
-                f'oidc: id token signed with unsupported algorithm, expected [{expected}] got "{algorithm}"'
+                f'oidc: id token signed with unsupported algorithm, expected [{algorithms}] got "{algorithm}"'
             )
         await self._check_signature(token, algorithm, str(header.get("kid") or ""))
         audience = payload.get("aud")

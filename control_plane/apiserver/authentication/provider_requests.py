@@ -36,8 +36,8 @@ class Fetcher:
                     target = response.headers.get("location", "")
                     if response.status not in _REDIRECTS or not target:
                         break
-                    before, url = url, urljoin(url, target)
-                    if urlsplit(before).netloc != urlsplit(url).netloc:
+                    previous_url, url = url, urljoin(url, target)
+                    if urlsplit(previous_url).netloc != urlsplit(url).netloc:
                         token = ""
         except TimeoutError as error:
             raise FetchError(f'Get "{url}": {error_messages.DEADLINE_EXCEEDED}') from error
@@ -56,9 +56,11 @@ class Fetcher:
         if token:
             headers.append(("Authorization", f"Bearer {token}"))
         netloc = parts.netloc.rpartition("@")[2]
-        head = connection.encode_request_head("GET", target, netloc, 0, headers)
+        request_head = connection.encode_request_head("GET", target, netloc, 0, headers)
         pool = connection.Pool(self._tls_context, parts.hostname)
         try:
-            return await pool.exchange(parts.hostname, parts.port or 443, head, b"", _MAX_RESPONSE_BYTES)
+            return await pool.exchange(
+                parts.hostname, parts.port or 443, request_head, b"", _MAX_RESPONSE_BYTES
+            )
         finally:
             pool.close()

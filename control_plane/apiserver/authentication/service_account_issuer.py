@@ -91,7 +91,7 @@ class TokenIssuer:
             "uid": meta.uid_of(account),
             "creationTimestamp": meta.format_time(datetime.fromtimestamp(self._now(), UTC)),
         }
-        completed = {
+        completed_request = {
             "kind": "TokenRequest",
             "apiVersion": "authentication.k8s.io/v1",
             "metadata": metadata,
@@ -99,7 +99,7 @@ class TokenIssuer:
             "status": {"token": "", "expirationTimestamp": None},
         }
         if admit is not None:
-            await admit(completed)
+            await admit(completed_request)
         warnings = []
         if 0 < self._max_expiration_seconds < seconds:
             warnings.append(
@@ -111,7 +111,11 @@ class TokenIssuer:
             namespace, account, tuple(spec["audiences"]), seconds, spec.get("boundObjectRef")
         )
         status = {"token": token, "expirationTimestamp": meta.format_time(expires)}
-        return {**completed, "spec": {**spec, "expirationSeconds": seconds}, "status": status}, warnings
+        return {
+            **completed_request,
+            "spec": {**spec, "expirationSeconds": seconds},
+            "status": status,
+        }, warnings
 
     async def issue(
         self,
@@ -124,24 +128,24 @@ class TokenIssuer:
         """Returns a token and its reported expiry. ``bound`` is a BoundObjectReference."""
         now = self._now()
         expires = now + expiration_seconds
-        private: dict[str, Any] = {
+        private_claims: dict[str, Any] = {
             "namespace": namespace,
             "serviceaccount": _object_reference(account),
         }
         if bound is not None:
-            private.update(await self._bound_object_claims(namespace, account, bound))
-        claimed = expires
-        extends = self._extend_expiration and expiration_seconds == WARN_ONLY_EXPIRATION
-        if extends and "pod" in private and set(audiences) <= set(self._api_audiences):
-            private["warnafter"] = int(expires)
-            claimed = now + EXTENDED_EXPIRATION
+            private_claims.update(await self._bound_object_claims(namespace, account, bound))
+        claimed_expiry = expires
+        should_extend = self._extend_expiration and expiration_seconds == WARN_ONLY_EXPIRATION
+        if should_extend and "pod" in private_claims and set(audiences) <= set(self._api_audiences):
+            private_claims["warnafter"] = int(expires)
+            claimed_expiry = now + EXTENDED_EXPIRATION
         claims = {
             "aud": list(audiences),
-            "exp": int(claimed),
+            "exp": int(claimed_expiry),
             "iat": int(now),
             "iss": self._issuer,
             "jti": str(uuid.uuid4()),
-            "kubernetes.io": private,
+            "kubernetes.io": private_claims,
             "nbf": int(now),
             "sub": f"system:serviceaccount:{namespace}:{meta.name_of(account)}",
         }
@@ -165,16 +169,18 @@ class TokenIssuer:
         elif seconds > MAX_EXPIRATION:
             problem = "may not specify a duration larger than 2^32 seconds"
         if problem:
-            invalid = errors.field_invalid("spec.expirationSeconds", seconds, problem)
-            raise errors.invalid("TokenRequest", "", [invalid], "authentication.k8s.io")
+            field_error = errors.field_invalid("spec.expirationSeconds", seconds, problem)
+            raise errors.invalid("TokenRequest", "", [field_error], "authentication.k8s.io")
 
-    async def _bound_object_claims(self, namespace: str, account: Object, bound: Object) -> dict[str, Any]:
-        api_version, kind = bound.get("apiVersion") or "", bound.get("kind") or ""
+    async def _bound_object_claims(
+        self, namespace: str, account: Object, bound_object_ref: Object
+    ) -> dict[str, Any]:
+        api_version, kind = bound_object_ref.get("apiVersion") or "", bound_object_ref.get("kind") or ""
         prefix = None if api_version.rpartition("/")[0] else _BOUND_KINDS.get(kind)
         if prefix is None:
             group_version = api_version if "/" in api_version else f"/{api_version}"
             raise errors.bad_request(f"cannot bind token to object of type {group_version}, Kind={kind}")
-        name = str(bound.get("name") or "")
+        name = str(bound_object_ref.get("name") or "")
         if not name:
             raise errors.bad_request("Name parameter required.")
         scope = "" if kind == "Node" else namespace
@@ -182,11 +188,12 @@ class TokenIssuer:
         if entry is None:
             raise errors.not_found({"Pod": "pods", "Node": "nodes", "Secret": "secrets"}[kind], name)
         obj = entry.decode()
-        if bound.get("uid") and bound["uid"] != meta.uid_of(obj):
+        if bound_object_ref.get("uid") and bound_object_ref["uid"] != meta.uid_of(obj):
             raise errors.conflict(
                 kind,
                 name,
-                f"the UID in the bound object reference ({bound['uid']}) does not match the UID in record. "
+                "the UID in the bound object reference "
+                f"({bound_object_ref['uid']}) does not match the UID in record. "
                 "The object might have been deleted and then recreated",
             )
         if kind != "Pod":
@@ -227,5 +234,6 @@ class IssuerDiscovery(msgspec.Struct, frozen=True):
             "id_token_signing_alg_values_supported": sorted({key.algorithm for key in sorted_keys}),
         }
         return cls(
-            msgspec.json.encode(configuration), msgspec.json.encode({"keys": [k.jwk for k in sorted_keys]})
+            msgspec.json.encode(configuration),
+            msgspec.json.encode({"keys": [key.jwk for key in sorted_keys]}),
         )

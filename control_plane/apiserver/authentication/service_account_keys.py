@@ -48,11 +48,11 @@ class VerificationKey(msgspec.Struct, frozen=True):
     def jwk(self) -> dict[str, Any]:
         """The key as a JSON Web Key."""
         if isinstance(self.key, rsa.RSAPublicKey):
-            public = RSAAlgorithm.to_jwk(self.key, as_dict=True)
+            public_jwk = RSAAlgorithm.to_jwk(self.key, as_dict=True)
         else:
-            public = ECAlgorithm.to_jwk(self.key, as_dict=True)
-        numbers = {name: value for name, value in public.items() if name != "key_ops"}
-        return {"use": "sig", "kid": self.key_id, "alg": self.algorithm, **numbers}
+            public_jwk = ECAlgorithm.to_jwk(self.key, as_dict=True)
+        key_params = {name: value for name, value in public_jwk.items() if name != "key_ops"}
+        return {"use": "sig", "kid": self.key_id, "alg": self.algorithm, **key_params}
 
 
 class SigningKey(msgspec.Struct, frozen=True):
@@ -124,25 +124,25 @@ def load_signing_key(path: str) -> SigningKey:
 
     Raises: OSError, ValueError.
     """
-    private = serialization.load_pem_private_key(Path(path).read_bytes(), None)
-    if not isinstance(private, (rsa.RSAPrivateKey, ec.EllipticCurvePrivateKey)):
+    private_key = serialization.load_pem_private_key(Path(path).read_bytes(), None)
+    if not isinstance(private_key, (rsa.RSAPrivateKey, ec.EllipticCurvePrivateKey)):
         raise ValueError(f"{path}: unknown private key type, must be *rsa.PrivateKey or *ecdsa.PrivateKey")
-    public = private.public_key()
-    return SigningKey(key_id(public), algorithm_of(public), private)
+    public_key = private_key.public_key()
+    return SigningKey(key_id(public_key), algorithm_of(public_key), private_key)
 
 
-def _verification_key(public: PublicKey) -> VerificationKey:
-    return VerificationKey(key_id(public), algorithm_of(public), public)
+def _verification_key(public_key: PublicKey) -> VerificationKey:
+    return VerificationKey(key_id(public_key), algorithm_of(public_key), public_key)
 
 
 def _parse_public_key(pem: bytes) -> PublicKey | None:
-    kind = pem[:64]
+    pem_header = pem[:64]
     key: object
-    if b"CERTIFICATE" in kind:
+    if b"CERTIFICATE" in pem_header:
         key = x509.load_pem_x509_certificate(pem).public_key()
-    elif b"PRIVATE KEY" in kind:
+    elif b"PRIVATE KEY" in pem_header:
         key = serialization.load_pem_private_key(pem, None).public_key()
-    elif b"PUBLIC KEY" in kind:
+    elif b"PUBLIC KEY" in pem_header:
         key = serialization.load_pem_public_key(pem)
     else:
         return None

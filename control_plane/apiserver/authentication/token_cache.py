@@ -42,7 +42,9 @@ class CacheMetrics:
     def record_miss(self, seconds: float) -> None:
         self.request_counts["miss"] += 1
         self._latency_sums["miss"] += seconds
-        bucket = next((i for i, bound in enumerate(_BUCKET_BOUNDS) if seconds <= bound), len(_BUCKET_BOUNDS))
+        bucket = next(
+            (i for i, upper_bound in enumerate(_BUCKET_BOUNDS) if seconds <= upper_bound), len(_BUCKET_BOUNDS)
+        )
         self._latency_buckets["miss"][bucket] += 1
 
     def collect(self) -> Iterable[Metric]:
@@ -50,23 +52,25 @@ class CacheMetrics:
         for status, number in self.request_counts.items():
             requests.add_metric((status,), number)
         yield requests
-        fetches = CounterMetricFamily("authentication_token_cache_fetch", "", labels=("status",))
+        fetches_metric = CounterMetricFamily("authentication_token_cache_fetch", "", labels=("status",))
         for status, number in self.fetch_counts.items():
-            fetches.add_metric((status,), number)
-        yield fetches
-        active = GaugeMetricFamily("authentication_token_cache_active_fetch_count", "", labels=("status",))
+            fetches_metric.add_metric((status,), number)
+        yield fetches_metric
+        active_fetches = GaugeMetricFamily(
+            "authentication_token_cache_active_fetch_count", "", labels=("status",)
+        )
         for status, number in self.active_fetch_counts.items():
-            active.add_metric((status,), number)
-        yield active
+            active_fetches.add_metric((status,), number)
+        yield active_fetches
         seconds = HistogramMetricFamily(
             "authentication_token_cache_request_duration_seconds", "", labels=("status",)
         )
         for status, counts in self._latency_buckets.items():
-            cumulative = 0
+            cumulative_count = 0
             buckets: list[tuple[str, float]] = []
-            for bound, count in zip((*map(str, _BUCKET_BOUNDS), "+Inf"), counts, strict=True):
-                cumulative += count
-                buckets.append((bound, float(cumulative)))
+            for upper_bound, count in zip((*map(str, _BUCKET_BOUNDS), "+Inf"), counts, strict=True):
+                cumulative_count += count
+                buckets.append((upper_bound, float(cumulative_count)))
             seconds.add_metric((status,), buckets, self._latency_sums[status])
         yield seconds
 
@@ -97,28 +101,28 @@ class TokenCache:
         self, token: str, audiences: tuple[str, ...]
     ) -> interface.TokenResult | None:
         key = self._key(token, audiences)
-        cached = self._cache.get(key)
-        if cached is not None and cached[0] > self._clock():
+        cached_result = self._cache.get(key)
+        if cached_result is not None and cached_result[0] > self._clock():
             METRICS.record_hit()
-            return cached[1]
-        started = self._clock()
+            return cached_result[1]
+        start_time = self._clock()
         try:
             return await self._join_or_start_fetch(key, token, audiences)
         finally:
-            METRICS.record_miss(self._clock() - started)
+            METRICS.record_miss(self._clock() - start_time)
 
     async def _join_or_start_fetch(
         self, key: bytes, token: str, audiences: tuple[str, ...]
     ) -> interface.TokenResult | None:
-        fetch = self._pending_fetches.get(key)
-        if fetch is None:
-            fetch = asyncio.ensure_future(self._authenticate_and_cache(key, token, audiences))
-            self._pending_fetches[key] = fetch
-            fetch.add_done_callback(lambda future: self._on_fetch_done(key, future))
+        fetch_task = self._pending_fetches.get(key)
+        if fetch_task is None:
+            fetch_task = asyncio.ensure_future(self._authenticate_and_cache(key, token, audiences))
+            self._pending_fetches[key] = fetch_task
+            fetch_task.add_done_callback(lambda future: self._on_fetch_done(key, future))
         METRICS.active_fetch_counts["blocked"] += 1
         try:
             # Cancelling one caller must not cancel the lookup for the others.
-            return await asyncio.shield(fetch)
+            return await asyncio.shield(fetch_task)
         finally:
             METRICS.active_fetch_counts["blocked"] -= 1
 

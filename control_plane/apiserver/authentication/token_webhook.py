@@ -51,21 +51,21 @@ class TokenWebhook:
             status = review_status.read(await self._client.post(review))
         except CallFailed as error:
             raise errors.unauthorized(str(error)) from error
-        granted: tuple[str, ...] = ()
+        granted_audiences: tuple[str, ...] = ()
         if audiences:
-            granted = audience_sets.intersect_audiences(
+            granted_audiences = audience_sets.intersect_audiences(
                 audiences, tuple(status.get("audiences") or self._api_audiences)
             )
-            if not granted:
+            if not granted_audiences:
                 return None
         if not status.get("authenticated"):
             if status.get("error"):
                 raise errors.unauthorized(str(status["error"]))
             return None
-        return interface.TokenResult(parse_user_info(status.get("user") or {}), granted)
+        return interface.TokenResult(parse_user_info(status.get("user") or {}), granted_audiences)
 
 
 def parse_user_info(user: dict[str, Any]) -> request.UserInfo:
-    extra = {str(key): tuple(map(str, values)) for key, values in (user.get("extra") or {}).items()}
+    user_extra = {str(key): tuple(map(str, values)) for key, values in (user.get("extra") or {}).items()}
     groups = tuple(map(str, user.get("groups") or ()))
-    return request.UserInfo(str(user.get("username") or ""), str(user.get("uid") or ""), groups, extra)
+    return request.UserInfo(str(user.get("username") or ""), str(user.get("uid") or ""), groups, user_extra)

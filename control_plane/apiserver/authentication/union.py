@@ -136,9 +136,11 @@ def websocket_token(headers: Mapping[str, str]) -> str:
         raise errors.unauthorized("multiple base64.bearer.authorization tokens specified")
     if len(subprotocols) == 1:
         raise errors.unauthorized("missing additional subprotocol")
-    encoded = tokens[0].removeprefix(_WEBSOCKET_TOKEN)
+    encoded_token = tokens[0].removeprefix(_WEBSOCKET_TOKEN)
     try:
-        return base64.b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True).decode()
+        return base64.b64decode(
+            encoded_token + "=" * (-len(encoded_token) % 4), altchars=b"-_", validate=True
+        ).decode()
     except (binascii.Error, UnicodeDecodeError) as error:
         raise errors.unauthorized(f"invalid base64.bearer.authorization token encoding: {error}") from error
 

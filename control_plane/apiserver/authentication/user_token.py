@@ -62,8 +62,8 @@ class UserTokenAuthenticator:
             await self._store.wait_until_fresh()  # Another API server may have just created the record.
             if not self._has_token_record(claims):
                 raise errors.unauthorized("the user's token has been revoked")
-        extra = {service_account.CREDENTIAL_ID: (f"JTI={claims.jti}",)}
-        return interface.TokenResult(request.UserInfo(claims.sub, "", claims.groups, extra), audiences)
+        user_extra = {service_account.CREDENTIAL_ID: (f"JTI={claims.jti}",)}
+        return interface.TokenResult(request.UserInfo(claims.sub, "", claims.groups, user_extra), audiences)
 
     def _has_token_record(self, claims: Claims) -> bool:
         record = self._store.peek("configmaps", NAMESPACE, claims.jti)

@@ -37,11 +37,13 @@ class _CertificateExpiryCollector:
         self._sum_seconds += seconds
 
     def collect(self) -> Iterable[Metric]:
-        cumulative = 0
+        cumulative_count = 0
         buckets: list[tuple[str, float]] = []
-        for bound, count in zip((*map(float, _BUCKET_BOUNDS), "+Inf"), self._bucket_counts, strict=True):
-            cumulative += count
-            buckets.append((str(bound), float(cumulative)))
+        for upper_bound, count in zip(
+            (*map(float, _BUCKET_BOUNDS), "+Inf"), self._bucket_counts, strict=True
+        ):
+            cumulative_count += count
+            buckets.append((str(upper_bound), float(cumulative_count)))
         yield HistogramMetricFamily(
             "apiserver_client_certificate_expiration_seconds",
             "Distribution of the remaining lifetime on the certificate used to authenticate a request.",

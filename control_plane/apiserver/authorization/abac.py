@@ -119,18 +119,18 @@ def load(path: str) -> ABACAuthorizer:
 
 def _parse_policies(path: str, text: str) -> Iterator[Policy]:
     for number, line in enumerate(text.splitlines(), 1):
-        stripped = line.strip()
-        if not stripped or stripped.startswith("#"):
+        stripped_line = line.strip()
+        if not stripped_line or stripped_line.startswith("#"):
             continue
         try:
-            head = msgspec.json.decode(line, type=dict)
-            if "kind" in head or "apiVersion" in head:
-                versioned = msgspec.json.decode(line, type=_VersionedPolicy)
-                if (versioned.api_version, versioned.kind) != (_GROUP_VERSION, "Policy"):
+            policy_document = msgspec.json.decode(line, type=dict)
+            if "kind" in policy_document or "apiVersion" in policy_document:
+                policy_line = msgspec.json.decode(line, type=_VersionedPolicy)
+                if (policy_line.api_version, policy_line.kind) != (_GROUP_VERSION, "Policy"):
                     raise ValueError(
-                        f'no kind "{versioned.kind}" is registered for version "{versioned.api_version}"'
+                        f'no kind "{policy_line.kind}" is registered for version "{policy_line.api_version}"'
                     )
-                yield _expand_wildcard_subject(versioned.spec)
+                yield _expand_wildcard_subject(policy_line.spec)
             else:
                 yield msgspec.json.decode(line, type=_UnversionedPolicy).to_policy()
         except ValueError as error:

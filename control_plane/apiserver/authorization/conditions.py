@@ -34,16 +34,16 @@ class MatchConditions:
         """Whether all are true of the spec of a SubjectAccessReview. Raises ConditionFailed."""
         if not self._programs:
             return True
-        started = time.perf_counter()
-        measured = metrics.webhook_metrics()
+        start_time = time.perf_counter()
+        webhook_metrics = metrics.webhook_metrics()
         try:
             return self._evaluate_conditions(spec)
         except ConditionFailed:
-            measured.condition_errors.labels("Webhook", self._webhook_name).inc()
+            webhook_metrics.condition_errors.labels("Webhook", self._webhook_name).inc()
             raise
         finally:
-            elapsed = time.perf_counter() - started
-            measured.condition_seconds.labels("Webhook", self._webhook_name).observe(elapsed)
+            elapsed = time.perf_counter() - start_time
+            webhook_metrics.condition_seconds.labels("Webhook", self._webhook_name).observe(elapsed)
 
     def _evaluate_conditions(self, spec: Mapping[str, Any]) -> bool:
         bindings = {"request": with_empty_fields(spec)}

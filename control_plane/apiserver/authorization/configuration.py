@@ -130,8 +130,8 @@ def validate(config: AuthorizationConfiguration) -> Iterator[str]:
             yield from _validate_webhook(item.webhook, field_path)
 
 
-def _unsupported_value_message(value: str, supported: tuple[str, ...]) -> str:
-    choices = ", ".join(f'"{item}"' for item in supported)
+def _unsupported_value_message(value: str, supported_values: tuple[str, ...]) -> str:
+    choices = ", ".join(f'"{item}"' for item in supported_values)
     return f'Unsupported value: "{value}": supported values: {choices}'
 
 

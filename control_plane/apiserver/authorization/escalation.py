@@ -73,8 +73,10 @@ class EscalationCheck:
         )
         if problem:
             raise errors.forbidden(resource, name, problem, GROUP)
-        aggregated = obj.get("aggregationRule") or (old or {}).get("aggregationRule")
-        if aggregated and await self._describe_missing_rules_in_worker(user, "", (_ALL_RESOURCES, _ALL_URLS)):
+        aggregation_rule = obj.get("aggregationRule") or (old or {}).get("aggregationRule")
+        if aggregation_rule and await self._describe_missing_rules_in_worker(
+            user, "", (_ALL_RESOURCES, _ALL_URLS)
+        ):
             detail = "must have cluster-admin privileges to use the aggregationRule"
             raise errors.forbidden(resource, name, detail, GROUP)
 
@@ -86,10 +88,10 @@ class EscalationCheck:
         roles = "clusterroles" if kind == "ClusterRole" else "roles"
         if await self._is_authorized(user, "bind", roles, namespace, role_name):
             return
-        granted = self._rule_resolver.role_rules(kind, role_name, namespace)
-        if granted is None:
+        granted_rules = self._rule_resolver.role_rules(kind, role_name, namespace)
+        if granted_rules is None:
             raise errors.not_found(resource, role_name, GROUP)
-        problem = await self._describe_missing_rules_in_worker(user, namespace, granted)
+        problem = await self._describe_missing_rules_in_worker(user, namespace, granted_rules)
         if problem:
             raise errors.forbidden(resource, meta.name_of(obj), problem, GROUP)
 
@@ -114,30 +116,34 @@ class EscalationCheck:
         self, user: request.UserInfo, namespace: str, requested: tuple[rules.Rule, ...]
     ) -> str:
         """Describes the rules in ``requested`` that the user lacks, or returns an empty string."""
-        granted, problems = self._rule_resolver.granted_rules(user, namespace)
-        return self._describe_uncovered_rules(user, [grant.rule for grant in granted], requested, problems)
+        granted_rules, problems = self._rule_resolver.granted_rules(user, namespace)
+        return self._describe_uncovered_rules(
+            user, [grant.rule for grant in granted_rules], requested, problems
+        )
 
     async def _describe_missing_rules_in_worker(
-        self, user: request.UserInfo, namespace: str, requested: tuple[rules.Rule, ...]
+        self, user: request.UserInfo, namespace: str, requested_rules: tuple[rules.Rule, ...]
     ) -> str:
         """Runs ``describe_missing_rules`` in a worker, because its cost depends on the stored roles."""
-        granted, problems = self._rule_resolver.granted_rules(user, namespace)
-        owner_rules = [grant.rule for grant in granted]
+        granted_rules, problems = self._rule_resolver.granted_rules(user, namespace)
+        owner_rules = [grant.rule for grant in granted_rules]
         return await offloading.offload(
-            user.name, self._describe_uncovered_rules, user, owner_rules, requested, problems
+            user.name, self._describe_uncovered_rules, user, owner_rules, requested_rules, problems
         )
 
     @staticmethod
     def _describe_uncovered_rules(
         user: request.UserInfo,
         owner_rules: list[rules.Rule],
-        requested: tuple[rules.Rule, ...],
+        requested_rules: tuple[rules.Rule, ...],
         problems: Iterable[str],
     ) -> str:
-        uncovered = rules.uncovered_rules(owner_rules, requested)
-        if not uncovered:
+        uncovered_rules = rules.uncovered_rules(owner_rules, requested_rules)
+        if not uncovered_rules:
             return ""
-        rules_text = "\n".join(sorted(rules.format_rule(rule) for rule in rules.compact_rules(uncovered)))
+        rules_text = "\n".join(
+            sorted(rules.format_rule(rule) for rule in rules.compact_rules(uncovered_rules))
+        )
         groups = " ".join(f'"{group}"' for group in user.groups)
         text = (
             f'user "{user.name}" (groups=[{groups}]) is attempting to grant RBAC permissions '

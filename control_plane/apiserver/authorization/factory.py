@@ -129,21 +129,21 @@ class Authorization(union.UnionAuthorizer):
 
         Raises: ValueError.
         """
-        missing = self._initial_types - new_types
-        if missing:
+        missing_types = self._initial_types - new_types
+        if missing_types:
             raise ValueError(
-                f"authorizer types {sorted(missing)} were enabled at startup and cannot be removed"
+                f"authorizer types {sorted(missing_types)} were enabled at startup and cannot be removed"
             )
-        for added in sorted(new_types - self._initial_types - {"AlwaysAllow", "AlwaysDeny"}):
+        for added_type in sorted(new_types - self._initial_types - {"AlwaysAllow", "AlwaysDeny"}):
             raise ValueError(
-                f"authorizer type {added} is not allowed if it was not enabled at initial server startup"
+                f"authorizer type {added_type} is not allowed if it was not enabled at initial server startup"
             )
 
     def _builtin_authorizer(self, mode: str) -> union.ModeAuthorizer:
         """Returns the single instance of a built-in authorizer."""
-        existing = self._builtin_authorizers.get(mode)
-        if existing is not None:
-            return existing
+        existing_authorizer = self._builtin_authorizers.get(mode)
+        if existing_authorizer is not None:
+            return existing_authorizer
         if mode == "RBAC":
             authorizer: union.ModeAuthorizer = rbac.RBACAuthorizer(self._store)
             assert isinstance(authorizer, rbac.RBACAuthorizer)
@@ -181,21 +181,21 @@ class Authorization(union.UnionAuthorizer):
 
         settings = item.webhook
         assert settings is not None
-        allowed, denied = settings.cache_ttls
-        matching = None
+        allowed_ttl, denied_ttl = settings.cache_ttls
+        match_conditions = None
         if settings.match_conditions:
             expressions = [condition.expression for condition in settings.match_conditions]
-            matching = conditions.MatchConditions(expressions, item.name)
+            match_conditions = conditions.MatchConditions(expressions, item.name)
         return webhook.WebhookAuthorizer(
             webhook_from_kubeconfig(
                 settings.connection_info.kube_config_file or "", timeout=parse_duration(settings.timeout)
             ),
             name=item.name,
             version=settings.subject_access_review_version,
-            authorized_ttl=allowed,
-            unauthorized_ttl=denied,
+            authorized_ttl=allowed_ttl,
+            unauthorized_ttl=denied_ttl,
             on_error="deny" if settings.failure_policy == "Deny" else "no-opinion",
-            matching=matching,
+            matching=match_conditions,
         )
 
 
@@ -205,8 +205,8 @@ def check(options: AuthorizationOptions) -> None:
     Raises: ValueError.
     """
     if options.config:
-        conflicting = sorted(options.given.intersection(_FLAGS) - {"authorization-policy-file"})
-        if conflicting:
+        conflicting_flags = sorted(options.given.intersection(_FLAGS) - {"authorization-policy-file"})
+        if conflicting_flags:
             raise ValueError(
                 "--authorization-config can not be specified when --authorization-mode or "
                 "--authorization-webhook-* flags are defined"

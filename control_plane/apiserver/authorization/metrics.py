@@ -33,8 +33,8 @@ class Decisions:
             "decision.",
             labels=("type", "name", "decision"),
         )
-        for key, number in self.decision_counts.items():
-            total.add_metric(key, number)
+        for key, count in self.decision_counts.items():
+            total.add_metric(key, count)
         yield total
 
 

@@ -49,15 +49,21 @@ class NodeAuthorizer:
         self.graph = NodeGraph(store)
         self._node_rules = tuple(rules.compile_rule(rule) for rule in cluster_roles.NODE_RULES)
         self._handlers_by_resource: dict[tuple[str, str], Callable[[str, Attributes], interface.Decision]] = {
-            ("", "secrets"): lambda node, a: self._authorize_read_namespaced_object(node, "secrets", a),
-            ("", "configmaps"): lambda node, a: self._authorize_read_namespaced_object(node, "configmaps", a),
-            ("", "persistentvolumeclaims"): self._authorize_pvc,
-            ("", "persistentvolumes"): lambda node, a: self._authorize_get(node, "persistentvolumes", a),
-            ("resource.k8s.io", "resourceclaims"): lambda node, a: self._authorize_get(
-                node, "resourceclaims", a
+            ("", "secrets"): lambda node, attrs: self._authorize_read_namespaced_object(
+                node, "secrets", attrs
             ),
-            ("storage.k8s.io", "volumeattachments"): lambda node, a: self._authorize_get(
-                node, "volumeattachments", a
+            ("", "configmaps"): lambda node, attrs: self._authorize_read_namespaced_object(
+                node, "configmaps", attrs
+            ),
+            ("", "persistentvolumeclaims"): self._authorize_pvc,
+            ("", "persistentvolumes"): lambda node, attrs: self._authorize_get(
+                node, "persistentvolumes", attrs
+            ),
+            ("resource.k8s.io", "resourceclaims"): lambda node, attrs: self._authorize_get(
+                node, "resourceclaims", attrs
+            ),
+            ("storage.k8s.io", "volumeattachments"): lambda node, attrs: self._authorize_get(
+                node, "volumeattachments", attrs
             ),
             ("", "serviceaccounts"): self._authorize_service_account,
             ("coordination.k8s.io", "leases"): self._authorize_lease,
@@ -75,12 +81,12 @@ class NodeAuthorizer:
         if not node:
             return _no_opinion(f'unknown node for user "{attributes.user.name}"')
         if attributes.is_resource_request:
-            decide = self._handlers_by_resource.get((attributes.group, attributes.resource))
-            if decide is not None:
-                decision = decide(node, attributes)
+            handler = self._handlers_by_resource.get((attributes.group, attributes.resource))
+            if handler is not None:
+                decision = handler(node, attributes)
                 if decision.reason.startswith(_NO_RELATIONSHIP):
                     await self._store.wait_until_fresh()
-                    decision = decide(node, attributes)
+                    decision = handler(node, attributes)
                 return decision
         return ALLOW if self._is_allowed_by_node_rules(attributes) else _no_opinion()
 
@@ -90,81 +96,84 @@ class NodeAuthorizer:
             return interface.Rules([], [], False)
         return interface.Rules([], [], True, "node authorizer does not support user rule resolution")
 
-    def _is_allowed_by_node_rules(self, a: Attributes) -> bool:
-        if not a.is_resource_request:
+    def _is_allowed_by_node_rules(self, attrs: Attributes) -> bool:
+        if not attrs.is_resource_request:
             return False
-        combined = f"{a.resource}/{a.subresource}" if a.subresource else a.resource
+        full_resource = f"{attrs.resource}/{attrs.subresource}" if attrs.subresource else attrs.resource
         return any(
-            rule.matches_resource(a.verb, a.group, combined, a.subresource) for rule in self._node_rules
+            rule.matches_resource(attrs.verb, attrs.group, full_resource, attrs.subresource)
+            for rule in self._node_rules
         )
 
-    def _authorize_related_object(self, node: str, kind: Kind, a: Attributes) -> interface.Decision:
-        if not a.name:
+    def _authorize_related_object(self, node: str, kind: Kind, attrs: Attributes) -> interface.Decision:
+        if not attrs.name:
             return _no_opinion("No Object name found")
-        if self.graph.has_path(kind, a.namespace, a.name, node):
+        if self.graph.has_path(kind, attrs.namespace, attrs.name, node):
             return ALLOW
         return _no_opinion(f"{_NO_RELATIONSHIP} '{node}' and this object")
 
-    def _authorize_get(self, node: str, kind: Kind, a: Attributes) -> interface.Decision:
-        if a.verb != "get":
+    def _authorize_get(self, node: str, kind: Kind, attrs: Attributes) -> interface.Decision:
+        if attrs.verb != "get":
             return _no_opinion("can only get individual resources of this type")
-        if a.subresource:
+        if attrs.subresource:
             return _no_opinion("cannot get subresource")
-        return self._authorize_related_object(node, kind, a)
+        return self._authorize_related_object(node, kind, attrs)
 
-    def _authorize_read_namespaced_object(self, node: str, kind: Kind, a: Attributes) -> interface.Decision:
-        if a.verb not in ("get", "list", "watch"):
+    def _authorize_read_namespaced_object(
+        self, node: str, kind: Kind, attrs: Attributes
+    ) -> interface.Decision:
+        if attrs.verb not in ("get", "list", "watch"):
             return _no_opinion("can only read resources of this type")
-        if a.subresource:
+        if attrs.subresource:
             return _no_opinion("cannot read subresource")
-        if not a.namespace:
+        if not attrs.namespace:
             return _no_opinion("can only read namespaced object of this type")
-        return self._authorize_related_object(node, kind, a)
+        return self._authorize_related_object(node, kind, attrs)
 
-    def _authorize_pvc(self, node: str, a: Attributes) -> interface.Decision:
-        if a.subresource == "status":
-            if a.verb not in ("update", "patch"):
+    def _authorize_pvc(self, node: str, attrs: Attributes) -> interface.Decision:
+        if attrs.subresource == "status":
+            if attrs.verb not in ("update", "patch"):
                 return _no_opinion("can only get/update/patch this type")
-            return self._authorize_related_object(node, "persistentvolumeclaims", a)
-        return self._authorize_get(node, "persistentvolumeclaims", a)
+            return self._authorize_related_object(node, "persistentvolumeclaims", attrs)
+        return self._authorize_get(node, "persistentvolumeclaims", attrs)
 
-    def _authorize_service_account(self, node: str, a: Attributes) -> interface.Decision:
-        if a.verb == "get" and not a.subresource:
+    def _authorize_service_account(self, node: str, attrs: Attributes) -> interface.Decision:
+        if attrs.verb == "get" and not attrs.subresource:
             # Kubelet credential providers read the annotations of the accounts of their pods.
-            return self._authorize_related_object(node, "serviceaccounts", a)
-        if a.verb != "create" or not a.name:
+            return self._authorize_related_object(node, "serviceaccounts", attrs)
+        if attrs.verb != "create" or not attrs.name:
             return _no_opinion("can only create tokens for individual service accounts")
-        if a.subresource != "token":
+        if attrs.subresource != "token":
             return _no_opinion("can only create token subresource of serviceaccount")
-        return self._authorize_related_object(node, "serviceaccounts", a)
+        return self._authorize_related_object(node, "serviceaccounts", attrs)
 
-    def _authorize_lease(self, node: str, a: Attributes) -> interface.Decision:
-        if a.verb not in ("get", "create", "update", "patch", "delete"):
+    def _authorize_lease(self, node: str, attrs: Attributes) -> interface.Decision:
+        if attrs.verb not in ("get", "create", "update", "patch", "delete"):
             return _no_opinion("can only get, create, update, patch, or delete a node lease")
-        if a.namespace != LEASE_NAMESPACE:
+        if attrs.namespace != LEASE_NAMESPACE:
             return _no_opinion(f'can only access leases in the "{LEASE_NAMESPACE}" system namespace')
-        if a.verb != "create" and a.name != node:
+        if attrs.verb != "create" and attrs.name != node:
             return _no_opinion("can only access node lease with the same name as the requesting node")
         return ALLOW
 
-    def _authorize_csi_node(self, node: str, a: Attributes) -> interface.Decision:
-        if a.verb not in ("get", "create", "update", "patch", "delete"):
+    def _authorize_csi_node(self, node: str, attrs: Attributes) -> interface.Decision:
+        if attrs.verb not in ("get", "create", "update", "patch", "delete"):
             return _no_opinion("can only get, create, update, patch, or delete a CSINode")
-        if a.subresource:
+        if attrs.subresource:
             return _no_opinion("cannot authorize CSINode subresources")
-        if a.verb != "create" and a.name != node:
+        if attrs.verb != "create" and attrs.name != node:
             return _no_opinion("can only access CSINode with the same name as the requesting node")
         return ALLOW
 
-    def _authorize_resource_slice(self, node: str, a: Attributes) -> interface.Decision:
-        if a.subresource:
+    def _authorize_resource_slice(self, node: str, attrs: Attributes) -> interface.Decision:
+        if attrs.subresource:
             return _no_opinion("cannot authorize ResourceSlice subresources")
-        if a.verb == "create":
+        if attrs.verb == "create":
             return ALLOW
-        if a.verb in ("get", "update", "patch", "delete"):
-            return self._authorize_related_object(node, "resourceslices", a)
-        if a.verb in ("watch", "list", "deletecollection"):
-            if selector_requires_value(a, ("spec.nodeName",), node):
+        if attrs.verb in ("get", "update", "patch", "delete"):
+            return self._authorize_related_object(node, "resourceslices", attrs)
+        if attrs.verb in ("watch", "list", "deletecollection"):
+            if selector_requires_value(attrs, ("spec.nodeName",), node):
                 return ALLOW
             return _no_opinion(
                 "can only list/watch/deletecollection resourceslices with nodeName field selector"
@@ -174,48 +183,48 @@ class NodeAuthorizer:
             "get, watch, list, create, update, patch, delete, deletecollection"
         )
 
-    def _authorize_pod_certificate_request(self, node: str, a: Attributes) -> interface.Decision:
-        if a.subresource:
+    def _authorize_pod_certificate_request(self, node: str, attrs: Attributes) -> interface.Decision:
+        if attrs.subresource:
             return _no_opinion("cannot authorize PodCertificateRequest subresources")
-        if a.verb == "create":
+        if attrs.verb == "create":
             # NodeRestriction checks which pod the certificate is for.
             return ALLOW
-        if a.verb == "get":
-            return self._authorize_related_object(node, "podcertificaterequests", a)
-        if a.verb in ("list", "watch"):
-            if selector_requires_value(a, ("spec.nodeName",), node):
+        if attrs.verb == "get":
+            return self._authorize_related_object(node, "podcertificaterequests", attrs)
+        if attrs.verb in ("list", "watch"):
+            if selector_requires_value(attrs, ("spec.nodeName",), node):
                 return ALLOW
             return _no_opinion("can only list/watch podcertificaterequests with spec.nodeName field selector")
         return _no_opinion("can only create, get, list or watch podcertificaterequests")
 
-    def _authorize_node(self, node: str, a: Attributes) -> interface.Decision:
-        if a.subresource == "":
-            if a.verb in ("create", "update", "patch"):
+    def _authorize_node(self, node: str, attrs: Attributes) -> interface.Decision:
+        if attrs.subresource == "":
+            if attrs.verb in ("create", "update", "patch"):
                 return ALLOW
-            if a.verb in ("get", "list", "watch"):
-                if a.name == node:
+            if attrs.verb in ("get", "list", "watch"):
+                if attrs.name == node:
                     return ALLOW
-                if not a.name:
+                if not attrs.name:
                     return _no_opinion(f"node '{node}' cannot read all nodes, only its own Node object")
-                return _no_opinion(f"node '{node}' cannot read '{a.name}', only its own Node object")
-        elif a.subresource == "status" and a.verb in ("update", "patch"):
+                return _no_opinion(f"node '{node}' cannot read '{attrs.name}', only its own Node object")
+        elif attrs.subresource == "status" and attrs.verb in ("update", "patch"):
             return ALLOW
         return _no_opinion()
 
-    def _authorize_pod(self, node: str, a: Attributes) -> interface.Decision:
-        if a.subresource == "":
-            if a.verb == "get":
-                return self._authorize_get(node, "pods", a)
-            if a.verb in ("list", "watch"):
-                if selector_requires_value(a, ("spec.nodeName",), node):
+    def _authorize_pod(self, node: str, attrs: Attributes) -> interface.Decision:
+        if attrs.subresource == "":
+            if attrs.verb == "get":
+                return self._authorize_get(node, "pods", attrs)
+            if attrs.verb in ("list", "watch"):
+                if selector_requires_value(attrs, ("spec.nodeName",), node):
                     return ALLOW
-                if a.name:
-                    return self._authorize_related_object(node, "pods", a)
+                if attrs.name:
+                    return self._authorize_related_object(node, "pods", attrs)
                 return _no_opinion("can only list/watch pods with spec.nodeName field selector")
-            if a.verb in ("create", "delete"):
+            if attrs.verb in ("create", "delete"):
                 return ALLOW
-        elif (a.subresource == "status" and a.verb in ("update", "patch")) or (
-            a.subresource == "eviction" and a.verb == "create"
+        elif (attrs.subresource == "status" and attrs.verb in ("update", "patch")) or (
+            attrs.subresource == "eviction" and attrs.verb == "create"
         ):
             return ALLOW
         return _no_opinion()

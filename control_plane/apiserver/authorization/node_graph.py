@@ -118,21 +118,25 @@ class NodeGraph:
         if event.type == "DELETED" or b'"nodeName"' not in entry.data:
             self._drop_pod(key)
             return
-        head = _POD_HEAD_DECODER.decode(entry.data)
-        existing = self._pods.get(key)
-        if not head.spec.nodeName:
-            if existing is not None:
+        pod_header = _POD_HEAD_DECODER.decode(entry.data)
+        existing_pod = self._pods.get(key)
+        if not pod_header.spec.nodeName:
+            if existing_pod is not None:
                 self._drop_pod(key)
             return
-        if existing is not None and existing.uid == head.metadata.uid and not head.has_changing_edges:
+        if (
+            existing_pod is not None
+            and existing_pod.uid == pod_header.metadata.uid
+            and not pod_header.has_changing_edges
+        ):
             # A pod's node never changes, and neither do the other references in its spec.
             return
         self._drop_pod(key)
         pod = projection.projection_for_paths(_POD_REFERENCES).decode(entry.data)
         vertices = tuple(dict.fromkeys(pod_vertices(pod)))
         for vertex in vertices:
-            self._nodes_by_vertex.setdefault(vertex, Counter())[head.spec.nodeName] += 1
-        self._pods[key] = _Pod(head.metadata.uid, head.spec.nodeName, vertices)
+            self._nodes_by_vertex.setdefault(vertex, Counter())[pod_header.spec.nodeName] += 1
+        self._pods[key] = _Pod(pod_header.metadata.uid, pod_header.spec.nodeName, vertices)
 
     def _drop_pod(self, key: tuple[str, str]) -> None:
         pod = self._pods.pop(key, None)
@@ -219,15 +223,16 @@ def pod_vertices(pod: Object) -> Iterator[Vertex]:
 def pod_resource_claims(pod: Object) -> Iterator[str]:
     status = pod.get("status") or {}
     generated_names = {
-        s.get("name"): s.get("resourceClaimName") for s in status.get("resourceClaimStatuses") or ()
+        claim_status.get("name"): claim_status.get("resourceClaimName")
+        for claim_status in status.get("resourceClaimStatuses") or ()
     }
     for claim in (pod.get("spec") or {}).get("resourceClaims") or ():
         name = claim.get("resourceClaimName") or generated_names.get(claim.get("name"))
         if name:
             yield name
-    extended = (status.get("extendedResourceClaimStatus") or {}).get("resourceClaimName")
-    if extended:
-        yield extended
+    extended_claim_name = (status.get("extendedResourceClaimStatus") or {}).get("resourceClaimName")
+    if extended_claim_name:
+        yield extended_claim_name
 
 
 def containers_of(spec: Object) -> Iterator[Object]:
@@ -248,8 +253,8 @@ def pod_secrets(spec: Object) -> Iterator[str]:
         for source in (volume.get("projected") or {}).get("sources") or ():
             if (source.get("secret") or {}).get("name"):
                 yield source["secret"]["name"]
-        for kind in _POD_SECRET_REFS:
-            reference = (volume.get(kind) or {}).get("secretRef") or {}
+        for volume_type in _POD_SECRET_REFS:
+            reference = (volume.get(volume_type) or {}).get("secretRef") or {}
             if reference.get("name"):
                 yield reference["name"]
         reference = (volume.get("csi") or {}).get("nodePublishSecretRef") or {}
@@ -285,10 +290,10 @@ def volume_secrets(spec: Any) -> Iterator[tuple[str, str]]:
         # That driver uses no Secrets, and nodes create its volumes. Earlier releases let them name any.
         return
     claim_namespace = (spec.get("claimRef") or {}).get("namespace") or ""
-    azure = spec.get("azureFile") or {}
-    if azure.get("secretName"):
-        yield azure.get("secretNamespace") or claim_namespace, azure["secretName"]
-    references = [(spec.get(kind) or {}).get("secretRef") for kind in _VOLUME_SECRET_REFS]
+    azure_file = spec.get("azureFile") or {}
+    if azure_file.get("secretName"):
+        yield azure_file.get("secretNamespace") or claim_namespace, azure_file["secretName"]
+    references = [(spec.get(volume_type) or {}).get("secretRef") for volume_type in _VOLUME_SECRET_REFS]
     references += [(spec.get("csi") or {}).get(field) for field in _CSI_SECRET_REFS]
     for reference in references:
         if reference and reference.get("name"):

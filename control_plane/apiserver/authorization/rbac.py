@@ -103,9 +103,9 @@ class RBACAuthorizer:
     def _on_binding(self, event: Event) -> None:
         self._clear_caches()
         key = (event.entry.namespace, event.entry.name)
-        old = self._bindings_by_key.pop(key, None)
-        if old is not None:
-            self._unindex_binding(old)
+        old_binding = self._bindings_by_key.pop(key, None)
+        if old_binding is not None:
+            self._unindex_binding(old_binding)
         if event.type != "DELETED":
             binding = parse_binding(event.entry.decode())
             self._bindings_by_key[key] = binding
@@ -154,15 +154,15 @@ class RBACAuthorizer:
     def _compute_decisions(self, attributes: interface.AuthorizationAttributes) -> _CachedDecisions:
         verb, subresource = attributes.verb, attributes.subresource
         namespace = attributes.namespace if attributes.is_resource_request else ""
-        granted, problems = self.granted_rules(attributes.user, namespace)
-        combined = f"{attributes.resource}/{subresource}" if subresource else attributes.resource
+        granted_rules, problems = self.granted_rules(attributes.user, namespace)
+        full_resource = f"{attributes.resource}/{subresource}" if subresource else attributes.resource
         by_name: dict[str, interface.Decision] = {}
-        for grant in granted:
+        for grant in granted_rules:
             rule = grant.rule
             if not attributes.is_resource_request:
                 if rule.matches_url(verb, attributes.path):
                     return _CachedDecisions(interface.Decision("allow", grant.reason), {}, NO_OPINION)
-            elif rule.matches_resource(verb, attributes.group, combined, subresource):
+            elif rule.matches_resource(verb, attributes.group, full_resource, subresource):
                 decision = interface.Decision("allow", grant.reason)
                 if not rule.resource_names:
                     return _CachedDecisions(decision if not by_name else None, by_name, decision)
@@ -179,16 +179,16 @@ class RBACAuthorizer:
         """Every rule that ``user`` has in ``namespace`` ("": cluster-wide), and what could not be
         resolved."""
         key = (user.name, user.groups, namespace)
-        cached = self._granted_rules_cache.get(key)
-        if cached is None:
-            cached = self._granted_rules_cache.store(key, self._collect_granted_rules(user, namespace))
-        return cached
+        cached_rules = self._granted_rules_cache.get(key)
+        if cached_rules is None:
+            cached_rules = self._granted_rules_cache.store(key, self._collect_granted_rules(user, namespace))
+        return cached_rules
 
     def _collect_granted_rules(
         self, user: UserInfo, namespace: str
     ) -> tuple[tuple[GrantedRule, ...], tuple[str, ...]]:
-        granted: list[GrantedRule] = []
-        collected: set[int] = set()
+        granted_rules: list[GrantedRule] = []
+        seen_rule_ids: set[int] = set()
         problems: list[str] = []
         for binding, subject in self._bindings_of(user, namespace):
             bound_rules = self.role_rules(binding.role_kind, binding.role_name, binding.namespace)
@@ -197,12 +197,12 @@ class RBACAuthorizer:
                 problems.append(f'{resource} "{binding.role_name}" not found')
                 continue
             # Further bindings to a role add nothing, and many of them would multiply a large one.
-            if len(granted) > _MANY_RULES and id(bound_rules) in collected:
+            if len(granted_rules) > _MANY_RULES and id(bound_rules) in seen_rule_ids:
                 continue
-            collected.add(id(bound_rules))
+            seen_rule_ids.add(id(bound_rules))
             reason = f"RBAC: allowed by {binding.describe(subject)}"
-            granted.extend(GrantedRule(rule, reason) for rule in bound_rules)
-        return tuple(granted), tuple(problems)
+            granted_rules.extend(GrantedRule(rule, reason) for rule in bound_rules)
+        return tuple(granted_rules), tuple(problems)
 
     def _bindings_of(self, user: UserInfo, namespace: str) -> Iterator[tuple[Binding, Subject]]:
         subjects = [("User", user.name), *(("Group", group) for group in user.groups)]
@@ -224,10 +224,10 @@ class RBACAuthorizer:
         return self._rules_by_role.get((namespace, name))
 
     def rules_for(self, user: UserInfo, namespace: str) -> interface.Rules:
-        granted, problems = self.granted_rules(user, namespace)
+        granted_rules, problems = self.granted_rules(user, namespace)
         resource_rules: list[Object] = []
         url_rules: list[Object] = []
-        for grant in granted:
+        for grant in granted_rules:
             rule = grant.rule
             if rule.resources:
                 rule_json = rules.rule_to_object(rule)
@@ -263,5 +263,5 @@ def parse_binding(obj: Object) -> Binding:
 
 def format_aggregate_error(problems: tuple[str, ...]) -> str:
     """Formats messages like upstream's aggregate errors."""
-    distinct = list(dict.fromkeys(problems))
-    return distinct[0] if len(distinct) == 1 else "[" + ", ".join(distinct) + "]"
+    distinct_problems = list(dict.fromkeys(problems))
+    return distinct_problems[0] if len(distinct_problems) == 1 else "[" + ", ".join(distinct_problems) + "]"

@@ -79,7 +79,7 @@ def uncovered_rules(owner: Sequence[Rule], servant: Iterable[Rule]) -> list[Rule
     Raises: StatusError 413 if the comparison takes too many steps.
     """
     coverage = _Coverage(owner)
-    parts = (uncovered for rule in servant for uncovered in coverage.iter_uncovered_rules(rule))
+    parts = (uncovered_rule for rule in servant for uncovered_rule in coverage.iter_uncovered_rules(rule))
     return list(itertools.islice(parts, limits.REPORTED_ERRORS))
 
 
@@ -110,19 +110,19 @@ class _Coverage:
 
     def iter_uncovered_rules(self, rule: Rule) -> Iterator[Rule]:
         self._charge_steps(count_rule_values((rule,)))
-        empty: frozenset[str] = frozenset()
+        no_names: frozenset[str] = frozenset()
         verbs = {verb: _mask_for_value(self._verb_masks, verb) for verb in sorted(rule.verbs)}
         groups = {group: _mask_for_value(self._group_masks, group) for group in sorted(rule.api_groups)}
         resources = {resource: self._resource_mask(resource) for resource in sorted(rule.resources)}
         names = {
             frozenset((name,)): self._any_name_mask | self._name_masks.get(name, 0)
             for name in sorted(rule.resource_names)
-        } or {empty: self._any_name_mask}
+        } or {no_names: self._any_name_mask}
         for group, resource, verb, name in self._uncovered_combinations((groups, resources, verbs, names)):
             yield Rule(frozenset((verb,)), frozenset((group,)), frozenset((resource,)), name, ())
         urls = {url: self._url_mask(url) for url in rule.non_resource_urls}
         for url, verb in self._uncovered_combinations((urls, verbs)):
-            yield Rule(frozenset((verb,)), empty, empty, empty, (url,))
+            yield Rule(frozenset((verb,)), no_names, no_names, no_names, (url,))
 
     def _resource_mask(self, resource: str) -> int:
         _, slash, subresource = resource.partition("/")
@@ -139,14 +139,14 @@ class _Coverage:
 
     def _uncovered_combinations(self, dimensions: Sequence[Mapping[Any, int]]) -> Iterator[tuple[Any, ...]]:
         """The combinations of one value from each dimension whose masks have no bit in common."""
-        distinct = [set(dimension.values()) for dimension in dimensions]
+        distinct_values = [set(dimension.values()) for dimension in dimensions]
 
         @functools.lru_cache(4096)
         def has_uncovered(level: int, mask: int) -> bool:
-            if level == len(distinct) or not mask:
+            if level == len(distinct_values) or not mask:
                 return not mask
-            self._charge_steps(len(distinct[level]))
-            return any(has_uncovered(level + 1, mask & value_mask) for value_mask in distinct[level])
+            self._charge_steps(len(distinct_values[level]))
+            return any(has_uncovered(level + 1, mask & value_mask) for value_mask in distinct_values[level])
 
         def iter_uncovered(level: int, mask: int, prefix: tuple[Any, ...]) -> Iterator[tuple[Any, ...]]:
             if level == len(dimensions):
@@ -183,16 +183,16 @@ def _mask_for_value(masks: Mapping[str, int], value: str) -> int:
 
 def breakdown_rule(rule: Rule) -> list[Rule]:
     """One rule for each combination of verb with group, resource and name, or with URL."""
-    empty: frozenset[str] = frozenset()
+    no_names: frozenset[str] = frozenset()
     parts = [
         Rule(frozenset((verb,)), frozenset((group,)), frozenset((resource,)), names, ())
         for group in sorted(rule.api_groups)
         for resource in sorted(rule.resources)
         for verb in sorted(rule.verbs)
-        for names in ([frozenset((n,)) for n in sorted(rule.resource_names)] or [empty])
+        for names in ([frozenset((name,)) for name in sorted(rule.resource_names)] or [no_names])
     ]
     parts += [
-        Rule(frozenset((verb,)), empty, empty, empty, (url,))
+        Rule(frozenset((verb,)), no_names, no_names, no_names, (url,))
         for url in rule.non_resource_urls
         for verb in sorted(rule.verbs)
     ]

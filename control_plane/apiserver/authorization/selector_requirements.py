@@ -51,11 +51,15 @@ def label_requirements(attributes: AuthorizationAttributes) -> tuple[Requirement
 def to_review_requirements(requirements: Iterable[Requirement]) -> list[Object]:
     """Formats requirements for an access review, omitting unsupported operators."""
     return [
-        {"key": r.key, "operator": _OPERATOR_NAMES[r.operator], "values": sorted({*r.values})}
-        if r.operator not in ("Exists", "DoesNotExist")
-        else {"key": r.key, "operator": r.operator}
-        for r in requirements
-        if r.operator in _OPERATOR_NAMES
+        {
+            "key": requirement.key,
+            "operator": _OPERATOR_NAMES[requirement.operator],
+            "values": sorted({*requirement.values}),
+        }
+        if requirement.operator not in ("Exists", "DoesNotExist")
+        else {"key": requirement.key, "operator": requirement.operator}
+        for requirement in requirements
+        if requirement.operator in _OPERATOR_NAMES
     ]
 
 
@@ -72,12 +76,12 @@ def parse_review_field_selector(
             return _parse_field_selector(raw), False
         except selectors.SelectorError:
             return (), True
-    parsed: list[Requirement] = []
+    requirements: list[Requirement] = []
     for item in raw_requirements:
         operator, values = item.get("operator") or "", tuple(item.get("values") or ())
         if operator in ("In", "NotIn") and len(values) == 1:
-            parsed.append(Requirement(item.get("key") or "", "=" if operator == "In" else "!=", values))
-    return tuple(parsed), len(parsed) < len(raw_requirements)
+            requirements.append(Requirement(item.get("key") or "", "=" if operator == "In" else "!=", values))
+    return tuple(requirements), len(requirements) < len(raw_requirements)
 
 
 def parse_review_label_selector(
@@ -93,14 +97,14 @@ def parse_review_label_selector(
             return selectors.parse_labels(raw).requirements, False
         except selectors.SelectorError:
             return (), True
-    parsed: list[Requirement] = []
+    requirements: list[Requirement] = []
     for item in raw_requirements:
         try:
             selector = selectors.from_label_selector({"matchExpressions": [item]})
         except selectors.SelectorError:
             continue
-        parsed.extend(selector.requirements)
-    return tuple(parsed), len(parsed) < len(raw_requirements)
+        requirements.extend(selector.requirements)
+    return tuple(requirements), len(requirements) < len(raw_requirements)
 
 
 def _parse_field_selector(text: str) -> tuple[Requirement, ...]:
@@ -109,5 +113,6 @@ def _parse_field_selector(text: str) -> tuple[Requirement, ...]:
     Raises: SelectorError.
     """
     return tuple(
-        Requirement(r.field, r.operator, (r.value,)) for r in selectors.parse_fields(text).requirements
+        Requirement(requirement.field, requirement.operator, (requirement.value,))
+        for requirement in selectors.parse_fields(text).requirements
     )

@@ -61,23 +61,23 @@ class UnionAuthorizer:
         resource_rules: list[dict[str, object]] = []
         url_rules: list[dict[str, object]] = []
         problems: list[str] = []
-        incomplete = False
+        is_incomplete = False
         for authorizer, _ in self._authorizers:
-            resolved = authorizer.rules_for(user, namespace)
-            resource_rules += resolved.resource
-            url_rules += resolved.non_resource
-            incomplete = incomplete or resolved.incomplete
-            if resolved.error:
-                problems.append(resolved.error)
-        return interface.Rules(resource_rules, url_rules, incomplete, format_aggregate_error(problems))
+            resolved_rules = authorizer.rules_for(user, namespace)
+            resource_rules += resolved_rules.resource
+            url_rules += resolved_rules.non_resource
+            is_incomplete = is_incomplete or resolved_rules.incomplete
+            if resolved_rules.error:
+                problems.append(resolved_rules.error)
+        return interface.Rules(resource_rules, url_rules, is_incomplete, format_aggregate_error(problems))
 
 
 def format_aggregate_error(problems: Sequence[str]) -> str:
     """Formats messages like upstream's aggregate errors."""
-    distinct = list(dict.fromkeys(problems))
-    if len(distinct) < 2:
-        return distinct[0] if distinct else ""
-    return "[" + ", ".join(distinct) + "]"
+    distinct_problems = list(dict.fromkeys(problems))
+    if len(distinct_problems) < 2:
+        return distinct_problems[0] if distinct_problems else ""
+    return "[" + ", ".join(distinct_problems) + "]"
 
 
 class PrivilegedGroups:

@@ -73,9 +73,9 @@ class WebhookAuthorizer:
             except conditions.ConditionFailed as error:
                 return interface.Decision(self._verdict_on_error, error=str(error))
         key = msgspec.json.encode(spec)
-        cached = self._decision_cache.get(key)
-        if cached is not None and cached[0] > self._clock():
-            return cached[1]
+        cached_decision = self._decision_cache.get(key)
+        if cached_decision is not None and cached_decision[0] > self._clock():
+            return cached_decision[1]
         try:
             status = await self._send_review(spec)
         except CallFailed as error:
@@ -92,8 +92,8 @@ class WebhookAuthorizer:
         return interface.Rules([], [], True, "webhook authorizer does not support user rule resolution")
 
     async def _send_review(self, spec: Object) -> dict[str, Any]:
-        measured = metrics.webhook_metrics()
-        started = self._clock()
+        webhook_metrics = metrics.webhook_metrics()
+        start_time = self._clock()
         result = "error"
         request_spec = spec
         if self._review_version == "v1beta1" and "groups" in spec:
@@ -112,11 +112,13 @@ class WebhookAuthorizer:
         except CallFailed as error:
             result = "timeout" if error.timed_out else "error"
             if self._verdict_on_error == "no-opinion":
-                measured.fail_open_counter.labels(self._webhook_name, result).inc()
+                webhook_metrics.fail_open_counter.labels(self._webhook_name, result).inc()
             raise
         finally:
-            measured.evaluations_counter.labels(self._webhook_name, result).inc()
-            measured.duration_histogram.labels(self._webhook_name, result).observe(self._clock() - started)
+            webhook_metrics.evaluations_counter.labels(self._webhook_name, result).inc()
+            webhook_metrics.duration_histogram.labels(self._webhook_name, result).observe(
+                self._clock() - start_time
+            )
         return status
 
     def _evict_expired(self) -> None:
@@ -170,14 +172,23 @@ def review_spec(attributes: interface.AuthorizationAttributes) -> Object:
 
 
 def _decision_from_status(status: dict[str, Any]) -> interface.Decision:
-    allowed, denied = bool(status.get("allowed")), bool(status.get("denied"))
+    is_allowed, is_denied = bool(status.get("allowed")), bool(status.get("denied"))
     reason = str(status.get("reason") or "")
-    if allowed and denied:
+    if is_allowed and is_denied:
         problem = "webhook subject access review returned both allow and deny response"
         return interface.Decision("deny", reason, problem)
-    return interface.Decision("deny" if denied else "allow" if allowed else "no-opinion", reason)
+    return interface.Decision("deny" if is_denied else "allow" if is_allowed else "no-opinion", reason)
 
 
-def _attributes_length(a: interface.AuthorizationAttributes) -> int:
-    values = (a.namespace, a.verb, a.group, a.version, a.resource, a.subresource, a.name, a.path)
-    return sum(map(len, values)) + len(a.field_selector) + len(a.label_selector)
+def _attributes_length(attrs: interface.AuthorizationAttributes) -> int:
+    values = (
+        attrs.namespace,
+        attrs.verb,
+        attrs.group,
+        attrs.version,
+        attrs.resource,
+        attrs.subresource,
+        attrs.name,
+        attrs.path,
+    )
+    return sum(map(len, values)) + len(attrs.field_selector) + len(attrs.label_selector)

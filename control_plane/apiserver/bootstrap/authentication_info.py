@@ -57,12 +57,12 @@ def merge_config_map_data(
     for key in existing_data.keys() & desired.keys():
         if key.endswith("ca-file"):
             own_cas = _split_pem_bundle(desired[key])
-            retained = [
+            retained_pems = [
                 pem
                 for pem in _split_pem_bundle(existing_data[key])
                 if pem in own_cas or not _is_expired(pem, now)
             ]
-            result[key] = "\n".join(dict.fromkeys([*retained, *own_cas])) + "\n"
+            result[key] = "\n".join(dict.fromkeys([*retained_pems, *own_cas])) + "\n"
         else:
             names = dict.fromkeys(
                 [*_decode_string_list(existing_data[key]), *_decode_string_list(desired[key])]
@@ -109,12 +109,12 @@ async def publish_authentication_info(
         "data": data,
     }
 
-    def merge_into_config_map(existing: Object) -> Object | None:
-        existing_data = existing.get("data") or {}
-        new = merge_config_map_data(existing_data, data, now)
-        is_unchanged = {key: value.strip() for key, value in new.items()} == {
+    def merge_into_config_map(existing_config_map: Object) -> Object | None:
+        existing_data = existing_config_map.get("data") or {}
+        new_data = merge_config_map_data(existing_data, data, now)
+        is_unchanged = {key: value.strip() for key, value in new_data.items()} == {
             key: value.strip() for key, value in existing_data.items()
         }
-        return None if is_unchanged else {**existing, "data": new}
+        return None if is_unchanged else {**existing_config_map, "data": new_data}
 
     await write.create_or_update(writer.CONFIG_MAPS, config_map, merge_into_config_map)

@@ -44,20 +44,24 @@ def reconcile_mandatory(existing: Object, desired: Object) -> Object | None:
 
 def reconcile_suggested(existing: Object, desired: Object) -> Object | None:
     """Returns the corrected suggested object, or None if it needs no update."""
-    decided = meta.annotations_of(existing).get(table.AUTOUPDATE, "").lower()
-    follows = decided in ("true", "1", "t")
-    if decided not in ("true", "1", "t", "false", "0", "f"):
-        follows = existing["metadata"].get("generation") == 1
-    spec = desired["spec"] if follows else existing.get("spec")
-    setting = "true" if follows else "false"
-    if spec == existing.get("spec") and meta.annotations_of(existing).get(table.AUTOUPDATE) == setting:
+    annotation_value = meta.annotations_of(existing).get(table.AUTOUPDATE, "").lower()
+    should_auto_update = annotation_value in ("true", "1", "t")
+    if annotation_value not in ("true", "1", "t", "false", "0", "f"):
+        should_auto_update = existing["metadata"].get("generation") == 1
+    spec = desired["spec"] if should_auto_update else existing.get("spec")
+    auto_update = "true" if should_auto_update else "false"
+    if spec == existing.get("spec") and meta.annotations_of(existing).get(table.AUTOUPDATE) == auto_update:
         return None
-    return _with_spec_and_autoupdate(existing, spec, setting)
+    return _with_spec_and_autoupdate(existing, spec, auto_update)
 
 
-def _with_spec_and_autoupdate(existing: Object, spec: Object | None, setting: str) -> Object:
-    annotations = {**meta.annotations_of(existing), table.AUTOUPDATE: setting}
-    return {**existing, "spec": spec, "metadata": {**existing["metadata"], "annotations": annotations}}
+def _with_spec_and_autoupdate(existing_obj: Object, spec: Object | None, auto_update: str) -> Object:
+    annotations = {**meta.annotations_of(existing_obj), table.AUTOUPDATE: auto_update}
+    return {
+        **existing_obj,
+        "spec": spec,
+        "metadata": {**existing_obj["metadata"], "annotations": annotations},
+    }
 
 
 class FlowControlObjects:
@@ -75,18 +79,20 @@ class FlowControlObjects:
         await self._remove_dangling_objects(LEVELS, table.LEVELS)
         await self._remove_dangling_objects(SCHEMAS, table.SCHEMAS)
 
-    async def _ensure_objects(self, resource: writer.ResourceId, desired: Sequence[Object]) -> None:
-        for obj in desired:
+    async def _ensure_objects(self, resource: writer.ResourceId, desired_objects: Sequence[Object]) -> None:
+        for obj in desired_objects:
             rule = reconcile_mandatory if meta.name_of(obj) in table.MANDATORY else reconcile_suggested
             await self._writer.create_or_update(
                 resource,
                 obj,
-                lambda existing, obj=obj, rule=rule: rule(existing, obj),  # type: ignore[misc]
+                lambda existing_obj, obj=obj, rule=rule: rule(existing_obj, obj),  # type: ignore[misc]
             )
 
-    async def _remove_dangling_objects(self, resource: writer.ResourceId, desired: Sequence[Object]) -> None:
+    async def _remove_dangling_objects(
+        self, resource: writer.ResourceId, desired_objects: Sequence[Object]
+    ) -> None:
         """Deletes auto-updated objects that only an earlier release suggested."""
-        names = {meta.name_of(obj) for obj in desired}
+        names = {meta.name_of(obj) for obj in desired_objects}
         for entry in self._store.scan(resource.resource):
             if entry.name in names:
                 continue

@@ -36,7 +36,7 @@ def _flow_control_object(kind: str, name: str, spec: Object) -> Object:
 
 
 def _limited_priority_level(
-    name: str, shares: int, lendable: int, queues: int = 0, hand_size: int = 0
+    name: str, concurrency_shares: int, lendable_percent: int, queues: int = 0, hand_size: int = 0
 ) -> Object:
     response: Object = {"type": "Reject"}
     if queues:
@@ -44,12 +44,14 @@ def _limited_priority_level(
             "type": "Queue",
             "queuing": {"queues": queues, "handSize": hand_size, "queueLengthLimit": 50},
         }
-    limited = {
-        "nominalConcurrencyShares": shares,
+    limited_config = {
+        "nominalConcurrencyShares": concurrency_shares,
         "limitResponse": response,
-        "lendablePercent": lendable,
+        "lendablePercent": lendable_percent,
     }
-    return _flow_control_object("PriorityLevelConfiguration", name, {"type": "Limited", "limited": limited})
+    return _flow_control_object(
+        "PriorityLevelConfiguration", name, {"type": "Limited", "limited": limited_config}
+    )
 
 
 def _flow_schema_subjects(

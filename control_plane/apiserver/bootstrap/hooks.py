@@ -73,7 +73,7 @@ class PostStartHooks:
         clock: Clock | None = None,
     ) -> None:
         self._clock = clock or RealClock()
-        write = writer.Writer(registries)
+        object_writer = writer.Writer(registries)
         self._kubernetes_service = kubernetes_service.KubernetesService(
             kubernetes_service.ServiceOptions(
                 advertise_address=options.advertise_address,
@@ -82,18 +82,18 @@ class PostStartHooks:
                 lease=options.endpoint_reconciler_type == "lease",
             ),
             store,
-            write,
+            object_writer,
             self._clock,
         )
-        server_identity = identity.Identity(store, write, self._clock)
-        flow_objects = flow_control.FlowControlObjects(store, write, self._clock)
-        recount = quota_status.QuotaStatusController(store, self._clock)
-        tracking = token_tracking_start.LegacyTokenTracking(write, self._clock)
-        create_namespaces = partial(namespaces.create_namespaces, write)
+        server_identity = identity.Identity(store, object_writer, self._clock)
+        flow_objects = flow_control.FlowControlObjects(store, object_writer, self._clock)
+        quota_controller = quota_status.QuotaStatusController(store, self._clock)
+        token_tracking = token_tracking_start.LegacyTokenTracking(object_writer, self._clock)
+        create_namespaces = partial(namespaces.create_namespaces, object_writer)
 
         async def publish_authentication() -> None:
             await authentication_info.publish_authentication_info(
-                write, options.authentication, self._clock.now()
+                object_writer, options.authentication, self._clock.now()
             )
 
         self.hooks: tuple[Hook, ...] = (
@@ -102,10 +102,10 @@ class PostStartHooks:
                 create_namespaces,
                 partial(self._run_periodically, create_namespaces, "create the system namespaces"),
             ),
-            *self._rbac_hooks(options, store, write),
+            *self._rbac_hooks(options, store, object_writer),
             Hook(
                 "scheduling/bootstrap-system-priority-classes",
-                lambda: priority_classes.create_priority_classes(write),
+                lambda: priority_classes.create_priority_classes(object_writer),
             ),
             Hook(
                 "start-cluster-authentication-info-controller",
@@ -114,7 +114,9 @@ class PostStartHooks:
                     self._run_periodically, publish_authentication, f"reconcile {authentication_info.NAME}"
                 ),
             ),
-            Hook("start-legacy-token-tracking-controller", tracking.ensure_config_map, tracking.run),
+            Hook(
+                "start-legacy-token-tracking-controller", token_tracking.ensure_config_map, token_tracking.run
+            ),
             Hook("bootstrap-controller", self._kubernetes_service.start, self._kubernetes_service.run),
             Hook("priority-and-fairness-config-producer", flow_objects.ensure_defaults, flow_objects.run),
             Hook(
@@ -125,17 +127,23 @@ class PostStartHooks:
             Hook(
                 "start-kube-apiserver-identity-lease-garbage-collector", server_identity.delete_expired_leases
             ),
-            Hook("start-resource-quota-recount", recount.recount_dirty_namespaces, recount.run),
+            Hook(
+                "start-resource-quota-recount",
+                quota_controller.recount_dirty_namespaces,
+                quota_controller.run,
+            ),
         )
         self._finished_hooks: set[str] = set()
         #: Set when every hook has succeeded.
         self.all_finished_event = asyncio.Event()
 
-    def _rbac_hooks(self, options: BootstrapOptions, store: Store, write: writer.Writer) -> tuple[Hook, ...]:
+    def _rbac_hooks(
+        self, options: BootstrapOptions, store: Store, object_writer: writer.Writer
+    ) -> tuple[Hook, ...]:
         if not options.rbac:
             return ()
-        aggregate = role_aggregation.Aggregation(store, write, self._clock)
-        return (Hook("rbac/bootstrap-roles", lambda: rbac.reconcile(write), aggregate.run),)
+        aggregation = role_aggregation.Aggregation(store, object_writer, self._clock)
+        return (Hook("rbac/bootstrap-roles", lambda: rbac.reconcile(object_writer), aggregation.run),)
 
     def readyz_checks(self) -> dict[str, Step]:
         """Returns a ``/readyz`` check for each hook, which fails until the hook has succeeded."""
@@ -150,18 +158,18 @@ class PostStartHooks:
 
     async def run(self) -> None:
         """Creates the system namespaces, then runs the other hooks concurrently until cancelled."""
-        first, *remaining = self.hooks
-        async with asyncio.TaskGroup() as upkeep:
+        first_hook, *remaining_hooks = self.hooks
+        async with asyncio.TaskGroup() as task_group:
 
             async def run(hook: Hook) -> None:
                 await self._retry_until_success(hook)
                 self._finished_hooks.add(hook.name)
                 if hook.upkeep is not None:
-                    upkeep.create_task(hook.upkeep(), name=f"poststarthook/{hook.name}")
+                    task_group.create_task(hook.upkeep(), name=f"poststarthook/{hook.name}")
 
-            await run(first)
+            await run(first_hook)
             async with asyncio.TaskGroup() as group:
-                for hook in remaining:
+                for hook in remaining_hooks:
                     group.create_task(run(hook), name=f"poststarthook/{hook.name}")
             self.all_finished_event.set()
             log.info("all post-start hooks have finished")

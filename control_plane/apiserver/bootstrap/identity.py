@@ -65,27 +65,27 @@ class Identity:
         }
 
     async def renew_lease(self) -> None:
-        desired = self.build_lease()
+        desired_lease = self.build_lease()
 
-        def change(existing: Object) -> Object:
-            metadata = existing["metadata"]
-            labels = {**(metadata.get("labels") or {}), **desired["metadata"]["labels"]}
+        def change(existing_lease: Object) -> Object:
+            metadata = existing_lease["metadata"]
+            labels = {**(metadata.get("labels") or {}), **desired_lease["metadata"]["labels"]}
             return {
-                **existing,
+                **existing_lease,
                 "metadata": {**metadata, "labels": labels},
-                "spec": {**(existing.get("spec") or {}), **desired["spec"]},
+                "spec": {**(existing_lease.get("spec") or {}), **desired_lease["spec"]},
             }
 
-        await self._writer.create_or_update(LEASES, desired, change)
+        await self._writer.create_or_update(LEASES, desired_lease, change)
 
     async def run(self) -> None:
-        collected = self._clock.monotonic()
+        collected_at = self._clock.monotonic()
         while True:
             await self._clock.sleep(RENEW_INTERVAL)
             try:
                 await self.renew_lease()
-                if self._clock.monotonic() - collected >= COLLECT_INTERVAL:
-                    collected = self._clock.monotonic()
+                if self._clock.monotonic() - collected_at >= COLLECT_INTERVAL:
+                    collected_at = self._clock.monotonic()
                     await self.delete_expired_leases()
             except (errors.StatusError, BackendUnavailable) as error:
                 log.error("failed to update lease: %s", error)
@@ -97,8 +97,8 @@ class Identity:
             if entry.labels.get(IDENTITY_LABEL) != IDENTITY or entry.name == self.name:
                 continue
             spec = entry.decode().get("spec") or {}
-            renewed, seconds = spec.get("renewTime"), spec.get("leaseDurationSeconds")
-            if renewed and seconds and meta.parse_time(renewed) + timedelta(seconds=seconds) > now:
+            renewed_at, seconds = spec.get("renewTime"), spec.get("leaseDurationSeconds")
+            if renewed_at and seconds and meta.parse_time(renewed_at) + timedelta(seconds=seconds) > now:
                 continue
             log.info("the lease %s has expired, its API server is gone", entry.name)
             await self._writer.delete(LEASES, NAMESPACE, entry.name)

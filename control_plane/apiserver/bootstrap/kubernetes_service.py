@@ -60,7 +60,7 @@ class KubernetesService:
         await self._writer.create_or_update(
             writer.SERVICES,
             kubernetes_service(self._options),
-            lambda existing: _with_desired_port(existing, self._options),
+            lambda existing_service: _with_desired_port(existing_service, self._options),
         )
         if self._options.lease:
             self._unsubscribe = self._unsubscribe or self._store.subscribe(LEASES, self._on_lease)
@@ -141,21 +141,23 @@ class KubernetesService:
                 "no API server IP addresses were listed in storage, refusing to erase all endpoints for the "
                 "kubernetes Service"
             )
-        ordered = sorted(addresses, key=ipaddress.ip_address)
+        sorted_addresses = sorted(addresses, key=ipaddress.ip_address)
         port = self._options.secure_port
         endpoints, endpoint_slice = (
-            kubernetes_endpoints(ordered, port),
-            kubernetes_endpoint_slice(ordered, port),
+            kubernetes_endpoints(sorted_addresses, port),
+            kubernetes_endpoint_slice(sorted_addresses, port),
         )
         await self._writer.create_or_update(
             writer.ENDPOINTS,
             endpoints,
-            lambda existing: _with_desired_fields(existing, endpoints, ("subsets",)),
+            lambda existing_endpoints: _with_desired_fields(existing_endpoints, endpoints, ("subsets",)),
         )
         await self._writer.create_or_update(
             writer.ENDPOINT_SLICES,
             endpoint_slice,
-            lambda existing: _with_desired_fields(existing, endpoint_slice, ("endpoints", "ports")),
+            lambda existing_slice: _with_desired_fields(
+                existing_slice, endpoint_slice, ("endpoints", "ports")
+            ),
         )
 
 
@@ -215,16 +217,16 @@ def kubernetes_endpoint_slice(addresses: list[str], port: int) -> Object:
     }
 
 
-def _with_desired_fields(existing: Object, desired: Object, fields: tuple[str, ...]) -> Object | None:
-    labels = {**(existing["metadata"].get("labels") or {}), **desired["metadata"]["labels"]}
-    changed = {**existing, **{field: desired[field] for field in fields}}
-    changed["metadata"] = {**existing["metadata"], "labels": labels}
-    return None if changed == existing else changed
+def _with_desired_fields(existing_obj: Object, desired_obj: Object, fields: tuple[str, ...]) -> Object | None:
+    labels = {**(existing_obj["metadata"].get("labels") or {}), **desired_obj["metadata"]["labels"]}
+    updated_obj = {**existing_obj, **{field: desired_obj[field] for field in fields}}
+    updated_obj["metadata"] = {**existing_obj["metadata"], "labels": labels}
+    return None if updated_obj == existing_obj else updated_obj
 
 
-def _with_desired_port(existing: Object, options: ServiceOptions) -> Object | None:
+def _with_desired_port(existing_service: Object, options: ServiceOptions) -> Object | None:
     desired_port = kubernetes_service(options)["spec"]["ports"][0]
-    ports = existing["spec"].get("ports") or []
+    ports = existing_service["spec"].get("ports") or []
     if len(ports) == 1 and all(ports[0].get(key) == value for key, value in desired_port.items()):
         return None
-    return {**existing, "spec": {**existing["spec"], "ports": [desired_port]}}
+    return {**existing_service, "spec": {**existing_service["spec"], "ports": [desired_port]}}

@@ -40,21 +40,21 @@ class Aggregation:
     async def reconcile(self) -> None:
         """Aggregates repeatedly until nothing changes, because aggregated roles can include each other."""
         roles = [entry.decode() for entry in self._store.scan(PREFIX)]
-        changed: dict[str, list[Object]] = {}
+        rules_by_role: dict[str, list[Object]] = {}
         # Roles that include each other in a cycle might never converge.
         for _ in range(MAX_ROUNDS):
-            moved = False
+            has_changed = False
             for index, role in enumerate(roles):
                 if not role.get("aggregationRule"):
                     continue
                 desired_rules = aggregated_roles.aggregate_rules(role, roles)
                 roles[index] = aggregated_roles.with_rules(role, desired_rules)
                 if roles[index] is not role:
-                    changed[meta.name_of(role)] = desired_rules
-                    moved = True
-            if not moved:
+                    rules_by_role[meta.name_of(role)] = desired_rules
+                    has_changed = True
+            if not has_changed:
                 break
-        for name, desired_rules in changed.items():
+        for name, desired_rules in rules_by_role.items():
             await self._write_rules(name, desired_rules)
 
     async def _write_rules(self, name: str, desired_rules: list[Object]) -> None:

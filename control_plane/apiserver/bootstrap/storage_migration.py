@@ -75,12 +75,12 @@ class Migrator:
         change_task = asyncio.create_task(
             self._migrations_changed_event.wait(), name="storage-migration/changed"
         )
-        pausing = asyncio.create_task(self._clock.sleep(INTERVAL), name="storage-migration/interval")
+        sleep_task = asyncio.create_task(self._clock.sleep(INTERVAL), name="storage-migration/interval")
         try:
-            await asyncio.wait((change_task, pausing), return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait((change_task, sleep_task), return_when=asyncio.FIRST_COMPLETED)
         finally:
             change_task.cancel()
-            pausing.cancel()
+            sleep_task.cancel()
 
     def _is_leader(self) -> bool:
         """Whether this server's identity Lease sorts first among those of the live API servers."""
@@ -91,15 +91,17 @@ class Migrator:
                 or entry.name >= self._lease_name
             ):
                 continue
-            renewed = (entry.decode().get("spec") or {}).get("renewTime")
-            if renewed and meta.parse_time(renewed) + timedelta(seconds=_DEAD_AFTER_SECONDS) > now:
+            renew_time = (entry.decode().get("spec") or {}).get("renewTime")
+            if renew_time and meta.parse_time(renew_time) + timedelta(seconds=_DEAD_AFTER_SECONDS) > now:
                 return False
         return True
 
     async def _run_pending_migrations(self, prefix: str) -> None:
         for entry in self._store.scan(prefix):
             migration = entry.decode()
-            if not any(_is_condition_true(migration, kind) for kind in (SUCCEEDED, FAILED)):
+            if not any(
+                _is_condition_true(migration, condition_type) for condition_type in (SUCCEEDED, FAILED)
+            ):
                 await self._run_migration(migration)
 
     async def _run_migration(self, migration: Object) -> None:
@@ -148,23 +150,30 @@ class Migrator:
                 return resource
         return None
 
-    async def _update_migration_status(self, name: str, kind: str, message: str, revision: str = "") -> None:
+    async def _update_migration_status(
+        self, name: str, condition_type: str, message: str, revision: str = ""
+    ) -> None:
         now = meta.format_time(self._clock.now())
 
-        def change(existing: Object) -> Object:
-            status = dict(existing.get("status") or {})
+        def change(existing_obj: Object) -> Object:
+            status = dict(existing_obj.get("status") or {})
             conditions = [
                 {**item, "status": "False", "lastTransitionTime": now}
-                if item.get("type") == RUNNING and kind != RUNNING
+                if item.get("type") == RUNNING and condition_type != RUNNING
                 else item
                 for item in status.get("conditions") or ()
-                if item.get("type") != kind
+                if item.get("type") != condition_type
             ]
-            condition = {"type": kind, "status": "True", "reason": _REASONS[kind], "message": message}
+            condition = {
+                "type": condition_type,
+                "status": "True",
+                "reason": _REASONS[condition_type],
+                "message": message,
+            }
             status["conditions"] = [*conditions, {**condition, "lastTransitionTime": now}]
             if revision and not status.get("resourceVersion"):
                 status["resourceVersion"] = revision
-            return {**existing, "status": status}
+            return {**existing_obj, "status": status}
 
         try:
             await self._writer.update(_RESOURCE, "", name, change, subresource="status")
@@ -180,14 +189,14 @@ def _with_migration_state(crd: Object, *, state: str, migration: str, now: str) 
     """
     status, generation = dict(crd.get("status") or {}), crd["metadata"].get("generation")
     other_conditions = [item for item in status.get("conditions") or () if item.get("type") != _MIGRATING]
-    previous: Object = next(
+    previous_condition: Object = next(
         (item for item in status.get("conditions") or () if item.get("type") == _MIGRATING), {}
     )
     if state == RUNNING:
         message = f"Migration {migration} is running"
     elif state == FAILED:
         message = "The migration has failed"
-    elif previous.get("observedGeneration") == generation:
+    elif previous_condition.get("observedGeneration") == generation:
         message = "The migration has succeeded and the stored versions have been updated"
         status["storedVersions"] = [item["name"] for item in crd["spec"]["versions"] if item.get("storage")]
     else:
@@ -198,6 +207,6 @@ def _with_migration_state(crd: Object, *, state: str, migration: str, now: str) 
     return {**crd, "status": {**status, "conditions": [*other_conditions, condition]}}
 
 
-def _is_condition_true(migration: Object, kind: str) -> bool:
+def _is_condition_true(migration: Object, condition_type: str) -> bool:
     conditions = (migration.get("status") or {}).get("conditions") or ()
-    return any(item.get("type") == kind and item.get("status") == "True" for item in conditions)
+    return any(item.get("type") == condition_type and item.get("status") == "True" for item in conditions)

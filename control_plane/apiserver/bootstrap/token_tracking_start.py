@@ -34,23 +34,23 @@ class LegacyTokenTracking:
     async def ensure_config_map(self) -> None:
         """Creates the ConfigMap, and resets an invalid or future date that would delay the cleanup."""
         today = self._clock.now().date()
-        desired: Object = {
+        desired_config_map: Object = {
             "apiVersion": "v1",
             "kind": "ConfigMap",
             "metadata": {"name": NAME, "namespace": NAMESPACE},
             "data": {_KEY: str(today)},
         }
 
-        def change(existing: Object) -> Object | None:
-            data = existing.get("data") or {}
+        def change(existing_config_map: Object) -> Object | None:
+            data = existing_config_map.get("data") or {}
             try:
                 if date.fromisoformat(data.get(_KEY) or "") <= today:
                     return None
             except ValueError:
                 log.warning("%s/%s does not record when token tracking started", NAMESPACE, NAME)
-            return {**existing, "data": {**data, _KEY: str(today)}}
+            return {**existing_config_map, "data": {**data, _KEY: str(today)}}
 
-        await self._writer.create_or_update(writer.CONFIG_MAPS, desired, change)
+        await self._writer.create_or_update(writer.CONFIG_MAPS, desired_config_map, change)
 
     async def run(self) -> None:
         """Reconciles the ConfigMap periodically until cancelled."""

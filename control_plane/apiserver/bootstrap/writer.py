@@ -91,14 +91,14 @@ class Writer:
         """Creates the object, and returns False if it already exists."""
         namespace, name = meta.namespace_of(obj), meta.name_of(obj)
         registry = self._lookup_registry(resource)
-        copy = {**obj, "metadata": dict(obj["metadata"])}
-        registry.apply_defaults(copy)
+        obj_copy = {**obj, "metadata": dict(obj["metadata"])}
+        registry.apply_defaults(obj_copy)
         try:
             await registry.create(
                 self._request_context(resource, "create", namespace, name),
                 namespace,
                 "",
-                copy,
+                obj_copy,
                 _skip_admission,
             )
         except errors.StatusError as error:
@@ -136,11 +136,11 @@ class Writer:
     ) -> None:
         """Creates ``desired`` or updates the existing object. ``change`` returns None to skip the update."""
         namespace, name = meta.namespace_of(desired), meta.name_of(desired)
-        existing = await self.get(resource, namespace, name)
-        if existing is None:
+        existing_obj = await self.get(resource, namespace, name)
+        if existing_obj is None:
             if await self.create(resource, desired):
                 return
-        elif change(existing) is None:
+        elif change(existing_obj) is None:
             return
         await self.update(resource, namespace, name, lambda old: change(old) or old)
 

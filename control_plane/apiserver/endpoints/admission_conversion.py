@@ -35,10 +35,10 @@ class Versions:
             self._catalog_generation = self._catalog.change_counter
             self._equivalents_cache.clear()
         key = (group, version, resource, subresource)
-        cached = self._equivalents_cache.get(key)
-        if cached is None:
-            cached = self._equivalents_cache[key] = self._find_equivalent_resources(*key)
-        return cached
+        cached_resources = self._equivalents_cache.get(key)
+        if cached_resources is None:
+            cached_resources = self._equivalents_cache[key] = self._find_equivalent_resources(*key)
+        return cached_resources
 
     def _find_equivalent_resources(
         self, group: str, version: str, resource: str, subresource: str
@@ -68,20 +68,24 @@ class Versions:
     async def convert(self, obj: Object, source: MatchedResource, target: MatchedResource) -> Object:
         if source.kind == target.kind:
             return obj
-        before = self._lookup_resource(source)
-        after = self._lookup_resource(target)
+        source_resource = self._lookup_resource(source)
+        target_resource = self._lookup_resource(target)
         if self._catalog.custom_resource_entry(source.group, source.version, source.resource) is not None:
             registry = self._catalog.lookup_registry(source.group, source.version, source.resource)
-            converted = registry and await registry.convert_to_version(obj, target.kind.api_version)
-            if not converted:
+            converted_obj = registry and await registry.convert_to_version(obj, target.kind.api_version)
+            if not converted_obj:
                 raise _unknown_kind_error(target.kind)
-            return converted[0]
-        return conversion.from_storage_version(conversion.to_storage_version(obj, before), after)
+            return converted_obj[0]
+        return conversion.from_storage_version(
+            conversion.to_storage_version(obj, source_resource), target_resource
+        )
 
-    def _lookup_resource(self, matched: MatchedResource) -> scheme.Resource:
-        resource = self._catalog.find_resource(matched.group, matched.version, matched.resource)
+    def _lookup_resource(self, matched_resource: MatchedResource) -> scheme.Resource:
+        resource = self._catalog.find_resource(
+            matched_resource.group, matched_resource.version, matched_resource.resource
+        )
         if resource is None:
-            raise _unknown_kind_error(matched.kind)
+            raise _unknown_kind_error(matched_resource.kind)
         return resource
 
     def check(self, obj: Object, matched: MatchedResource) -> Object:
@@ -112,10 +116,10 @@ class Versions:
         if self._catalog.custom_resource_entry(resource.group, resource.version, resource.resource) is None:
             return conversion.from_storage_version(obj, resource)
         registry = self._catalog.lookup_registry(resource.group, resource.version, resource.resource)
-        converted = registry and await registry.convert_to_version(obj, resource.api_version)
-        if not converted:
+        converted_obj = registry and await registry.convert_to_version(obj, resource.api_version)
+        if not converted_obj:
             raise _unknown_kind_error(resource.gvk)
-        return converted[0]
+        return converted_obj[0]
 
     def field_manager_type(self, matched: MatchedResource) -> structured.Type | None:
         """How the fields of such objects are merged; None where that is not known."""

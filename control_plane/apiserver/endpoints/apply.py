@@ -29,30 +29,30 @@ async def build_transform(
     fields, registry = target.fields, target.registry
     assert fields is not None
     try:
-        config, repeated = await bodies.decode(context, target, _decode_json, data)
+        config, duplicate_messages = await bodies.decode(context, target, _decode_json, data)
     except ValueError:
         await bodies.mark_heavy_if_yaml_aliases(context, data)
         if len(data) > bodies.LIGHT_YAML_BYTES:
             offloading.mark_request_heavy(context.user.name)
-        config, repeated = await bodies.decode(context, target, _decode_yaml, data)
+        config, duplicate_messages = await bodies.decode(context, target, _decode_yaml, data)
     if write_options.field_validation == "Ignore":
-        repeated = []
-    warned = False
+        duplicate_messages = []
+    has_warned = False
 
     async def merge_configuration(old: Object | None) -> Object:
-        nonlocal warned
-        merged, entries = await fields.apply(
+        nonlocal has_warned
+        merged_obj, entries = await fields.apply(
             old, config, write_options.field_manager, bool(write_options.force)
         )
         if context.may_deepen:
-            bodies.check_depth(merged, old)
-        if repeated and write_options.field_validation == "Strict":
-            problem = yamltext.format_unmarshal_error(repeated)
+            bodies.check_depth(merged_obj, old)
+        if duplicate_messages and write_options.field_validation == "Strict":
+            problem = yamltext.format_unmarshal_error(duplicate_messages)
             raise errors.bad_request(f"error strict decoding YAML: error converting YAML to JSON: {problem}")
-        if repeated and not warned:
-            context.warnings += repeated
-            warned = True
-        obj = registry.check(merged).obj
+        if duplicate_messages and not has_warned:
+            context.warnings += duplicate_messages
+            has_warned = True
+        obj = registry.check(merged_obj).obj
         if old is None:
             _check_create_by_apply(obj, context)
         write.ensure_namespace(obj, target, target.storage_namespace(context))
@@ -108,21 +108,21 @@ def _decode_json(data: bytes) -> tuple[Object, list[str]]:
         except msgspec.DecodeError as error:
             raise ValueError(str(error)) from error
     # Duplicate keys lose a colon when re-encoded, which is much cheaper to detect.
-    has_repeated = data.count(b":") != codec.encode(config).count(b":")
-    return _check_configuration(config, yamltext.duplicate_key_messages(data) if has_repeated else [])
+    has_duplicates = data.count(b":") != codec.encode(config).count(b":")
+    return _check_configuration(config, yamltext.duplicate_key_messages(data) if has_duplicates else [])
 
 
 def _decode_yaml(data: bytes) -> tuple[Object, list[str]]:
     try:
-        config, repeated = yamltext.parse_body(data)
+        config, duplicate_messages = yamltext.parse_body(data)
         # Expand YAML aliases into copies that can change independently.
         config = msgspec.json.decode(codec.encode(config))
     except (ValueError, RecursionError) as error:
         raise errors.bad_request(f"error encoding patch: {error}") from error
-    return _check_configuration(config, repeated)
+    return _check_configuration(config, duplicate_messages)
 
 
-def _check_configuration(config: Any, repeated: list[str]) -> tuple[Object, list[str]]:
+def _check_configuration(config: Any, duplicate_messages: list[str]) -> tuple[Object, list[str]]:
     if config is None:
         return {}, []
     if not isinstance(config, dict):
@@ -131,4 +131,4 @@ def _check_configuration(config: Any, repeated: list[str]) -> tuple[Object, list
             "error decoding patch: error unmarshaling JSON: while decoding JSON: json: cannot unmarshal "
             f"{name} into Go value of type map[string]interface {{}}"
         )
-    return config, repeated
+    return config, duplicate_messages

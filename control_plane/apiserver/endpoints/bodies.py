@@ -38,24 +38,28 @@ async def read(request: http.Request, context: RequestContext, target: Target) -
     """
     data = await request.read(limits.BODY_BYTES)
     context.body_size = len(data)
-    stored = target.cached_entry(context)
-    if stored is not None and len(stored.data) > _LIGHT_BYTES:
-        await offloading.admit_large_body(context.user.name, max(len(data), len(stored.data)))
+    stored_entry = target.cached_entry(context)
+    if stored_entry is not None and len(stored_entry.data) > _LIGHT_BYTES:
+        await offloading.admit_large_body(context.user.name, max(len(data), len(stored_entry.data)))
     elif (len(data) > _LIGHT_CEL_BYTES and context.info.group in _CEL_GROUPS) or _is_large_body(
         data, request.headers.get("content-type", "")
     ):
         await offloading.admit_large_body(context.user.name, len(data))
-    elif stored is not None and len(stored.data) > _LIGHT_BYTES // 2 and _has_many_items(stored.data):
+    elif (
+        stored_entry is not None
+        and len(stored_entry.data) > _LIGHT_BYTES // 2
+        and _has_many_items(stored_entry.data)
+    ):
         offloading.mark_request_heavy(context.user.name)
     return data
 
 
-def _is_large_body(data: bytes, media: str) -> bool:
-    media = media.lower()
-    if "protobuf" in media:
+def _is_large_body(data: bytes, media_type: str) -> bool:
+    media_type = media_type.lower()
+    if "protobuf" in media_type:
         return len(data) > _LIGHT_PROTOBUF_BYTES
     # Clients send server-side apply as JSON under the YAML media type.
-    if "yaml" in media and not data.startswith(b'{"'):
+    if "yaml" in media_type and not data.startswith(b'{"'):
         return len(data) > LIGHT_YAML_BYTES
     return len(data) > _LIGHT_BYTES or _has_many_items(data)
 
@@ -63,12 +67,12 @@ def _is_large_body(data: bytes, media: str) -> bool:
 def _has_many_items(text: bytes) -> bool:
     if len(text) <= 3 * _LIGHT_LISTED_OBJECTS:
         return False
-    punctuation = text.translate(None, _NON_STRUCTURAL_BYTES)
-    if len(punctuation) <= 2 * _LIGHT_LISTED_OBJECTS:
+    structural_bytes = text.translate(None, _NON_STRUCTURAL_BYTES)
+    if len(structural_bytes) <= 2 * _LIGHT_LISTED_OBJECTS:
         return False
     return (
-        punctuation.count(b",") > _LIGHT_ITEMS
-        or punctuation.count(b"{") - punctuation.count(b":{") > _LIGHT_LISTED_OBJECTS
+        structural_bytes.count(b",") > _LIGHT_ITEMS
+        or structural_bytes.count(b"{") - structural_bytes.count(b":{") > _LIGHT_LISTED_OBJECTS
     )
 
 
@@ -99,11 +103,11 @@ async def decode(
     try:
         return await offloading.run(function, *arguments, **kwargs)
     except nesting.Exceeded:
-        stored = target.cached_entry(context) if context.info.verb in ("update", "patch") else None
-        if stored is None:
+        stored_entry = target.cached_entry(context) if context.info.verb in ("update", "patch") else None
+        if stored_entry is None:
             raise
     offloading.mark_request_heavy(context.user.name)
-    depth, containers = await offloading.run(nesting.measure_shape, stored.data)
+    depth, containers = await offloading.run(nesting.measure_shape, stored_entry.data)
     depth += _PATCH_LEVELS if context.info.verb == "patch" and depth > limits.NESTING_DEPTH else 0
     context.may_deepen = True
     with nesting.with_increased_limits(
@@ -122,12 +126,12 @@ def check_depth(new: Object, old: Object | None) -> None:
     """
     for select_fields in (dict, _without_managed_fields):
         depth = nesting.measure_shape(codec.encode(select_fields(new))).depth
-        before = (
+        old_depth = (
             nesting.measure_shape(codec.encode(select_fields(old or {}))).depth
             if depth > limits.NESTING_DEPTH
             else 0
         )
-        if depth > max(limits.NESTING_DEPTH, before):
+        if depth > max(limits.NESTING_DEPTH, old_depth):
             raise nesting.too_deep_error()
 
 

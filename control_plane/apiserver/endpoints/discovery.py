@@ -98,8 +98,12 @@ def aggregated_discovery_document(
     catalog: Catalog, prefix: Prefix, version: AggregatedVersion
 ) -> tuple[bytes, str]:
     """Everything below `/api` or `/apis` as one document, and its ETag with the quotes."""
-    core = prefix == "/api"
-    groups = [g for g in dict.fromkeys(g for g, _ in catalog.group_versions()) if (g == "") == core]
+    is_core = prefix == "/api"
+    groups = [
+        group
+        for group in dict.fromkeys(group for group, _ in catalog.group_versions())
+        if (group == "") == is_core
+    ]
     document = {
         "kind": "APIGroupDiscoveryList",
         "apiVersion": f"{AGGREGATED_GROUP}/{version}",
@@ -135,9 +139,9 @@ def _aggregated_group(catalog: Catalog, group: str) -> meta.Object:
     }
 
 
-def _aggregated_resource(resource: scheme.Resource, custom: bool) -> meta.Object:
+def _aggregated_resource(resource: scheme.Resource, is_custom: bool) -> meta.Object:
     """Describes one resource. Built-in kinds only state a group and version that differ from its own."""
-    parent = None if custom else resource
+    parent = None if is_custom else resource
     entry: meta.Object = {
         "resource": resource.resource,
         "responseKind": _response_kind(resource.gvk, parent),

@@ -20,17 +20,17 @@ def dedup_owner_references(obj: Object, warnings: list[str], *, after_admission:
     if metadata is None or not references or len(references) == 1:
         return
     seen: set[frozenset[tuple[str, object]]] = set()
-    unique: list[Object] = []
-    repeated: list[str] = []
+    unique_owners: list[Object] = []
+    duplicate_uids: list[str] = []
     for reference in references:
         fields = frozenset(reference.items())
         if fields in seen:
-            repeated.append(reference.get("uid") or "")
+            duplicate_uids.append(reference.get("uid") or "")
         else:
             seen.add(fields)
-            unique.append(reference)
-    if repeated:
-        metadata["ownerReferences"] = unique
-        uids = ", ".join(repeated)
+            unique_owners.append(reference)
+    if duplicate_uids:
+        metadata["ownerReferences"] = unique_owners
+        uids = ", ".join(duplicate_uids)
         phase = " after mutating admission happens" if after_admission else ""
         warnings.append(_WARNING.format(phase, uids))

@@ -37,21 +37,23 @@ class EncodedCache:
 
     def peek(self, convert: Convert, entry: Entry) -> bytes | None:
         """The result, if it has been used in this period."""
-        cached = self._current_period_items.get((convert, entry.key))
-        return cached[1] if cached is not None and cached[0] is entry.data else None
+        cached_item = self._current_period_items.get((convert, entry.key))
+        return cached_item[1] if cached_item is not None and cached_item[0] is entry.data else None
 
     def get(self, convert: Convert, entry: Entry) -> bytes:
         """Returns ``convert(entry.data)``."""
         key, data = (convert, entry.key), entry.data
-        cached = self._current_period_items.get(key)
-        if cached is not None and cached[0] is data:
-            return cached[1]
-        cached = self._previous_period_items.get(key)
-        result = cached[1] if cached is not None and cached[0] is data else convert(data)
+        cached_item = self._current_period_items.get(key)
+        if cached_item is not None and cached_item[0] is data:
+            return cached_item[1]
+        cached_item = self._previous_period_items.get(key)
+        result = cached_item[1] if cached_item is not None and cached_item[0] is data else convert(data)
         with self._lock:
-            replaced = self._current_period_items.pop(key, None) or self._previous_period_items.pop(key, None)
-            if replaced is not None:
-                self.size_bytes -= _entry_size(*replaced)
+            replaced_item = self._current_period_items.pop(key, None) or self._previous_period_items.pop(
+                key, None
+            )
+            if replaced_item is not None:
+                self.size_bytes -= _entry_size(*replaced_item)
             size = self.size_bytes + _entry_size(data, result)
             if size <= self._max_bytes:
                 self._current_period_items[key], self.size_bytes = (data, result), size
@@ -59,9 +61,9 @@ class EncodedCache:
 
     def peek_all(self, convert: Convert, entries: Sequence[Entry]) -> list[bytes | None]:
         """Like ``peek`` for each entry, without a call for each."""
-        lookup = self._current_period_items.get
+        get_item = self._current_period_items.get
         return [
-            item[1] if (item := lookup((convert, entry.key))) and item[0] is entry.data else None
+            item[1] if (item := get_item((convert, entry.key))) and item[0] is entry.data else None
             for entry in entries
         ]
 

@@ -65,35 +65,35 @@ class HealthChecks:
             return await self._run_checks_and_respond(
                 endpoint, {name: checks[name]}, set(), "verbose" in query
             )
-        excluded = {item for value in query.get("exclude", ()) for item in value.split(",")}
-        return await self._run_checks_and_respond(endpoint, checks, excluded, "verbose" in query)
+        excluded_checks = {item for value in query.get("exclude", ()) for item in value.split(",")}
+        return await self._run_checks_and_respond(endpoint, checks, excluded_checks, "verbose" in query)
 
     async def _run_checks_and_respond(
-        self, endpoint: str, checks: Mapping[str, Check], excluded: set[str], verbose: bool
+        self, endpoint: str, checks: Mapping[str, Check], excluded_checks: set[str], verbose: bool
     ) -> http.Response:
         lines: list[str] = []
-        failed: list[str] = []
-        selected = {name: check for name, check in checks.items() if name not in excluded}
-        results = await asyncio.gather(*(run_check(check) for check in selected.values()))
-        outcome = dict(zip(selected, results, strict=True))
+        failures: list[str] = []
+        selected_checks = {name: check for name, check in checks.items() if name not in excluded_checks}
+        results = await asyncio.gather(*(run_check(check) for check in selected_checks.values()))
+        outcome = dict(zip(selected_checks, results, strict=True))
         for name, problem in outcome.items():
             self.check_outcomes.setdefault((name, endpoint), Outcome()).add(problem is None)
         if endpoint == "livez" and self._clock() < self._livez_grace_deadline:
             outcome = dict.fromkeys(outcome)
         for name in checks:
-            if name in excluded:
+            if name in excluded_checks:
                 lines.append(f"[+]{name} excluded: ok\n")
             elif outcome[name] is None:
                 lines.append(f"[+]{name} ok\n")
             else:
-                failed.append(f"{name}: {outcome[name]}")
+                failures.append(f"{name}: {outcome[name]}")
                 lines.append(f"[-]{name} failed: reason withheld\n")
-        unknown = sorted(excluded - set(checks))
-        if unknown:
-            quoted = ", ".join(f'"{name}"' for name in unknown)
-            lines.append(f"warn: some health checks cannot be excluded: no matches for {quoted}\n")
-        if failed:
-            log.info("%s check failed: %s", endpoint, "; ".join(failed))
+        unknown_checks = sorted(excluded_checks - set(checks))
+        if unknown_checks:
+            quoted_names = ", ".join(f'"{name}"' for name in unknown_checks)
+            lines.append(f"warn: some health checks cannot be excluded: no matches for {quoted_names}\n")
+        if failures:
+            log.info("%s check failed: %s", endpoint, "; ".join(failures))
             return http.text_response(500, "".join(lines) + f"{endpoint} check failed\n", _NOSNIFF)
         if verbose:
             return http.text_response(200, "".join(lines) + f"{endpoint} check passed\n", _NOSNIFF)
@@ -118,13 +118,13 @@ def cache_success(check: Check, seconds: float, *, clock: Callable[[], float] = 
 
 def skip_after_first_success(check: Check) -> Check:
     """Wraps a startup check so that it is not repeated after its first success."""
-    passed = False
+    has_passed = False
 
     async def ask() -> None:
-        nonlocal passed
-        if not passed:
+        nonlocal has_passed
+        if not has_passed:
             await check()
-            passed = True
+            has_passed = True
 
     return ask
 

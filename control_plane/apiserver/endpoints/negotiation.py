@@ -92,9 +92,9 @@ def negotiate(
     for clause in _parse_accept_header(accept):
         if clause.parameters.get("as", "") not in ("", *transforms):
             continue
-        form = _format_for_clause(clause, is_list, protobuf, stream)
-        if form is not None:
-            return form
+        response_format = _format_for_clause(clause, is_list, protobuf, stream)
+        if response_format is not None:
+            return response_format
     if stream:
         # Upstream negotiates a list first, so its error comes first.
         negotiate(accept, is_list, protobuf, False, transforms)
@@ -109,11 +109,11 @@ def check_acceptable_media_types(accept: str, collection: bool) -> None:
     Raises: StatusError 406.
     Source: go-restful jsr311.go (detectRoute).
     """
-    available = (JSON, YAML, PROTOBUF, *((JSON + STREAM, PROTOBUF + STREAM) if collection else ()))
+    available_types = (JSON, YAML, PROTOBUF, *((JSON + STREAM, PROTOBUF + STREAM) if collection else ()))
     for media_range in media_ranges(accept):
-        if media_range.partition(";")[0].strip(" ") in ("*/*", *available):
+        if media_range.partition(";")[0].strip(" ") in ("*/*", *available_types):
             return
-    available_text = ", ".join(available)
+    available_text = ", ".join(available_types)
     raise errors.StatusError(
         406,
         "NotAcceptable",
@@ -129,11 +129,11 @@ def status_media_type(accept: str) -> str:
     Source: k8s.io/apiserver/pkg/endpoints/handlers/responsewriters/writers.go (WriteObjectNegotiated).
     """
     for clause in _parse_accept_header(accept):
-        media = (
+        media_type = (
             "" if "as" in clause.parameters or clause.quality <= 0 else _canonical_media_type(clause.media)
         )
-        if media:
-            return media
+        if media_type:
+            return media_type
     return JSON
 
 
@@ -142,37 +142,47 @@ def media_ranges(accept: str) -> list[str]:
     return accept[: limits.PARSED_HEADER_BYTES].split(",")
 
 
-def _parse_accept_header(accept: str) -> list[_Clause]:
+def _parse_accept_header(accept_header: str) -> list[_Clause]:
     return sorted(
-        (_parse_clause(media_range) for media_range in media_ranges(accept) if media_range.strip()),
+        (_parse_clause(media_range) for media_range in media_ranges(accept_header) if media_range.strip()),
         key=lambda clause: clause.sort_key,
     )
 
 
-def _format_for_clause(clause: _Clause, is_list: bool, protobuf: bool, stream: bool) -> ResponseFormat | None:
-    media, parameters = _canonical_media_type(clause.media), clause.parameters
-    if clause.quality <= 0 or not media or (stream and media == YAML):
+def _format_for_clause(
+    clause: _Clause, is_list: bool, allow_protobuf: bool, is_stream: bool
+) -> ResponseFormat | None:
+    media_type, parameters = _canonical_media_type(clause.media), clause.parameters
+    if clause.quality <= 0 or not media_type or (is_stream and media_type == YAML):
         return None
     if parameters.get("stream", "watch") != "watch":
         return None
-    pretty = parameters.get("pretty") == "1" and media == JSON and not stream
+    pretty = parameters.get("pretty") == "1" and media_type == JSON and not is_stream
     kind = parameters.get("as", "")
     if not kind and ("g" in parameters or "v" in parameters):
         return None
     if not kind:
-        return ResponseFormat(media=media, pretty=pretty) if media != PROTOBUF or protobuf else None
+        return (
+            ResponseFormat(media=media_type, pretty=pretty)
+            if media_type != PROTOBUF or allow_protobuf
+            else None
+        )
     version = parameters.get("v", "")
     if parameters.get("g", "") != "meta.k8s.io" or version not in _TRANSFORMS.get(kind, ()):
         return None
     if kind == "Table":
-        possible = media != PROTOBUF
+        is_supported = media_type != PROTOBUF
     else:
-        possible, kind = kind.endswith("List") == is_list, "PartialObjectMetadata"
-    return ResponseFormat(media=media, transform=kind, version=version, pretty=pretty) if possible else None
+        is_supported, kind = kind.endswith("List") == is_list, "PartialObjectMetadata"
+    return (
+        ResponseFormat(media=media_type, transform=kind, version=version, pretty=pretty)
+        if is_supported
+        else None
+    )
 
 
 def _parse_clause(text: str) -> _Clause:
-    media, *rest = (parameter.strip() for parameter in text.split(";"))
+    media_type, *rest = (parameter.strip() for parameter in text.split(";"))
     parameters: dict[str, str] = {}
     quality = 1.0
     for parameter in rest:
@@ -184,11 +194,11 @@ def _parse_clause(text: str) -> _Clause:
                 quality = 0.0
         else:
             parameters[name] = value.strip('"')
-    return _Clause(media.lower(), parameters, quality)
+    return _Clause(media_type.lower(), parameters, quality)
 
 
-def _canonical_media_type(media: str) -> str:
-    return JSON if media in ("*/*", "application/*") else _MEDIA_TYPE_ALIASES.get(media, "")
+def _canonical_media_type(media_type: str) -> str:
+    return JSON if media_type in ("*/*", "application/*") else _MEDIA_TYPE_ALIASES.get(media_type, "")
 
 
 def wants_pretty_output(query: Mapping[str, list[str]], user_agent: str) -> bool:
@@ -203,9 +213,9 @@ def negotiate_non_resource_format(headers: dict[str, str], query: Mapping[str, l
 
     Raises: StatusError 406.
     """
-    form = negotiate(headers.get("accept", ""), transforms=frozenset())
+    response_format = negotiate(headers.get("accept", ""), transforms=frozenset())
     pretty = wants_pretty_output(query, headers.get("user-agent", ""))
-    return msgspec.structs.replace(form, pretty=True) if pretty else form
+    return msgspec.structs.replace(response_format, pretty=True) if pretty else response_format
 
 
 def negotiate_resource_format(
@@ -221,28 +231,32 @@ def negotiate_resource_format(
 
     Raises: StatusError 406 (no form in common) or 400 (bad includeObject).
     """
-    accept = headers.get("accept", "")
+    accept_header = headers.get("accept", "")
     if (
         not query
-        and accept in ("application/json", "*/*", "")
+        and accept_header in ("application/json", "*/*", "")
         and not headers.get("user-agent", "").startswith(_PRETTY_AGENTS)
     ):
         return PLAIN
     # A watch of metadata sends single objects, but is a request to a collection: clients use either name.
     try:
-        form = negotiate(accept, is_list and not watch, protobuf, watch, transforms)
+        response_format = negotiate(accept_header, is_list and not watch, protobuf, watch, transforms)
     except errors.StatusError:
         if not watch:
             raise
-        form = negotiate(accept, True, protobuf, True, transforms)
-    include = query.get("includeObject", [""])[0]
-    if form.transform == "Table" and include:
-        if include not in ("None", "Metadata", "Object"):
+        response_format = negotiate(accept_header, True, protobuf, True, transforms)
+    include_object = query.get("includeObject", [""])[0]
+    if response_format.transform == "Table" and include_object:
+        if include_object not in ("None", "Metadata", "Object"):
             raise errors.bad_request(
-                f'Unable to convert to Table as requested: includeObject: Invalid value: "{include}": '
+                f'Unable to convert to Table as requested: includeObject: Invalid value: "{include_object}": '
                 "must be 'Metadata', 'Object', 'None', or empty"
             )
-        form = msgspec.structs.replace(form, include=include)
-    if not watch and form.media != PROTOBUF and wants_pretty_output(query, headers.get("user-agent", "")):
-        form = msgspec.structs.replace(form, pretty=True)
-    return form
+        response_format = msgspec.structs.replace(response_format, include=include_object)
+    if (
+        not watch
+        and response_format.media != PROTOBUF
+        and wants_pretty_output(query, headers.get("user-agent", ""))
+    ):
+        response_format = msgspec.structs.replace(response_format, pretty=True)
+    return response_format

@@ -93,39 +93,46 @@ class Documents:
     def _compute_v2_etag(self) -> str:
         digest = hashlib.sha512(_source_digest())
         digest.update(codec.encode(scheme.RESOURCES))
-        for served in sorted(
-            self._catalog.custom_resource_entries(), key=lambda s: (s.resource.group, s.fingerprint)
+        for served_resource in sorted(
+            self._catalog.custom_resource_entries(),
+            key=lambda served: (served.resource.group, served.fingerprint),
         ):
-            digest.update(codec.encode([served.resource, served.fingerprint]))
+            digest.update(codec.encode([served_resource.resource, served_resource.fingerprint]))
         return f'"{digest.hexdigest().upper()}"'
 
     def _build_v2_document(self, parts: openapi_parts.Parts) -> bytes:
-        custom = sorted(
-            self._catalog.custom_resource_entries(), key=lambda s: (s.resource.group, s.fingerprint)
+        custom_resources = sorted(
+            self._catalog.custom_resource_entries(),
+            key=lambda served: (served.resource.group, served.fingerprint),
         )
-        custom_versions = {(served.resource.group, served.resource.version) for served in custom}
-        builtin = [pair for pair in self._catalog.group_versions() if pair not in custom_versions]
-        builtin_spec = cache(lambda: self._build_builtin_spec(builtin))
+        custom_versions = {
+            (served_resource.resource.group, served_resource.resource.version)
+            for served_resource in custom_resources
+        }
+        builtin_versions = [pair for pair in self._catalog.group_versions() if pair not in custom_versions]
+        builtin_spec = cache(lambda: self._build_builtin_spec(builtin_versions))
         # The built-in kinds already reference every shared type that custom resources use.
-        paths = {f"{builtin}": lambda: builtin_spec()["paths"]}
+        paths = {f"{builtin_versions}": lambda: builtin_spec()["paths"]}
         for group, version in sorted(custom_versions):
-            served_there = codec.encode(self._catalog.resources_in_group_version(group, version)).decode()
-            paths[served_there] = partial(self._v2_paths, group, version)
-        definitions = {f"{builtin}": lambda: builtin_spec()["definitions"]}
-        for served in custom:
-            if served.definitions:
-                definitions[served.fingerprint] = partial(_v2_definitions, served.definitions)
+            resources_json = codec.encode(self._catalog.resources_in_group_version(group, version)).decode()
+            paths[resources_json] = partial(self._v2_paths, group, version)
+        schemas_by_name = {f"{builtin_versions}": lambda: builtin_spec()["definitions"]}
+        for served_resource in custom_resources:
+            if served_resource.definitions:
+                schemas_by_name[served_resource.fingerprint] = partial(
+                    _v2_definitions, served_resource.definitions
+                )
         top_level = {
             "swagger": "2.0",
             "info": _INFO,
             "securityDefinitions": _BEARER_SECURITY_SCHEME,
             "security": [{"BearerToken": []}],
         }
-        collected = [
+        section_parts = [
             parts.encode_section_parts("paths", paths),
-            parts.encode_section_parts("definitions", definitions),
+            parts.encode_section_parts("definitions", schemas_by_name),
         ]
-        return gzip_codec.compress(parts.encoding.join_document(top_level, *collected))
+        return gzip_codec.compress(parts.encoding.join_document(top_level, *section_parts))
 
     def _v2_paths(self, group: str, version: str) -> meta.Object:
         path_items = openapi_paths.path_items(self._catalog, group, version)
@@ -177,14 +184,20 @@ class Documents:
             for resource in self._catalog.resources_in_group_version(group, version)
             if (name := schema.definition_of(resource.gvk)) is not None
         ]
-        custom: dict[str, msgspec.Raw] = {}
-        for served in self._catalog.custom_resources_in_group_version(group, version):
-            for name, definition in (served.definitions() if served.definitions else {}).items():
-                custom[name] = msgspec.Raw(codec.encode(definition))
+        custom_definitions: dict[str, msgspec.Raw] = {}
+        for served_resource in self._catalog.custom_resources_in_group_version(group, version):
+            for name, definition_schema in (
+                served_resource.definitions() if served_resource.definitions else {}
+            ).items():
+                custom_definitions[name] = msgspec.Raw(codec.encode(definition_schema))
         names = _reachable_definitions(
-            [*_referenced_names([paths, custom], _COMPONENTS), *kinds, *_ALWAYS_INCLUDED_DEFINITIONS]
+            [
+                *_referenced_names([paths, custom_definitions], _COMPONENTS),
+                *kinds,
+                *_ALWAYS_INCLUDED_DEFINITIONS,
+            ]
         )
-        return _v3_document(paths, {**_described_schemas(names, _COMPONENTS), **custom})
+        return _v3_document(paths, {**_described_schemas(names, _COMPONENTS), **custom_definitions})
 
     def v3_hash(self, group_version_path: str) -> str:
         """Returns a hash of a document's inputs, without building the document."""
@@ -200,8 +213,8 @@ class Documents:
         digest.update(
             codec.encode([self._catalog.resources_in_group_version(group, version), group_version_path])
         )
-        for served in self._catalog.custom_resources_in_group_version(group, version):
-            digest.update(served.fingerprint.encode())
+        for served_resource in self._catalog.custom_resources_in_group_version(group, version):
+            digest.update(served_resource.fingerprint.encode())
         return digest.hexdigest().upper()
 
     def v3_etag(self, group_version_path: str) -> str:
@@ -240,7 +253,9 @@ def _version_document() -> bytes:
 
 
 def _v2_definitions(build: Callable[[], Mapping[str, meta.Object]]) -> meta.Object:
-    return {name: openapi_v2.convert_v3_schema(definition) for name, definition in build().items()}
+    return {
+        name: openapi_v2.convert_v3_schema(definition_schema) for name, definition_schema in build().items()
+    }
 
 
 @cache
@@ -267,9 +282,11 @@ def _reachable_definitions(names: Iterable[str]) -> list[str]:
 
 def _described_schemas(names: Iterable[str], prefix: str) -> dict[str, meta.Object]:
     """The definitions with their descriptions; `prefix` says where references point."""
-    undescribed = schema.definitions()
+    bare_definitions = schema.definitions()
     schemas = {
-        name: _describe_schema(undescribed[name], *descriptions.descriptions_for_definition(name), prefix)
+        name: _describe_schema(
+            bare_definitions[name], *descriptions.descriptions_for_definition(name), prefix
+        )
         for name in names
     }
     if _INT_OR_STRING in schemas:
@@ -288,7 +305,9 @@ def _describe_schema(
                 name: _describe_property(field, fields.get(name, ""), prefix) for name, field in value.items()
             }
         elif key == "x-kubernetes-group-version-kind":
-            result[key] = [{"group": g, "version": v, "kind": k} for g, v, k in value]
+            result[key] = [
+                {"group": group, "version": version, "kind": kind} for group, version, kind in value
+            ]
         elif key == "oneOf" and prefix == _DEFINITIONS:
             # OpenAPI v2 has no oneOf, so the serialized type is used.
             result["type"] = "string"
@@ -325,8 +344,8 @@ def _v2_path_item(item: meta.Object) -> meta.Object:
 
 
 def _v2_parameter(parameter: meta.Object) -> meta.Object:
-    without_schema: meta.Object = {key: value for key, value in parameter.items() if key != "schema"}
-    return {**without_schema, **parameter["schema"]}
+    bare_parameter: meta.Object = {key: value for key, value in parameter.items() if key != "schema"}
+    return {**bare_parameter, **parameter["schema"]}
 
 
 def _v2_operation(operation: meta.Object) -> meta.Object:
@@ -343,14 +362,14 @@ def _v2_operation(operation: meta.Object) -> meta.Object:
         parameters.insert(0, entry | ({"required": True} if body.get("required") else {}))
     if parameters:
         result["parameters"] = parameters
-    produces: dict[str, None] = {}
+    response_media_types: dict[str, None] = {}
     responses: meta.Object = {}
     for code, response in operation["responses"].items():
         responses[code] = {"description": response["description"]}
-        for media, content in response.get("content", {}).items():
-            produces[media] = None
+        for media_type, content in response.get("content", {}).items():
+            response_media_types[media_type] = None
             responses[code]["schema"] = _v2_reference(content)
-    result["produces"] = list(produces)
+    result["produces"] = list(response_media_types)
     result["responses"] = responses
     result["schemes"] = ["https"]
     return result

@@ -72,16 +72,18 @@ class Parts:
         self, section: Section, makers: dict[str, Callable[[], meta.Object]]
     ) -> list[bytes]:
         """Returns a section's parts in order, and evicts those that are no longer needed."""
-        parts, current = [], {}
+        parts, current_parts = [], {}
         for key, build in makers.items():
-            packed = self._encoded_parts.get((section, key))
-            if packed is None:
+            cached_part = self._encoded_parts.get((section, key))
+            if cached_part is None:
                 encoded_part = self.encoding.encode_entries(section, build())
-                packed = gzip_codec.compress(encoded_part)
+                cached_part = gzip_codec.compress(encoded_part)
             else:
-                encoded_part = gzip_codec.decompress(packed)
+                encoded_part = gzip_codec.decompress(cached_part)
             parts.append(encoded_part)
-            current[section, key] = packed
-        other_sections = {key: packed for key, packed in self._encoded_parts.items() if key[0] != section}
-        self._encoded_parts = other_sections | current
+            current_parts[section, key] = cached_part
+        other_sections = {
+            key: encoded_part for key, encoded_part in self._encoded_parts.items() if key[0] != section
+        }
+        self._encoded_parts = other_sections | current_parts
         return parts

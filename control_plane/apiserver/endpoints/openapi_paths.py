@@ -134,10 +134,10 @@ def _is_custom_resource(resource: scheme.Resource) -> bool:
 def path_items(catalog: Catalog, group: str, version: str) -> dict[str, meta.Object]:
     """All path items of a group and version."""
     result: dict[str, meta.Object] = {}
-    base = group_version_prefix(group, version)
-    result[f"{base}/"] = {"get": _api_resources_operation(group, version)}
+    base_path = group_version_prefix(group, version)
+    result[f"{base_path}/"] = {"get": _api_resources_operation(group, version)}
     for resource in catalog.resources_in_group_version(group, version):
-        for path, item in _resource_path_items(resource, base):
+        for path, item in _resource_path_items(resource, base_path):
             result[path] = item
     return dict(sorted(result.items()))
 
@@ -145,16 +145,16 @@ def path_items(catalog: Catalog, group: str, version: str) -> dict[str, meta.Obj
 def operation_id_group(group: str) -> str:
     """Returns the group's name in operation IDs, such as `RbacAuthorization` or `Core`."""
     segments = (group or "core").removesuffix(".k8s.io").split(".")
-    return "".join(word[:1].upper() + word[1:] for word in segments)
+    return "".join(segment[:1].upper() + segment[1:] for segment in segments)
 
 
 def _api_resources_operation(group: str, version: str) -> meta.Object:
-    definition = "io.k8s.apimachinery.pkg.apis.meta.v1.APIResourceList"
+    definition_name = "io.k8s.apimachinery.pkg.apis.meta.v1.APIResourceList"
     return {
         "tags": [_operation_tag(group, version)],
         "description": "get available resources",
         "operationId": f"get{operation_id_group(group)}{version.capitalize()}APIResources",
-        "responses": _build_responses(("200",), definition, MEDIA_TYPES),
+        "responses": _build_responses(("200",), definition_name, MEDIA_TYPES),
     }
 
 
@@ -163,8 +163,8 @@ def _operation_tag(group: str, version: str) -> str:
     return f"{group_name[:1].lower()}{group_name[1:]}_{version}"
 
 
-def _resource_path_items(resource: scheme.Resource, base: str) -> Iterator[tuple[str, meta.Object]]:
-    scope = f"{base}/namespaces/{{namespace}}" if resource.namespaced else base
+def _resource_path_items(resource: scheme.Resource, base_path: str) -> Iterator[tuple[str, meta.Object]]:
+    scope = f"{base_path}/namespaces/{{namespace}}" if resource.namespaced else base_path
     collection = f"{scope}/{resource.resource}"
     common_parameters = (*(("namespace",) if resource.namespaced else ()), "pretty")
     item: meta.Object = {}
@@ -180,7 +180,7 @@ def _resource_path_items(resource: scheme.Resource, base: str) -> Iterator[tuple
         all_namespaces = {"get": _build_operation(resource, "list", all_namespaces=True)}
         # The list across all namespaces has no namespace parameter.
         yield (
-            f"{base}/{resource.resource}",
+            f"{base_path}/{resource.resource}",
             all_namespaces | {"parameters": [_shared_parameter("pretty", resource)]},
         )
     item = {
@@ -231,39 +231,39 @@ def _build_operation(
     entry: scheme.Subresource | None = None,
     all_namespaces: bool = False,
 ) -> meta.Object:
-    method, word, action, codes = _VERBS[verb]
+    method, operation_prefix, action, codes = _VERBS[verb]
     kind = entry.kind if entry else resource.gvk
-    definition = _definition_name(kind, resource)
+    definition_name = _definition_name(kind, resource)
     text = f"{entry.name} of the specified {resource.kind}" if entry else f"the specified {resource.kind}"
-    media: tuple[str, ...] = MEDIA_TYPES
+    media_types: tuple[str, ...] = MEDIA_TYPES
     parameters: tuple[str, ...] = ()
     body = ""
     body_media: tuple[str, ...] = ("*/*",)
     match verb:
         case "list":
-            definition = _definition_name(kind._replace(kind=resource.list_kind), resource)
+            definition_name = _definition_name(kind._replace(kind=resource.list_kind), resource)
             text = f"objects of kind {resource.kind}"
-            parameters, media = _LIST_PARAMETERS, (*MEDIA_TYPES, WATCH_TYPE)
+            parameters, media_types = _LIST_PARAMETERS, (*MEDIA_TYPES, WATCH_TYPE)
         case "create" | "update":
-            parameters, body = _WRITE_PARAMETERS, definition
+            parameters, body = _WRITE_PARAMETERS, definition_name
         case "patch":
             parameters, body, body_media = (*_WRITE_PARAMETERS, "force"), _PATCH, PATCH_TYPES
             if _is_custom_resource(resource):
                 body_media = PATCH_TYPES[:-1]
         case "delete":
-            parameters, body, definition = _DELETE_PARAMETERS, _DELETE_OPTIONS, _STATUS
+            parameters, body, definition_name = _DELETE_PARAMETERS, _DELETE_OPTIONS, _STATUS
         case "deletecollection":
-            parameters, body, definition = _DELETE_COLLECTION_PARAMETERS, _DELETE_OPTIONS, _STATUS
+            parameters, body, definition_name = _DELETE_COLLECTION_PARAMETERS, _DELETE_OPTIONS, _STATUS
             text = f"collection of {resource.kind}"
         case "get" if entry is not None and entry.name == "log":
-            parameters, media, definition = _LOG_PARAMETERS, ("text/plain", *MEDIA_TYPES), ""
+            parameters, media_types, definition_name = _LOG_PARAMETERS, ("text/plain", *MEDIA_TYPES), ""
     operation: meta.Object = {
         "tags": [_operation_tag(resource.group, resource.version)],
         "description": f"{_verb_description(verb)} {text}",
-        "operationId": _operation_id(resource, word, entry, all_namespaces),
+        "operationId": _operation_id(resource, operation_prefix, entry, all_namespaces),
         # An empty list is lost when a Go client writes the document again.
         **({"parameters": [_query_parameter(name) for name in parameters]} if parameters else {}),
-        "responses": _build_responses(codes, definition, media),
+        "responses": _build_responses(codes, definition_name, media_types),
         "x-kubernetes-action": action,
         "x-kubernetes-group-version-kind": _gvk_extension(kind),
     }
@@ -292,16 +292,16 @@ def _verb_description(verb: str) -> str:
 
 
 def _operation_id(
-    resource: scheme.Resource, word: str, entry: scheme.Subresource | None, all_namespaces: bool
+    resource: scheme.Resource, operation_prefix: str, entry: scheme.Subresource | None, all_namespaces: bool
 ) -> str:
     group_version = f"{operation_id_group(resource.group)}{resource.version.capitalize()}"
     kind = resource.kind
-    tail = "".join(segment.capitalize() for segment in entry.name.split("/")) if entry else ""
-    if word == "deleteCollection":
+    suffix = "".join(segment.capitalize() for segment in entry.name.split("/")) if entry else ""
+    if operation_prefix == "deleteCollection":
         return f"delete{group_version}Collection{'Namespaced' if resource.namespaced else ''}{kind}"
     if all_namespaces:
-        return f"{word}{group_version}{kind}ForAllNamespaces"
-    return f"{word}{group_version}{'Namespaced' if resource.namespaced else ''}{kind}{tail}"
+        return f"{operation_prefix}{group_version}{kind}ForAllNamespaces"
+    return f"{operation_prefix}{group_version}{'Namespaced' if resource.namespaced else ''}{kind}{suffix}"
 
 
 def _connect_operation(resource: scheme.Resource, entry: scheme.Subresource, method: str) -> meta.Object:
@@ -348,14 +348,19 @@ def _shared_parameter(name: str, resource: scheme.Resource) -> meta.Object:
     }
 
 
-def _build_responses(codes: tuple[str, ...], definition: str, media: tuple[str, ...]) -> meta.Object:
-    body: Any = _schema_reference(definition) if definition else {"type": "string"}
+def _build_responses(
+    codes: tuple[str, ...], definition_name: str, media_types: tuple[str, ...]
+) -> meta.Object:
+    body: Any = _schema_reference(definition_name) if definition_name else {"type": "string"}
     responses: meta.Object = {
-        code: {"description": _CODES[code], "content": {media_type: {"schema": body} for media_type in media}}
+        code: {
+            "description": _CODES[code],
+            "content": {media_type: {"schema": body} for media_type in media_types},
+        }
         for code in codes
     }
     return responses | {"401": {"description": _CODES["401"]}}
 
 
-def _schema_reference(definition: str) -> meta.Object:
-    return {"$ref": f"#/components/schemas/{definition}"}
+def _schema_reference(definition_name: str) -> meta.Object:
+    return {"$ref": f"#/components/schemas/{definition_name}"}

@@ -31,8 +31,8 @@ def _encode_varint(value: int) -> bytes:
     return bytes(data)
 
 
-def _write_length_delimited(number: int, data: bytes) -> bytes:
-    return _encode_varint(number << 3 | _BYTES) + _encode_varint(len(data)) + data
+def _write_length_delimited(field_number: int, data: bytes) -> bytes:
+    return _encode_varint(field_number << 3 | _BYTES) + _encode_varint(len(data)) + data
 
 
 def write_string(number: int, value: str) -> bytes:
@@ -57,7 +57,7 @@ def write_any(number: int, value: Any) -> bytes:
 
 
 def repeated_writer(writer: Writer) -> Writer:
-    return lambda number, values: b"".join(writer(number, value) for value in values)
+    return lambda field_number, values: b"".join(writer(field_number, value) for value in values)
 
 
 def named_pairs_writer(writer: Writer, extensions: int = 0) -> Writer:
@@ -68,8 +68,8 @@ def named_pairs_writer(writer: Writer, extensions: int = 0) -> Writer:
             return _write_length_delimited(extensions, write_string(1, name) + write_any(2, value))
         return _write_length_delimited(1, write_string(1, name) + writer(2, value))
 
-    return lambda number, values: _write_length_delimited(
-        number, b"".join(encode_pair(*item) for item in values.items())
+    return lambda field_number, values: _write_length_delimited(
+        field_number, b"".join(encode_pair(*item) for item in values.items())
     )
 
 
@@ -84,36 +84,36 @@ def message_writer(table: Table, extensions: int = 0) -> Writer:
             if extensions and key.startswith("x-"):
                 yield _write_length_delimited(extensions, write_string(1, key) + write_any(2, item))
             else:
-                number, writer = table[key]
-                yield writer(number, item)
+                field_number, writer = table[key]
+                yield writer(field_number, item)
 
-    return lambda number, value: _write_length_delimited(number, b"".join(encode_fields(value)))
+    return lambda field_number, value: _write_length_delimited(field_number, b"".join(encode_fields(value)))
 
 
 def wrapper_writer(number: int, writer: Writer) -> Writer:
     """The value as the only field of a message around it."""
-    return lambda outer, value: _write_length_delimited(outer, writer(number, value))
+    return lambda outer_number, value: _write_length_delimited(outer_number, writer(number, value))
 
 
-def _write_schema(number: int, value: Mapping[str, Any]) -> bytes:
-    return _SCHEMA(number, value)
+def _write_schema(field_number: int, value: Mapping[str, Any]) -> bytes:
+    return _SCHEMA(field_number, value)
 
 
-def _write_schema_list(number: int, value: Mapping[str, Any] | list[Mapping[str, Any]]) -> bytes:
+def _write_schema_list(field_number: int, value: Mapping[str, Any] | list[Mapping[str, Any]]) -> bytes:
     return _write_length_delimited(
-        number, repeated_writer(_write_schema)(1, value if isinstance(value, list) else [value])
+        field_number, repeated_writer(_write_schema)(1, value if isinstance(value, list) else [value])
     )
 
 
-def _write_type(number: int, value: str | list[str]) -> bytes:
+def _write_type(field_number: int, value: str | list[str]) -> bytes:
     return _write_length_delimited(
-        number, repeated_writer(write_string)(1, [value] if isinstance(value, str) else value)
+        field_number, repeated_writer(write_string)(1, [value] if isinstance(value, str) else value)
     )
 
 
-def _write_additional_properties(number: int, value: bool | Mapping[str, Any]) -> bytes:
+def _write_additional_properties(field_number: int, value: bool | Mapping[str, Any]) -> bytes:
     return _write_length_delimited(
-        number, write_bool(2, value) if isinstance(value, bool) else _write_schema(1, value)
+        field_number, write_bool(2, value) if isinstance(value, bool) else _write_schema(1, value)
     )
 
 
@@ -131,8 +131,8 @@ _CONSTRAINT_FIELDS: Final[tuple[tuple[str, Writer], ...]] = (
 )
 
 
-def _constraint_field_table(first: int) -> dict[str, tuple[int, Writer]]:
-    return {key: (first + offset, writer) for offset, (key, writer) in enumerate(_CONSTRAINT_FIELDS)}
+def _constraint_field_table(first_number: int) -> dict[str, tuple[int, Writer]]:
+    return {key: (first_number + offset, writer) for offset, (key, writer) in enumerate(_CONSTRAINT_FIELDS)}
 
 
 _EXTERNAL_DOCS: Final = message_writer(
@@ -186,21 +186,21 @@ _BODY: Final = message_writer(
 )
 
 
-def _write_items(number: int, value: Mapping[str, Any]) -> bytes:
-    return _ITEMS(number, value)
+def _write_items(field_number: int, value: Mapping[str, Any]) -> bytes:
+    return _ITEMS(field_number, value)
 
 
-def _primitive_field_table(first: int) -> Table:
-    """Returns the fields of a value outside the body. `first` is the field number of `type`."""
+def _primitive_field_table(first_number: int) -> Table:
+    """Returns the fields of a value outside the body. `first_number` is the field number of `type`."""
     return {
-        "type": (first, write_string),
-        "format": (first + 1, write_string),
-        "items": (first + 2, _write_items),
-        "collectionFormat": (first + 3, write_string),
-        "default": (first + 4, write_any),
-        **_constraint_field_table(first + 5),
-        "enum": (first + 15, repeated_writer(write_any)),
-        "multipleOf": (first + 16, write_double),
+        "type": (first_number, write_string),
+        "format": (first_number + 1, write_string),
+        "items": (first_number + 2, _write_items),
+        "collectionFormat": (first_number + 3, write_string),
+        "default": (first_number + 4, write_any),
+        **_constraint_field_table(first_number + 5),
+        "enum": (first_number + 15, repeated_writer(write_any)),
+        "multipleOf": (first_number + 16, write_double),
     }
 
 
@@ -229,17 +229,17 @@ _PARAMETER_LOCATIONS: Final[dict[str, tuple[int, Writer]]] = {
 
 def _write_parameter(number: int, value: Mapping[str, Any]) -> bytes:
     if value["in"] == "body":
-        encoded = _BODY(1, value)
+        encoded_parameter = _BODY(1, value)
     else:
         field_number, writer = _PARAMETER_LOCATIONS[value["in"]]
-        encoded = _write_length_delimited(2, writer(field_number, value))
-    return _write_length_delimited(number, encoded)
+        encoded_parameter = _write_length_delimited(2, writer(field_number, value))
+    return _write_length_delimited(number, encoded_parameter)
 
 
 def _value_or_reference_writer(writer: Writer) -> Writer:
     """Returns a writer for a message that holds either a value or a `$ref` to a shared one."""
-    return lambda number, value: _write_length_delimited(
-        number,
+    return lambda field_number, value: _write_length_delimited(
+        field_number,
         _write_length_delimited(2, write_string(1, value["$ref"])) if "$ref" in value else writer(1, value),
     )
 
@@ -318,14 +318,16 @@ def encode(document: Mapping[str, Any]) -> bytes:
 
 def join_document(top_level: Mapping[str, Any], paths: bytes, definitions: bytes) -> bytes:
     """Builds a document from the results of `encode_entries` and the remaining fields."""
-    head = b"".join(writer(number, top_level[key]) for key, (number, writer) in _DOCUMENT.items())
+    header_bytes = b"".join(
+        writer(field_number, top_level[key]) for key, (field_number, writer) in _DOCUMENT.items()
+    )
     encoded_parameters = (
         named_pairs_writer(_write_parameter)(10, top_level["parameters"])
         if top_level.get("parameters")
         else b""
     )
     return (
-        head
+        header_bytes
         + _write_length_delimited(8, paths)
         + _write_length_delimited(9, definitions)
         + encoded_parameters

@@ -34,18 +34,18 @@ def _convert_schema(schema: Object) -> Object:
         description = schema.get("description")
         return {"description": description, "$ref": reference} if description else {"$ref": reference}
     result: Object = {}
-    dropped = set(_JUNCTORS)
+    dropped_keys = set(_JUNCTORS)
     if schema.get("nullable"):
         # A value without a type must have neither items nor properties, else kubectl breaks.
-        dropped |= {"nullable", "type", "items", "properties"}
+        dropped_keys |= {"nullable", "type", "items", "properties"}
     if schema.get(_PRESERVE):
-        dropped |= {"items", "properties"}
+        dropped_keys |= {"items", "properties"}
         if schema.get("type") == "object":
-            dropped.add("type")
-    if schema.get("type") == "array" and ("items" in dropped or not schema.get("items")):
-        dropped.add("type")
+            dropped_keys.add("type")
+    if schema.get("type") == "array" and ("items" in dropped_keys or not schema.get("items")):
+        dropped_keys.add("type")
     for key, value in schema.items():
-        if key in dropped:
+        if key in dropped_keys:
             continue
         if key == "properties":
             result[key] = {name: _convert_schema(field) for name, field in value.items()}
@@ -62,8 +62,8 @@ def _convert_schema(schema: Object) -> Object:
 
 def _reference_target(schema: Object) -> str:
     """Returns the target of a reference, even if it is wrapped in allOf."""
-    wrapped: Any = schema.get("allOf")
-    target = schema.get("$ref") or (wrapped[0].get("$ref") if wrapped and len(wrapped) == 1 else "")
+    all_of: Any = schema.get("allOf")
+    target = schema.get("$ref") or (all_of[0].get("$ref") if all_of and len(all_of) == 1 else "")
     return str(target or "").replace(_COMPONENTS, _DEFINITIONS)
 
 
@@ -74,8 +74,10 @@ def _make_nullable_fields_optional(result: Object, schema: Object) -> None:
         result.pop("required", None)
         return
     fields = schema.get("properties") or {}
-    required = [name for name in result.get("required") or () if not fields.get(name, {}).get("nullable")]
-    if required:
-        result["required"] = required
+    required_fields = [
+        name for name in result.get("required") or () if not fields.get(name, {}).get("nullable")
+    ]
+    if required_fields:
+        result["required"] = required_fields
     else:
         result.pop("required", None)

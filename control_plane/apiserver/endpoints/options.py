@@ -84,8 +84,8 @@ def parse_write_options(query: Query, kind: str, first_problems: Sequence[FieldE
 
 def dry_run_errors(values: object) -> list[FieldError]:
     if isinstance(values, (list, tuple)):
-        unsupported = [value for value in values if value != "All"]
-        if unsupported:
+        unsupported_values = [value for value in values if value != "All"]
+        if unsupported_values:
             return [errors.field_not_supported("dryRun", list(values), ("All",))]
     return []
 
@@ -120,10 +120,10 @@ def parse_watch_options(query: Query, name: str = "") -> WatchOptions:
     elif name:
         # The request was authorized for this name only, so the selector must not reach other objects.
         try:
-            selected = selectors.parse_fields(field_selector).requires_exact_match("metadata.name")
+            selected_name = selectors.parse_fields(field_selector).requires_exact_match("metadata.name")
         except ValueError as error:
             raise errors.bad_request(str(error)) from error
-        if selected != name:
+        if selected_name != name:
             raise errors.bad_request("fieldSelector metadata.name doesn't match requested name")
     return WatchOptions(
         label_selector=first_query_value(query, "labelSelector"),
@@ -158,12 +158,12 @@ def parse_delete_options(query: Query, body: Object | None) -> tuple[DeleteOptio
             body["propagationPolicy"] = query["propagationPolicy"][0]
         if query.get("dryRun"):
             body["dryRun"] = query["dryRun"]
-        ignore = bool_param(query, "ignoreStoreReadErrorWithClusterBreakingPotential")
-        if ignore is not None:
-            body["ignoreStoreReadErrorWithClusterBreakingPotential"] = ignore
+        ignore_read_errors = bool_param(query, "ignoreStoreReadErrorWithClusterBreakingPotential")
+        if ignore_read_errors is not None:
+            body["ignoreStoreReadErrorWithClusterBreakingPotential"] = ignore_read_errors
         body["preconditions"] = {name: first_query_value(query, name) for name in ("uid", "resourceVersion")}
     preconditions = body.get("preconditions") or {}
-    parsed = DeleteOptions(
+    delete_options = DeleteOptions(
         grace_period_seconds=body.get("gracePeriodSeconds"),
         propagation_policy=body.get("propagationPolicy") or "",
         orphan_dependents=body.get("orphanDependents"),
@@ -171,7 +171,7 @@ def parse_delete_options(query: Query, body: Object | None) -> tuple[DeleteOptio
         precondition_resource_version=preconditions.get("resourceVersion") or "",
         ignore_store_read_error=bool(body.get("ignoreStoreReadErrorWithClusterBreakingPotential")),
     )
-    problems = [*deletion.validate_delete_options(parsed), *dry_run_errors(body.get("dryRun") or ())]
+    problems = [*deletion.validate_delete_options(delete_options), *dry_run_errors(body.get("dryRun") or ())]
     if problems:
         raise errors.invalid("DeleteOptions", "", problems, "meta.k8s.io")
-    return parsed, bool(body.get("dryRun"))
+    return delete_options, bool(body.get("dryRun"))

@@ -36,9 +36,9 @@ Transform = Callable[[Object | None], Awaitable[Object]]
 
 def accepted_patch_types(target: Target) -> tuple[str, ...]:
     """The media types of patches, as the error lists them; custom resources have no strategic merge."""
-    builtin = schema.definition_of(target.registry.kind) is not None
+    is_builtin = schema.definition_of(target.registry.kind) is not None
     types_: tuple[str, ...] = (JSON_PATCH, MERGE_PATCH)
-    if builtin:
+    if is_builtin:
         types_ += (STRATEGIC_MERGE_PATCH,)
     return (*types_, APPLY_PATCH) if target.fields is not None else types_
 
@@ -46,40 +46,40 @@ def accepted_patch_types(target: Target) -> tuple[str, ...]:
 async def serve(
     request: http.Request, context: RequestContext, query: options.Query, target: Target
 ) -> http.Response:
-    media = request.headers.get("content-type", "").partition(";")[0].strip().lower()
+    media_type = request.headers.get("content-type", "").partition(";")[0].strip().lower()
     types_ = accepted_patch_types(target)
-    if media not in types_ and not target.custom:
+    if media_type not in types_ and not target.custom:
         raise errors.StatusError(415, "UnsupportedMediaType", "415: Unsupported Media Type", routed=True)
-    if media not in types_:
+    if media_type not in types_:
         raise errors.unsupported_media_type(types_)
-    form = target.negotiate_format(request, query)
-    write_options = options.parse_write_options(query, "PatchOptions", _option_errors(query, media))
+    response_format = target.negotiate_format(request, query)
+    write_options = options.parse_write_options(query, "PatchOptions", _option_errors(query, media_type))
     context.dry_run, context.field_manager = write_options.dry_run, write_options.field_manager
     data = await bodies.read(request, context, target)
-    applying = media == APPLY_PATCH
-    if applying:
+    is_apply = media_type == APPLY_PATCH
+    if is_apply:
         transform = await apply.build_transform(context, target, write_options, data)
     else:
         document = await bodies.decode(context, target, patch_body.decode, data)
-        if media == JSON_PATCH:
+        if media_type == JSON_PATCH:
             await _flag_costly_operations(context, data, document)
         transform = await offloading.run(
-            _build_transform, context, target, write_options, media, data, document
+            _build_transform, context, target, write_options, media_type, data, document
         )
-    validating = write.update_validator(target, context, write_options)
+    validate_admission = write.update_validator(target, context, write_options)
     namespace, name = target.storage_namespace(context), context.info.name
     try:
-        reply, created = await target.registry.update(
-            context, namespace, name, transform, validating, allow_create=applying
+        reply, was_created = await target.registry.update(
+            context, namespace, name, transform, validate_admission, allow_create=is_apply
         )
     except errors.StatusError as error:
-        if applying or not write.is_too_large_error(error):
+        if is_apply or not write.is_too_large_error(error):
             raise
-        reply, created = await target.registry.update(
-            context, namespace, name, write.without_managed_fields(transform), validating
+        reply, was_created = await target.registry.update(
+            context, namespace, name, write.without_managed_fields(transform), validate_admission
         )
     return await write.build_response_offloaded(
-        request, context, reply, form, target, 201 if created else 200
+        request, context, reply, response_format, target, 201 if was_created else 200
     )
 
 
@@ -94,8 +94,8 @@ async def _flag_costly_operations(context: RequestContext, data: bytes, document
         await offloading.admit_large_body(context.user.name, limits.JSON_PATCH_COPIED_BYTES)
 
 
-def _option_errors(query: options.Query, media: str) -> tuple[errors.FieldError, ...]:
-    if media == APPLY_PATCH:
+def _option_errors(query: options.Query, media_type: str) -> tuple[errors.FieldError, ...]:
+    if media_type == APPLY_PATCH:
         if options.first_query_value(query, "fieldManager"):
             return ()
         return (errors.field_required("fieldManager", "is required for apply patch"),)
@@ -108,48 +108,50 @@ def _build_transform(
     context: RequestContext,
     target: Target,
     write_options: options.WriteOptions,
-    media: str,
+    media_type: str,
     data: bytes,
     document: Any,
 ) -> Transform:
     """Returns the function that patches the current object. It may be called several times."""
     registry, fields = target.registry, target.fields
-    checked = write_options.field_validation != "Ignore"
-    strict = patch_body.strict_decoding_errors(media, data, document) if checked else ()
-    change = _build_patch_function(media, document, checked, target)
+    check_fields = write_options.field_validation != "Ignore"
+    patch_errors = patch_body.strict_decoding_errors(media_type, data, document) if check_fields else ()
+    change = _build_patch_function(media_type, document, check_fields, target)
     manager = managed_fields.manager_name(write_options.field_manager, context.user_agent)
     # Managed fields that the patch leaves alone need not be decoded again: the field manager has them.
-    skip_managed_fields = fields is not None and _ignores_managed_fields(media, document)
-    warned = False
+    skip_managed_fields = fields is not None and _ignores_managed_fields(media_type, document)
+    has_warned = False
 
     def patch_object(old: Object) -> Object:
-        nonlocal warned
-        before = managed_fields.without_managed_fields(old) if skip_managed_fields else old
-        patched = change(before)
-        if context.may_deepen and isinstance(patched, dict):
-            bodies.check_depth(patched, old)
-        reported = document if media == STRATEGIC_MERGE_PATCH else patched
+        nonlocal has_warned
+        original_obj = managed_fields.without_managed_fields(old) if skip_managed_fields else old
+        patched_obj = change(original_obj)
+        if context.may_deepen and isinstance(patched_obj, dict):
+            bodies.check_depth(patched_obj, old)
+        reported_value = document if media_type == STRATEGIC_MERGE_PATCH else patched_obj
         try:
-            decoded = registry.check(patched)
+            decoded_body = registry.check(patched_obj)
         except errors.StatusError as error:
             prefix_match = _DECODE_ERROR_PREFIX.match(error.message)
             detail = error.message[prefix_match.end() if prefix_match else 0 :]
-            if media == STRATEGIC_MERGE_PATCH:
+            if media_type == STRATEGIC_MERGE_PATCH:
                 detail = patch_body.reword_type_error(detail)
-            raise _invalid_patch_error(media, reported, detail) from error
-        strict_errors = (*strict, *decoded.strict_errors)
+            raise _invalid_patch_error(media_type, reported_value, detail) from error
+        strict_errors = (*patch_errors, *decoded_body.strict_errors)
         if strict_errors and write_options.field_validation == "Strict":
-            raise _invalid_patch_error(media, reported, f"strict decoding error: {', '.join(strict_errors)}")
-        if strict_errors and write_options.field_validation == "Warn" and not warned:
+            raise _invalid_patch_error(
+                media_type, reported_value, f"strict decoding error: {', '.join(strict_errors)}"
+            )
+        if strict_errors and write_options.field_validation == "Warn" and not has_warned:
             context.warnings.extend(strict_errors)
-        warned = True
-        obj = decoded.obj
+        has_warned = True
+        obj = decoded_body.obj
         if fields is not None:
-            managed_fields.preserve_managed_fields_reset(patched, obj)
+            managed_fields.preserve_managed_fields_reset(patched_obj, obj)
         write.ensure_namespace(obj, target, target.storage_namespace(context))
         write.check_name_matches_url(context, target, obj)
         registry.apply_defaults(obj)
-        context.off = decoded.off
+        context.off = decoded_body.off
         return obj
 
     async def patch_and_admit(old: Object | None) -> Object:
@@ -162,9 +164,9 @@ def _build_transform(
     return patch_and_admit
 
 
-def _build_patch_function(media: str, document: Any, strict: bool, target: Target) -> Patch:
+def _build_patch_function(media_type: str, document: Any, strict: bool, target: Target) -> Patch:
     """Returns the patch function. Its errors are only raised once the object is known to exist."""
-    if media == JSON_PATCH:
+    if media_type == JSON_PATCH:
 
         def apply_json_patch(old: Object) -> Any:
             if strict:
@@ -175,19 +177,19 @@ def _build_patch_function(media: str, document: Any, strict: bool, target: Targe
     kind = target.registry.kind
 
     def apply_merge_patch(old: Object) -> Any:
-        patch_body.check_merge_patch_is_object(document, media)
-        if media == MERGE_PATCH:
+        patch_body.check_merge_patch_is_object(document, media_type)
+        if media_type == MERGE_PATCH:
             return patch.apply_merge_patch(old, document)
-        merged = patch.apply_strategic_merge_patch(old, document or {}, kind)
+        merged_obj = patch.apply_strategic_merge_patch(old, document or {}, kind)
         # A patch cannot change the kind or apiVersion.
-        return {**merged, "kind": kind.kind, "apiVersion": kind.api_version}
+        return {**merged_obj, "kind": kind.kind, "apiVersion": kind.api_version}
 
     return apply_merge_patch
 
 
-def _ignores_managed_fields(media: str, document: Any) -> bool:
+def _ignores_managed_fields(media_type: str, document: Any) -> bool:
     """Whether a patch neither reads nor writes ``metadata.managedFields``; False if in doubt."""
-    if media == JSON_PATCH:
+    if media_type == JSON_PATCH:
         if not isinstance(document, list):
             return False
         pointers = [
@@ -210,9 +212,11 @@ def _touches_managed_fields(pointer: str) -> bool:
     return not tokens or tokens == ["metadata"] or tokens[:2] == ["metadata", "managedFields"]
 
 
-def _invalid_patch_error(media: str, reported: Any, detail: str) -> errors.StatusError:
+def _invalid_patch_error(media_type: str, reported_value: Any, detail: str) -> errors.StatusError:
     """Builds the error for a patch whose result cannot be decoded as the kind."""
     text = (
-        types.format_go_value(reported) if media == STRATEGIC_MERGE_PATCH else codec.encode(reported).decode()
+        types.format_go_value(reported_value)
+        if media_type == STRATEGIC_MERGE_PATCH
+        else codec.encode(reported_value).decode()
     )
     return errors.invalid("", "", [errors.field_invalid("patch", text, detail)])

@@ -49,9 +49,9 @@ def check_merge_patch_is_object(document: Any, media: str) -> None:
     if document is None:
         raise errors.bad_request("Invalid JSON Patch")
     prefix = "error decoding patch: " if media == patch.MERGE_PATCH else ""
-    kind = typecheck.go_json_kind(document)
+    json_type = typecheck.go_json_kind(document)
     raise errors.bad_request(
-        f"{prefix}json: cannot unmarshal {kind} into Go value of type map[string]interface {{}}"
+        f"{prefix}json: cannot unmarshal {json_type} into Go value of type map[string]interface {{}}"
     )
 
 
@@ -74,9 +74,11 @@ def check_json_patch_operations(document: Any) -> None:
                 raise _decode_error(operation[name], f"struct field jsonPatchOp.{name} of type string")
 
 
-def _decode_error(value: Any, expected: str) -> errors.StatusError:
-    kind = typecheck.go_json_kind(value)
-    return errors.bad_request(f"error decoding patch: json: cannot unmarshal {kind} into Go {expected}")
+def _decode_error(value: Any, expected_type: str) -> errors.StatusError:
+    json_type = typecheck.go_json_kind(value)
+    return errors.bad_request(
+        f"error decoding patch: json: cannot unmarshal {json_type} into Go {expected_type}"
+    )
 
 
 _MISMATCH = re.compile(r"json: cannot unmarshal (\w+)(?: (\S+))? into Go .*? of type (\S+)$")
@@ -91,31 +93,33 @@ def reword_type_error(detail: str) -> str:
     match = _MISMATCH.match(detail)
     if match is None:
         return detail
-    kind, number, expected = match.groups()
-    actual = "float64" if number and "." in number else _GO_KINDS.get(kind, kind)
-    if expected.startswith("map[") or expected == "v1.ResourceList":
-        return f"cannot restore map from {actual}"
-    if expected.startswith("[]"):
-        return f"cannot restore slice from {actual}"
-    if "." in expected:
-        return f"cannot restore struct from: {actual}"
-    if (actual, expected) == ("int64", "string") or (actual == "float64" and expected != "string"):
-        return f"cannot convert {actual} to {expected}"
-    return f"unrecognized type: {expected}"
+    json_type, number_text, expected_type = match.groups()
+    actual_type = "float64" if number_text and "." in number_text else _GO_KINDS.get(json_type, json_type)
+    if expected_type.startswith("map[") or expected_type == "v1.ResourceList":
+        return f"cannot restore map from {actual_type}"
+    if expected_type.startswith("[]"):
+        return f"cannot restore slice from {actual_type}"
+    if "." in expected_type:
+        return f"cannot restore struct from: {actual_type}"
+    if (actual_type, expected_type) == ("int64", "string") or (
+        actual_type == "float64" and expected_type != "string"
+    ):
+        return f"cannot convert {actual_type} to {expected_type}"
+    return f"unrecognized type: {expected_type}"
 
 
 def strict_decoding_errors(media: str, data: bytes, document: Any) -> tuple[str, ...]:
     """Returns the errors for duplicate keys and for unknown fields in JSON patch operations."""
-    operations = media == patch.JSON_PATCH
+    is_json_patch = media == patch.JSON_PATCH
     # Duplicate keys lose a colon when re-encoded, which is much cheaper to detect.
     if data.count(b":") == codec.encode(document).count(b":") and not (
-        operations and isinstance(document, list) and any(map(_has_unknown_fields, document))
+        is_json_patch and isinstance(document, list) and any(map(_has_unknown_fields, document))
     ):
         return ()
     messages = _iter_strict_errors(
-        json.loads(jsontext.repair_unicode(data), object_pairs_hook=_Pairs), "", operations
+        json.loads(jsontext.repair_unicode(data), object_pairs_hook=_Pairs), "", is_json_patch
     )
-    prefix = "json patch " if operations else ""
+    prefix = "json patch " if is_json_patch else ""
     return tuple(dict.fromkeys(prefix + text for text in itertools.islice(messages, _MAX_STRICT_ERRORS)))
 
 
@@ -123,13 +127,13 @@ def _has_unknown_fields(operation: Any) -> bool:
     return isinstance(operation, dict) and not operation.keys() <= _OPERATION_FIELDS
 
 
-def _iter_strict_errors(value: Any, path: str, operations: bool = False) -> Iterator[str]:
-    """Yields strict decoding errors in document order. ``operations`` marks a JSON patch."""
+def _iter_strict_errors(value: Any, path: str, is_json_patch: bool = False) -> Iterator[str]:
+    """Yields strict decoding errors in document order. ``is_json_patch`` marks a JSON patch."""
     if isinstance(value, _Pairs):
         seen: set[str] = set()
         for key, item in value:
             child_path = (f"{path}.{key}" if path else key)[: typecheck.MAX_PATH_LENGTH]
-            if operations and key not in _OPERATION_FIELDS:
+            if is_json_patch and key not in _OPERATION_FIELDS:
                 yield f'unknown field "{child_path}"'
                 continue
             if key in seen:
@@ -138,4 +142,4 @@ def _iter_strict_errors(value: Any, path: str, operations: bool = False) -> Iter
             yield from _iter_strict_errors(item, child_path)
     elif isinstance(value, list):
         for index, item in enumerate(value):
-            yield from _iter_strict_errors(item, f"{path}[{index}]", operations)
+            yield from _iter_strict_errors(item, f"{path}[{index}]", is_json_patch)

@@ -18,14 +18,14 @@ from control_plane.apiserver.endpoints import yaml_writer
 _ALWAYS_INDENTABLE_BYTES: Final = int(limits.INDENTATION_BYTES**0.5)
 
 
-def _is_within_indentation_limit(data: bytes, breaks: bytes = b"") -> bool:
-    """Whether the indentation stays within the limit. `breaks`: where else a line may be broken."""
+def _is_within_indentation_limit(data: bytes, line_breaks: bytes = b"") -> bool:
+    """Whether the indentation stays within the limit. `line_breaks`: where else a line may be broken."""
     if len(data) <= _ALWAYS_INDENTABLE_BYTES:
         return True
     depth, containers = nesting.measure_shape(data)
     lines = data.count(b",") + 2 * containers
-    if breaks:  # YAML folds long strings, after every word once the indentation is wider than a line
-        lines += data.count(b"\\n") + data.count(breaks) // (1 if depth > 30 else 4)
+    if line_breaks:  # YAML folds long strings, after every word once the indentation is wider than a line
+        lines += data.count(b"\\n") + data.count(line_breaks) // (1 if depth > 30 else 4)
     return 2 * depth * lines <= limits.INDENTATION_BYTES
 
 
@@ -51,9 +51,11 @@ def to_pretty_json(data: bytes) -> bytes:
 
 def yaml_list_delimiters(head: Object, field: str) -> tuple[bytes, bytes]:
     """The YAML of a list before and after its items, which are in `field`."""
-    before = {key: value for key, value in head.items() if key < field}
-    after = {key: value for key, value in head.items() if key > field}
-    return yaml_writer.dump(before) + field.encode() + b":\n", yaml_writer.dump(after) if after else b""
+    leading_fields = {key: value for key, value in head.items() if key < field}
+    trailing_fields = {key: value for key, value in head.items() if key > field}
+    return yaml_writer.dump(leading_fields) + field.encode() + b":\n", yaml_writer.dump(
+        trailing_fields
+    ) if trailing_fields else b""
 
 
 def to_yaml_list_items(items: bytes) -> bytes:
@@ -69,8 +71,8 @@ _split_json_array: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 def pretty_json_list_delimiters(head: Object, field: str) -> tuple[bytes, bytes]:
     """Like `yaml_list_delimiters`."""
-    opening = to_pretty_json(msgspec.json.encode(head)).removesuffix(b"\n}\n")
-    return b'%b,\n  "%b": [\n' % (opening, field.encode()), b"\n  ]\n}\n"
+    opening_bytes = to_pretty_json(msgspec.json.encode(head)).removesuffix(b"\n}\n")
+    return b'%b,\n  "%b": [\n' % (opening_bytes, field.encode()), b"\n  ]\n}\n"
 
 
 def to_pretty_json_items(items: bytes) -> bytes:

@@ -28,22 +28,26 @@ async def get(
     query: options.Query,
     target: Target,
 ) -> http.Response:
-    form = target.negotiate_format(request, query)
+    response_format = target.negotiate_format(request, query)
     if query and options.bool_param(query, "export"):
         raise errors.bad_request("the export parameter, deprecated since v1.14, is no longer supported")
     version = options.first_query_value(query, "resourceVersion") if query else ""
     reply = await target.registry.get(context, target.storage_namespace(context), context.info.name, version)
-    if isinstance(reply, Entry) and responses.needs_worker(request, form, len(reply.data)):
-        return await offloading.offload(context.user.name, _build_get_response, request, target, form, reply)
-    return _build_get_response(request, target, form, reply)
+    if isinstance(reply, Entry) and responses.needs_worker(request, response_format, len(reply.data)):
+        return await offloading.offload(
+            context.user.name, _build_get_response, request, target, response_format, reply
+        )
+    return _build_get_response(request, target, response_format, reply)
 
 
 def _build_get_response(
-    request: http.Request, target: Target, form: negotiation.ResponseFormat, reply: Reply
+    request: http.Request, target: Target, response_format: negotiation.ResponseFormat, reply: Reply
 ) -> http.Response:
-    if form.is_plain_json and isinstance(reply, Entry):
-        return responses.response_from_bytes(request, reply.data, form)
-    return responses.response_from_bytes(request, target.renderer(form).render_object(reply), form)
+    if response_format.is_plain_json and isinstance(reply, Entry):
+        return responses.response_from_bytes(request, reply.data, response_format)
+    return responses.response_from_bytes(
+        request, target.renderer(response_format).render_object(reply), response_format
+    )
 
 
 async def serve_list(
@@ -52,10 +56,10 @@ async def serve_list(
     query: options.Query,
     target: Target,
 ) -> http.Response | None:
-    form = target.negotiate_format(request, query, is_list=True)
+    response_format = target.negotiate_format(request, query, is_list=True)
     list_options = options.parse_list_options(query)
     result = await target.registry.list(context, target.storage_namespace(context), list_options)
-    return await send_list(request, context, target, form, result)
+    return await send_list(request, context, target, response_format, result)
 
 
 async def send_list(
@@ -72,16 +76,16 @@ async def send_list(
         metadata["continue"] = result.continue_token
         if page.remaining is not None:
             metadata["remainingItemCount"] = page.remaining
-    rendering = target.renderer(form)
-    if isinstance(rendering, representations_protobuf.ProtobufRenderer):
-        return await _send_protobuf(request, context, rendering, page.entries, metadata)
-    entries = await rendering.project_large_entries(page.entries, context.user.name)
-    pieces = _render_list_chunks(rendering.list_layout(metadata), entries, context.user.name)
+    renderer = target.renderer(form)
+    if isinstance(renderer, representations_protobuf.ProtobufRenderer):
+        return await _send_protobuf(request, context, renderer, page.entries, metadata)
+    entries = await renderer.project_large_entries(page.entries, context.user.name)
+    chunks = _render_list_chunks(renderer.list_layout(metadata), entries, context.user.name)
     if not _has_at_least_bytes(entries, responses.MIN_STREAM_BYTES):
-        body = [chunk async for chunk in pieces]
+        body = [chunk async for chunk in chunks]
         return await responses.gzip_in_worker_if_large(request, context, http.Response(200, body, form.media))
-    async with contextlib.aclosing(pieces):
-        await responses.stream_response(request, context, pieces, form.media)
+    async with contextlib.aclosing(chunks):
+        await responses.stream_response(request, context, chunks, form.media)
     await asyncio.sleep(0)
     return None
 
@@ -93,34 +97,34 @@ async def _render_list_chunks(
     if not entries:
         yield layout.render_empty()
         return
-    prefix, separator, closing = layout.delimiters()
-    inline, pacer = responses.max_inline_bytes(layout.form), offloading.Pacer()
+    prefix, separator, closing_bytes = layout.delimiters()
+    max_inline_bytes, pacer = responses.max_inline_bytes(layout.form), offloading.Pacer()
     for group, size in representations.batch_entries(entries):
         if pacer.is_pause_due:
             await pacer.pause()
-        if size > inline:
+        if size > max_inline_bytes:
             yield await offloading.offload(user, layout.items, prefix, group)
         else:
             yield layout.items(prefix, group)
         prefix = separator
-    yield closing
+    yield closing_bytes
 
 
 async def _send_protobuf(
     request: http.Request,
     context: RequestContext,
-    rendering: representations_protobuf.ProtobufRenderer,
+    renderer: representations_protobuf.ProtobufRenderer,
     entries: Sequence[Entry],
     metadata: Object,
 ) -> http.Response | None:
     """Sends a protobuf list. All items are encoded first, because the envelope states the total size."""
-    messages = await rendering.encode_messages(entries, context.user.name)
-    pieces = rendering.render_list_chunks(messages, metadata)
+    messages = await renderer.encode_messages(entries, context.user.name)
+    chunks = renderer.render_list_chunks(messages, metadata)
     if sum(map(len, messages)) < responses.MIN_STREAM_BYTES:
         return await responses.gzip_in_worker_if_large(
-            request, context, http.Response(200, list(pieces), rendering.response_format.media)
+            request, context, http.Response(200, list(chunks), renderer.response_format.media)
         )
-    await responses.stream_response(request, context, pieces, rendering.response_format.media)
+    await responses.stream_response(request, context, chunks, renderer.response_format.media)
     await asyncio.sleep(0)
     return None
 

@@ -67,26 +67,26 @@ class ListLayout(msgspec.Struct, frozen=True):
     def delimiters(self) -> tuple[bytes, bytes, bytes]:
         """What comes before, between and after the groups of items."""
         if self.form.media == negotiation.YAML:
-            opening, closing = pretty_output.yaml_list_delimiters(self.head, self.field)
-            return opening, b"", closing
+            opening_bytes, closing_bytes = pretty_output.yaml_list_delimiters(self.head, self.field)
+            return opening_bytes, b"", closing_bytes
         if self.form.pretty:
-            opening, closing = pretty_output.pretty_json_list_delimiters(self.head, self.field)
-            return opening, b",\n", closing
+            opening_bytes, closing_bytes = pretty_output.pretty_json_list_delimiters(self.head, self.field)
+            return opening_bytes, b",\n", closing_bytes
         return b'%b,"%b":[' % (_encode(self.head)[:-1], self.field.encode()), b",", b"]}\n"
 
     def items(self, lead: bytes, group: Sequence[Entry]) -> bytes:
         """Renders a group of items, prefixed with ``lead``."""
-        first, *remaining = self.render(group)
+        first_chunk, *remaining_chunks = self.render(group)
         separator = b"," + self.opening
         if self.form.media != negotiation.YAML and not self.form.pretty:
             # A piece is large, so it is copied only once.
-            return separator.join((b"".join((lead, self.opening, first)), *remaining))
+            return separator.join((b"".join((lead, self.opening, first_chunk)), *remaining_chunks))
         convert = (
             pretty_output.to_yaml_list_items
             if self.form.media == negotiation.YAML
             else pretty_output.to_pretty_json_items
         )
-        return lead + convert(separator.join((self.opening + first, *remaining)))
+        return lead + convert(separator.join((self.opening + first_chunk, *remaining_chunks)))
 
 
 def batch_entries(entries: Sequence[Entry]) -> Iterator[tuple[Sequence[Entry], int]]:
@@ -144,15 +144,15 @@ class Renderer:
     def _field_projection(self) -> projection.Projection | None:
         if self._required_fields is not None:
             return projection.projection_for_paths(self._required_fields)
-        definition = schema.definition_of(self.kind)
+        definition_name = schema.definition_of(self.kind)
         if (
-            definition is None
+            definition_name is None
             or self._printer_columns is not None
             or self.response_format.include == "Object"
         ):
             return None
         return projection.projection_for_paths(
-            tuple(name for name in schema.fields_of_definition(definition) if name != "metadata")
+            tuple(name for name in schema.fields_of_definition(definition_name) if name != "metadata")
         )
 
     def _decode_for_row(self, entry: Entry) -> Object:
@@ -163,7 +163,7 @@ class Renderer:
         """Replaces large objects with the part that this form needs, so that they are scanned only once."""
         if self._required_fields is None:
             return entries
-        reduce, result, pacer = (
+        project_json, result, pacer = (
             projection.projection_for_paths(self._required_fields).project_json,
             [*entries],
             offloading.Pacer(),
@@ -171,11 +171,11 @@ class Renderer:
         for index, entry in enumerate(entries):
             if len(entry.data) < _MIN_REDUCE_BYTES:
                 continue
-            data = encoded_cache.shared_cache.peek(reduce, entry)
+            data = encoded_cache.shared_cache.peek(project_json, entry)
             if data is None and len(entry.data) > responses.CHUNK_BYTES:
-                data = await offloading.offload(user, encoded_cache.shared_cache.get, reduce, entry)
+                data = await offloading.offload(user, encoded_cache.shared_cache.get, project_json, entry)
             elif data is None:
-                data = encoded_cache.shared_cache.get(reduce, entry)
+                data = encoded_cache.shared_cache.get(project_json, entry)
             result[index] = msgspec.structs.replace(entry, data=data)
             if pacer.is_pause_due:
                 await pacer.pause()
@@ -207,25 +207,46 @@ class Renderer:
 
     def list_layout(self, metadata: Object) -> ListLayout:
         """How a list with this metadata is written."""
-        form = self.response_format
-        if form.transform == "Table":
-            head = {key: value for key, value in self._build_table([], metadata).items() if key != "rows"}
+        response_format = self.response_format
+        if response_format.transform == "Table":
+            header_fields = {
+                key: value for key, value in self._build_table([], metadata).items() if key != "rows"
+            }
             return ListLayout(
-                form, head, "rows", lambda group: (self._render_rows(group),), self._empty_rows_json
+                response_format,
+                header_fields,
+                "rows",
+                lambda group: (self._render_rows(group),),
+                self._empty_rows_json,
             )
-        if form.transform:
-            head = {
+        if response_format.transform:
+            header_fields = {
                 "kind": "PartialObjectMetadataList",
-                "apiVersion": f"meta.k8s.io/{form.version}",
+                "apiVersion": f"meta.k8s.io/{response_format.version}",
                 "metadata": metadata,
             }
-            return ListLayout(form, head, "items", self._render_partial_metadata, b"null")
-        head = {"kind": self._resource.list_kind, "apiVersion": self.kind.api_version, "metadata": metadata}
+            return ListLayout(response_format, header_fields, "items", self._render_partial_metadata, b"null")
+        header_fields = {
+            "kind": self._resource.list_kind,
+            "apiVersion": self.kind.api_version,
+            "metadata": metadata,
+        }
         if self._printer_columns is not None:  # Custom resources keep their kind in list items.
-            head["metadata"] = {"continue": "", **metadata}
-            return ListLayout(form, head, "items", lambda group: [item.data for item in group])
-        kind = b'{"kind":"%b","apiVersion":"%b",' % (self.kind.kind.encode(), self.kind.api_version.encode())
-        return ListLayout(form, head, "items", lambda group: _strip_type_meta(group, kind), opening=b"{")
+            header_fields["metadata"] = {"continue": "", **metadata}
+            return ListLayout(
+                response_format, header_fields, "items", lambda group: [item.data for item in group]
+            )
+        type_meta_prefix = b'{"kind":"%b","apiVersion":"%b",' % (
+            self.kind.kind.encode(),
+            self.kind.api_version.encode(),
+        )
+        return ListLayout(
+            response_format,
+            header_fields,
+            "items",
+            lambda group: _strip_type_meta(group, type_meta_prefix),
+            opening=b"{",
+        )
 
     def _render_partial_metadata(self, entries: Sequence[Entry]) -> Sequence[bytes]:
         return [_partial_object_metadata(entry.data, self.response_format.version) for entry in entries]
@@ -236,10 +257,10 @@ class Renderer:
         if not entries:
             yield layout.render_empty()
             return
-        opening, separator, closing = layout.delimiters()
+        opening_bytes, separator, closing_bytes = layout.delimiters()
         for index, (group, _) in enumerate(batch_entries(entries)):
-            yield layout.items(separator if index else opening, group)
-        yield closing
+            yield layout.items(separator if index else opening_bytes, group)
+        yield closing_bytes
 
     # -- watches
 
@@ -249,28 +270,28 @@ class Renderer:
 
     def event_frame(self, event: Event, kind: str, columns: bool) -> Frame:
         """Renders a watch event as type ``kind``. Conversions are shared by all watchers of a format."""
-        filtered_out = kind == "DELETED" and event.type != "DELETED"
-        if not self.response_format.transform and not filtered_out:
+        left_selection = kind == "DELETED" and event.type != "DELETED"
+        if not self.response_format.transform and not left_selection:
             return (_EVENT_PREFIXES[kind], event.entry.data, _TAIL)
-        key = (filtered_out, self.kind, self.response_format, columns)
+        key = (left_selection, self.kind, self.response_format, columns)
         data = event.forms.get(key)
         if data is None:
             entry = event.entry
-            if filtered_out and event.previous is not None:
+            if left_selection and event.previous is not None:
                 # The object no longer matches the selector. Send its last matching state with this event's
                 # revision.
                 entry = with_resource_version(event.previous, entry.revision)
             data = event.forms[key] = self._render_watch_object(entry, columns)
         return (_EVENT_PREFIXES[kind], data, _TAIL)
 
-    def _render_watch_object(self, entry: Entry, columns: bool) -> bytes:
+    def _render_watch_object(self, entry: Entry, include_columns: bool) -> bytes:
         if not self.response_format.transform:
             return entry.data
         if self.response_format.transform == "Table":
             row_table = self._build_table(
                 [self._decode_for_row(entry)], {"resourceVersion": str(entry.revision)}
             )
-            if not columns:
+            if not include_columns:
                 row_table["columnDefinitions"] = None
             return _encode(row_table)
         return _partial_object_metadata(entry.data, self.response_format.version)
@@ -284,12 +305,12 @@ class Renderer:
             obj: Object = self._build_table([], {"resourceVersion": str(revision)})
             obj["columnDefinitions"] = None
             if initial_end:
-                partial = {
+                partial_object = {
                     "kind": "PartialObjectMetadata",
                     "apiVersion": f"meta.k8s.io/{self.response_format.version}",
                     "metadata": metadata,
                 }
-                obj["rows"] = [{"cells": [], "object": partial}]
+                obj["rows"] = [{"cells": [], "object": partial_object}]
         elif self.response_format.transform:
             obj = {
                 "kind": "PartialObjectMetadata",
@@ -310,11 +331,13 @@ def with_resource_version(entry: Entry, revision: int) -> Entry:
     return msgspec.structs.replace(entry, revision=revision, data=_encode(obj))
 
 
-def _strip_type_meta(entries: Sequence[Entry], kind: bytes) -> list[bytes | memoryview]:
+def _strip_type_meta(entries: Sequence[Entry], type_meta_prefix: bytes) -> list[bytes | memoryview]:
     """The JSON of built-in objects without their leading ``kind``, which the list has already named."""
-    size = len(kind)
+    size = len(type_meta_prefix)
     return [
-        memoryview(item.data)[size:] if item.data.startswith(kind) else _strip_type_meta_slow(item)
+        memoryview(item.data)[size:]
+        if item.data.startswith(type_meta_prefix)
+        else _strip_type_meta_slow(item)
         for item in entries
     ]
 

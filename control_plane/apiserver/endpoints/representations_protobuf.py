@@ -89,25 +89,26 @@ class ProtobufRenderer(representations.Renderer):
 
     # -- watches
 
-    def _build_frame(self, event_type: str, enveloped: bytes) -> bytes:
-        return protobuf.watch_frame_header(event_type, len(enveloped)) + enveloped
+    def _build_frame(self, event_type: str, envelope: bytes) -> bytes:
+        return protobuf.watch_frame_header(event_type, len(envelope)) + envelope
 
     def initial_event_frame(self, entry: Entry, columns: bool) -> representations.Frame:
-        message, tail = self._cached_message(entry), protobuf.ENVELOPE_TAIL
-        head = self._envelope_prefix + protobuf_encoder.encode_length(len(message))
+        message, envelope_tail = self._cached_message(entry), protobuf.ENVELOPE_TAIL
+        envelope_head = self._envelope_prefix + protobuf_encoder.encode_length(len(message))
         return (
-            protobuf.watch_frame_header("ADDED", len(head) + len(message) + len(tail)) + head,
+            protobuf.watch_frame_header("ADDED", len(envelope_head) + len(message) + len(envelope_tail))
+            + envelope_head,
             message,
-            tail,
+            envelope_tail,
         )
 
     def event_frame(self, event: Event, kind: str, columns: bool) -> representations.Frame:
-        filtered_out = kind == "DELETED" and event.type != "DELETED"
-        key = (kind, filtered_out, self.kind, self.response_format)
+        left_selection = kind == "DELETED" and event.type != "DELETED"
+        key = (kind, left_selection, self.kind, self.response_format)
         frame = event.forms.get(key)
         if frame is None:
             entry = event.entry
-            if filtered_out and event.previous is not None:
+            if left_selection and event.previous is not None:
                 entry = representations.with_resource_version(event.previous, entry.revision)
             frame = event.forms[key] = self._build_frame(
                 kind, self._wrap_in_envelope(self._uncached_message(entry))

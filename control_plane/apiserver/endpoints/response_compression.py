@@ -14,11 +14,11 @@ VARY_HEADER = ("Vary", "Accept-Encoding")
 
 
 def accepts_gzip(request: http.Request) -> bool:
-    accepted = request.headers.get("accept-encoding")
-    if not accepted:
+    accept_encoding = request.headers.get("accept-encoding")
+    if not accept_encoding:
         return False
-    return accepted == "gzip" or any(
-        token.strip() == "gzip" for token in accepted[: limits.PARSED_HEADER_BYTES].split(",")
+    return accept_encoding == "gzip" or any(
+        token.strip() == "gzip" for token in accept_encoding[: limits.PARSED_HEADER_BYTES].split(",")
     )
 
 
@@ -29,8 +29,8 @@ def gzip_if_accepted(request: http.Request, response: http.Response) -> http.Res
     parts = [response.body] if isinstance(response.body, bytes) else response.body
     if sum(map(len, parts)) < MIN_GZIP_BYTES:
         return response
-    squeeze = gzip_codec.new_compressor()
-    body = b"".join([*map(squeeze.compress, parts), squeeze.flush()])
+    compressor = gzip_codec.new_compressor()
+    body = b"".join([*map(compressor.compress, parts), compressor.flush()])
     return http.Response(
         response.status, body, response.content_type, [*response.headers, ENCODING_HEADER, VARY_HEADER]
     )

@@ -34,14 +34,14 @@ _MAX_INLINE_GZIP_BYTES = 512 * 1024
 
 def error_response(request: http.Request, error: errors.StatusError) -> http.Response:
     """The Status object of an error, in the form that the client prefers."""
-    media = negotiation.status_media_type(request.headers.get("accept", ""))
+    media_type = negotiation.status_media_type(request.headers.get("accept", ""))
     headers = list(error.headers.items())
     retry = error.details.get("retryAfterSeconds")
     if retry and "Retry-After" not in error.headers:
         headers.append(("Retry-After", str(retry)))
     if error.code in (401, 403):
         headers.append(("X-Content-Type-Options", "nosniff"))
-    return http.Response(error.code, encode(error.status, media, pretty=False), media, headers)
+    return http.Response(error.code, encode(error.status, media_type, pretty=False), media_type, headers)
 
 
 def encode(obj: Object, media: str, pretty: bool) -> bytes:
@@ -74,13 +74,13 @@ def response_from_bytes(
     if form.media == negotiation.PROTOBUF:
         return gzip_if_accepted(request, http.Response(status, data, form.media))
     if form.media == negotiation.YAML or form.pretty:
-        joined = data if isinstance(data, bytes) else b"".join(data)
-        joined = (
-            pretty_output.to_yaml(joined)
+        body = data if isinstance(data, bytes) else b"".join(data)
+        body = (
+            pretty_output.to_yaml(body)
             if form.media == negotiation.YAML
-            else pretty_output.to_pretty_json(joined)
+            else pretty_output.to_pretty_json(body)
         )
-        return gzip_if_accepted(request, http.Response(status, joined, form.media))
+        return gzip_if_accepted(request, http.Response(status, body, form.media))
     parts = [data, b"\n"] if isinstance(data, bytes) else [*data, b"\n"]
     return gzip_if_accepted(request, http.Response(status, parts, form.media))
 

@@ -72,12 +72,12 @@ class Router:
     def __call__(
         self, request: http.Request, context: RequestContext, query: dict[str, list[str]]
     ) -> Awaitable[http.Response | None]:
-        serve = (
+        handler = (
             self._resource_handler.serve
             if context.info.is_resource_request
             else self._serve_non_resource_path
         )
-        return serve(request, context, query)
+        return handler(request, context, query)
 
     async def _serve_non_resource_path(
         self, request: http.Request, context: RequestContext, query: dict[str, list[str]]
@@ -129,8 +129,10 @@ class Router:
         groups = [f"/apis/{group}" for group, _ in self._catalog.group_versions() if group]
         versions = [f"/apis/{group}/{version}" for group, version in self._catalog.group_versions() if group]
         health_paths = [f"/{endpoint}" for endpoint in health.ENDPOINTS]
-        fixed = ["/api", "/api/v1", "/apis", "/openapi/v2", "/openapi/v3"]
-        return sorted({*fixed, *groups, *versions, *health_paths, *zpages.PATHS, *self._documents_by_path})
+        static_paths = ["/api", "/api/v1", "/apis", "/openapi/v2", "/openapi/v3"]
+        return sorted(
+            {*static_paths, *groups, *versions, *health_paths, *zpages.PATHS, *self._documents_by_path}
+        )
 
     def _serve_discovery(self, request: http.Request, path: str, query: options.Query) -> http.Response:
         parts = path.split("/")[1:]
@@ -138,22 +140,24 @@ class Router:
             version = requested_aggregated_discovery_version(request)
             if version is not None:
                 prefix: discovery.Prefix = "/api" if path == "/api" else "/apis"
-                cached = self._aggregated_discovery_cache.get((prefix, version))
-                if cached is None:
-                    cached = discovery.aggregated_discovery_document(self._catalog, prefix, version)
-                    self._aggregated_discovery_cache[prefix, version] = cached
-                body, etag = cached
+                cached_document = self._aggregated_discovery_cache.get((prefix, version))
+                if cached_document is None:
+                    cached_document = discovery.aggregated_discovery_document(self._catalog, prefix, version)
+                    self._aggregated_discovery_cache[prefix, version] = cached_document
+                body, etag = cached_document
                 set_cache_control(request, "public")
                 return response_with_etag(request, body, etag, discovery.aggregated_content_type(version))
-        form = negotiation.negotiate_non_resource_format(request.headers, query)
-        key = f"{path} {form.media} {form.pretty}"
+        response_format = negotiation.negotiate_non_resource_format(request.headers, query)
+        key = f"{path} {response_format.media} {response_format.pretty}"
         body = self._discovery_cache.get(key, b"")
         if not body:
             discovery_doc = self._discovery_document(parts)
             if discovery_doc is None:
                 return verb_dispatch.not_found_response(parts[1] if parts[0] == "apis" else "")
-            body = self._discovery_cache[key] = responses.encode(discovery_doc, form.media, form.pretty)
-        return response_compression.gzip_if_accepted(request, http.Response(200, body, form.media))
+            body = self._discovery_cache[key] = responses.encode(
+                discovery_doc, response_format.media, response_format.pretty
+            )
+        return response_compression.gzip_if_accepted(request, http.Response(200, body, response_format.media))
 
     def _discovery_document(self, parts: list[str]) -> Object | None:
         catalog = self._catalog
@@ -171,38 +175,44 @@ class Router:
         return None
 
     async def _serve_openapi(self, request: http.Request, path: str) -> http.Response:
-        accept = request.headers.get("accept", "")
+        accept_header = request.headers.get("accept", "")
         version_2 = path == "/openapi/v2"
         names = (openapi.V2_PROTOBUF, openapi.V2_PROTOBUF_VALID)
-        protobuf = version_2 and any(name in accept for name in names)
-        if accept and not protobuf and not any(kind in accept for kind in ("json", "*/*", "application/*")):
+        protobuf = version_2 and any(name in accept_header for name in names)
+        if (
+            accept_header
+            and not protobuf
+            and not any(media_type in accept_header for media_type in ("json", "*/*", "application/*"))
+        ):
             # The client does not accept JSON.
             return http.text_response(406, "only application/json is served here\n")
-        media = openapi.V2_PROTOBUF_VALID if protobuf else negotiation.JSON
+        media_type = openapi.V2_PROTOBUF_VALID if protobuf else negotiation.JSON
         if version_2:
             etag = self.openapi_documents.v2_etag()
             if request.headers.get("if-none-match") == etag:
-                return response_with_etag(request, b"", etag, media)
+                return response_with_etag(request, b"", etag, media_type)
             build_document = (
                 self.openapi_documents.v2_protobuf_gzip if protobuf else self.openapi_documents.v2_gzip
             )
-            packed: bytes | None = await asyncio.to_thread(build_document)
+            gzip_body: bytes | None = await asyncio.to_thread(build_document)
         elif path.rstrip("/") == "/openapi/v3":
             return response_compression.gzip_if_accepted(
                 request, http.Response(200, self.openapi_documents.v3_index())
             )
         else:
             name = path.removeprefix("/openapi/v3/")
-            packed = await asyncio.to_thread(self.openapi_documents.v3_gzip, name)
-            etag = self.openapi_documents.v3_etag(name) if packed is not None else ""
-        if packed is None:
+            gzip_body = await asyncio.to_thread(self.openapi_documents.v3_gzip, name)
+            etag = self.openapi_documents.v3_etag(name) if gzip_body is not None else ""
+        if gzip_body is None:
             return http.text_response(404, _NOT_FOUND)
         if request.headers.get("if-none-match") == etag:
-            return response_with_etag(request, b"", etag, media)
+            return response_with_etag(request, b"", etag, media_type)
         headers = [("Etag", etag), ("Vary", "Accept")]
         if response_compression.accepts_gzip(request):
-            return http.Response(200, packed, media, [*headers, ("Content-Encoding", "gzip")])
-        return http.Response(200, await asyncio.to_thread(gzip_codec.decompress, packed), media, headers)
+            return http.Response(200, gzip_body, media_type, [*headers, ("Content-Encoding", "gzip")])
+        return http.Response(
+            200, await asyncio.to_thread(gzip_codec.decompress, gzip_body), media_type, headers
+        )
 
 
 def requested_aggregated_discovery_version(request: http.Request) -> discovery.AggregatedVersion | None:
@@ -213,8 +223,8 @@ def requested_aggregated_discovery_version(request: http.Request) -> discovery.A
 @memo.bounded_cache(64)
 def _parse_aggregated_discovery_version(accept: str) -> discovery.AggregatedVersion | None:
     for media_range in negotiation.media_ranges(accept):
-        media, *parameters = (part.strip() for part in media_range.split(";"))
-        if media == negotiation.JSON and {"g=apidiscovery.k8s.io", "as=APIGroupDiscoveryList"} <= {
+        media_type, *parameters = (part.strip() for part in media_range.split(";"))
+        if media_type == negotiation.JSON and {"g=apidiscovery.k8s.io", "as=APIGroupDiscoveryList"} <= {
             *parameters
         }:
             if "v=v2" in parameters:

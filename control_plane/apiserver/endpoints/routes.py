@@ -118,13 +118,15 @@ class RouteTable:
         verbs: Collection[str]
         if registry := self._catalog.lookup_registry(*key):
             verbs, target = registry.verbs, self._build_target(resource, subresource, registry)
-        elif subresource in _CONNECT_SUBRESOURCES and (declared := resource.subresource(subresource)):
-            verbs, target = declared.verbs, None
+        elif subresource in _CONNECT_SUBRESOURCES and (
+            declared_subresource := resource.subresource(subresource)
+        ):
+            verbs, target = declared_subresource.verbs, None
         else:
             return {}
         routes = self._routes[key] = {}
         for template, method, verb in route_patterns(resource, subresource, verbs):
             # A GET can open a stream too, but the permission to read must not let anyone run commands.
-            also_requires = "create" if subresource in _STREAMS and verb != "create" else ""
-            routes[template, method, verb] = Route(verb, resource, target, also_requires)
+            extra_verb = "create" if subresource in _STREAMS and verb != "create" else ""
+            routes[template, method, verb] = Route(verb, resource, target, extra_verb)
         return routes

@@ -62,12 +62,12 @@ def to_table(
     else:
         printer = common.Printer((), columns.cells)
         column_definitions = list(columns.definitions)
-    ordered = list(objects) if printer.order is None else sorted(objects, key=printer.order)
-    rows = [_build_row(printer, obj, include_object, version, now) for obj in ordered]
+    ordered_objects = list(objects) if printer.order is None else sorted(objects, key=printer.order)
+    rows = [_build_row(printer, obj, include_object, version, now) for obj in ordered_objects]
     if list_meta is None:
-        revision = meta.resource_version_of(ordered[0]) if ordered else ""
+        revision = meta.resource_version_of(ordered_objects[0]) if ordered_objects else ""
         list_meta = {"resourceVersion": revision} if revision else {}
-    elif printer.default is not None and (name := printer.default(ordered)):
+    elif printer.default is not None and (name := printer.default(ordered_objects)):
         for row in rows:
             if row["cells"][0] == name:
                 row["cells"][0] = f"{name} (default)"

@@ -79,9 +79,11 @@ class Resources:
         self._route_table = routes.RouteTable(catalog, self._build_target)
 
     def _build_target(self, resource: scheme.Resource, subresource: str, registry: Registry) -> Target:
-        served = self._catalog.custom_resource_entry(resource.group, resource.version, resource.resource)
+        served_resource = self._catalog.custom_resource_entry(
+            resource.group, resource.version, resource.resource
+        )
         fields = self._build_field_manager(resource, registry, subresource)
-        if served is None:
+        if served_resource is None:
             return Target(
                 registry,
                 self._admission,
@@ -96,8 +98,8 @@ class Resources:
             registry,
             self._admission,
             resource,
-            served.columns,
-            served.deprecation,
+            served_resource.columns,
+            served_resource.deprecation,
             fields=fields,
             authorizer=self._authorizer,
             custom=True,
@@ -126,9 +128,9 @@ class Resources:
             return await self._connector.serve(request, context, query, route.resource)
         if target.deprecation:
             context.warnings.append(target.deprecation)
-        accept = request.headers.get("accept", "")
-        if accept and not target.custom:
-            negotiation.check_acceptable_media_types(accept, verb in ("list", "watch"))
+        accept_header = request.headers.get("accept", "")
+        if accept_header and not target.custom:
+            negotiation.check_acceptable_media_types(accept_header, verb in ("list", "watch"))
         match verb:
             case "get":
                 return await read.get(request, context, query, target)
@@ -151,8 +153,8 @@ class Resources:
 
     def _reject_unrouted_request(self, method: str, info: RequestInfo) -> http.Response:
         """Returns or raises upstream's error for a request without a route."""
-        custom = self._catalog.custom_resource_entry(info.group, info.version, info.resource)
-        if custom is None:
+        custom_resource = self._catalog.custom_resource_entry(info.group, info.version, info.resource)
+        if custom_resource is None:
             if IN_EMPTY_NAMESPACE in info.template:
                 template = info.template.replace(IN_EMPTY_NAMESPACE, IN_NAMESPACE)
                 info = msgspec.structs.replace(info, template=template)
@@ -162,17 +164,19 @@ class Resources:
                 raise method_not_allowed_error()
             return not_found_response(info.group)
         # For custom resources, upstream checks the scope, then the subresource, then the verb.
-        if custom.resource.namespaced:
+        if custom_resource.resource.namespaced:
             in_scope = IN_NAMESPACE in info.template or info.verb in ("list", "watch")
         else:
             in_scope = not info.namespace
         if not in_scope or not info.template:
             return not_found_response(info.group)
-        if info.subresource not in custom.registries:
+        if info.subresource not in custom_resource.registries:
             raise errors.not_found(info.resource, info.name, info.group)
         if info.verb in ("update", "patch") and not info.name:
             raise errors.bad_request("name must be provided")
-        if info.verb not in custom.registries[info.subresource].verbs or self._route_table.has_path(info):
+        if info.verb not in custom_resource.registries[info.subresource].verbs or self._route_table.has_path(
+            info
+        ):
             raise errors.method_not_supported(info.resource, info.verb, info.group)
         return not_found_response(info.group)
 

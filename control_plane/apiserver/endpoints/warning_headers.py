@@ -18,10 +18,10 @@ _MAX_WARNING_LENGTH = 256
 def add_warnings(request: http.Request, context: RequestContext) -> None:
     """Adds a Warning header for each distinct warning (RFC 7234 section 5.5)."""
     for warning in _truncate_warnings([*dict.fromkeys(context.warnings)]):
-        clean = "".join(character if character.isprintable() else " " for character in warning)
-        quoted = clean.replace("\\", "\\\\").replace('"', '\\"')
+        clean_warning = "".join(character if character.isprintable() else " " for character in warning)
+        quoted_warning = clean_warning.replace("\\", "\\\\").replace('"', '\\"')
         # Header bytes are Latin-1; UTF-8 in them is what Go sends.
-        request.extra_headers.append(("Warning", f'299 - "{quoted}"'.encode().decode("latin-1")))
+        request.extra_headers.append(("Warning", f'299 - "{quoted_warning}"'.encode().decode("latin-1")))
     context.warnings.clear()
 
 
@@ -37,6 +37,6 @@ def _truncate_warnings(warnings: list[str]) -> Iterable[str]:
     for warning in warnings:
         if written_length >= _MAX_TOTAL_LENGTH:
             return
-        truncated = warning[:_MAX_WARNING_LENGTH]
-        written_length += len(truncated)
-        yield truncated
+        truncated_warning = warning[:_MAX_WARNING_LENGTH]
+        written_length += len(truncated_warning)
+        yield truncated_warning

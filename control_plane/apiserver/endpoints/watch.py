@@ -53,12 +53,12 @@ async def watch(
     target: Target,
     settings: WatchSettings,
 ) -> None:
-    form = target.negotiate_format(request, query, is_list=True, watch=True)
+    response_format = target.negotiate_format(request, query, is_list=True, watch=True)
     seconds = options.int_param(query, "timeoutSeconds") or 0
     if seconds <= 0:
         seconds = int(settings.min_request_timeout * (1 + random.random()))
     watch_options = options.parse_watch_options(query, context.info.name)
-    rendering = target.renderer(form)
+    renderer = target.renderer(response_format)
     counters = watch_metrics.WatchCounters(context.info)
     open_watch: OpenWatch | None = None
     refusal: errors.StatusError | None = None
@@ -73,16 +73,16 @@ async def watch(
         context.accidents.on_watch_started(open_watch.watch)
     try:
         warning_headers.add_warnings(request, context)
-        output = watch_output.open_watch_output(request, form)
+        output = watch_output.open_watch_output(request, response_format)
         if open_watch is None:
             assert refusal is not None
-            await output.run(output.send([rendering.error_frame(refusal.status)]))
+            await output.run(output.send([renderer.error_frame(refusal.status)]))
         else:
             deadline = time.monotonic() + seconds
             phase = request.connection.jitter_fraction
-            pump = _EventSender(
+            event_sender = _EventSender(
                 open_watch,
-                rendering,
+                renderer,
                 output,
                 deadline,
                 watch_options.allow_bookmarks,
@@ -91,10 +91,10 @@ async def watch(
                 context.user.name,
             )
             try:
-                await output.run(pump.run())
+                await output.run(event_sender.run())
             except asyncio.CancelledError:
                 if request.connection.server.is_draining:
-                    output.end(pump.final_bookmark_frames())
+                    output.end(event_sender.final_bookmark_frames())
                 raise
         output.end()
     except watch_output.SlowClientError:
@@ -137,12 +137,12 @@ class _EventSender:
         self._is_following = True
         watch, matches = self._open_watch.watch, self._open_watch.matches
         now = time.monotonic()
-        last_write = gather = 0.0
+        last_write = gather_seconds = 0.0
         bookmark_at = next_bookmark_time(now, self._deadline, self._bookmark_phase)
         while now < self._deadline:
             wake_at = min(bookmark_at, self._deadline) if self._allow_bookmarks else self._deadline
-            if now - last_write < gather:
-                await asyncio.sleep(gather)
+            if now - last_write < gather_seconds:
+                await asyncio.sleep(gather_seconds)
             try:
                 events = await watch.next(max(wake_at - now, 0.0))
             except errors.StatusError as error:
@@ -169,7 +169,10 @@ class _EventSender:
             del events  # The next event may be an hour away.
             if sent_count:
                 self._watch_counters.count_sent_events(sent_count)
-                last_write, gather = now, min(BATCH_DELAY_SECONDS * sent_count, MAX_BATCH_DELAY_SECONDS)
+                last_write, gather_seconds = (
+                    now,
+                    min(BATCH_DELAY_SECONDS * sent_count, MAX_BATCH_DELAY_SECONDS),
+                )
             elif self._allow_bookmarks and now >= bookmark_at:
                 await self._output.send([self._event_renderer.bookmark_frame(watch.revision, False)])
                 bookmark_at = next_bookmark_time(now, self._deadline, self._bookmark_phase)
@@ -185,20 +188,20 @@ class _EventSender:
         return [self._event_renderer.bookmark_frame(self._open_watch.watch.revision, False)]
 
     async def _send_initial_events(self) -> None:
-        initial = self._open_watch.initial
+        initial_entries = self._open_watch.initial
         pacer = offloading.Pacer()
-        for group, size in representations.batch_entries(initial):
-            costly = size > self._max_inline_bytes
+        for group, size in representations.batch_entries(initial_entries):
+            is_large_batch = size > self._max_inline_bytes
             await self._output.send(
                 await offloading.offload(self._user, self._initial_event_frames, group)
-                if costly
+                if is_large_batch
                 else self._initial_event_frames(group)
             )
             self._watch_counters.count_initial_events(len(group))
             self._watch_counters.count_sent_events(len(group))
             if pacer.is_pause_due:
                 await pacer.pause()
-        initial.clear()  # Do not keep outdated versions of the objects alive.
+        initial_entries.clear()  # Do not keep outdated versions of the objects alive.
         if self._open_watch.send_initial_bookmark:
             await self._output.send(
                 [self._event_renderer.bookmark_frame(self._open_watch.initial_revision, True)]
@@ -236,30 +239,32 @@ class _EventSender:
     ) -> list[representations.Frame]:
         frames: list[representations.Frame] = []
         for event in events:
-            kind: str | None = event.type
+            event_type: str | None = event.type
             if matches is not None:
-                kind = _filtered_event_type(event, matches)
-                if kind is None:
+                event_type = _filtered_event_type(event, matches)
+                if event_type is None:
                     continue
-            frames.append(self._event_renderer.event_frame(event, kind or "", self._include_table_columns))
+            frames.append(
+                self._event_renderer.event_frame(event, event_type or "", self._include_table_columns)
+            )
             self._include_table_columns = False
         return frames
 
 
 def next_bookmark_time(now: float, deadline: float, phase: float) -> float:
     """Returns the next bookmark time, aligned so that a connection's watches share one write."""
-    soonest = now + BOOKMARK_INTERVAL / 4
-    regular = soonest + (phase * BOOKMARK_INTERVAL - soonest) % BOOKMARK_INTERVAL
-    last = deadline - BOOKMARK_BEFORE_END
-    return min(regular, last) if now < last else regular
+    earliest_time = now + BOOKMARK_INTERVAL / 4
+    scheduled_time = earliest_time + (phase * BOOKMARK_INTERVAL - earliest_time) % BOOKMARK_INTERVAL
+    last_bookmark_time = deadline - BOOKMARK_BEFORE_END
+    return min(scheduled_time, last_bookmark_time) if now < last_bookmark_time else scheduled_time
 
 
 def _filtered_event_type(event: Event, matches: Callable[[Entry], bool]) -> str | None:
     """Returns the event's type for a filtered watch, or None if it is invisible there."""
-    before = event.previous is not None and matches(event.previous)
+    matched_before = event.previous is not None and matches(event.previous)
     if event.type == "DELETED":
-        return "DELETED" if before or (event.previous is None and matches(event.entry)) else None
-    after = matches(event.entry)
-    if after:
-        return "MODIFIED" if before else "ADDED"
-    return "DELETED" if before else None
+        return "DELETED" if matched_before or (event.previous is None and matches(event.entry)) else None
+    matches_now = matches(event.entry)
+    if matches_now:
+        return "MODIFIED" if matched_before else "ADDED"
+    return "DELETED" if matched_before else None

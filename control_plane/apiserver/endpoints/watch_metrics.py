@@ -32,12 +32,12 @@ _counted: set[tuple[str, str, str]] = set()
 
 def remove_stale_series(find: Callable[[str, str, str], object | None]) -> None:
     """Removes the series of resources that ``find`` no longer returns."""
-    stale = {labels for labels in _counted if find(*labels) is None}
-    _counted.difference_update(stale)
-    for labels in stale:
+    stale_labels = {labels for labels in _counted if find(*labels) is None}
+    _counted.difference_update(stale_labels)
+    for labels in stale_labels:
         _EVENTS.remove(*labels)
-    in_other_versions = {(group, resource) for group, _, resource in _counted}
-    for pair in {(group, resource) for group, _, resource in stale} - in_other_versions:
+    counted_resources = {(group, resource) for group, _, resource in _counted}
+    for pair in {(group, resource) for group, _, resource in stale_labels} - counted_resources:
         _INITIAL.remove(*pair)
         _TERMINATED.remove(*pair)
 

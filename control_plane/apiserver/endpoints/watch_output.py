@@ -49,8 +49,8 @@ class ChunkedOutput:
 
     def __init__(self, request: http.Request, form: negotiation.ResponseFormat) -> None:
         # JSON watches have always been sent as plain JSON.
-        media = form.media if form.media == negotiation.JSON else form.media + negotiation.STREAM
-        self._stream = request.start(200, media)
+        media_type = form.media if form.media == negotiation.JSON else form.media + negotiation.STREAM
+        self._stream = request.start(200, media_type)
 
     async def send(self, frames: Sequence[representations.Frame]) -> None:
         self._stream.put(list(itertools.chain.from_iterable(frames)))
@@ -96,22 +96,22 @@ class WebSocketOutput:
         """Does nothing, because ``run`` sends the close frame."""
 
     async def run(self, pump: Awaitable[None]) -> None:
-        slow = False
+        is_slow_client = False
         try:
             async with asyncio.TaskGroup() as group:
-                sending = group.create_task(_await_as_coroutine(pump), name="watch-send")
-                reading = group.create_task(self._discard_client_messages(), name="watch-receive")
-                await asyncio.wait((sending, reading), return_when=asyncio.FIRST_COMPLETED)
-                reading.cancel()
-                sending.cancel()
+                send_task = group.create_task(_await_as_coroutine(pump), name="watch-send")
+                receive_task = group.create_task(self._discard_client_messages(), name="watch-receive")
+                await asyncio.wait((send_task, receive_task), return_when=asyncio.FIRST_COMPLETED)
+                receive_task.cancel()
+                send_task.cancel()
         except* SlowClientError:
-            slow = True
+            is_slow_client = True
         except* http.Disconnected:
             pass
         finally:
             await self._socket.close()
             self._socket.drop()
-        if slow:
+        if is_slow_client:
             raise SlowClientError("the client does not read its watch")
 
     async def _discard_client_messages(self) -> None:
@@ -122,8 +122,8 @@ class WebSocketOutput:
             await self._socket.close(error.code, str(error))
 
 
-async def _await_as_coroutine(pump: Awaitable[None]) -> None:
-    await pump
+async def _await_as_coroutine(send_events: Awaitable[None]) -> None:
+    await send_events
 
 
 def open_watch_output(

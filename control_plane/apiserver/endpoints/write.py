@@ -70,9 +70,9 @@ def decode(
     request: http.Request, context: RequestContext, data: bytes, target: Target, field_validation: str
 ) -> Object:
     registry = target.registry
-    media = request.headers.get("content-type", "")
-    decoded = registry.decode(data, media, check_duplicates=field_validation != "Ignore")
-    obj = enforce_field_validation(context, decoded, registry.kind, field_validation)
+    media_type = request.headers.get("content-type", "")
+    decoded_body = registry.decode(data, media_type, check_duplicates=field_validation != "Ignore")
+    obj = enforce_field_validation(context, decoded_body, registry.kind, field_validation)
     if context.info.verb == "update" and target.fields is not None and _EMPTY_MANAGED_FIELDS.search(data):
         with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):  # It is not JSON.
             managed_fields.preserve_managed_fields_reset(msgspec.json.decode(data), obj)
@@ -83,11 +83,11 @@ async def read_object(
     request: http.Request, context: RequestContext, data: bytes, target: Target, field_validation: str
 ) -> Object:
     """Decodes the body, in a worker if it is large."""
-    media = request.headers.get("content-type", "").lower()
-    if "yaml" in media:
+    media_type = request.headers.get("content-type", "").lower()
+    if "yaml" in media_type:
         await bodies.mark_heavy_if_yaml_aliases(context, data)
     obj = await bodies.decode(context, target, decode, request, context, data, target, field_validation)
-    if "protobuf" in media:
+    if "protobuf" in media_type:
         await bodies.mark_heavy_if_expanded(context, data, obj)
     return obj
 
@@ -109,12 +109,12 @@ def ensure_namespace(obj: Object, target: Target, namespace: str) -> None:
     if metadata is None:
         metadata = obj["metadata"] = {}
     body_namespace = metadata.get("namespace") or ""
-    expected = namespace if target.namespaced else ""
-    if body_namespace == expected:
+    expected_namespace = namespace if target.namespaced else ""
+    if body_namespace == expected_namespace:
         return
     if not body_namespace:
-        metadata["namespace"] = expected
-    elif not expected:
+        metadata["namespace"] = expected_namespace
+    elif not expected_namespace:
         del metadata["namespace"]
     else:
         raise errors.bad_request(
@@ -125,7 +125,7 @@ def ensure_namespace(obj: Object, target: Target, namespace: str) -> None:
 async def create(
     request: http.Request, context: RequestContext, query: options.Query, target: Target
 ) -> http.Response:
-    form = target.negotiate_format(request, query)
+    response_format = target.negotiate_format(request, query)
     write_options = options.parse_write_options(query, "CreateOptions")
     context.dry_run, context.field_manager = write_options.dry_run, write_options.field_manager
     registry = target.registry
@@ -155,15 +155,15 @@ async def create(
     try:
         reply = await registry.create(context, namespace, name, attributes.object, run_validating_admission)
     except errors.StatusError as error:
-        admitted = attributes.object
+        admitted_obj = attributes.object
         if (
-            admitted is None
+            admitted_obj is None
             or not is_too_large_error(error)
-            or not admitted["metadata"].pop("managedFields", None)
+            or not admitted_obj["metadata"].pop("managedFields", None)
         ):
             raise
-        reply = await registry.create(context, namespace, name, admitted, run_validating_admission)
-    return await build_response_offloaded(request, context, reply, form, target, 201)
+        reply = await registry.create(context, namespace, name, admitted_obj, run_validating_admission)
+    return await build_response_offloaded(request, context, reply, response_format, target, 201)
 
 
 async def update_managed_fields(
@@ -172,11 +172,11 @@ async def update_managed_fields(
     """Updates the managed fields, including fields of disabled features."""
     if target.fields is None:
         return
-    for holder, name, value in context.off:
-        holder[name] = value
+    for parent, name, value in context.off:
+        parent[name] = value
     await offloading.run_coroutine(target.fields.update(old, obj, manager))
-    for holder, name, _ in context.off:
-        holder.pop(name, None)
+    for parent, name, _ in context.off:
+        parent.pop(name, None)
 
 
 def _check_subresource_name(context: RequestContext, target: Target, obj: Object) -> None:
@@ -213,8 +213,8 @@ def build_response(
     if not isinstance(reply, Entry) and reply.get("kind") == "Status":
         reply = {**reply, "code": reply.get("code") or status}
         status = int(reply["code"])
-    rendering = target.renderer(form)
-    return responses.response_from_bytes(request, rendering.render_object(reply), form, status)
+    renderer = target.renderer(form)
+    return responses.response_from_bytes(request, renderer.render_object(reply), form, status)
 
 
 async def build_response_offloaded(
@@ -262,7 +262,7 @@ def check_name_matches_url(context: RequestContext, target: Target, obj: Object)
 async def update(
     request: http.Request, context: RequestContext, query: options.Query, target: Target
 ) -> http.Response:
-    form = target.negotiate_format(request, query)
+    response_format = target.negotiate_format(request, query)
     write_options = options.parse_write_options(query, "UpdateOptions")
     context.dry_run, context.field_manager = write_options.dry_run, write_options.field_manager
     registry = target.registry
@@ -289,17 +289,21 @@ async def update(
         await update_managed_fields(target, context, old, obj, manager)
         return await admit(target, context, obj, old, write_options)
 
-    validating = update_validator(target, context, write_options)
+    validate_admission = update_validator(target, context, write_options)
     namespace, name = target.storage_namespace(context), context.info.name
     try:
-        reply, created = await registry.update(context, namespace, name, admit_updated_object, validating)
+        reply, was_created = await registry.update(
+            context, namespace, name, admit_updated_object, validate_admission
+        )
     except errors.StatusError as error:
         if not is_too_large_error(error):
             raise
-        reply, created = await registry.update(
-            context, namespace, name, without_managed_fields(admit_updated_object), validating
+        reply, was_created = await registry.update(
+            context, namespace, name, without_managed_fields(admit_updated_object), validate_admission
         )
-    return await build_response_offloaded(request, context, reply, form, target, 201 if created else 200)
+    return await build_response_offloaded(
+        request, context, reply, response_format, target, 201 if was_created else 200
+    )
 
 
 def is_too_large_error(error: errors.StatusError) -> bool:
@@ -319,15 +323,17 @@ def without_managed_fields(transform: UpdateTransform) -> UpdateTransform:
 async def run_mutating_admission(target: Target, attributes: AdmissionAttributes) -> None:
     """Runs mutating admission, then reverts invalid managed fields and drops duplicate owners."""
     assert attributes.object is not None
-    before = (attributes.object.get("metadata") or {}).get("managedFields")
+    original_entries = (attributes.object.get("metadata") or {}).get("managedFields")
     await target.admission.mutate(attributes)
     obj, warnings = attributes.object, attributes.context.warnings
     if obj is not None:
-        await offloading.run(_clean_up_after_admission, obj, before, warnings)
+        await offloading.run(_clean_up_after_admission, obj, original_entries, warnings)
 
 
-def _clean_up_after_admission(obj: Object, before: list[Object] | None, warnings: list[str]) -> None:
-    managed_entries.restore_if_invalid_after_admission(obj, before, warnings)
+def _clean_up_after_admission(
+    obj: Object, original_entries: list[Object] | None, warnings: list[str]
+) -> None:
+    managed_entries.restore_if_invalid_after_admission(obj, original_entries, warnings)
     duplicate_owners.dedup_owner_references(obj, warnings, after_admission=True)
 
 
@@ -386,11 +392,11 @@ async def _read_delete_options(
     data = await bodies.read(request, context, target)
     if not data:
         return None
-    media = request.headers.get("content-type", "")
-    if "yaml" in media.lower():
+    media_type = request.headers.get("content-type", "")
+    if "yaml" in media_type.lower():
         await bodies.mark_heavy_if_yaml_aliases(context, data)
     try:
-        return (await offloading.run(body_decoding.decode, data, media, options.DELETE_OPTIONS)).obj
+        return (await offloading.run(body_decoding.decode, data, media_type, options.DELETE_OPTIONS)).obj
     except errors.StatusError as error:
         # Errors in DeleteOptions report only the cause, without the expected kind.
         raise errors.StatusError(error.code, error.reason, _decoding_error_cause(error.message)) from error
@@ -400,34 +406,36 @@ def _decoding_error_cause(message: str) -> str:
     """A decoding error without the kind before it and the start of the body after it."""
     if prefix := _MESSAGE_PREFIX.match(message):
         message = message[prefix.end() :]
-    cause, bracket, excerpt = message.rpartition(" (")
-    return cause if bracket and excerpt.endswith(")") and not {*"()"} & {*excerpt[:-1]} else message
+    cause, separator, excerpt = message.rpartition(" (")
+    return cause if separator and excerpt.endswith(")") and not {*"()"} & {*excerpt[:-1]} else message
 
 
 async def delete(
     request: http.Request, context: RequestContext, query: options.Query, target: Target
 ) -> http.Response:
-    form = target.negotiate_format(request, query)
+    response_format = target.negotiate_format(request, query)
     body = await _read_delete_options(request, context, target)
     delete_options, context.dry_run = options.parse_delete_options(query, body)
     info = context.info
     if delete_options.ignore_store_read_error:
         await target.authorize_unsafe_delete(context)
-    reply, deleted = await target.registry.delete(
+    reply, was_deleted = await target.registry.delete(
         context,
         target.storage_namespace(context),
         info.name,
         delete_options,
         _delete_validator(target, context, body or {}),
     )
-    status = 202 if not deleted and delete_options.orphan_dependents is False else 200
+    status = 202 if not was_deleted and delete_options.orphan_dependents is False else 200
     if delete_options.ignore_store_read_error and not isinstance(reply, Entry):
-        return responses.response_from_object(request, reply, form, status)
-    if deleted and info.resource not in _RETURN_DELETED and not info.subresource:
+        return responses.response_from_object(request, reply, response_format, status)
+    if was_deleted and info.resource not in _RETURN_DELETED and not info.subresource:
         obj = reply.decode() if isinstance(reply, Entry) else reply
         if obj.get("kind") != "Status":
-            return responses.response_from_object(request, _deleted_status(context, obj), form, status)
-    return await build_response_offloaded(request, context, reply, form, target, status)
+            return responses.response_from_object(
+                request, _deleted_status(context, obj), response_format, status
+            )
+    return await build_response_offloaded(request, context, reply, response_format, target, status)
 
 
 def _deleted_status(context: RequestContext, obj: Object) -> Object:
@@ -440,7 +448,7 @@ def _deleted_status(context: RequestContext, obj: Object) -> Object:
 async def delete_collection(
     request: http.Request, context: RequestContext, query: options.Query, target: Target
 ) -> http.Response | None:
-    form = target.negotiate_format(request, query, is_list=True)
+    response_format = target.negotiate_format(request, query, is_list=True)
     body = await _read_delete_options(request, context, target)
     delete_options, context.dry_run = options.parse_delete_options(query, body)
     if delete_options.ignore_store_read_error:
@@ -451,11 +459,11 @@ async def delete_collection(
     def delete_validator_for(obj: Object) -> Validating:
         return _delete_validator(target, context, body or {}, meta.name_of(obj))
 
-    deleted = await target.registry.delete_collection(
+    deleted_items = await target.registry.delete_collection(
         context,
         target.storage_namespace(context),
         delete_options,
         options.parse_list_options(query),
         delete_validator_for,
     )
-    return await read.send_list(request, context, target, form, deleted)
+    return await read.send_list(request, context, target, response_format, deleted_items)

@@ -60,26 +60,26 @@ class _Writer:
     def write_mapping(self, value: dict[str, Any], prefix: str, indent: str) -> None:
         if len(indent) > _MAX_INDENT:
             raise _FallBackToLibyaml
-        write, get_cached, child_indent = self.lines.append, _inline_cache.get, indent + "  "
+        append_line, get_cached, child_indent = self.lines.append, _inline_cache.get, indent + "  "
         for key in sorted(value):
             item = value[key]
-            name, kind = get_cached(key) or _format_inline(key), type(item)
+            name, value_type = get_cached(key) or _format_inline(key), type(item)
             if not name or len(key) > _KEY_LENGTH:
                 self._write_with_libyaml({key: item}, prefix)
-            elif kind is dict:
+            elif value_type is dict:
                 if item:
-                    write(f"{prefix}{name}:\n")
+                    append_line(f"{prefix}{name}:\n")
                     self.write_mapping(item, child_indent, child_indent)
                 else:
-                    write(f"{prefix}{name}: {{}}\n")
-            elif kind is list and item:
-                write(f"{prefix}{name}:\n")
+                    append_line(f"{prefix}{name}: {{}}\n")
+            elif value_type is list and item:
+                append_line(f"{prefix}{name}:\n")
                 self.write_sequence(item, indent, indent)
             else:
-                text = (kind is str and get_cached(item)) or _format_inline(item)
+                text = (value_type is str and get_cached(item)) or _format_inline(item)
                 line = f"{prefix}{name}: {text}\n"
                 if text and (len(line) <= _WIDTH or " " not in text):
-                    write(line)
+                    append_line(line)
                 else:
                     self._write_with_libyaml({key: item}, prefix)
             prefix = indent
@@ -121,9 +121,9 @@ def _format_inline(value: Any) -> str:
     if not (value.isascii() and value.isprintable()):
         return ""
     # Without spaces, only the ends of a string can hold an indicator.
-    checked = value if len(value) < 8 or " " in value else value[:3] + value[-1]
-    plain = not _INDICATOR.search(checked) and _scalar_event(value).implicit[0]
-    text = value if plain else "'" + value.replace("'", "''") + "'"
+    sample_text = value if len(value) < 8 or " " in value else value[:3] + value[-1]
+    is_plain = not _INDICATOR.search(sample_text) and _scalar_event(value).implicit[0]
+    text = value if is_plain else "'" + value.replace("'", "''") + "'"
     return _inline_cache.store(value, text) if len(value) <= _KEY_LENGTH else text
 
 
@@ -156,8 +156,8 @@ def _yaml_events(value: Any) -> Iterator[yaml.Event]:
 def _scalar_event(value: Any) -> yaml.ScalarEvent:
     if isinstance(value, str):
         # A string that would be read as another type needs quotes.
-        plain = _resolver.resolve(yaml.ScalarNode, value, _PLAIN) == _STRING  # type: ignore[no-untyped-call]
-        return yaml.ScalarEvent(None, None, (plain, True), value)
+        is_plain = _resolver.resolve(yaml.ScalarNode, value, _PLAIN) == _STRING  # type: ignore[no-untyped-call]
+        return yaml.ScalarEvent(None, None, (is_plain, True), value)
     if isinstance(value, float):
         return yaml.ScalarEvent(None, None, _PLAIN, _representer.represent_float(value).value)
     return yaml.ScalarEvent(None, None, _PLAIN, "null" if value is None else str(value).lower())

@@ -51,11 +51,11 @@ class ResultMetrics:
         family = HistogramMetricFamily(name, self._help_text, labels=("result",))
         for result, histogram in self._histograms_by_result.items():
             buckets: list[tuple[str, float]] = []
-            cumulative = 0
-            for bound, count in zip(
+            cumulative_count = 0
+            for upper_bound, count in zip(
                 (*map(str, _BUCKET_BOUNDS), "+Inf"), histogram.bucket_counts, strict=True
             ):
-                cumulative += count
-                buckets.append((bound, float(cumulative)))
+                cumulative_count += count
+                buckets.append((upper_bound, float(cumulative_count)))
             family.add_metric((result,), buckets, histogram.total_seconds)
         return family

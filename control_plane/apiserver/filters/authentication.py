@@ -48,7 +48,7 @@ class Authenticate:
         )
 
     async def __call__(self, exchange: Exchange) -> None:
-        started = time.perf_counter()
+        start_time = time.perf_counter()
         request = exchange.request
         headers = request.headers
         credentials = Credentials(
@@ -61,12 +61,12 @@ class Authenticate:
         try:
             user = await self._authenticator.authenticate(credentials)
         except errors.StatusError:
-            self._result_metrics.observe("error", time.perf_counter() - started)
+            self._result_metrics.observe("error", time.perf_counter() - start_time)
             raise
         if user is None:
-            self._result_metrics.observe("failure", time.perf_counter() - started)
+            self._result_metrics.observe("failure", time.perf_counter() - start_time)
             raise errors.unauthorized()
-        self._result_metrics.observe("success", time.perf_counter() - started)
+        self._result_metrics.observe("success", time.perf_counter() - start_time)
         self._request_counts_by_user[
             user.name if user.name in _NAMED_USERS else "email_id" if "@" in user.name else "other"
         ] += 1
@@ -93,15 +93,15 @@ class Authenticate:
             "Counter of authenticated requests broken out by username.",
             labels=("username",),
         )
-        for name, number in self._request_counts_by_user.items():
-            if number:
-                users.add_metric((name,), number)
+        for name, count in self._request_counts_by_user.items():
+            if count:
+                users.add_metric((name,), count)
         yield users
         attempts = UnknownMetricFamily(
             "authentication_attempts", "Counter of authenticated attempts.", labels=("result",)
         )
-        for result, number in self._result_metrics.counts_by_result.items():
-            attempts.add_metric((result,), number)
+        for result, count in self._result_metrics.counts_by_result.items():
+            attempts.add_metric((result,), count)
         yield attempts
         yield self._result_metrics.duration_histogram()
 

@@ -39,10 +39,10 @@ class Authorize:
         )
 
     async def __call__(self, exchange: Exchange) -> None:
-        started = time.perf_counter()
+        start_time = time.perf_counter()
         attributes = authorization_attributes(exchange.user, exchange.info)
         decision = await self._authorizer.authorize(attributes)
-        elapsed = time.perf_counter() - started
+        elapsed = time.perf_counter() - start_time
         annotations = exchange.audit_annotations
         if decision.allowed:
             self._result_metrics.observe("allowed", elapsed)
@@ -66,8 +66,8 @@ class Authorize:
             "'no-opinion' or 'error'.",
             labels=("result",),
         )
-        for result, number in self._result_metrics.counts_by_result.items():
-            attempts.add_metric((result,), number)
+        for result, count in self._result_metrics.counts_by_result.items():
+            attempts.add_metric((result,), count)
         yield attempts
         yield self._result_metrics.duration_histogram()
 

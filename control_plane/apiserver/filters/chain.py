@@ -106,9 +106,9 @@ class Chain:
         if self._hsts_header is not None:
             request.extra_headers.append(self._hsts_header)
         if self._cors_filter is not None:
-            preflight = self._cors_filter(request)
-            if preflight is not None:
-                return preflight
+            preflight_response = self._cors_filter(request)
+            if preflight_response is not None:
+                return preflight_response
         offloading.begin_request()
         try:
             size = len(request.raw_path) + len(request.query)
@@ -117,8 +117,8 @@ class Chain:
                 if size <= _MAX_INLINE_URL_LENGTH
                 else await _parse_long_request_url(request, size)
             )
-        except errors.StatusError as unclear:
-            return responses.error_response(request, unclear)
+        except errors.StatusError as timeout_error:
+            return responses.error_response(request, timeout_error)
         long_running = request_info.is_long_running(info)
         if self._goaway_chance and not long_running and random.random() < self._goaway_chance:
             request.keep_alive = False
@@ -155,8 +155,8 @@ class Chain:
         except errors.StatusError as status_error:
             # The traceback holds this frame, which holds the error: a cycle for each refused request.
             error = status_error.with_traceback(None)
-        except EarlyResponse as early:
-            response = early.response
+        except EarlyResponse as early_exit:
+            response = early_exit.response
         except http.Disconnected:
             pass
         except NotRegistered:
@@ -290,9 +290,9 @@ def _datastore_timeout_error(info: RequestInfo) -> errors.StatusError:
 
 def _generate_audit_ids() -> Iterator[str]:
     """Yields request IDs in UUID format. They need not be unpredictable, so they use a counter."""
-    beginning = str(uuid.uuid4())[:24]
+    id_prefix = str(uuid.uuid4())[:24]
     for number in itertools.count(random.getrandbits(47)):
-        yield f"{beginning}{number:012x}"
+        yield f"{id_prefix}{number:012x}"
 
 
 def internal_error_response(request: http.Request, error: BaseException) -> http.Response:

@@ -33,8 +33,8 @@ class Cors:
         """
         self._allowed_origin_patterns: list[re.Pattern[str]] = []
         for origin in origins:
-            anchored = origin.startswith(("//", "^")) or "^" in origin
-            if not anchored or not ("$" in origin or origin.endswith(("//", ":"))):
+            is_anchored = origin.startswith(("//", "^")) or "^" in origin
+            if not is_anchored or not ("$" in origin or origin.endswith(("//", ":"))):
                 # Without an anchor "https://example.com" would match "https://example.com.evil.org".
                 raise UsageError(
                     f'--cors-allowed-origins "{origin}" has an invalid regular expression: it must begin '

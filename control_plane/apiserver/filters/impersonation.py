@@ -55,7 +55,7 @@ class Impersonate:
     """Replaces the exchange's user when impersonation is asked for and allowed. Raises StatusError 403."""
 
     def __init__(self, authorizer: Authorizer) -> None:
-        self._modes = tuple(_Mode(authorizer, name, supports) for name, supports in _MODES)
+        self._modes = tuple(_Mode(authorizer, name, supports_request) for name, supports_request in _MODES)
 
     async def __call__(self, exchange: Exchange) -> None:
         request = exchange.request
@@ -68,7 +68,7 @@ class Impersonate:
             del request.headers[header]
         attributes = authorization.authorization_attributes(exchange.user, exchange.info)
         denial: errors.StatusError | None = None
-        started = time.perf_counter()
+        start_time = time.perf_counter()
         for mode in self._modes:
             if not mode.supports_request(target, exchange.user):
                 continue
@@ -79,10 +79,10 @@ class Impersonate:
                 continue
             exchange.impersonation = mode.constraint
             get_metrics().record_attempt(
-                mode.metric_label, allowed=True, seconds=time.perf_counter() - started
+                mode.metric_label, allowed=True, seconds=time.perf_counter() - start_time
             )
             return
-        get_metrics().record_attempt("", allowed=False, seconds=time.perf_counter() - started)
+        get_metrics().record_attempt("", allowed=False, seconds=time.perf_counter() - start_time)
         raise denial or errors.internal_error("all impersonation modes failed")
 
 
@@ -94,17 +94,17 @@ def parse_impersonation_headers(request: http.Request) -> UserInfo | None:
     name = next(iter(request.values("impersonate-user")), "")
     uid = next(iter(request.values("impersonate-uid")), "")
     groups = tuple(request.values("impersonate-group"))
-    extra = client_users.extra_from_headers(request.headers, (_EXTRA_HEADER_PREFIX,), request.values)
+    user_extra = client_users.extra_from_headers(request.headers, (_EXTRA_HEADER_PREFIX,), request.values)
     if name:
-        return UserInfo(name, uid, groups, extra)
-    if uid or groups or extra:
+        return UserInfo(name, uid, groups, user_extra)
+    if uid or groups or user_extra:
         raise errors.bad_request(
-            f"requested {_format_go_user(uid, groups, extra)} without impersonating a user name"
+            f"requested {_format_go_user(uid, groups, user_extra)} without impersonating a user name"
         )
     return None
 
 
-def _format_go_user(uid: str, groups: Sequence[str], extra: Mapping[str, Sequence[str]]) -> str:
+def _format_go_user(uid: str, groups: Sequence[str], user_extra: Mapping[str, Sequence[str]]) -> str:
     """Formats a user as Go does."""
 
     def format_strings(values: Sequence[str]) -> str:
@@ -112,9 +112,9 @@ def _format_go_user(uid: str, groups: Sequence[str], extra: Mapping[str, Sequenc
 
     groups_text = f"[]string{format_strings(groups)}" if groups else "[]string(nil)"
     extra_items = ", ".join(
-        f"{json.dumps(key)}:[]string{format_strings(extra[key])}" for key in sorted(extra)
+        f"{json.dumps(key)}:[]string{format_strings(user_extra[key])}" for key in sorted(user_extra)
     )
-    extra_text = f"map[string][]string{{{extra_items}}}" if extra else "map[string][]string(nil)"
+    extra_text = f"map[string][]string{{{extra_items}}}" if user_extra else "map[string][]string(nil)"
     return f'&user.DefaultInfo{{Name:"", UID:{json.dumps(uid)}, Groups:{groups_text}, Extra:{extra_text}}}'
 
 
@@ -200,12 +200,12 @@ class _Mode:
             if problem:
                 attributes = self._build_attributes(requestor, _AUTHENTICATION, "userextras", "")
                 raise forbidden_error(attributes, problem)
-            has_many = (
+            use_wildcard_check = (
                 len(target.extra) >= _WILDCARD_CHECK_THRESHOLD
                 or sum(map(len, target.extra.values())) >= _WILDCARD_CHECK_THRESHOLD
             )
             wildcard = self._build_attributes(requestor, _AUTHENTICATION, "userextras", "*", "*")
-            if has_many and await self._is_authorized(wildcard):
+            if use_wildcard_check and await self._is_authorized(wildcard):
                 return
         for key, values in target.extra.items():
             for value in values:
@@ -217,9 +217,9 @@ class _Mode:
         return (await self._authorize_with_metrics(attributes)).allowed
 
     async def _authorize_with_metrics(self, attributes: AuthorizationAttributes) -> Decision:
-        started = time.perf_counter()
+        start_time = time.perf_counter()
         decision = await self._authorizer.authorize(attributes)
-        elapsed = time.perf_counter() - started
+        elapsed = time.perf_counter() - start_time
         get_metrics().check(self.metric_label, allowed=decision.allowed, seconds=elapsed)
         return decision
 
@@ -231,12 +231,12 @@ class _Mode:
         elif self._name and _parse_node_username(target.name) is not None:
             groups = (_NODES_GROUP,)
         if target.name == ANONYMOUS:
-            implied = ALL_UNAUTHENTICATED
+            implied_group = ALL_UNAUTHENTICATED
         elif ALL_UNAUTHENTICATED in groups:
             return groups
         else:
-            implied = ALL_AUTHENTICATED
-        return groups if implied in groups else (*groups, implied)
+            implied_group = ALL_AUTHENTICATED
+        return groups if implied_group in groups else (*groups, implied_group)
 
 
 def _without_node_identity(attributes: AuthorizationAttributes, verb: str) -> AuthorizationAttributes:

@@ -22,22 +22,30 @@ class MaxInFlight:
 
     def __init__(self, read_only: int, mutating: int, usage: Callable[[str], Usage] | None = None) -> None:
         self._max_in_flight = {"readOnly": read_only, "mutating": mutating}
-        self._shared_usage = {kind: usage(kind) for kind in self._max_in_flight} if usage else {}
+        self._shared_usage = (
+            {request_kind: usage(request_kind) for request_kind in self._max_in_flight} if usage else {}
+        )
         self.in_flight_counts = {"readOnly": 0, "mutating": 0}
         self.rejected_counts = {"readOnly": 0, "mutating": 0}
 
     async def __call__(self, exchange: Exchange) -> None:
         if exchange.long_running:
             return
-        kind = "readOnly" if exchange.info.verb in _READ_ONLY_VERBS else "mutating"
-        limit = self._max_in_flight[kind]
+        request_kind = "readOnly" if exchange.info.verb in _READ_ONLY_VERBS else "mutating"
+        limit = self._max_in_flight[request_kind]
         if limit and self._shared_usage:
-            limit = self._shared_usage[kind].available_capacity(limit)
-        if limit and self.in_flight_counts[kind] >= limit and MASTERS_GROUP not in exchange.user.groups:
-            self.rejected_counts[kind] += 1
+            limit = self._shared_usage[request_kind].available_capacity(limit)
+        if (
+            limit
+            and self.in_flight_counts[request_kind] >= limit
+            and MASTERS_GROUP not in exchange.user.groups
+        ):
+            self.rejected_counts[request_kind] += 1
             raise EarlyResponse(http.text_response(429, MESSAGE, (("Retry-After", "1"), NOSNIFF)))
-        self._add_in_flight(kind, 1)
-        exchange.release.append(self._release_read_only if kind == "readOnly" else self._release_mutating)
+        self._add_in_flight(request_kind, 1)
+        exchange.release.append(
+            self._release_read_only if request_kind == "readOnly" else self._release_mutating
+        )
 
     def _release_read_only(self) -> None:
         self._add_in_flight("readOnly", -1)
@@ -45,7 +53,7 @@ class MaxInFlight:
     def _release_mutating(self) -> None:
         self._add_in_flight("mutating", -1)
 
-    def _add_in_flight(self, kind: str, amount: int) -> None:
-        self.in_flight_counts[kind] += amount
+    def _add_in_flight(self, request_kind: str, amount: int) -> None:
+        self.in_flight_counts[request_kind] += amount
         if self._shared_usage:
-            self._shared_usage[kind].add(amount)
+            self._shared_usage[request_kind].add(amount)

@@ -44,11 +44,11 @@ class _Histogram:
 
     def cumulative_buckets(self) -> list[tuple[str, float]]:
         result: list[tuple[str, float]] = []
-        cumulative = 0
-        for bound, count in zip(self._bucket_bounds, self.bucket_counts, strict=False):
-            cumulative += count
-            result.append((str(bound), float(cumulative)))
-        result.append(("+Inf", float(cumulative + self.bucket_counts[-1])))
+        cumulative_count = 0
+        for upper_bound, count in zip(self._bucket_bounds, self.bucket_counts, strict=False):
+            cumulative_count += count
+            result.append((str(upper_bound), float(cumulative_count)))
+        result.append(("+Inf", float(cumulative_count + self.bucket_counts[-1])))
         return result
 
 
@@ -129,8 +129,8 @@ class RequestMetrics:
         if exchange.request.timed_out:
             self._abort_counts[key] = self._abort_counts.get(key, 0) + 1
         if status in (429, 503, 504):
-            termination = (key, status)
-            self._termination_counts[termination] = self._termination_counts.get(termination, 0) + 1
+            termination_key = (key, status)
+            self._termination_counts[termination_key] = self._termination_counts.get(termination_key, 0) + 1
         if exchange.long_running:
             return
         series = self._series_by_key.get(key)
@@ -189,39 +189,39 @@ class RequestMetrics:
                     series.size_histogram.observed_sum,
                 )
         yield sizes
-        running = GaugeMetricFamily(
+        running_metric = GaugeMetricFamily(
             "apiserver_longrunning_requests",
             "Gauge of all active long-running apiserver requests.",
             labels=(*names, "component"),
         )
-        for key, active in self._long_running_counts.items():
-            running.add_metric((*key, *component), active)
-        yield running
-        aborted = CounterMetricFamily(
+        for key, active_count in self._long_running_counts.items():
+            running_metric.add_metric((*key, *component), active_count)
+        yield running_metric
+        aborted_metric = CounterMetricFamily(
             "apiserver_request_aborts",
             "Number of requests which apiserver aborted possibly due to a timeout.",
             labels=names,
         )
         for key, count in self._abort_counts.items():
-            aborted.add_metric(key, count)
-        yield aborted
-        terminated = CounterMetricFamily(
+            aborted_metric.add_metric(key, count)
+        yield aborted_metric
+        terminated_metric = CounterMetricFamily(
             "apiserver_request_terminations",
             "Number of requests which apiserver terminated in self-defense.",
             labels=(*names, "component", "code"),
         )
         for (key, code), count in self._termination_counts.items():
-            terminated.add_metric((*key, *component, str(code)), count)
-        yield terminated
+            terminated_metric.add_metric((*key, *component, str(code)), count)
+        yield terminated_metric
         yield self._deprecated_apis_metric()
-        inflight = GaugeMetricFamily(
+        inflight_metric = GaugeMetricFamily(
             "apiserver_current_inflight_requests",
             "Maximal number of currently used inflight request limit of this apiserver per request kind.",
             labels=("request_kind",),
         )
-        for kind, number in self._in_flight_counts.items():
-            inflight.add_metric((kind,), number)
-        yield inflight
+        for request_kind, number in self._in_flight_counts.items():
+            inflight_metric.add_metric((request_kind,), number)
+        yield inflight_metric
 
     def _sli_duration_metric(self, names: tuple[str, ...]) -> Metric:
         """The durations without the time spent in queues of priority and fairness."""
@@ -248,8 +248,8 @@ class RequestMetrics:
         )
         deprecated_apis = {key[1:5] for key, _, _ in self._request_counts if key[1:4] in DEPRECATED}
         for group, version, resource, subresource in sorted(deprecated_apis):
-            removed = DEPRECATED[group, version, resource]
-            family.add_metric((group, version, resource, subresource, removed), 1)
+            removed_release = DEPRECATED[group, version, resource]
+            family.add_metric((group, version, resource, subresource, removed_release), 1)
         return family
 
 

@@ -79,8 +79,8 @@ def parse(method: str, path: str, query: dict[str, list[str]]) -> RequestInfo:
         template = ""
     if not name:
         if verb == "get":
-            watching = query.get("watch") if query else None
-            verb = "watch" if watching and watching[0].lower() not in ("false", "0") else "list"
+            watch_values = query.get("watch") if query else None
+            verb = "watch" if watch_values and watch_values[0].lower() not in ("false", "0") else "list"
             name = _name_from_field_selector(query) if query else ""
         elif verb == "delete":
             verb = "deletecollection"

@@ -93,13 +93,13 @@ class Tracing:
             links.append(trace.Link(trace.get_current_span(parent_context).get_span_context()))
             parent_context = None
         # The span covers the request from its first byte on.
-        waited = request.connection.server.clock() - request.started_at
+        wait_seconds = request.connection.server.clock() - request.started_at
         exchange.span = self._tracer.start_span(
             _span_name(exchange),
             context=parent_context,
             kind=trace.SpanKind.SERVER,
             links=links,
-            start_time=time.time_ns() - int(waited * 1e9),
+            start_time=time.time_ns() - int(wait_seconds * 1e9),
             attributes={
                 "http.request.method": request.method,
                 "url.path": request.path,

@@ -60,10 +60,16 @@ class Catalog:
         registries: Mapping[Key, Registry] | None = None,
     ) -> None:
         self._builtin_resources = tuple(builtin)
-        self._builtin_group_versions = tuple(dict.fromkeys((r.group, r.version) for r in builtin))
+        self._builtin_group_versions = tuple(
+            dict.fromkeys((resource.group, resource.version) for resource in builtin)
+        )
         self._registries: dict[Key, Registry] = dict(registries or {})
-        self._resources = {(r.group, r.version, r.resource): r for r in builtin}
-        self._resources_by_kind = {(r.group, r.version, r.kind): r for r in builtin}
+        self._resources = {
+            (resource.group, resource.version, resource.resource): resource for resource in builtin
+        }
+        self._resources_by_kind = {
+            (resource.group, resource.version, resource.kind): resource for resource in builtin
+        }
         self._resources_by_source: dict[str, tuple[ServedResource, ...]] = {}
         self._custom_resources: dict[tuple[str, str, str], ServedResource] = {}
         self._change_callbacks: list[Callable[[], None]] = []
@@ -94,23 +100,29 @@ class Catalog:
         """All served pairs, the most important first; a group's first one is its preferred version.
 
         Custom groups come after the built-in ones, by name."""
-        generation, cached = self._group_versions_cache
+        generation, cached_versions = self._group_versions_cache
         if generation != self.change_counter:
             builtin_pairs = set(self._builtin_group_versions)
-            custom = {(group, version) for group, version, _ in self._custom_resources} - builtin_pairs
+            custom_versions = {
+                (group, version) for group, version, _ in self._custom_resources
+            } - builtin_pairs
             rank = {
                 group: index for index, (group, _) in reversed(list(enumerate(self._builtin_group_versions)))
             }
-            last = len(rank) + len(self._builtin_group_versions)
-            added = sorted(custom, key=lambda gv: (rank.get(gv[0], last), gv[0], version_priority(gv[1])))
+            last_rank = len(rank) + len(self._builtin_group_versions)
+            added_versions = sorted(
+                custom_versions, key=lambda gv: (rank.get(gv[0], last_rank), gv[0], version_priority(gv[1]))
+            )
             # A custom version in a built-in group sorts after the built-in versions.
-            merged = list(self._builtin_group_versions)
-            for group, version in added:
-                group_indexes = [index for index, pair in enumerate(merged) if pair[0] == group]
-                merged.insert(group_indexes[-1] + 1 if group_indexes else len(merged), (group, version))
-            cached = tuple(merged)
-            self._group_versions_cache = (self.change_counter, cached)
-        return cached
+            merged_versions = list(self._builtin_group_versions)
+            for group, version in added_versions:
+                group_indexes = [index for index, pair in enumerate(merged_versions) if pair[0] == group]
+                merged_versions.insert(
+                    group_indexes[-1] + 1 if group_indexes else len(merged_versions), (group, version)
+                )
+            cached_versions = tuple(merged_versions)
+            self._group_versions_cache = (self.change_counter, cached_versions)
+        return cached_versions
 
     def served_versions(self, group: str) -> tuple[str, ...]:
         """A group's served versions, the preferred one first."""
@@ -118,19 +130,19 @@ class Catalog:
 
     def resources_in_group_version(self, group: str, version: str) -> tuple[scheme.Resource, ...]:
         """What one group and version serves, sorted by plural name."""
-        generation, grouped = self._resources_cache
+        generation, by_group_version = self._resources_cache
         if generation != self.change_counter:
-            generation, grouped = self.change_counter, {}
+            generation, by_group_version = self.change_counter, {}
             for resource in sorted(self._resources.values(), key=lambda r: r.resource):
-                grouped.setdefault((resource.group, resource.version), []).append(resource)
-            self._resources_cache = generation, grouped
-        return tuple(grouped.get((group, version), ()))
+                by_group_version.setdefault((resource.group, resource.version), []).append(resource)
+            self._resources_cache = generation, by_group_version
+        return tuple(by_group_version.get((group, version), ()))
 
     def custom_resources_in_group_version(self, group: str, version: str) -> tuple[ServedResource, ...]:
         """Returns the custom resources of a group version."""
         entries = (
-            self.custom_resource_entry(group, version, r.resource)
-            for r in self.resources_in_group_version(group, version)
+            self.custom_resource_entry(group, version, resource.resource)
+            for resource in self.resources_in_group_version(group, version)
         )
         return tuple(filter(None, entries))
 
@@ -146,16 +158,16 @@ class Catalog:
 
     def publish_resources(self, source: str, served: Sequence[ServedResource]) -> None:
         """Replaces the resources of ``source``. It cannot override built-in or other sources' ones."""
-        old = self._resources_by_source.pop(source, ())
-        if not old and not served:
+        old_resources = self._resources_by_source.pop(source, ())
+        if not old_resources and not served:
             return
-        self._remove_entries(old)
-        accepted = tuple(
+        self._remove_entries(old_resources)
+        accepted_resources = tuple(
             item
             for item in served
             if (item.resource.group, item.resource.version, item.resource.resource) not in self._resources
         )
-        for item in accepted:
+        for item in accepted_resources:
             resource = item.resource
             key = (resource.group, resource.version, resource.resource)
             self._custom_resources[key] = item
@@ -163,8 +175,8 @@ class Catalog:
             self._resources_by_kind.setdefault((resource.group, resource.version, resource.kind), resource)
             for subresource, registry in item.registries.items():
                 self._registries[(*key, subresource)] = registry
-        if accepted:
-            self._resources_by_source[source] = accepted
+        if accepted_resources:
+            self._resources_by_source[source] = accepted_resources
         self._notify_changed()
 
     def install_registries(

@@ -31,7 +31,7 @@ _NODE_NAME: Final = "authentication.kubernetes.io/node-name"
 _SERVICE_ACCOUNT_PREFIX: Final = "system:serviceaccount:"
 
 
-async def _noop_finish(stored: bool) -> None:
+async def _noop_finish(was_stored: bool) -> None:
     """Does nothing, because these checks allocate nothing."""
 
 
@@ -69,8 +69,8 @@ class AdminAccess:
         labels = {} if entry is None else meta.labels_of(entry.decode())
         if labels.get(_ADMIN_LABEL) == "true":
             return []
-        label = f"`{_ADMIN_LABEL}: true`"
-        text = f"admin access to devices requires the {label} label on the containing namespace"
+        label_text = f"`{_ADMIN_LABEL}: true`"
+        text = f"admin access to devices requires the {label_text} label on the containing namespace"
         return [errors.field_forbidden(path, text)]
 
 
@@ -90,20 +90,20 @@ class StatusAccess:
 
         Raises: StatusError 422.
         """
-        status, before = new.get("status") or {}, old.get("status") or {}
+        status, old_status = new.get("status") or {}, old.get("status") or {}
         field_errors: list[FieldError] = []
         if (
-            _admin_access_result_index(before) is None
+            _admin_access_result_index(old_status) is None
             and (index := _admin_access_result_index(status)) is not None
         ):
             path = f"status.allocation.devices.results[{index}].adminAccess"
             field_errors += await self._admin_access.validate_namespace_label(
                 old["metadata"].get("namespace") or "", path
             )
-        if any(status.get(name) != before.get(name) for name in ("allocation", "reservedFor")):
+        if any(status.get(name) != old_status.get(name) for name in ("allocation", "reservedFor")):
             field_errors += await self._authorize_binding_change(context)
         if status.get("allocation") is not None:
-            field_errors += await self._authorize_device_changes(context, status, before)
+            field_errors += await self._authorize_device_changes(context, status, old_status)
         _raise_if_invalid(old, field_errors)
         return _noop_finish
 
@@ -122,14 +122,14 @@ class StatusAccess:
         return [errors.field_forbidden("status.allocation", text)]
 
     async def _authorize_device_changes(
-        self, context: RequestContext, status: Object, before: Object
+        self, context: RequestContext, status: Object, old_status: Object
     ) -> list[FieldError]:
         """Authorizes each changed driver. On the allocated node, the associated-node verb is enough."""
         verbs = [f"arbitrary-node:{context.info.verb}"]
         if _is_user_on_node(context.user, _allocated_node_name(status["allocation"])):
             verbs.insert(0, f"associated-node:{context.info.verb}")
         field_errors = []
-        for driver in _changed_drivers(status, before):
+        for driver in _changed_drivers(status, old_status):
             problems = []
             for verb in verbs:
                 attributes = _authorization_attributes(context, verb, "driver")
@@ -180,9 +180,9 @@ def _admin_access_result_index(status: Object) -> int | None:
     return next((index for index, result in enumerate(results) if result.get("adminAccess")), None)
 
 
-def _changed_drivers(status: Object, before: Object) -> list[str]:
+def _changed_drivers(status: Object, old_status: Object) -> list[str]:
     """Drivers whose devices were added, changed or taken away."""
-    new, old = _devices_by_key(status), _devices_by_key(before)
+    new, old = _devices_by_key(status), _devices_by_key(old_status)
     return sorted({key[0] for key in new.keys() | old.keys() if new.get(key) != old.get(key)})
 
 

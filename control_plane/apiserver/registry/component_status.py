@@ -89,8 +89,8 @@ class ComponentStatusRegistry(BaseRegistry):
         self._probes = component_probes
 
     async def _probe_component(self, name: str) -> Object:
-        healthy, message = await self._probes[name]()
-        condition: Object = {"type": "Healthy", "status": "True" if healthy else "False"}
+        is_healthy, message = await self._probes[name]()
+        condition: Object = {"type": "Healthy", "status": "True" if is_healthy else "False"}
         if message:
             condition["message"] = message
         return {

@@ -66,32 +66,32 @@ def decode_token(token: str, key_prefix: str) -> tuple[str, int]:
     raw = b""
     try:
         raw = base64.urlsafe_b64decode(token + "=" * (-len(token) % 4))
-        decoded = msgspec.json.decode(raw, type=ContinueToken)
+        decoded_token = msgspec.json.decode(raw, type=ContinueToken)
     except (binascii.Error, ValueError, msgspec.DecodeError) as error:
         reason = jsontext.syntax_error(raw) if raw else error
         raise errors.bad_request(
             f"invalid continue token: continue key is not valid: {reason or error}"
         ) from error
-    if decoded.v != "meta.k8s.io/v1":
+    if decoded_token.v != "meta.k8s.io/v1":
         raise errors.bad_request(
             "invalid continue token: continue key is not valid: server does not recognize this encoded "
-            f"version {decoded.v}"
+            f"version {decoded_token.v}"
         )
-    if decoded.rv == 0:
+    if decoded_token.rv == 0:
         raise errors.bad_request(
             "invalid continue token: continue key is not valid: incorrect encoded start resourceVersion "
             "(version meta.k8s.io/v1)"
         )
-    if not decoded.start:
+    if not decoded_token.start:
         raise errors.bad_request(
             "invalid continue token: continue key is not valid: encoded start key empty "
             "(version meta.k8s.io/v1)"
         )
-    start = decoded.start if decoded.start.startswith("/") else "/" + decoded.start
+    start = decoded_token.start if decoded_token.start.startswith("/") else "/" + decoded_token.start
     # posixpath.normpath truncates at a zero byte in Python 3.11.0, which Ubuntu 22.04 ships.
     if not {"", ".", ".."}.isdisjoint(start[1:].split("/")):
-        raise errors.bad_request(f"invalid continue token: continue key is not valid: {decoded.start}")
-    return key_prefix + start[1:], decoded.rv
+        raise errors.bad_request(f"invalid continue token: continue key is not valid: {decoded_token.start}")
+    return key_prefix + start[1:], decoded_token.rv
 
 
 def expired_error(token_key: str, key_prefix: str, continued: bool) -> StatusError:

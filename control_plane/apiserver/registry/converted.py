@@ -43,18 +43,18 @@ class _EntryConverter:
 
     def __call__(self, entry: Entry) -> Entry:
         key = (entry.key, entry.revision)
-        cached = self._converted_entry_cache.get(key)
-        if cached is None:
+        cached_entry = self._converted_entry_cache.get(key)
+        if cached_entry is None:
             data = msgspec.json.encode(self._convert_object(entry.decode()))
-            cached = msgspec.structs.replace(entry, data=data)
-            self._converted_entry_cache[key] = cached
+            cached_entry = msgspec.structs.replace(entry, data=data)
+            self._converted_entry_cache[key] = cached_entry
             self._cached_bytes += len(data)
             while (
                 len(self._converted_entry_cache) > _MAX_CACHED_ENTRIES
                 or self._cached_bytes > _MAX_CACHED_BYTES
             ):
                 self._cached_bytes -= len(self._converted_entry_cache.popitem(last=False)[1].data)
-        return cached
+        return cached_entry
 
 
 class _ConvertedWatch:
@@ -67,9 +67,9 @@ class _ConvertedWatch:
         events = await self._watch.next(timeout)
         # If the watch is cancelled during the conversion, its last bookmark must not skip these events.
         self._converting_revision = events[0].entry.revision if events else 0
-        converted = await offloading.paced_map(self._convert_event, events)
+        converted_events = await offloading.paced_map(self._convert_event, events)
         self._converting_revision = 0
-        return converted
+        return converted_events
 
     def _convert_event(self, event: Event) -> Event:
         return Event(
@@ -110,9 +110,9 @@ class ConvertedRegistry(body_decoding.BuiltinCoding):
     def _convert_reply(self, reply: Reply) -> Reply:
         return self._convert_entry(reply) if isinstance(reply, Entry) else self._from_storage(reply)
 
-    def _wrap_validation(self, validating: Validating) -> Validating:
+    def _wrap_validation(self, validate_admission: Validating) -> Validating:
         async def validate_converted(new: Object | None, old: Object | None) -> None:
-            await validating(new and self._from_storage(new), old and self._from_storage(old))
+            await validate_admission(new and self._from_storage(new), old and self._from_storage(old))
 
         return validate_converted
 
@@ -133,23 +133,23 @@ class ConvertedRegistry(body_decoding.BuiltinCoding):
     async def watch(self, context: RequestContext, namespace: str, options: WatchOptions) -> OpenWatch:
         inner_watch = await self.storage_registry.watch(context, namespace, options)
         try:
-            initial = await offloading.paced_map(self._convert_entry, inner_watch.initial)
+            initial_entries = await offloading.paced_map(self._convert_entry, inner_watch.initial)
         except BaseException:
             inner_watch.watch.close()
             raise
         return msgspec.structs.replace(
             inner_watch,
-            initial=initial,
+            initial=initial_entries,
             watch=_ConvertedWatch(inner_watch.watch, self._convert_entry),
         )
 
     async def create(
         self, context: RequestContext, namespace: str, name: str, obj: Object, validating: Validating
     ) -> Reply:
-        converted = self._to_storage(obj)
+        converted_obj = self._to_storage(obj)
         return self._convert_reply(
             await self.storage_registry.create(
-                context, namespace, name, converted, self._wrap_validation(validating)
+                context, namespace, name, converted_obj, self._wrap_validation(validating)
             )
         )
 
@@ -166,7 +166,7 @@ class ConvertedRegistry(body_decoding.BuiltinCoding):
         async def transform_converted(old: Object | None) -> Object:
             return self._to_storage(await transform(old and self._from_storage(old)))
 
-        reply, created = await self.storage_registry.update(
+        reply, was_created = await self.storage_registry.update(
             context,
             namespace,
             name,
@@ -174,7 +174,7 @@ class ConvertedRegistry(body_decoding.BuiltinCoding):
             self._wrap_validation(validating),
             allow_create=allow_create,
         )
-        return self._convert_reply(reply), created
+        return self._convert_reply(reply), was_created
 
     async def delete(
         self,
@@ -198,11 +198,11 @@ class ConvertedRegistry(body_decoding.BuiltinCoding):
         selection: ListOptions,
         validating: Callable[[Object], Validating],
     ) -> ListResult:
-        deleted = await self.storage_registry.delete_collection(
+        deleted_items = await self.storage_registry.delete_collection(
             context,
             namespace,
             options,
             selection,
             lambda obj: self._wrap_validation(validating(self._from_storage(obj))),
         )
-        return await self._convert_list(deleted)
+        return await self._convert_list(deleted_items)

@@ -39,8 +39,8 @@ class DurationMetrics:
     async def begin_update(self, context: RequestContext, new: Object, old: Object) -> Finish:
         certificate, old_certificate = ((csr.get("status") or {}).get("certificate") for csr in (new, old))
 
-        async def count_if_stored(stored: bool) -> None:
-            if stored and certificate and not old_certificate and not context.dry_run:
+        async def count_if_stored(was_stored: bool) -> None:
+            if was_stored and certificate and not old_certificate and not context.dry_run:
                 _count_duration_metrics(old.get("spec") or {}, certificate)
 
         return count_if_stored
@@ -59,6 +59,6 @@ def _count_duration_metrics(spec: Object, encoded_certificate: str) -> None:
         certificate = x509.load_pem_x509_certificate(base64.b64decode(encoded_certificate))
     except ValueError:
         return  # It has no duration that could be the requested one.
-    issued = (certificate.not_valid_after_utc - certificate.not_valid_before_utc).total_seconds()
-    if abs(issued - requested_seconds) < _BACKDATING + requested_seconds / 20:
+    issued_seconds = (certificate.not_valid_after_utc - certificate.not_valid_before_utc).total_seconds()
+    if abs(issued_seconds - requested_seconds) < _BACKDATING + requested_seconds / 20:
         _HONORED.labels(signer).inc()

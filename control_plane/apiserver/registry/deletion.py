@@ -115,25 +115,27 @@ def plan_deletion(obj: Object, options: DeleteOptions, strategy: Strategy, now: 
     metadata = obj.get("metadata") or {}
     finalizers = list(metadata.get("finalizers") or ())
     changes: Object = {}
-    graceful, period = False, 0
-    deleting = metadata.get("deletionTimestamp")
-    granted = metadata.get("deletionGracePeriodSeconds")
+    is_graceful, period = False, 0
+    deletion_timestamp = metadata.get("deletionTimestamp")
+    current_grace = metadata.get("deletionGracePeriodSeconds")
     requested_grace = options.grace_period_seconds
     if requested_grace is not None and requested_grace < 0:
         requested_grace = 1
     if strategy.grace_period is not None:
-        if deleting:
-            if granted:
+        if deletion_timestamp:
+            if current_grace:
                 # A running deletion can only be shortened.
-                if requested_grace is None or requested_grace >= granted:
+                if requested_grace is None or requested_grace >= current_grace:
                     return Keep(obj)
-                graceful, changes = (
+                is_graceful, changes = (
                     True,
-                    _shorten_grace_period(meta.parse_time(deleting), granted, requested_grace, now),
+                    _shorten_grace_period(
+                        meta.parse_time(deletion_timestamp), current_grace, requested_grace, now
+                    ),
                 )
                 period = changes["deletionGracePeriodSeconds"]
         else:
-            graceful, period = True, strategy.grace_period(obj, requested_grace)
+            is_graceful, period = True, strategy.grace_period(obj, requested_grace)
             changes["deletionTimestamp"] = meta.format_time(now + timedelta(seconds=period))
             changes["deletionGracePeriodSeconds"] = period
             if metadata.get("generation"):
@@ -141,30 +143,32 @@ def plan_deletion(obj: Object, options: DeleteOptions, strategy: Strategy, now: 
     new_finalizers = finalizers_for_propagation(finalizers, options, strategy)
     if new_finalizers is not finalizers:
         changes["finalizers"] = new_finalizers or None
-    if not new_finalizers and not (graceful and period > 0):
-        return Remove(changes if graceful else {})
-    if new_finalizers and not graceful:
+    if not new_finalizers and not (is_graceful and period > 0):
+        return Remove(changes if is_graceful else {})
+    if new_finalizers and not is_graceful:
         changes.update(_mark_as_deleting(metadata, now))
     if all(metadata.get(key) == value for key, value in changes.items()):
         return Keep(obj)
     return Keep(meta.with_metadata(obj, **changes))
 
 
-def _shorten_grace_period(deadline: datetime, granted: int, requested: int, now: datetime) -> Object:
+def _shorten_grace_period(
+    deadline: datetime, current_grace: int, requested_grace: int, now: datetime
+) -> Object:
     """Shortens the grace period from the start of the deletion. An elapsed one becomes at most 1 s."""
-    deadline += timedelta(seconds=requested - granted)
+    deadline += timedelta(seconds=requested_grace - current_grace)
     if deadline < now:
-        deadline, requested = now, min(requested, 1)
-    return {"deletionTimestamp": meta.format_time(deadline), "deletionGracePeriodSeconds": requested}
+        deadline, requested_grace = now, min(requested_grace, 1)
+    return {"deletionTimestamp": meta.format_time(deadline), "deletionGracePeriodSeconds": requested_grace}
 
 
 def _mark_as_deleting(metadata: Object, now: datetime) -> Object:
     changes: Object = {"deletionGracePeriodSeconds": 0}
-    granted = metadata.get("deletionGracePeriodSeconds")
-    if granted is None and metadata.get("generation"):
+    current_grace = metadata.get("deletionGracePeriodSeconds")
+    if current_grace is None and metadata.get("generation"):
         changes["generation"] = metadata["generation"] + 1
-    existing = metadata.get("deletionTimestamp")
-    if not existing or meta.parse_time(existing) > now:
+    existing_timestamp = metadata.get("deletionTimestamp")
+    if not existing_timestamp or meta.parse_time(existing_timestamp) > now:
         changes["deletionTimestamp"] = meta.format_time(now)
     return changes
 

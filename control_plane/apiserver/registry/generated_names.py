@@ -23,9 +23,9 @@ def generate_name(base: str) -> str:
 
 async def create(metadata: meta.Object, write: Callable[[], Awaitable[_Result]]) -> _Result:
     """Sets a generated name in ``metadata`` and calls ``write``, again with another name after a conflict."""
-    base = metadata["generateName"]
+    name_prefix = metadata["generateName"]
     for attempt in range(_ATTEMPTS):
-        metadata["name"] = generate_name(base)
+        metadata["name"] = generate_name(name_prefix)
         try:
             return await write()
         except errors.StatusError as error:

@@ -94,9 +94,9 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         super().__init__(resource, strategy, store, clock)
         self.lifecycle_hooks = lifecycle
 
-    def _already_exists_error(self, namespace: str, name: str, generated: bool) -> StatusError:
+    def _already_exists_error(self, namespace: str, name: str, is_generated_name: bool) -> StatusError:
         error = errors.already_exists(self.resource.resource, name, self.resource.group)
-        if generated:
+        if is_generated_name:
             text = f"{error.message}, the server was not able to generate a unique name for the object"
             return StatusError(
                 409, "AlreadyExists", text, {**error.details, "retryAfterSeconds": 1}, {"Retry-After": "1"}
@@ -138,8 +138,8 @@ class GenericRegistry(write_validation.ValidatingRegistry):
             metadata["generation"] = 1
         elif not metadata.get("generation"):
             metadata.pop("generation", None)
-        for prepare in self.strategy.prepare_create:
-            prepare(context, obj)
+        for prepare_step in self.strategy.prepare_create:
+            prepare_step(context, obj)
 
     async def create(
         self, context: RequestContext, namespace: str, name: str, obj: Object, validating: Validating
@@ -147,44 +147,49 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         if "create" not in self.verbs:
             raise self.method_not_supported_error("create")
         metadata = self._init_system_fields(obj, namespace)
-        base = metadata.get("generateName") or ""
-        if metadata.get("name") or not base:
-            return await self._create_once(context, namespace, obj, validating, bool(base))
+        name_prefix = metadata.get("generateName") or ""
+        if metadata.get("name") or not name_prefix:
+            return await self._create_once(context, namespace, obj, validating, bool(name_prefix))
         return await generated_names.create(
             metadata, lambda: self._create_once(context, namespace, obj, validating, True)
         )
 
     async def _create_once(
-        self, context: RequestContext, namespace: str, obj: Object, validating: Validating, generated: bool
+        self,
+        context: RequestContext,
+        namespace: str,
+        obj: Object,
+        validate_admission: Validating,
+        is_generated_name: bool,
     ) -> Reply:
-        finish = await self.lifecycle_hooks.begin_create(context, obj) if self.lifecycle_hooks else None
+        finish_hook = await self.lifecycle_hooks.begin_create(context, obj) if self.lifecycle_hooks else None
         succeeded = False
         try:
             await offloading.run(self._prepare_create, context, obj)
             await self._validate_and_warn_on_create(context, obj)
             context.guards.clear()
-            await validating(obj, None)
+            await validate_admission(obj, None)
             name = obj["metadata"]["name"]
             if context.dry_run:
                 if await self.store.get(self.prefix, namespace, name) is not None:
-                    raise self._already_exists_error(namespace, name, generated)
+                    raise self._already_exists_error(namespace, name, is_generated_name)
                 return obj
             _drop_resource_version(obj["metadata"])
             try:
-                entry = await self._store_new_object(context, namespace, obj, validating)
+                entry = await self._store_new_object(context, namespace, obj, validate_admission)
             except KeyExists as error:
-                raise self._already_exists_error(namespace, name, generated) from error
+                raise self._already_exists_error(namespace, name, is_generated_name) from error
             except _UNKNOWN_OUTCOME:
-                finish = None
+                finish_hook = None
                 raise
             succeeded = True
             return entry
         finally:
-            if finish is not None:
-                await finish(succeeded)
+            if finish_hook is not None:
+                await finish_hook(succeeded)
 
     async def _store_new_object(
-        self, context: RequestContext, namespace: str, obj: Object, validating: Validating
+        self, context: RequestContext, namespace: str, obj: Object, validate_admission: Validating
     ) -> Entry:
         name, readmissions = obj["metadata"]["name"], 0
         while True:
@@ -197,7 +202,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
                 if readmissions > _MAX_READMISSIONS:
                     raise self.conflict_error(name, _RESERVATION_LOST) from error
             context.guards.clear()
-            await validating(obj, None)
+            await validate_admission(obj, None)
 
     # ---- updating
 
@@ -211,50 +216,54 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         *,
         allow_create: bool = False,
     ) -> tuple[Reply, bool]:
-        created = False
-        finish: Finish | None = None
+        was_created = False
+        finish_hook: Finish | None = None
         succeeded = False
         readmissions = 0
         # A subresource never creates its object, which would bypass the admission of a create.
-        upsert = "create" in self.verbs and (allow_create or self.strategy.create_on_update)
+        allow_upsert = "create" in self.verbs and (allow_create or self.strategy.create_on_update)
 
-        async def try_update(existing: Object | None, revision: int) -> Object:
-            nonlocal created, finish
-            if finish is not None:
-                await finish(False)
-                finish = None
+        async def try_update(existing_obj: Object | None, revision: int) -> Object:
+            nonlocal was_created, finish_hook
+            if finish_hook is not None:
+                await finish_hook(False)
+                finish_hook = None
             context.guards.clear()
-            created = existing is None
-            new = await transform(existing)
-            if existing is None:
-                finish = await self._create_by_update(context, namespace, name, new, validating)
-                return new
-            new = {**new, "metadata": dict(new.get("metadata") or {})}
-            self._check_update_preconditions(context, name, new, existing, revision)
-            self._inherit_system_fields(new["metadata"], existing.get("metadata") or {})
+            was_created = existing_obj is None
+            new_obj = await transform(existing_obj)
+            if existing_obj is None:
+                finish_hook = await self._create_by_update(context, namespace, name, new_obj, validating)
+                return new_obj
+            new_obj = {**new_obj, "metadata": dict(new_obj.get("metadata") or {})}
+            self._check_update_preconditions(context, name, new_obj, existing_obj, revision)
+            self._inherit_system_fields(new_obj["metadata"], existing_obj.get("metadata") or {})
             if not context.dry_run:  # The store clears it.
-                new["metadata"].pop("selfLink", None)
-            new["kind"], new["apiVersion"] = self.resource.kind, self.api_version
+                new_obj["metadata"].pop("selfLink", None)
+            new_obj["kind"], new_obj["apiVersion"] = self.resource.kind, self.api_version
             if self.lifecycle_hooks is not None:
-                finish = await self.lifecycle_hooks.begin_update(context, new, existing)
-            if await offloading.run(self._prepare_update_and_check_noop, context, new, existing):
-                await offloading.run(self._add_warnings, context, new, existing)
-                await validating(new, existing)
-                return existing
-            field_errors = await self._find_field_errors(context, self._validate_update, new, existing)
+                finish_hook = await self.lifecycle_hooks.begin_update(context, new_obj, existing_obj)
+            if await offloading.run(self._prepare_update_and_check_noop, context, new_obj, existing_obj):
+                await offloading.run(self._add_warnings, context, new_obj, existing_obj)
+                await validating(new_obj, existing_obj)
+                return existing_obj
+            field_errors = await self._find_field_errors(
+                context, self._validate_update, new_obj, existing_obj
+            )
             if self.strategy.validate_request is not None:
-                field_errors += await offloading.run(self.strategy.validate_request, context, new, existing)
+                field_errors += await offloading.run(
+                    self.strategy.validate_request, context, new_obj, existing_obj
+                )
             if field_errors:
                 raise self.invalid_error(name, field_errors)
-            await offloading.run(self._add_warnings, context, new, existing)
-            await validating(new, existing)
-            if self._should_delete_during_update(new, existing):
-                raise _RemoveInsteadOfUpdate(new, revision)
-            return new
+            await offloading.run(self._add_warnings, context, new_obj, existing_obj)
+            await validating(new_obj, existing_obj)
+            if self._should_delete_during_update(new_obj, existing_obj):
+                raise _RemoveInsteadOfUpdate(new_obj, revision)
+            return new_obj
 
         try:
             if context.dry_run:
-                return await self._dry_run_update(namespace, name, try_update, upsert), created
+                return await self._dry_run_update(namespace, name, try_update, allow_upsert), was_created
             while True:
                 try:
                     entry = await self.store.update(
@@ -263,7 +272,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
                         name,
                         try_update,
                         ttl=self.strategy.ttl,
-                        upsert=upsert,
+                        upsert=allow_upsert,
                         guards=context.guards,
                     )
                 except GuardFailed as error:
@@ -278,13 +287,13 @@ class GenericRegistry(write_validation.ValidatingRegistry):
                         return await self._remove_after_update(namespace, name, removal), False
                     continue
                 except _UNKNOWN_OUTCOME:
-                    finish = None
+                    finish_hook = None
                     raise
                 succeeded = True
-                return entry, created
+                return entry, was_created
         finally:
-            if finish is not None:
-                await finish(succeeded)
+            if finish_hook is not None:
+                await finish_hook(succeeded)
 
     async def _dry_run_update(
         self,
@@ -304,7 +313,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
             return removal.object
 
     async def _create_by_update(
-        self, context: RequestContext, namespace: str, name: str, new: Object, validating: Validating
+        self, context: RequestContext, namespace: str, name: str, new: Object, validate_admission: Validating
     ) -> Finish | None:
         metadata = new.get("metadata") or {}
         uid = metadata.get("uid")
@@ -314,16 +323,16 @@ class GenericRegistry(write_validation.ValidatingRegistry):
             )
         new["metadata"] = {key: value for key, value in metadata.items() if key != "resourceVersion"}
         self._init_system_fields(new, namespace)
-        finish = await self.lifecycle_hooks.begin_create(context, new) if self.lifecycle_hooks else None
+        finish_hook = await self.lifecycle_hooks.begin_create(context, new) if self.lifecycle_hooks else None
         try:
             await offloading.run(self._prepare_create, context, new)
             await self._validate_and_warn_on_create(context, new)
-            await validating(new, None)
+            await validate_admission(new, None)
         except BaseException:
-            if finish is not None:
-                await finish(False)
+            if finish_hook is not None:
+                await finish_hook(False)
             raise
-        return finish
+        return finish_hook
 
     def _storage_key(self, obj: Object, name: str) -> str:
         return "/".join(segment for segment in (self.prefix, meta.namespace_of(obj), name) if segment)
@@ -333,15 +342,15 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         return self.conflict_error(name, f"StorageError: {message}")
 
     def _check_update_preconditions(
-        self, context: RequestContext, name: str, new: Object, existing: Object, revision: int
+        self, context: RequestContext, name: str, new: Object, existing_obj: Object, revision: int
     ) -> None:
         """Checks an update's UID and resourceVersion against the stored object."""
         metadata = new["metadata"]
-        uid, current_uid = metadata.get("uid"), existing["metadata"].get("uid")
+        uid, current_uid = metadata.get("uid"), existing_obj["metadata"].get("uid")
         if uid and uid != current_uid and context.info.verb != "patch":
             root = "" if context.dry_run else "/registry"
             raise self._invalid_object_error(
-                f"{root}/{self._storage_key(existing, name)}",
+                f"{root}/{self._storage_key(existing_obj, name)}",
                 name,
                 f"Precondition failed: UID in precondition: {uid}, UID in object meta: {current_uid}",
             )
@@ -352,8 +361,10 @@ class GenericRegistry(write_validation.ValidatingRegistry):
                     raise StatusError(500, "", problem)
                 raise self.conflict_error(name)
         elif not self.strategy.unconditional_update:
-            missing = errors.field_invalid("metadata.resourceVersion", 0, "must be specified for an update")
-            raise errors.invalid(self.resource.resource, name, [missing], self.resource.group)
+            version_error = errors.field_invalid(
+                "metadata.resourceVersion", 0, "must be specified for an update"
+            )
+            raise errors.invalid(self.resource.resource, name, [version_error], self.resource.group)
         metadata["resourceVersion"] = str(revision)
 
     @staticmethod
@@ -382,8 +393,8 @@ class GenericRegistry(write_validation.ValidatingRegistry):
     def _prepare_update(self, context: RequestContext, new: Object, old: Object) -> None:
         if self.has_status:
             copy_old_field(new, old, "status")
-        for prepare in self.strategy.prepare_update:
-            prepare(context, new, old)
+        for prepare_step in self.strategy.prepare_update:
+            prepare_step(context, new, old)
         if self.strategy.generation:
             count = self.strategy.generation_of
             if count(new) != count(old):
@@ -403,7 +414,7 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         return deletion.should_delete_during_update(new, old)
 
     async def _remove_after_update(self, namespace: str, name: str, removal: _RemoveInsteadOfUpdate) -> Reply:
-        async def require_same_revision(current: Object, revision: int) -> None:
+        async def require_same_revision(current_obj: Object, revision: int) -> None:
             if revision != removal.revision:
                 raise _ChangedBeforeRemoval
 
@@ -455,24 +466,26 @@ class GenericRegistry(write_validation.ValidatingRegistry):
                     "unsafe deletion is not allowed because the object is decodable from storage",
                 )
             deletion.check_preconditions(obj, options, kind, group)
-            planned = self._plan_deletion(obj, options)
-            if isinstance(planned, deletion.Keep):
+            deletion_plan = self._plan_deletion(obj, options)
+            if isinstance(deletion_plan, deletion.Keep):
                 raise _MarkInsteadOfRemove
-            deletion_fields = planned.marks
+            deletion_fields = deletion_plan.marks
             await validating(None, obj)
 
-        async def mark_terminating(existing: Object | None, revision: int) -> Object:
-            assert existing is not None
-            deletion.check_preconditions(existing, options, kind, group)
-            planned = self._plan_deletion(existing, options)
-            if isinstance(planned, deletion.Remove):
-                raise _RemoveInsteadOfUpdate(existing, revision)
-            await validating(None, existing)
-            return planned.object
+        async def mark_terminating(existing_obj: Object | None, revision: int) -> Object:
+            assert existing_obj is not None
+            deletion.check_preconditions(existing_obj, options, kind, group)
+            deletion_plan = self._plan_deletion(existing_obj, options)
+            if isinstance(deletion_plan, deletion.Remove):
+                raise _RemoveInsteadOfUpdate(existing_obj, revision)
+            await validating(None, existing_obj)
+            return deletion_plan.object
 
         if context.dry_run:
-            reply, removed = await self._dry_run_delete(namespace, name, check_removable, mark_terminating)
-            return _with_deletion_metadata(reply, deletion_fields), removed
+            reply, was_removed = await self._dry_run_delete(
+                namespace, name, check_removable, mark_terminating
+            )
+            return _with_deletion_metadata(reply, deletion_fields), was_removed
         while True:
             try:
                 entry = await self.store.delete(self.prefix, namespace, name, check_removable)
@@ -494,14 +507,14 @@ class GenericRegistry(write_validation.ValidatingRegistry):
         self,
         namespace: str,
         name: str,
-        removable: Callable[[Object, int], Awaitable[None]],
+        check_removable: Callable[[Object, int], Awaitable[None]],
         mark_terminating: Callable[[Object | None, int], Awaitable[Object]],
     ) -> tuple[Reply, bool]:
         entry = await self.store.get(self.prefix, namespace, name)
         if entry is None:
             raise self.not_found_error(name)
         try:
-            await removable(entry.decode(), entry.revision)
+            await check_removable(entry.decode(), entry.revision)
         except _MarkInsteadOfRemove:
             return await mark_terminating(entry.decode(), entry.revision), False
         return entry, True

@@ -58,31 +58,31 @@ def decode(entries: list[Object], *, trusted: bool) -> ManagedFields:
     Raises: Undecodable.
     """
     owners: Managers = {}
-    times: dict[Hashable, str] = {}
+    timestamps: dict[Hashable, str] = {}
     by_identity: dict[Hashable, Object] = {}
     for index, entry in enumerate(entries):
         operation, version = entry.get("operation") or "", entry.get("apiVersion") or ""
         if not trusted:
             _check_entry(index, entry, operation, version)
-        applied = operation == "Apply"
+        is_apply = operation == "Apply"
         identity = ManagerIdentity(
-            entry.get("manager") or "", operation, "" if applied else version, entry.get("subresource") or ""
+            entry.get("manager") or "", operation, "" if is_apply else version, entry.get("subresource") or ""
         )
         fields = entry.get("fieldsV1") or fieldset.EMPTY
         if not trusted:
             try:
-                parsed = fieldset.parse(fields)
+                parsed_fields = fieldset.parse(fields)
             except fieldset.InvalidFields as error:
                 raise InvalidManagedFields(f"error decoding set: {error}") from error
-            if parsed == fields:
+            if parsed_fields == fields:
                 by_identity[identity] = entry
-            fields = parsed
+            fields = parsed_fields
         else:
             by_identity[identity] = entry
-        owners[identity] = VersionedFieldSet(fields, version, applied)
-        if time := entry.get("time"):
-            times[identity] = time
-    return ManagedFields(owners, times, by_identity)
+        owners[identity] = VersionedFieldSet(fields, version, is_apply)
+        if timestamp := entry.get("time"):
+            timestamps[identity] = timestamp
+    return ManagedFields(owners, timestamps, by_identity)
 
 
 def _check_entry(index: int, entry: Mapping[str, Any], operation: str, version: str) -> None:
@@ -90,11 +90,11 @@ def _check_entry(index: int, entry: Mapping[str, Any], operation: str, version: 
         raise InvalidManagedFields("operation must be `Apply` or `Update`")
     if not version:
         raise InvalidManagedFields("apiVersion must not be empty")
-    kind = entry.get("fieldsType") or ""
-    if not kind:
+    fields_type = entry.get("fieldsType") or ""
+    if not fields_type:
         raise InvalidManagedFields(f"missing fieldsType in managed fields entry {index}")
-    if kind != "FieldsV1":
-        raise InvalidManagedFields(f'invalid fieldsType "{kind}" in managed fields entry {index}')
+    if fields_type != "FieldsV1":
+        raise InvalidManagedFields(f'invalid fieldsType "{fields_type}" in managed fields entry {index}')
 
 
 def encode(managed: ManagedFields) -> list[Object]:
@@ -115,22 +115,22 @@ def _entry_sort_key(entry: Object) -> tuple[str, str, str, str, str]:
     )
 
 
-def _encode_entry(managed: ManagedFields, identity: Hashable, ownership: VersionedFieldSet) -> Object:
+def _encode_entry(managed_fields: ManagedFields, identity: Hashable, ownership: VersionedFieldSet) -> Object:
     assert isinstance(identity, ManagerIdentity)
-    cached = managed.entries.get(identity)
-    time = managed.times.get(identity)
+    cached_entry = managed_fields.entries.get(identity)
+    timestamp = managed_fields.times.get(identity)
     if (
-        cached is not None
-        and cached.get("fieldsV1") is ownership.fields
-        and cached.get("time") == time
-        and cached.get("apiVersion") == ownership.version
+        cached_entry is not None
+        and cached_entry.get("fieldsV1") is ownership.fields
+        and cached_entry.get("time") == timestamp
+        and cached_entry.get("apiVersion") == ownership.version
     ):
-        return cached
+        return cached_entry
     entry: Object = {
         "manager": identity.manager,
         "operation": identity.operation,
         "apiVersion": ownership.version,
-        "time": time,
+        "time": timestamp,
         "fieldsType": "FieldsV1",
         "fieldsV1": fieldset.in_canonical_order(ownership.fields),
         "subresource": identity.subresource,
@@ -153,9 +153,11 @@ def validate(entries: object, path: str = "metadata.managedFields") -> list[erro
             field_errors.append(
                 errors.field_not_supported(f"{field_path}.operation", operation, ("Apply", "Update"))
             )
-        kind = entry.get("fieldsType") or ""
-        if kind and kind != "FieldsV1":
-            field_errors.append(errors.field_invalid(f"{field_path}.fieldsType", kind, "must be `FieldsV1`"))
+        fields_type = entry.get("fieldsType") or ""
+        if fields_type and fields_type != "FieldsV1":
+            field_errors.append(
+                errors.field_invalid(f"{field_path}.fieldsType", fields_type, "must be `FieldsV1`")
+            )
         field_errors += validate_manager_name(entry.get("manager") or "", f"{field_path}.manager")
         if len((entry.get("subresource") or "").encode()) > MAX_SUBRESOURCE_LENGTH:
             field_errors.append(errors.field_too_long(f"{field_path}.subresource", MAX_SUBRESOURCE_LENGTH))
@@ -190,31 +192,31 @@ def cap_update_managers(managed: ManagedFields) -> None:
 
     Source: capmanagers.go.
     """
-    updating = [identity for identity, ownership in managed.owners.items() if not ownership.applied]
-    excess = len(updating) - MAX_UPDATE_MANAGERS
-    if excess <= 0:
+    update_managers = [identity for identity, ownership in managed.owners.items() if not ownership.applied]
+    excess_count = len(update_managers) - MAX_UPDATE_MANAGERS
+    if excess_count <= 0:
         return
-    times = managed.times
-    updating.sort(key=lambda identity: (times.get(identity, ""), str(identity)))
-    first: dict[str, Hashable] = {}
-    for identity in updating:
-        if excess <= 0:
+    timestamps = managed.times
+    update_managers.sort(key=lambda identity: (timestamps.get(identity, ""), str(identity)))
+    first_by_version: dict[str, Hashable] = {}
+    for identity in update_managers:
+        if excess_count <= 0:
             return
         ownership = managed.owners[identity]
         bucket = ManagerIdentity(ANCIENT_CHANGES_MANAGER, "Update", ownership.version, "")
-        if ownership.version not in first:
-            first[ownership.version] = identity
+        if ownership.version not in first_by_version:
+            first_by_version[ownership.version] = identity
             continue
         if bucket not in managed.owners:
-            managed.owners[bucket] = managed.owners.pop(first[ownership.version])
+            managed.owners[bucket] = managed.owners.pop(first_by_version[ownership.version])
         if identity == bucket:
             continue
-        merged = fieldset.union(ownership.fields, managed.owners[bucket].fields)
-        managed.owners[bucket] = VersionedFieldSet(merged, ownership.version, ownership.applied)
+        merged_fields = fieldset.union(ownership.fields, managed.owners[bucket].fields)
+        managed.owners[bucket] = VersionedFieldSet(merged_fields, ownership.version, ownership.applied)
         del managed.owners[identity]
-        excess -= 1
-        if identity in times:
-            times[bucket] = times[identity]
+        excess_count -= 1
+        if identity in timestamps:
+            timestamps[bucket] = timestamps[identity]
 
 
 # ---- around the write
@@ -225,15 +227,15 @@ def revert_timestamp_only_changes(new: Object, old: Object) -> None:
 
     Source: handlers/fieldmanager/equality.go (IgnoreManagedFieldsTimestampsTransformer).
     """
-    entries, before = new["metadata"].get("managedFields"), old["metadata"].get("managedFields")
-    if not entries or not before or entries is before or len(entries) != len(before):
+    entries, old_entries = new["metadata"].get("managedFields"), old["metadata"].get("managedFields")
+    if not entries or not old_entries or entries is old_entries or len(entries) != len(old_entries):
         return
-    for entry, old_entry in zip(entries, before, strict=True):
+    for entry, old_entry in zip(entries, old_entries, strict=True):
         if entry is old_entry:
             continue
         if {**entry, "time": None} != {**old_entry, "time": None}:
             return
-    metadata = {**new["metadata"], "managedFields": before}
+    metadata = {**new["metadata"], "managedFields": old_entries}
     if metadata == old["metadata"] and all(
         new.get(name) == old.get(name) for name in (*new, *old) if name != "metadata"
     ):

@@ -62,8 +62,8 @@ def manager_name(field_manager: str, user_agent: str) -> str:
     if field_manager:
         return field_manager
     prefix = user_agent[: limits.PARSED_HEADER_BYTES].partition("/")[0]
-    printable = "".join(character for character in prefix if character.isprintable())
-    text = printable.encode()[: managed_entries.MAX_MANAGER_LENGTH]
+    printable_prefix = "".join(character for character in prefix if character.isprintable())
+    text = printable_prefix.encode()[: managed_entries.MAX_MANAGER_LENGTH]
     return text.decode(errors="ignore")
 
 
@@ -119,59 +119,67 @@ class FieldManager:
         metadata = new.get("metadata")
         if not isinstance(metadata, dict):
             return
-        managed, entries = self._initial_managed_fields(live, metadata)
-        if not managed.owners and live is not None:
+        managed_fields, entries = self._initial_managed_fields(live, metadata)
+        if not managed_fields.owners and live is not None:
             # Only an apply starts tracking an untracked object.
             metadata.pop("managedFields", None)
             return
-        before = _EMPTY_OBJECT if live is None else _without_unowned_fields(live)
+        old_obj = _EMPTY_OBJECT if live is None else _without_unowned_fields(live)
         # A custom resource may not match its schema. Validation reports that later.
         try:
-            owners, changed = await self._updater.update(before, _without_unowned_fields(new), managed.owners)
+            owners, changed_fields = await self._updater.update(
+                old_obj, _without_unowned_fields(new), managed_fields.owners
+            )
         except types.BadElement:
             # A list item without its key cannot be owned, so ownership stays unchanged.
-            owners, changed = managed.owners, fieldset.EMPTY
+            owners, changed_fields = managed_fields.owners, fieldset.EMPTY
         except RecursionError:
             # As upstream does, drop the managed fields rather than keep wrong ones.
             _LOG.warning("managed fields of %s are dropped: it is nested too deeply", meta.name_of(new))
             metadata.pop("managedFields", None)
             return
-        if not changed and owners == managed.owners:
+        if not changed_fields and owners == managed_fields.owners:
             if entries:
                 metadata["managedFields"] = entries
             else:
                 metadata.pop("managedFields", None)
             return
-        managed.owners = owners
-        if changed:
+        managed_fields.owners = owners
+        if changed_fields:
             identity = self._manager_identity(manager, "Update")
-            previous = owners.get(identity)
+            previous_ownership = owners.get(identity)
             # The larger set goes first, so that its unchanged parts are not traversed.
-            fields = changed if previous is None else fieldset.union(previous.fields, changed)
+            fields = (
+                changed_fields
+                if previous_ownership is None
+                else fieldset.union(previous_ownership.fields, changed_fields)
+            )
             owners[identity] = VersionedFieldSet(fields, self._api_version, False)
-            managed.times[identity] = self._now_timestamp()
-        managed_entries.cap_update_managers(managed)
-        managed_entries.put(metadata, managed_entries.encode(managed))
+            managed_fields.times[identity] = self._now_timestamp()
+        managed_entries.cap_update_managers(managed_fields)
+        managed_entries.put(metadata, managed_entries.encode(managed_fields))
 
     def _initial_managed_fields(
-        self, live: Object | None, metadata: Object
+        self, live_obj: Object | None, metadata: Object
     ) -> tuple[managed_entries.ManagedFields, list[Object]]:
         """Returns the client's managed fields if it sent valid ones, otherwise the live object's.
 
         A subresource's are always the live object's; one empty entry resets them.
         """
-        live_entries: list[Object] = (live["metadata"].get("managedFields") or []) if live is not None else []
+        live_entries: list[Object] = (
+            (live_obj["metadata"].get("managedFields") or []) if live_obj is not None else []
+        )
         client_entries = metadata.get("managedFields")
         if not self.subresource and client_entries and client_entries != live_entries:
             if client_entries == [{}]:
                 return managed_entries.ManagedFields({}, {}, {}), []
             try:
-                managed = managed_entries.decode(client_entries, trusted=False)
+                managed_fields = managed_entries.decode(client_entries, trusted=False)
             except managed_entries.InvalidManagedFields:
                 pass
             else:
-                if managed.owners:
-                    return managed, managed_entries.encode(managed)
+                if managed_fields.owners:
+                    return managed_fields, managed_entries.encode(managed_fields)
         try:
             return managed_entries.decode(live_entries, trusted=True), live_entries
         except (managed_entries.InvalidManagedFields, AttributeError):
@@ -190,32 +198,38 @@ class FieldManager:
         """
         self._check_apply_configuration(config)
         metadata = live.get("metadata") or _EMPTY if live is not None else _EMPTY
-        managed = managed_entries.decode(metadata.get("managedFields") or [], trusted=True)
+        managed_fields = managed_entries.decode(metadata.get("managedFields") or [], trusted=True)
         if live is None:
-            before: Object = {"kind": self.kind.kind, "apiVersion": self._api_version, "metadata": {}}
+            old_obj: Object = {"kind": self.kind.kind, "apiVersion": self._api_version, "metadata": {}}
         else:
-            before = without_managed_fields(live)
-            if not managed.owners:
-                await self._assign_before_first_apply_owner(live, managed)
+            old_obj = without_managed_fields(live)
+            if not managed_fields.owners:
+                await self._assign_before_first_apply_owner(live, managed_fields)
         identity = self._manager_identity(manager, "Apply")
         try:
-            merged, owners = await self._apply_configuration(before, config, managed, identity, force)
+            merged_obj, owners = await self._apply_configuration(
+                old_obj, config, managed_fields, identity, force
+            )
         except Conflicts as conflicts:
             if manager != _KUBECTL:
                 raise _conflict_error(conflicts) from conflicts
-            remaining = self._without_last_applied_conflicts(before, conflicts)
-            if remaining.conflicts:
-                raise _conflict_error(remaining) from conflicts
-            merged, owners = await self._apply_configuration(before, config, managed, identity, True)
-        changed = merged is not before and (merged != before or not types.is_json_equal(merged, before))
-        managed.owners = owners
-        if changed:
-            managed.times[identity] = self._now_timestamp()
-        result = dict(merged)
+            remaining_conflicts = self._without_last_applied_conflicts(old_obj, conflicts)
+            if remaining_conflicts.conflicts:
+                raise _conflict_error(remaining_conflicts) from conflicts
+            merged_obj, owners = await self._apply_configuration(
+                old_obj, config, managed_fields, identity, True
+            )
+        has_changed = merged_obj is not old_obj and (
+            merged_obj != old_obj or not types.is_json_equal(merged_obj, old_obj)
+        )
+        managed_fields.owners = owners
+        if has_changed:
+            managed_fields.times[identity] = self._now_timestamp()
+        result = dict(merged_obj)
         result["metadata"] = dict(result.get("metadata") or {})
         if manager == _KUBECTL and _last_applied_annotation(result):
             _set_last_applied(result["metadata"], config)
-        return result, managed_entries.encode(managed)
+        return result, managed_entries.encode(managed_fields)
 
     def _check_apply_configuration(self, config: Object) -> None:
         config_kind = meta.gvk_of(config)
@@ -233,61 +247,67 @@ class FieldManager:
         metadata = config.get("metadata")
         metadata = metadata if isinstance(metadata, dict) else {}
         name = f"{metadata.get('namespace') or ''}/{metadata.get('name') or ''}"
-        kind = f"{self.kind.group}/{self.kind.version}, Kind={self.kind.kind}"
-        text = f"failed to create typed patch object ({name}; {kind}): {types.TypeMismatchError(problems)}"
+        gvk_text = f"{self.kind.group}/{self.kind.version}, Kind={self.kind.kind}"
+        text = (
+            f"failed to create typed patch object ({name}; {gvk_text}): {types.TypeMismatchError(problems)}"
+        )
         return errors.StatusError(500, "", text)
 
     async def _apply_configuration(
         self,
-        before: Object,
+        old_obj: Object,
         config: Object,
-        managed: managed_entries.ManagedFields,
+        managed_fields: managed_entries.ManagedFields,
         identity: managed_entries.ManagerIdentity,
         force: bool,
     ) -> tuple[Object, Managers]:
         try:
             try:
-                return await self._updater.apply(before, config, managed.owners, identity, force)
+                return await self._updater.apply(old_obj, config, managed_fields.owners, identity, force)
             except types.SchemaMismatchError as error:
                 raise self._schema_error(config) from error
         except RecursionError as error:
             raise errors.bad_request("json: exceeded max depth") from error
 
     async def _assign_before_first_apply_owner(
-        self, live: Object, managed: managed_entries.ManagedFields
+        self, live_obj: Object, managed_fields: managed_entries.ManagedFields
     ) -> None:
         """Assigns the existing fields to the ``before-first-apply`` manager."""
-        _, fields = await self._updater.update(_EMPTY_OBJECT, _without_unowned_fields(live), {})
+        _, fields = await self._updater.update(_EMPTY_OBJECT, _without_unowned_fields(live_obj), {})
         if fields:
             identity = self._manager_identity(BEFORE_FIRST_APPLY, "Update")
-            managed.owners[identity] = VersionedFieldSet(fields, self._api_version, False)
-            managed.times[identity] = self._now_timestamp()
+            managed_fields.owners[identity] = VersionedFieldSet(fields, self._api_version, False)
+            managed_fields.times[identity] = self._now_timestamp()
 
     # -- client-side apply
 
-    def _without_last_applied_conflicts(self, live: Object, conflicts: Conflicts) -> Conflicts:
+    def _without_last_applied_conflicts(self, live_obj: Object, conflicts: Conflicts) -> Conflicts:
         """Drops the conflicts on fields that are unchanged since the last client-side apply."""
-        allowed = self._last_applied_fields(live)
-        if not allowed:
+        allowed_fields = self._last_applied_fields(live_obj)
+        if not allowed_fields:
             return conflicts
         return Conflicts(
-            [(owner, path) for owner, path in conflicts.conflicts if not fieldset.has_path(allowed, path)]
+            [
+                (owner, path)
+                for owner, path in conflicts.conflicts
+                if not fieldset.has_path(allowed_fields, path)
+            ]
         )
 
-    def _last_applied_fields(self, live: Object) -> FieldSet:
-        text = _last_applied_annotation(live)
+    def _last_applied_fields(self, live_obj: Object) -> FieldSet:
+        text = _last_applied_annotation(live_obj)
         if not text:
             return fieldset.EMPTY
         try:
-            last = msgspec.json.decode(text)
+            last_applied = msgspec.json.decode(text)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return fieldset.EMPTY
         problems: list[str] = []
-        self._merge_type.check(last, "", problems)
-        if problems or last.get("apiVersion") != self._api_version:
+        self._merge_type.check(last_applied, "", problems)
+        if problems or last_applied.get("apiVersion") != self._api_version:
             return fieldset.EMPTY
-        fields = self._merge_type.to_field_set(last, False) or fieldset.EMPTY
-        difference = self._merge_type.compare(last, live)
+        fields = self._merge_type.to_field_set(last_applied, False) or fieldset.EMPTY
+        difference = self._merge_type.compare(last_applied, live_obj)
         for changed_fields in difference:
             if changed_fields:
                 fields = fieldset.difference(fields, changed_fields)
@@ -376,10 +396,10 @@ def _conflict_error(conflicts: Conflicts) -> errors.StatusError:
 
     Source: conflict.go.
     """
-    ordered = sorted(conflicts.conflicts, key=lambda conflict: _manager_identifier(conflict[0]))[
+    sorted_conflicts = sorted(conflicts.conflicts, key=lambda conflict: _manager_identifier(conflict[0]))[
         : limits.REPORTED_ERRORS
     ]
-    pairs = [(_format_manager(owner), path) for owner, path in ordered]
+    pairs = [(_format_manager(owner), path) for owner, path in sorted_conflicts]
     causes = [
         {
             "reason": "FieldManagerConflict",
@@ -393,11 +413,11 @@ def _conflict_error(conflicts: Conflicts) -> errors.StatusError:
         text = f"Apply failed with 1 conflict: conflict with {manager}: {fieldset.format_path(path)}"
     else:
         lines: list[str] = []
-        last = ""
+        previous_manager = ""
         for manager, path in pairs:
-            if manager != last:
+            if manager != previous_manager:
                 lines.append(f"conflicts with {manager}:")
-                last = manager
+                previous_manager = manager
             lines.append(f"- {fieldset.format_path(path)}")
         text = f"Apply failed with {len(conflicts.conflicts)} conflicts: " + "\n".join(lines)
     return errors.StatusError(409, "Conflict", text, {"causes": causes})

@@ -17,10 +17,10 @@ def check(document: Object) -> Object:
     resource = scheme.resource_for_kind(*kind)
     if resource is None:
         raise errors.bad_request(f'no kind "{kind.kind}" is registered for version "{kind.api_version}"')
-    decoded = codec.check(document, kind)
-    if decoded.unknown_fields:
-        raise codec.strict_error(decoded, kind)
-    obj, strategy = decoded.obj, strategies.strategy_for(resource, event_ttl=0)
+    decoded_manifest = codec.check(document, kind)
+    if decoded_manifest.unknown_fields:
+        raise codec.strict_error(decoded_manifest, kind)
+    obj, strategy = decoded_manifest.obj, strategies.strategy_for(resource, event_ttl=0)
     strategy.default(obj)
     metadata = obj.setdefault("metadata", {})
     field_errors = objectmeta.validate_object_meta(metadata, resource.namespaced, strategy.check_name)

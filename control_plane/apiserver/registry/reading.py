@@ -74,15 +74,17 @@ class ReadingRegistry(body_decoding.BuiltinCoding):
 
     async def list(self, context: RequestContext, namespace: str, options: ListOptions) -> ListResult:
         selection.check_list_options(options)
-        selected = selection.parse_selectors(options.label_selector, options.field_selector, self.strategy)
+        list_selection = selection.parse_selectors(
+            options.label_selector, options.field_selector, self.strategy
+        )
         key_prefix = f"/registry/{self.prefix}/{namespace}/" if namespace else f"/registry/{self.prefix}/"
-        start_key, revision, exact = "", 0, False
+        start_key, revision, is_exact_revision = "", 0, False
         if options.continue_token:
             start_key, revision = continue_tokens.decode_token(options.continue_token, key_prefix)
             if options.resource_version not in ("", "0"):
                 raise errors.bad_request("specifying resource version is not allowed when using continue")
-            exact = revision != continue_tokens.INCONSISTENT
-            if not exact:
+            is_exact_revision = revision != continue_tokens.INCONSISTENT
+            if not is_exact_revision:
                 revision = 0
                 await self.store.wait_until_fresh()
         elif options.resource_version == "":
@@ -91,26 +93,28 @@ class ReadingRegistry(body_decoding.BuiltinCoding):
             revision = selection.parse_revision(options.resource_version)
             self.store.check_cache_not_stale()
             match = options.resource_version_match
-            exact = revision > 0 and (match == selection.EXACT or (options.limit > 0 and not match))
+            is_exact_revision = revision > 0 and (
+                match == selection.EXACT or (options.limit > 0 and not match)
+            )
             if revision:
                 await self.store.wait_for_revision(revision)
         if (
-            selected.name is not None
+            list_selection.name is not None
             and not start_key
-            and not exact
+            and not is_exact_revision
             and self._is_addressable_by_name(namespace)
         ):
-            return ListResult(self._list_single_object(namespace, selected))
+            return ListResult(self._list_single_object(namespace, list_selection))
         try:
             page = await self.store.list(
                 self.prefix,
                 namespace,
-                matches=selected.matches,
-                node=selected.node,
+                matches=list_selection.matches,
+                node=list_selection.node,
                 limit=options.limit,
                 start_key=start_key,
-                revision=revision if exact else 0,
-                exact=exact,
+                revision=revision if is_exact_revision else 0,
+                exact=is_exact_revision,
             )
         except StatusError as error:
             if error.code != 410:
@@ -127,37 +131,39 @@ class ReadingRegistry(body_decoding.BuiltinCoding):
         """Whether a name is enough to determine the storage key."""
         return bool(namespace) or not self.resource.namespaced
 
-    def _list_single_object(self, namespace: str, selected: selection.Selection) -> Page:
+    def _list_single_object(self, namespace: str, list_selection: selection.Selection) -> Page:
         """A list that can hold one object at most needs no scan."""
-        entry = self.store.peek(self.prefix, namespace, selected.name or "")
-        matched = entry is not None and (selected.matches is None or selected.matches(entry))
-        return Page([entry] if matched and entry is not None else [], self.store.revision)
+        entry = self.store.peek(self.prefix, namespace, list_selection.name or "")
+        is_match = entry is not None and (list_selection.matches is None or list_selection.matches(entry))
+        return Page([entry] if is_match and entry is not None else [], self.store.revision)
 
     async def watch(self, context: RequestContext, namespace: str, options: WatchOptions) -> OpenWatch:
         selection.check_watch_options(options)
-        selected = selection.parse_selectors(options.label_selector, options.field_selector, self.strategy)
+        list_selection = selection.parse_selectors(
+            options.label_selector, options.field_selector, self.strategy
+        )
         revision = selection.parse_revision(options.resource_version, of_list=False)
-        with_initial = options.send_initial_events
-        if with_initial is None:
-            with_initial = revision == 0
+        send_initial_events = options.send_initial_events
+        if send_initial_events is None:
+            send_initial_events = revision == 0
         if not options.resource_version:
             await self.store.wait_until_fresh()
-        interest = selected.interest
-        if options.skip_routine and interest == watch_index.EVERYTHING:
-            interest = watch_index.SKIP_ROUTINE_UPDATES
-        if not with_initial:
-            watch = self.store.watch(self.prefix, namespace, start=revision, interest=interest)
-            return OpenWatch([], watch.revision, False, watch, selected.matches)
+        watch_filter = list_selection.interest
+        if options.skip_routine and watch_filter == watch_index.EVERYTHING:
+            watch_filter = watch_index.SKIP_ROUTINE_UPDATES
+        if not send_initial_events:
+            watch = self.store.watch(self.prefix, namespace, start=revision, interest=watch_filter)
+            return OpenWatch([], watch.revision, False, watch, list_selection.matches)
         if revision:
             await self.store.wait_for_revision(revision)
         # Nothing is awaited between these two: the watch goes on exactly where the snapshot ends.
-        watch = self.store.watch(self.prefix, namespace, interest=interest)
+        watch = self.store.watch(self.prefix, namespace, interest=watch_filter)
         entries: Sequence[Entry]
-        if selected.name is not None and self._is_addressable_by_name(namespace):
-            entries = self._list_single_object(namespace, selected).entries
+        if list_selection.name is not None and self._is_addressable_by_name(namespace):
+            entries = self._list_single_object(namespace, list_selection).entries
         else:
-            entries = self.store.scan(self.prefix, namespace, selected.node)
-        matches = selected.matches
-        initial = [entry for entry in entries if matches(entry)] if matches else list(entries)
-        bookmark = options.send_initial_events is True and options.allow_bookmarks
-        return OpenWatch(initial, watch.revision, bookmark, watch, matches)
+            entries = self.store.scan(self.prefix, namespace, list_selection.node)
+        matches = list_selection.matches
+        initial_entries = [entry for entry in entries if matches(entry)] if matches else list(entries)
+        send_bookmark = options.send_initial_events is True and options.allow_bookmarks
+        return OpenWatch(initial_entries, watch.revision, send_bookmark, watch, matches)

@@ -123,17 +123,17 @@ def build_registries(store: Store, options: RegistryOptions) -> Registries:
         status_access = claim_access.StatusAccess(store, options.authorizer)
         lifecycles[claim_access.GROUP, "resourceclaims", "status"] = status_access
     table: dict[Key, Registry] = {}
-    main: dict[tuple[str, str], GenericRegistry] = {}
-    storing: dict[tuple[str, str], Registry] = {}
+    main_registries: dict[tuple[str, str], GenericRegistry] = {}
+    storing_registries: dict[tuple[str, str], Registry] = {}
     is_served = runtime_config.build_served_predicate(options.runtime_config)
     for resource in (*scheme.RESOURCES, *filter(is_served, scheme.BETA_ONLY_RESOURCES)):
         if not resource.is_stored or _is_stored_by_other_version(resource):
             continue
-        stored = _storage_resource(resource)
-        strategy = strategies.strategy_for(stored, event_ttl=options.event_ttl)
+        storage_resource = _storage_resource(resource)
+        strategy = strategies.strategy_for(storage_resource, event_ttl=options.event_ttl)
         key = (resource.group, resource.resource)
         registry_type = subresources.registry_class(resource)
-        registry = registry_type(stored, strategy, store, options.clock, lifecycles.get(key))
+        registry = registry_type(storage_resource, strategy, store, options.clock, lifecycles.get(key))
         store.register(
             resource.storage_prefix,
             build_attributes_getter(strategy, resource.storage_version),
@@ -141,17 +141,19 @@ def build_registries(store: Store, options: RegistryOptions) -> Registries:
             normalize=conversion.storage_normalizer(resource),
             default=strategy.default,
         )
-        main[key] = registry
-        storing[resource.storage_prefix, ""] = registry
+        main_registries[key] = registry
+        storing_registries[resource.storage_prefix, ""] = registry
         if registry.has_status:
-            storing[resource.storage_prefix, "status"] = StatusRegistry(
+            storing_registries[resource.storage_prefix, "status"] = StatusRegistry(
                 registry, lifecycles.get((*key, "status"))
             )
-    served = [resource for resource in (*scheme.RESOURCES, *scheme.OPT_IN_RESOURCES) if is_served(resource)]
-    for resource in served:
+    served_resources = [
+        resource for resource in (*scheme.RESOURCES, *scheme.OPT_IN_RESOURCES) if is_served(resource)
+    ]
+    for resource in served_resources:
         for subresource in ("", "status"):
             storing_registry = (
-                storing.get((resource.storage_prefix, subresource)) if resource.is_stored else None
+                storing_registries.get((resource.storage_prefix, subresource)) if resource.is_stored else None
             )
             if storing_registry is None or (subresource and resource.subresource(subresource) is None):
                 continue
@@ -160,7 +162,7 @@ def build_registries(store: Store, options: RegistryOptions) -> Registries:
                     storing_registry, resource, strategies.defaulter_for(resource)
                 )
             table[resource.group, resource.version, resource.resource, subresource] = storing_registry
-    table.update(subresources.build_subresource_registries(main, options.token_issuer))
+    table.update(subresources.build_subresource_registries(main_registries, options.token_issuer))
     table.update(
         reviews.build_review_registries(
             options.authenticator, options.authorizer, options.rule_resolver, options.api_audiences
@@ -170,9 +172,9 @@ def build_registries(store: Store, options: RegistryOptions) -> Registries:
         component_status.build_probes(store)
     )
     store.register(repair.RANGES_PREFIX, lambda obj: ({}, {}), namespaced=False)
-    served_keys = {(resource.group, resource.version, resource.resource) for resource in served}
+    served_keys = {(resource.group, resource.version, resource.resource) for resource in served_resources}
     table = {key: registry for key, registry in table.items() if key[:3] in served_keys}
-    return Registries(catalog.Catalog(served, table), repair.Repairer(services), options.clock)
+    return Registries(catalog.Catalog(served_resources, table), repair.Repairer(services), options.clock)
 
 
 def _is_stored_by_other_version(resource: scheme.Resource) -> bool:

@@ -62,19 +62,19 @@ def reset_fields_filter(group: str, resource: str, subresource: str, has_status:
     resource writes no metadata either.
     """
     key = (group, resource, subresource)
-    included = _INCLUDED.get(key)
-    if included is not None:
-        return partial(_include_only_fields, included)
-    excluded = _EXCLUDED.get(key)
-    if excluded is None and not subresource and has_status:
-        excluded = _STATUS
-    elif excluded is None and subresource == "status":
-        excluded = _SPEC if group in _BUILT_IN_GROUPS else _SPEC_AND_METADATA
-    return None if excluded is None else partial(_exclude_fields, excluded)
+    included_fields = _INCLUDED.get(key)
+    if included_fields is not None:
+        return partial(_include_only_fields, included_fields)
+    excluded_fields = _EXCLUDED.get(key)
+    if excluded_fields is None and not subresource and has_status:
+        excluded_fields = _STATUS
+    elif excluded_fields is None and subresource == "status":
+        excluded_fields = _SPEC if group in _BUILT_IN_GROUPS else _SPEC_AND_METADATA
+    return None if excluded_fields is None else partial(_exclude_fields, excluded_fields)
 
 
-def _exclude_fields(excluded: FieldSet, fields: FieldSet) -> FieldSet:
-    return fieldset.recursive_difference(fields, excluded) if fields else fields
+def _exclude_fields(excluded_fields: FieldSet, fields: FieldSet) -> FieldSet:
+    return fieldset.recursive_difference(fields, excluded_fields) if fields else fields
 
 
 def _include_only_fields(pattern: FieldSet, fields: FieldSet) -> FieldSet:
@@ -87,12 +87,12 @@ def _include_only_fields(pattern: FieldSet, fields: FieldSet) -> FieldSet:
         if not subpattern or not node:
             result[element] = node
             continue
-        included = _include_only_fields(
+        included_fields = _include_only_fields(
             subpattern, {name: child for name, child in node.items() if name != "."}
         )
         if "." in node:
-            included = {".": LEAF, **included} if included else LEAF
-        elif not included:
+            included_fields = {".": LEAF, **included_fields} if included_fields else LEAF
+        elif not included_fields:
             continue
-        result[element] = included
+        result[element] = included_fields
     return result

@@ -115,9 +115,9 @@ class TokenReviewRegistry(_Review):
             return self._build_review_response(obj, status)
         status = {"authenticated": True, "user": user_info_object(result.user)}
         # Report which of the requested audiences the token is valid for.
-        granted = [name for name in audiences if name in result.audiences] or list(result.audiences)
-        if granted:
-            status["audiences"] = granted
+        granted_audiences = [name for name in audiences if name in result.audiences] or list(result.audiences)
+        if granted_audiences:
+            status["audiences"] = granted_audiences
         return self._build_review_response(obj, status)
 
 
@@ -149,15 +149,15 @@ def _authorization_attributes(
             user=user, verb=url.get("verb") or "", is_resource_request=False, path=url.get("path") or ""
         )
         return attributes, []
-    fields, fields_unclear = selector_requirements.parse_review_field_selector(resource.get("fieldSelector"))
-    labels, labels_unclear = selector_requirements.parse_review_label_selector(resource.get("labelSelector"))
+    fields, has_field_error = selector_requirements.parse_review_field_selector(resource.get("fieldSelector"))
+    labels, has_label_error = selector_requirements.parse_review_label_selector(resource.get("labelSelector"))
     problems = [
         f"spec.resourceAttributes.{name} {'partially ' if requirements else ''}ignored due to parse error"
-        for name, requirements, unclear in (
-            ("fieldSelector", fields, fields_unclear),
-            ("labelSelector", labels, labels_unclear),
+        for name, requirements, has_error in (
+            ("fieldSelector", fields, has_field_error),
+            ("labelSelector", labels, has_label_error),
         )
-        if unclear
+        if has_error
     ]
     attributes = AuthorizationAttributes(
         user=user,
@@ -236,8 +236,8 @@ class AccessReviewRegistry(_Review):
             field_errors.append(errors.field_invalid("spec.user", "", text))
         if resource is not None:
             field_errors.extend(_validate_selectors(resource))
-        allowed = {"managedFields", "namespace"} if self._is_local_review else {"managedFields"}
-        if _client_metadata(obj).keys() - allowed:
+        allowed_fields = {"managedFields", "namespace"} if self._is_local_review else {"managedFields"}
+        if _client_metadata(obj).keys() - allowed_fields:
             text = "must be empty except for namespace" if self._is_local_review else "must be empty"
             field_errors.append(
                 internal_types.field_invalid("metadata", "v1.ObjectMeta", _client_metadata(obj), text)
@@ -265,20 +265,20 @@ class AccessReviewRegistry(_Review):
         if self._is_self_review:
             user = context.user
         else:
-            extra = {key: tuple(values) for key, values in (spec.get("extra") or {}).items()}
+            user_extra = {key: tuple(values) for key, values in (spec.get("extra") or {}).items()}
             user = UserInfo(
-                spec.get("user") or "", spec.get("uid") or "", tuple(spec.get("groups") or ()), extra
+                spec.get("user") or "", spec.get("uid") or "", tuple(spec.get("groups") or ()), user_extra
             )
         if self._authorizer is None:
             return self._build_review_response(obj, {"allowed": True})
-        attributes, unclear = await offloading.run(_authorization_attributes, spec, user)
+        attributes, evaluation_errors = await offloading.run(_authorization_attributes, spec, user)
         decision = await self._authorizer.authorize(attributes)
         status: Object = {"allowed": decision.allowed}
         if decision.verdict == "deny":
             status["denied"] = True
         if decision.reason:
             status["reason"] = decision.reason
-        problems = [*filter(None, (decision.error,)), *unclear]
+        problems = [*filter(None, (decision.error,)), *evaluation_errors]
         if problems:
             status["evaluationError"] = "; ".join(problems)
         return self._build_review_response(obj, status)

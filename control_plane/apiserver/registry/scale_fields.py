@@ -59,10 +59,10 @@ def to_parent_managed_fields(
             if identity in scale_owners:
                 del scale_owners[identity]
             else:
-                remaining = fieldset.difference(ownership.fields, fieldset.from_path(path))
-                if not remaining:
+                remaining_fields = fieldset.difference(ownership.fields, fieldset.from_path(path))
+                if not remaining_fields:
                     continue
-                ownership = VersionedFieldSet(remaining, ownership.version, ownership.applied)
+                ownership = VersionedFieldSet(remaining_fields, ownership.version, ownership.applied)
         result.owners[identity] = ownership
         if identity in parent.times:
             result.times[identity] = parent.times[identity]

@@ -82,14 +82,16 @@ def parse_selectors(label_text: str, field_text: str, strategy: Strategy) -> Sel
     node = fields.requires_exact_match(watch_index.NODE_NAME) or ""
     if labels.is_empty and fields.is_empty:
         return _EVERYTHING
-    interest = _most_selective_index(name, node, labels)
+    watch_filter = _most_selective_index(name, node, labels)
     if fields.is_empty:
         match_labels = labels.matches
-        return Selection(lambda entry: match_labels(entry.labels), interest=interest)
+        return Selection(lambda entry: match_labels(entry.labels), interest=watch_filter)
     match_fields = _field_matcher(fields)
     if labels.is_empty:
-        return Selection(match_fields, name, node, interest)
-    return Selection(lambda entry: match_fields(entry) and labels.matches(entry.labels), name, node, interest)
+        return Selection(match_fields, name, node, watch_filter)
+    return Selection(
+        lambda entry: match_fields(entry) and labels.matches(entry.labels), name, node, watch_filter
+    )
 
 
 def _with_node_name_alias(fields: selectors.FieldSelector) -> selectors.FieldSelector:
@@ -106,8 +108,8 @@ def _most_selective_index(name: str | None, node: str, labels: selectors.LabelSe
         return Interest(PropertyIndex("name"), name)
     if node:
         return Interest(PropertyIndex("field", watch_index.NODE_NAME), node)
-    if (exact := labels.first_exact_match) is not None:
-        return Interest(PropertyIndex("label", exact[0]), exact[1])
+    if (exact_match := labels.first_exact_match) is not None:
+        return Interest(PropertyIndex("label", exact_match[0]), exact_match[1])
     return watch_index.EVERYTHING
 
 
@@ -116,19 +118,19 @@ def _field_matcher(fields: selectors.FieldSelector) -> Callable[[Entry], bool]:
     terms: dict[tuple[str, bool], set[str]] = {}
     for item in fields.requirements:
         terms.setdefault((item.field, item.operator == "="), set()).add(item.value)
-    if any(equal and len(values) > 1 for (_, equal), values in terms.items()):
+    if any(is_equal and len(values) > 1 for (_, is_equal), values in terms.items()):
         return lambda entry: False
-    requirements = [(field, equal, values) for (field, equal), values in terms.items()]
+    requirements = [(field, is_equal, values) for (field, is_equal), values in terms.items()]
 
     def matches(entry: Entry) -> bool:
-        for field, equal, values in requirements:
+        for field, is_equal, values in requirements:
             if field == "metadata.name":
-                actual = entry.name
+                actual_value = entry.name
             elif field == "metadata.namespace":
-                actual = entry.namespace
+                actual_value = entry.namespace
             else:
-                actual = entry.fields.get(field, "")
-            if (actual in values) != equal:
+                actual_value = entry.fields.get(field, "")
+            if (actual_value in values) != is_equal:
                 return False
         return True
 
@@ -195,8 +197,8 @@ def check_watch_options(options: WatchOptions) -> None:
     if match and match != NOT_OLDER_THAN:
         field_errors.append(errors.field_not_supported("resourceVersionMatch", match, (NOT_OLDER_THAN,)))
     # A watch that starts with the current state implies resourceVersionMatch.
-    implied = options.send_initial_events is None and options.resource_version in ("", "0")
-    if (match or implied) and options.continue_token:
+    is_implied = options.send_initial_events is None and options.resource_version in ("", "0")
+    if (match or is_implied) and options.continue_token:
         field_errors.append(
             errors.field_forbidden(
                 "resourceVersionMatch", "resourceVersionMatch is forbidden when continue is provided"

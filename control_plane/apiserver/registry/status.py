@@ -25,8 +25,8 @@ class StatusRegistry(GenericRegistry):
         metadata, old_metadata = new["metadata"], old["metadata"]
         for field in self.strategy.status_keeps:
             copy_old_field(metadata, old_metadata, field)
-        for prepare in self.strategy.prepare_status:
-            prepare(context, new, old)
+        for prepare_step in self.strategy.prepare_status:
+            prepare_step(context, new, old)
 
     def _validate_update(self, new: Object, old: Object) -> list[errors.FieldError]:
         return self._validate_metadata_update(new, old) + self.strategy.validate_status(new, old)

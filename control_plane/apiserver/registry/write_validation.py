@@ -55,8 +55,8 @@ class ValidatingRegistry(reading.ReadingRegistry):
         if self.strategy.warnings is not None:
             messages = self.strategy.warnings(new, old)
             # A write that is retried after a conflict would repeat its warnings.
-            existing = set(context.warnings)
-            context.warnings += [text for text in messages if text not in existing]
+            existing_warnings = set(context.warnings)
+            context.warnings += [text for text in messages if text not in existing_warnings]
 
     def _validate_update(self, new: Object, old: Object) -> builtins.list[errors.FieldError]:
         metadata, old_metadata = new["metadata"], old["metadata"]

@@ -71,9 +71,11 @@ class ConfiguredFilters:
             from control_plane.apiserver.filters.fault_injection import stage
 
             self.fault_injector = stage.build_fault_injector(fault_rules)
-        reads, writes = map(values.get_int, ("max-requests-inflight", "max-mutating-requests-inflight"))
+        max_reads, max_writes = map(
+            values.get_int, ("max-requests-inflight", "max-mutating-requests-inflight")
+        )
         if not values.get_bool("enable-priority-and-fairness"):
-            max_in_flight = inflight.MaxInFlight(reads, writes, usage)
+            max_in_flight = inflight.MaxInFlight(max_reads, max_writes, usage)
             self.request_limiter, self.in_flight_counts = max_in_flight, max_in_flight.in_flight_counts
             return
 
@@ -86,11 +88,11 @@ class ConfiguredFilters:
             except ValueError:
                 return None
 
-        self.flow_control = Controller(store, reads + writes, self._clock, usage)
-        fair = PriorityAndFairness(
+        self.flow_control = Controller(store, max_reads + max_writes, self._clock, usage)
+        fairness_filter = PriorityAndFairness(
             self.flow_control, count_objects, request_timeout=values.get_duration_seconds("request-timeout")
         )
-        self.request_limiter, self.in_flight_counts = fair, fair.in_flight_counts
+        self.request_limiter, self.in_flight_counts = fairness_filter, fairness_filter.in_flight_counts
         REGISTRY.register(flow_metrics.FlowControlMetrics(self.flow_control))
 
     def start(self) -> None:
@@ -148,6 +150,6 @@ class ConfiguredFilters:
             case "dump_queues":
                 return dump.dump_queues(controller)
             case "dump_requests":
-                details = bool((query.get("includeRequestDetails") or [""])[0])
-                return dump.dump_requests(controller, self._clock, details=details)
+                include_details = bool((query.get("includeRequestDetails") or [""])[0])
+                return dump.dump_requests(controller, self._clock, details=include_details)
         return None

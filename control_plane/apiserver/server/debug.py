@@ -37,6 +37,8 @@ class Debug:
         if not self._profiling_enabled:
             return http.text_response(404, _NOT_FOUND)
         body = await request.read(_BODY_LIMIT) if path == debug.VERBOSITY and request.method == "PUT" else b""
-        remaining = request.deadline - request.connection.server.clock() if request.deadline else 0
-        response = await self._debug_handler.handle_request(request.method, path, query, body, remaining)
+        remaining_seconds = request.deadline - request.connection.server.clock() if request.deadline else 0
+        response = await self._debug_handler.handle_request(
+            request.method, path, query, body, remaining_seconds
+        )
         return http.Response(response.status, response.body, response.content_type, response.headers)

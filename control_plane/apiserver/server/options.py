@@ -69,9 +69,9 @@ def check(values: Values) -> Settings:
     if values.get_string("endpoint-reconciler-type") not in ("lease", "none"):
         raise UsageError("--endpoint-reconciler-type must be lease or none")
     release = ".".join(version.KUBERNETES.removeprefix("v").split(".")[:2])
-    for emulated in values.get_string_list("emulated-version"):
-        if emulated.removeprefix("kube=").removeprefix("v") != release:
-            raise UsageError(f"--emulated-version {emulated} is not supported by KubeForge")
+    for emulated_version in values.get_string_list("emulated-version"):
+        if emulated_version.removeprefix("kube=").removeprefix("v") != release:
+            raise UsageError(f"--emulated-version {emulated_version} is not supported by KubeForge")
     _check_service_cidrs(values.get_string_list("service-cluster-ip-range"))
     return Settings(
         values=values,
@@ -87,10 +87,10 @@ def check(values: Values) -> Settings:
 def _default_worker_count(values: Values) -> int:
     if any(map(values.get_string, ("datastore", "faults", "accidents"))) or not values.get_int("secure-port"):
         return 1
-    if configured := os.environ.get(WORKERS_VARIABLE):
-        if not configured.isdecimal() or not int(configured):
-            raise UsageError(f'{WORKERS_VARIABLE} must be a positive number, but it is "{configured}"')
-        return int(configured)
+    if configured_count := os.environ.get(WORKERS_VARIABLE):
+        if not configured_count.isdecimal() or not int(configured_count):
+            raise UsageError(f'{WORKERS_VARIABLE} must be a positive number, but it is "{configured_count}"')
+        return int(configured_count)
     # Only Linux distributes the connections of a shared port.
     return default_worker_count(capacity.cpus(), capacity.memory()) if sys.platform == "linux" else 1
 
@@ -111,14 +111,14 @@ def _check_service_cidrs(texts: tuple[str, ...]) -> None:
 
 
 def _parse_port_range(text: str) -> tuple[int, int]:
-    first, separator, last = text.partition("-")
+    first_port, separator, last_port = text.partition("-")
     try:
-        low, high = int(first), int(last) if separator else int(first)
+        low_port, high_port = int(first_port), int(last_port) if separator else int(first_port)
     except ValueError as error:
         raise UsageError(f'--service-node-port-range: "{text}" is not a port range') from error
-    if not 0 < low <= high <= 65535:
+    if not 0 < low_port <= high_port <= 65535:
         raise UsageError(f'--service-node-port-range: "{text}" is not a port range')
-    return low, high
+    return low_port, high_port
 
 
 def external_address(values: Values) -> str:
@@ -134,8 +134,8 @@ def external_address(values: Values) -> str:
 
 def jwks_uri(values: Values) -> str:
     """Returns the URL of the service account key set."""
-    configured = values.get_string("service-account-jwks-uri")
-    return configured or f"https://{external_address(values)}/openid/v1/jwks"
+    configured_uri = values.get_string("service-account-jwks-uri")
+    return configured_uri or f"https://{external_address(values)}/openid/v1/jwks"
 
 
 def loopback_address(values: Values) -> tuple[str, int]:

@@ -97,7 +97,7 @@ class HttpServer(ServerCore):
 
     async def run_maintenance_loop(self) -> None:
         """Enforces timeouts, frees memory and reloads certificates until cancelled."""
-        refreshed = trimmed = expired = self.clock()
+        refreshed_at = trimmed_at = expired_at = self.clock()
         while True:
             await asyncio.sleep(SWEEP_INTERVAL)
             now = self.clock()
@@ -105,15 +105,15 @@ class HttpServer(ServerCore):
             self._peak_connections = max(self._peak_connections, self._connection_count())
             if (
                 self._peak_connections - self._connection_count() >= TRIM_AFTER_CLOSED_CONNECTIONS
-                or now - trimmed >= TRIM_INTERVAL
+                or now - trimmed_at >= TRIM_INTERVAL
             ):
-                self._peak_connections, trimmed = self._connection_count(), now
+                self._peak_connections, trimmed_at = self._connection_count(), now
                 memory.trim_malloc_heap()
-            if now - expired >= encoded_cache.PERIOD:
-                expired = now
+            if now - expired_at >= encoded_cache.PERIOD:
+                expired_at = now
                 encoded_cache.shared_cache.expire()
-            if now - refreshed >= REFRESH_INTERVAL:
-                refreshed = now
+            if now - refreshed_at >= REFRESH_INTERVAL:
+                refreshed_at = now
                 try:
                     if await asyncio.to_thread(self._tls_context.reload_if_changed):
                         log.info("reloaded the serving certificate and client CAs")
@@ -124,11 +124,11 @@ class HttpServer(ServerCore):
         return len(self.connections) + len(self.endless)
 
     def _close_timed_out_connections(self, now: float) -> None:
-        crowded = self._connection_count() > CROWD
+        is_high_load = self._connection_count() > CROWD
         self.enforce_timeouts(
             now,
-            idle_timeout=HIGH_LOAD_IDLE_TIMEOUT if crowded else IDLE_TIMEOUT,
-            head_timeout=HIGH_LOAD_HEADER_TIMEOUT if crowded else HEADER_TIMEOUT,
+            idle_timeout=HIGH_LOAD_IDLE_TIMEOUT if is_high_load else IDLE_TIMEOUT,
+            head_timeout=HIGH_LOAD_HEADER_TIMEOUT if is_high_load else HEADER_TIMEOUT,
             unread_timeout=UNREAD_TIMEOUT,
         )
 

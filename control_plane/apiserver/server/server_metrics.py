@@ -65,8 +65,8 @@ class ServerMetrics:
             "This metric records the data about the stage and enablement of a k8s feature.",
             labels=("name", "stage"),
         )
-        for name, enabled in self._feature_gates.items():
-            gates.add_metric((name, ""), int(enabled))
+        for name, is_enabled in self._feature_gates.items():
+            gates.add_metric((name, ""), int(is_enabled))
         yield gates
         yield CounterMetricFamily(
             "disabled_metrics", "The count of disabled metrics.", value=len(self._disabled_metrics)
@@ -81,7 +81,7 @@ class ServerMetrics:
             "the value will be -1.",
             labels=("group", "resource"),
         )
-        legacy = GaugeMetricFamily(
+        legacy_metric = GaugeMetricFamily(
             "apiserver_storage_objects",
             "Number of stored objects at the time of last check split by kind. In case of a fetching error, "
             "the value will be -1.",
@@ -97,11 +97,11 @@ class ServerMetrics:
                 count = self._store.count(prefix)
             except ValueError:
                 continue
-            qualified = f"{resource.resource}.{resource.group}" if resource.group else resource.resource
+            qualified_name = f"{resource.resource}.{resource.group}" if resource.group else resource.resource
             by_resource.add_metric((resource.group, resource.resource), count)
-            legacy.add_metric((qualified,), count)
+            legacy_metric.add_metric((qualified_name,), count)
         yield by_resource
-        yield legacy
+        yield legacy_metric
 
 
 class HealthMetrics:
@@ -152,11 +152,11 @@ class MetricsEndpoints:
 
     async def _render(self, name: str) -> tuple[str, bytes]:
         collect_local = self.local_collectors[name]
-        collected = (
+        collected_metrics = (
             collect_local()
             if self._worker_metrics is None
             else await self._worker_metrics.collect(name, collect_local)
         )
         # Collectors read the server's state, so only the formatting may leave the event loop.
-        families = list(collected)
+        families = list(collected_metrics)
         return metrics.CONTENT_TYPE, await offloading.offload("metrics", metrics.render_families, families)

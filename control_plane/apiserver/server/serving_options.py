@@ -13,9 +13,9 @@ def check(values: Values) -> None:
 
     Raises: UsageError for the first invalid flag.
     """
-    chance = values.get_float("goaway-chance")
-    if not 0 <= chance <= 0.02:
-        raise UsageError(f"--goaway-chance {chance:g} can not be less than 0 or greater than 0.02")
+    goaway_chance = values.get_float("goaway-chance")
+    if not 0 <= goaway_chance <= 0.02:
+        raise UsageError(f"--goaway-chance {goaway_chance:g} can not be less than 0 or greater than 0.02")
     for name in ("max-requests-inflight", "max-mutating-requests-inflight", "min-request-timeout"):
         if values.get_int(name) < 0:
             raise UsageError(f"--{name} can not be negative value")

@@ -38,8 +38,8 @@ class NamedCertificate(msgspec.Struct, frozen=True):
 
 def parse(text: str) -> NamedCertificate:
     """Parses a value of ``--tls-sni-cert-key``. Raises: UsageError."""
-    certificate, comma, rest = text.partition(",")
-    key, colon, names = rest.partition(":")
+    certificate, comma, key_and_names = text.partition(",")
+    key, colon, names = key_and_names.partition(":")
     if not comma or not certificate.strip() or not key.strip() or (colon and not names.strip()):
         raise UsageError(
             f'--tls-sni-cert-key: expected comma separated certificate and key file paths: "{text}"'
@@ -59,8 +59,8 @@ def certificate_names(path: str) -> tuple[str, ...]:
         names = alt_names.get_values_for_type(x509.DNSName)
         if names:
             return tuple(name.lower() for name in names)
-    common = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-    return (str(common[0].value).lower(),) if common else ()
+    common_names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    return (str(common_names[0].value).lower(),) if common_names else ()
 
 
 class ServerNameIndex(Generic[T]):
@@ -108,12 +108,12 @@ def _create_self_signed_certificate(certificate_file: Path, key_file: Path, addr
     key = rsa.generate_private_key(65537, 2048)
     now = datetime.now(UTC)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"{address}@{int(now.timestamp())}")])
-    alternates: list[x509.GeneralName] = [x509.DNSName(text) for text in _ALTERNATE_NAMES]
+    alternate_names: list[x509.GeneralName] = [x509.DNSName(text) for text in _ALTERNATE_NAMES]
     host = socket.gethostname()
     if host:
-        alternates.append(x509.DNSName(host))
+        alternate_names.append(x509.DNSName(host))
     with contextlib.suppress(ValueError):
-        alternates.append(x509.IPAddress(ipaddress.ip_address(address)))
+        alternate_names.append(x509.IPAddress(ipaddress.ip_address(address)))
     certificate = (
         x509.CertificateBuilder()
         .subject_name(name)
@@ -122,7 +122,7 @@ def _create_self_signed_certificate(certificate_file: Path, key_file: Path, addr
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - timedelta(hours=1))
         .not_valid_after(now + timedelta(days=365))
-        .add_extension(x509.SubjectAlternativeName(alternates), critical=False)
+        .add_extension(x509.SubjectAlternativeName(alternate_names), critical=False)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
         .sign(key, hashes.SHA256())

@@ -66,9 +66,9 @@ def build_context(settings: TLSSettings) -> ssl.SSLContext:
             by_name.add(sni_context, names, given=bool(pair.names))
 
         def choose(connection: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> None:
-            matched = by_name.get(name) if name else None
-            if matched is not None:
-                connection.context = matched
+            matched_context = by_name.get(name) if name else None
+            if matched_context is not None:
+                connection.context = matched_context
 
         context.sni_callback = choose
     return context
@@ -77,9 +77,9 @@ def build_context(settings: TLSSettings) -> ssl.SSLContext:
 def _context_for_certificate(settings: TLSSettings, certificate_file: str, key_file: str) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     if settings.min_version not in VERSIONS:
-        supported = ", ".join(VERSIONS)
+        supported_versions = ", ".join(VERSIONS)
         raise UsageError(
-            f"--tls-min-version: unknown tls version {settings.min_version!r} (known: {supported})"
+            f"--tls-min-version: unknown tls version {settings.min_version!r} (known: {supported_versions})"
         )
     context.minimum_version = VERSIONS[settings.min_version]
     context.set_ciphers(openssl_ciphers(settings.cipher_suites))
@@ -119,24 +119,24 @@ class ReloadingContext:
         self.current_context = build_context(settings)
 
     def _file_stamps(self) -> tuple[tuple[int, int, int], ...]:
-        stamps = []
+        file_stamps = []
         for path in self._settings.file_paths:
             try:
                 stat = os.stat(path)
             except OSError:
-                stamps.append((0, 0, 0))
+                file_stamps.append((0, 0, 0))
                 continue
-            stamps.append((stat.st_mtime_ns, stat.st_ino, stat.st_size))
-        return tuple(stamps)
+            file_stamps.append((stat.st_mtime_ns, stat.st_ino, stat.st_size))
+        return tuple(file_stamps)
 
     def reload_if_changed(self) -> bool:
         """Reloads the files if one changed, and returns whether it did.
 
         A partly written key pair raises ``UsageError``, and the old context stays in use.
         """
-        stamp = self._file_stamps()
-        if stamp == self._loaded_file_stamps:
+        file_stamps = self._file_stamps()
+        if file_stamps == self._loaded_file_stamps:
             return False
         self.current_context = build_context(self._settings)
-        self._loaded_file_stamps = stamp
+        self._loaded_file_stamps = file_stamps
         return True

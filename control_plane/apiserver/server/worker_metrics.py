@@ -79,12 +79,12 @@ def merge_worker_metrics(documents: Iterable[Iterable[Family]]) -> list[Metric]:
             metrics[family.name] = Metric(family.name, family.documentation, family.type)
             values[family.name] = {}
         series = values[family.name]
-        join: Join = _MERGE_FUNCTIONS.get(
+        merge_function: Join = _MERGE_FUNCTIONS.get(
             family.name, max if family.name.endswith(_GLOBAL_SUFFIXES) else operator.add
         )
         for name, labels, value in family.samples:
             key = name, tuple(labels.items())
-            series[key] = join(series[key], value) if key in series else value
+            series[key] = merge_function(series[key], value) if key in series else value
     for name, metric in metrics.items():
         for (sample, pairs), value in values[name].items():
             metric.samples.append(Sample(sample, dict(pairs), value))
@@ -127,13 +127,13 @@ class Workers:
         except (OSError, msgspec.DecodeError) as error:
             raise errors.service_unavailable("a worker process did not report its metrics") from error
 
-    async def _query_worker(self, number: int, name: str) -> bytes:
-        reader, writer = await asyncio.open_unix_connection(self._socket_path(number))
+    async def _query_worker(self, worker_index: int, name: str) -> bytes:
+        reader, writer = await asyncio.open_unix_connection(self._socket_path(worker_index))
         try:
             writer.write(f"{name}\n".encode())
             return await reader.read()
         finally:
             writer.close()
 
-    def _socket_path(self, number: int) -> Path:
-        return self._socket_dir / f"{number}.sock"
+    def _socket_path(self, worker_index: int) -> Path:
+        return self._socket_dir / f"{worker_index}.sock"

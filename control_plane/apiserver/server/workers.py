@@ -102,13 +102,13 @@ class Worker:
 
     def share_health_checks(self, checks: Mapping[str, health.Check]) -> dict[str, health.Check]:
         """Lets every worker report on tasks that only the first one runs."""
-        first = self._worker_count + len(self._shared_health_checks)
+        first_index = self._worker_count + len(self._shared_health_checks)
         self._shared_health_checks += checks.values()
         if not self.worker_index:
             return dict(checks)
         return {
             name: partial(self._check_passed_in_first_worker, index)
-            for index, name in enumerate(checks, first)
+            for index, name in enumerate(checks, first_index)
         }
 
     async def _check_passed_in_first_worker(self, index: int) -> None:
@@ -138,15 +138,19 @@ class Worker:
                 self._shared_health_bytes[0] = 1
                 await asyncio.sleep(_REPORT_INTERVALS[all(results)])
 
-    async def _kill_when_frozen(self, number: int, pid: int) -> None:
+    async def _kill_when_frozen(self, worker_index: int, pid: int) -> None:
         """Counts missed heartbeats instead of time, so that a pause of the whole machine does not count."""
-        previous, missed = 0, 0
-        while missed < MISSED_HEARTBEATS:
+        previous_heartbeat, missed_heartbeats = 0, 0
+        while missed_heartbeats < MISSED_HEARTBEATS:
             await asyncio.sleep(_HEARTBEAT)
-            current = self._shared_health_bytes[number]
-            missed = missed + 1 if current and current == previous else 0
-            previous = current
-        log.error("worker process %d has not responded for %d s; killing it", pid, missed * _HEARTBEAT)
+            current_heartbeat = self._shared_health_bytes[worker_index]
+            missed_heartbeats = (
+                missed_heartbeats + 1 if current_heartbeat and current_heartbeat == previous_heartbeat else 0
+            )
+            previous_heartbeat = current_heartbeat
+        log.error(
+            "worker process %d has not responded for %d s; killing it", pid, missed_heartbeats * _HEARTBEAT
+        )
         os.kill(pid, signal.SIGKILL)
 
 
@@ -172,9 +176,9 @@ def run(count: int, work: Callable[[Worker | None], int]) -> int:
                     os._exit(code)
             child_end.close()
             children[child] = parent_end
-        first = worker(0, list(children.values()), list(children))
-        code = work(first)
-        first.stop_other_workers()
+        first_worker = worker(0, list(children.values()), list(children))
+        code = work(first_worker)
+        first_worker.stop_other_workers()
         for child, link in children.items():
             if status := os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]):
                 cause = f"was killed by signal {-status}" if status < 0 else f"exited with code {status}"

@@ -55,27 +55,27 @@ class Bucket:
 
     def put(self, entry: Entry) -> Entry | None:
         name = entry.name
-        previous = self.entries_by_name.get(name)
+        previous_entry = self.entries_by_name.get(name)
         self.entries_by_name[name] = entry
-        if previous is None and (not self.names or name > self.names[-1]):
+        if previous_entry is None and (not self.names or name > self.names[-1]):
             self.names.append(name)
             self.entries.append(entry)
             return None
         index = bisect_left(self.names, name)
-        if previous is None:
+        if previous_entry is None:
             self.names.insert(index, name)
             self.entries.insert(index, entry)
         else:
             self.entries[index] = entry
-        return previous
+        return previous_entry
 
     def remove(self, name: str) -> Entry | None:
-        previous = self.entries_by_name.pop(name, None)
-        if previous is not None:
+        previous_entry = self.entries_by_name.pop(name, None)
+        if previous_entry is not None:
             index = bisect_left(self.names, name)
             del self.names[index]
             del self.entries[index]
-        return previous
+        return previous_entry
 
 
 class ResourceCache:
@@ -141,15 +141,15 @@ class ResourceCache:
         obj = obj or value.decode(key, stored)
         is_protobuf = stored.startswith(protobuf.MAGIC)
         try:
-            renewed = value.normalize_stored_object(stored, obj)
-            if renewed is not obj:
-                obj, stored = renewed, value.encode(renewed)
+            renewed_obj = value.normalize_stored_object(stored, obj)
+            if renewed_obj is not obj:
+                obj, stored = renewed_obj, value.encode(renewed_obj)
             if self.normalize_object is not None:
-                normalized = self.normalize_object(obj)
-                if normalized is not None:
+                normalized_obj = self.normalize_object(obj)
+                if normalized_obj is not None:
                     if self.original_values_by_key.get(key, (0,))[0] <= revision:
                         self.original_values_by_key[key] = (revision, stored)
-                    obj, stored = normalized, value.encode(normalized)
+                    obj, stored = normalized_obj, value.encode(normalized_obj)
             if is_protobuf and self.apply_defaults is not None:
                 self.apply_defaults(obj)
                 stored = value.encode(obj)
@@ -165,14 +165,14 @@ class ResourceCache:
 
     def differs_from_stored_value(self, entry: Entry) -> bool:
         """Whether the stored value is not what readers see, so that even an unchanged object is written."""
-        at_rest = self.original_values_by_key.get(entry.key)
-        return at_rest is not None and at_rest[0] == entry.revision
+        original_value = self.original_values_by_key.get(entry.key)
+        return original_value is not None and original_value[0] == entry.revision
 
     def stored_value(self, entry: Entry) -> bytes:
         """The value of a cached entry as it is at rest."""
-        at_rest = self.original_values_by_key.get(entry.key)
-        if at_rest is not None and at_rest[0] == entry.revision:
-            return at_rest[1]
+        original_value = self.original_values_by_key.get(entry.key)
+        if original_value is not None and original_value[0] == entry.revision:
+            return original_value[1]
         return value.mark_canonical(value.encode(entry.decode()))
 
     def put(self, entry: Entry) -> Entry | None:
@@ -183,15 +183,15 @@ class ResourceCache:
         if bucket is None:
             bucket = self._buckets_by_namespace[entry.namespace] = Bucket()
             self._sorted_namespaces = None
-        previous = bucket.put(entry)
-        if previous is None:
+        previous_entry = bucket.put(entry)
+        if previous_entry is None:
             self.object_count += 1
         node = entry.fields.get(NODE_NAME)
-        if previous is not None and previous.fields.get(NODE_NAME) != node:
-            self._remove_from_node_index(previous)
+        if previous_entry is not None and previous_entry.fields.get(NODE_NAME) != node:
+            self._remove_from_node_index(previous_entry)
         if node:
             self._entries_by_node.setdefault(node, {})[entry.key] = entry
-        return previous
+        return previous_entry
 
     def _remove_from_node_index(self, entry: Entry) -> None:
         if node := entry.fields.get(NODE_NAME):
@@ -200,22 +200,22 @@ class ResourceCache:
                 del self._entries_by_node[node]
 
     def _forget_original_value(self, key: str, revision: int) -> None:
-        at_rest = self.original_values_by_key.get(key)
-        if at_rest is not None and at_rest[0] < revision:
+        original_value = self.original_values_by_key.get(key)
+        if original_value is not None and original_value[0] < revision:
             del self.original_values_by_key[key]
 
     def remove(self, namespace: str, name: str) -> Entry | None:
         if self.original_values_by_key:
             self.original_values_by_key.pop(self.key(namespace, name), None)
         bucket = self._buckets_by_namespace.get(namespace)
-        previous = bucket.remove(name) if bucket else None
-        if previous is not None:
+        previous_entry = bucket.remove(name) if bucket else None
+        if previous_entry is not None:
             self.object_count -= 1
-            self._remove_from_node_index(previous)
+            self._remove_from_node_index(previous_entry)
             if bucket and not bucket.names:
                 del self._buckets_by_namespace[namespace]
                 self._sorted_namespaces = None
-        return previous
+        return previous_entry
 
     def record_event(self, event: Event) -> None:
         self.last_change_revision = event.entry.revision
@@ -336,17 +336,17 @@ class History:
         while (
             len(self._eviction_queue) > self._max_total_events or self._history_bytes > self._max_total_bytes
         ):
-            oldest, revision = self._eviction_queue.popleft()
+            oldest_resource, revision = self._eviction_queue.popleft()
             # The resource may already have dropped this change.
-            if oldest.history and oldest.history[0].entry.revision == revision:
-                self._history_bytes -= len(oldest.pop_oldest_event().entry.data)
+            if oldest_resource.history and oldest_resource.history[0].entry.revision == revision:
+                self._history_bytes -= len(oldest_resource.pop_oldest_event().entry.data)
 
     def forget_until_revision(self, revision: int) -> None:
         """Drops the changes up to ``revision``, except each resource's latest ones."""
         for resource in {resource for resource, _ in self._eviction_queue}:
             sizes = (len(event.entry.data) for event in islice(reversed(resource.history), HISTORY_LATEST))
-            latest = sum(total <= HISTORY_LATEST_BYTES for total in accumulate(sizes))
-            while len(resource.history) > latest and resource.history[0].entry.revision <= revision:
+            retained_count = sum(total <= HISTORY_LATEST_BYTES for total in accumulate(sizes))
+            while len(resource.history) > retained_count and resource.history[0].entry.revision <= revision:
                 self._history_bytes -= len(resource.pop_oldest_event().entry.data)
         self._eviction_queue = deque(
             item for item in self._eviction_queue if item[1] > item[0].history_floor_revision

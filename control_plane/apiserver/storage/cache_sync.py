@@ -120,19 +120,21 @@ class Replica:
         normalize: Normalize | None = None,
         default: Default | None = None,
     ) -> None:
-        existing = self.resources.get(prefix)
-        if existing is not None and existing.namespaced is namespaced:
-            self._reprocess_objects(existing, attributes, normalize)
+        existing_resource = self.resources.get(prefix)
+        if existing_resource is not None and existing_resource.namespaced is namespaced:
+            self._reprocess_objects(existing_resource, attributes, normalize)
             return
         resource = Resource(prefix, attributes, namespaced=namespaced, normalize=normalize, default=default)
         self.resources[prefix] = resource
         resource.restart_history(self.revision_gate.revision)
-        if existing is not None:
-            existing.fanout.close_all_watches()
-            self._history.forget_resource(existing)
-            resource.unreadable_reasons.update(existing.unreadable_reasons)
-            for entry in existing.scan():
-                self._cache_without_event(resource, entry.key, existing.stored_value(entry), entry.revision)
+        if existing_resource is not None:
+            existing_resource.fanout.close_all_watches()
+            self._history.forget_resource(existing_resource)
+            resource.unreadable_reasons.update(existing_resource.unreadable_reasons)
+            for entry in existing_resource.scan():
+                self._cache_without_event(
+                    resource, entry.key, existing_resource.stored_value(entry), entry.revision
+                )
         for key in [key for key in self._unregistered_values if key.startswith(resource.key_prefix)]:
             self._adopt_unregistered_value(resource, self._unregistered_values.pop(key))
 
@@ -147,11 +149,11 @@ class Replica:
         self._call_subscribers(resource, Event("ADDED", entry, None))
 
     def _cache_without_event(
-        self, resource: Resource, key: str, stored: bytes, revision: int
+        self, resource: Resource, key: str, stored_value: bytes, revision: int
     ) -> Entry | None:
         """Caches an object without emitting an event."""
         try:
-            entry = resource.read(key, stored, revision)
+            entry = resource.read(key, stored_value, revision)
         except value.UnreadableValue as error:
             self._mark_unreadable(resource, error)
             return None
@@ -166,11 +168,16 @@ class Replica:
         values = [(entry, resource.stored_value(entry)) for entry in resource.scan()]
         resource.get_attrs, resource.normalize_object = attributes, normalize
         resource.original_values_by_key.clear()
-        changed = False
-        for entry, stored in values:
-            new = self._cache_without_event(resource, entry.key, stored, entry.revision)
-            changed = changed or new is None or new.data != entry.data or new.fields != entry.fields
-        if changed:
+        has_changed = False
+        for entry, stored_value in values:
+            new_entry = self._cache_without_event(resource, entry.key, stored_value, entry.revision)
+            has_changed = (
+                has_changed
+                or new_entry is None
+                or new_entry.data != entry.data
+                or new_entry.fields != entry.fields
+            )
+        if has_changed:
             self._history.forget_resource(resource)
             resource.restart_history(self.revision_gate.revision)
 
@@ -261,9 +268,9 @@ class Replica:
             self._history.forget_until_revision(self._round_revisions[0])
         self._round_revisions.append(self.revision_gate.revision)
 
-    def _on_watch_task_done(self, follower: asyncio.Task[None]) -> None:
-        if not follower.cancelled() and self.unready_reason != "the store is closed":
-            error = follower.exception()
+    def _on_watch_task_done(self, watch_task: asyncio.Task[None]) -> None:
+        if not watch_task.cancelled() and self.unready_reason != "the store is closed":
+            error = watch_task.exception()
             self.unready_reason = f"the watch of the storage backend has ended: {error!r}"
             log.error("%s", self.unready_reason, exc_info=error)
 
@@ -344,11 +351,15 @@ class Replica:
             resource.restart_history(revision)
         self.unready_reason = ""
         # After a restore of older data, the held changes are obsolete.
-        replaced = revision < self.revision_gate.revision
+        is_rollback = revision < self.revision_gate.revision
         self._pending_local_changes = (
             {}
-            if replaced
-            else {rev: local for rev, local in self._pending_local_changes.items() if rev > revision}
+            if is_rollback
+            else {
+                rev: local_change
+                for rev, local_change in self._pending_local_changes.items()
+                if rev > revision
+            }
         )
         self.revision_gate.advance_to_revision(revision)
         self._apply_pending_local_changes()
@@ -365,19 +376,23 @@ class Replica:
     def apply(self, batch: Sequence[BackendEvent]) -> None:
         """Applies a batch of changes from the watch, which holds whole revisions in order."""
         cache_revision = self.revision_gate.revision
-        touched: dict[Resource, list[Event]] = {}
+        events_by_resource: dict[Resource, list[Event]] = {}
         for change in batch:
             if change.revision <= cache_revision or not change.key.startswith(ROOT):
                 continue
-            local = self._pending_local_changes.pop(change.revision, None)
-            resource = local.resource if local else self.resource_for_key(change.key)
+            local_change = self._pending_local_changes.pop(change.revision, None)
+            resource = local_change.resource if local_change else self.resource_for_key(change.key)
             if resource is None:
                 self._track_unregistered_change(change)
                 continue
-            event = self._apply_local_change(local) if local else self._apply_watch_event(resource, change)
+            event = (
+                self._apply_local_change(local_change)
+                if local_change
+                else self._apply_watch_event(resource, change)
+            )
             if event is not None:
-                touched.setdefault(resource, []).append(event)
-        for resource, events in touched.items():
+                events_by_resource.setdefault(resource, []).append(event)
+        for resource, events in events_by_resource.items():
             resource.fanout.publish(events)
         if batch and batch[-1].revision > cache_revision:
             self.revision_gate.advance_to_revision(batch[-1].revision)
@@ -401,11 +416,13 @@ class Replica:
 
     def _apply_pending_local_changes(self) -> None:
         """Applies the held local changes that directly follow the cache's revision."""
-        while (local := self._pending_local_changes.pop(self.revision_gate.revision + 1, None)) is not None:
-            event = self._apply_local_change(local)
+        while (
+            local_change := self._pending_local_changes.pop(self.revision_gate.revision + 1, None)
+        ) is not None:
+            event = self._apply_local_change(local_change)
             if event is not None:
-                local.resource.fanout.publish([event])
-            self.revision_gate.advance_to_revision(local.revision)
+                local_change.resource.fanout.publish([event])
+            self.revision_gate.advance_to_revision(local_change.revision)
 
     def _track_unregistered_change(self, change: BackendEvent) -> None:
         if change.deleted:
@@ -413,21 +430,23 @@ class Replica:
         else:
             self._unregistered_values[change.key] = KeyValue(change.key, change.value, change.revision)
 
-    def _apply_local_change(self, local: LocalChange) -> Event | None:
-        if local.entry is None:
-            return self._remove_entry(local.resource, local.namespace, local.name, local.revision)
-        return self._store_entry(local.resource, local.entry)
+    def _apply_local_change(self, local_change: LocalChange) -> Event | None:
+        if local_change.entry is None:
+            return self._remove_entry(
+                local_change.resource, local_change.namespace, local_change.name, local_change.revision
+            )
+        return self._store_entry(local_change.resource, local_change.entry)
 
     def _apply_watch_event(self, resource: Resource, change: BackendEvent) -> Event | None:
         if not change.deleted:
-            pending = self.pending_writes.get(change.key)
-            if pending is not None and pending.sealed == change.value:
-                data = value.splice_resource_version(pending.stored, change.revision)
+            pending_write = self.pending_writes.get(change.key)
+            if pending_write is not None and pending_write.sealed == change.value:
+                data = value.splice_resource_version(pending_write.stored, change.revision)
                 namespaced_name = resource.split_key(change.key)
                 if namespaced_name is not None:
                     return self._store_entry(
                         resource,
-                        Entry(change.key, *namespaced_name, change.revision, data, *pending.attributes),
+                        Entry(change.key, *namespaced_name, change.revision, data, *pending_write.attributes),
                     )
             return self._decode_and_cache_item(resource, KeyValue(change.key, change.value, change.revision))
         resource.unreadable_reasons.pop(change.key, None)
@@ -481,13 +500,13 @@ class Replica:
 
         Raises: UnreadableValue.
         """
-        stored = item.value
+        stored_value = item.value
         if self._transformer is not None:
             try:
-                stored = self._transformer.from_storage(item.key, stored)
+                stored_value = self._transformer.from_storage(item.key, stored_value)
             except ValueError as error:
                 raise value.UnreadableValue(item.key, f"cannot be decrypted ({error})") from error
-        return resource.read(item.key, stored, item.revision)
+        return resource.read(item.key, stored_value, item.revision)
 
     def _decode_and_cache_item(self, resource: Resource, item: KeyValue) -> Event | None:
         try:
@@ -506,22 +525,24 @@ class Replica:
         resource.fanout.terminate_all_watches(str(error))
 
     def _store_entry(self, resource: Resource, entry: Entry) -> Event | None:
-        previous = resource.get(entry.namespace, entry.name)
-        if previous is not None and previous.data == entry.data:
+        previous_entry = resource.get(entry.namespace, entry.name)
+        if previous_entry is not None and previous_entry.data == entry.data:
             return None  # Already seen before the reload.
         resource.put(entry)
         if resource.unreadable_reasons:
             resource.unreadable_reasons.pop(entry.key, None)
-        return self._emit_event(resource, Event("MODIFIED" if previous else "ADDED", entry, previous))
+        return self._emit_event(
+            resource, Event("MODIFIED" if previous_entry else "ADDED", entry, previous_entry)
+        )
 
     def _remove_entry(self, resource: Resource, namespace: str, name: str, revision: int) -> Event | None:
-        previous = resource.remove(namespace, name)
-        if previous is None:
+        previous_entry = resource.remove(namespace, name)
+        if previous_entry is None:
             return None
-        last = msgspec.structs.replace(
-            previous, revision=revision, data=value.with_revision(previous.data, revision)
+        last_entry = msgspec.structs.replace(
+            previous_entry, revision=revision, data=value.with_revision(previous_entry.data, revision)
         )
-        return self._emit_event(resource, Event("DELETED", last, previous))
+        return self._emit_event(resource, Event("DELETED", last_entry, previous_entry))
 
     def _emit_event(self, resource: Resource, event: Event) -> Event:
         self._history.record_event(resource, event)

@@ -59,8 +59,8 @@ class Compactor:
                 self._last_key_revision = await self._backend.create(KEY, b"0")
                 target = 0
         except (RevisionMismatch, KeyExists):
-            current, self._target_revision = await self._backend.get(KEY)
-            self._last_key_revision = current.revision if current else 0
+            stored_marker, self._target_revision = await self._backend.get(KEY)
+            self._last_key_revision = stored_marker.revision if stored_marker else 0
             return 0
         self._target_revision = self._last_key_revision
         if not target:

@@ -160,10 +160,10 @@ class EtcdBackend:
         response = await self._write(key, expected, value, ttl, guards)
         if response.message.succeeded:
             return self._record_acknowledged_revision(response)
-        current = _current_value_from_failed_txn(response)
-        if current is not None and current.revision == expected:
+        current_value = _current_value_from_failed_txn(response)
+        if current_value is not None and current_value.revision == expected:
             raise GuardFailed
-        raise RevisionMismatch(current)
+        raise RevisionMismatch(current_value)
 
     async def delete(self, key: str, expected: int) -> int:
         name = key.encode()
@@ -195,52 +195,65 @@ class EtcdBackend:
         return rejected_for_space
 
     async def _write(
-        self, key: str, expected: int, value: bytes, ttl: int, guards: Sequence[Guard]
+        self, key: str, expected_revision: int, value: bytes, ttl: int, revision_guards: Sequence[Guard]
     ) -> Response:
-        """Puts ``value`` if the key's mod revision is ``expected`` (0: there is no such key)."""
+        """Puts ``value`` if the key's mod revision is ``expected_revision`` (0: there is no such key)."""
         name = key.encode()
         if not ttl:
             return await self._compare_and_swap(
-                _build_put_txn(name, expected, value, 0, guards), key, expected, value
+                _build_put_txn(name, expected_revision, value, 0, revision_guards),
+                key,
+                expected_revision,
+                value,
             )
-        since = self._members.revision
+        since_revision = self._members.revision
         try:
-            request = _build_put_txn(name, expected, value, await self._lease_manager.get(ttl), guards)
-            return await self._compare_and_swap(request, key, expected, value)
+            request = _build_put_txn(
+                name, expected_revision, value, await self._lease_manager.get(ttl), revision_guards
+            )
+            return await self._compare_and_swap(request, key, expected_revision, value)
         except LeaseNotFound:
             self._lease_manager.forget_lease(ttl)
-        request = _build_put_txn(name, expected, value, await self._lease_manager.get(ttl), guards)
-        await self._confirm_write_not_applied(key, expected, value, since or await self.revision())
-        return await self._compare_and_swap(request, key, expected, value)
+        request = _build_put_txn(
+            name, expected_revision, value, await self._lease_manager.get(ttl), revision_guards
+        )
+        await self._confirm_write_not_applied(
+            key, expected_revision, value, since_revision or await self.revision()
+        )
+        return await self._compare_and_swap(request, key, expected_revision, value)
 
-    async def _compare_and_swap(self, request: Any, key: str, expected: int, value: bytes | None) -> Response:
+    async def _compare_and_swap(
+        self, request: Any, key: str, expected_revision: int, value: bytes | None
+    ) -> Response:
         """Runs a transaction that puts ``value``, or deletes the key for None.
 
         Raises: BackendUnavailable unless the response is certain to describe all attempts.
         """
-        since = self._members.revision or await self.revision()
+        since_revision = self._members.revision or await self.revision()
         before_retry = (
             None
-            if expected
-            else functools.partial(self._confirm_write_not_applied, key, expected, value, since)
+            if expected_revision
+            else functools.partial(
+                self._confirm_write_not_applied, key, expected_revision, value, since_revision
+            )
         )
         response = await self._call("txn", request, before_retry=before_retry)
         if response.doubtful and not response.message.succeeded:
-            await self._confirm_write_not_applied(key, expected, value, since)
+            await self._confirm_write_not_applied(key, expected_revision, value, since_revision)
         return response
 
     async def _confirm_write_not_applied(
-        self, key: str, expected: int, value: bytes | None, since: int
+        self, key: str, expected_revision: int, value: bytes | None, since_revision: int
     ) -> None:
-        """Returns only if no attempt of a write has been applied after the revision ``since``.
+        """Returns only if no attempt of a write has been applied after the revision ``since_revision``.
 
         Raises: OutcomeUnknown if the key has had such a change, or BackendUnavailable.
         """
         changes = await etcd_watch.key_changes_between(
-            self._members, key, max(since, expected), await self.revision()
+            self._members, key, max(since_revision, expected_revision), await self.revision()
         )
         # A write that expects a revision can only be the first change after it.
-        for change in changes[:1] if expected else (change for change in changes if change.created):
+        for change in changes[:1] if expected_revision else (change for change in changes if change.created):
             if value == (None if change.deleted else change.value):
                 raise OutcomeUnknown(key, change.revision)
 
@@ -300,19 +313,21 @@ def _current_value_from_failed_txn(response: Response) -> KeyValue | None:
     return _to_key_value(kvs[0]) if kvs else None
 
 
-def _mod_revision_compare(key: bytes, expected: int) -> Any:
-    return pb.Compare(key=key, target=pb.Compare.MOD, mod_revision=expected)
+def _mod_revision_compare(key: bytes, expected_revision: int) -> Any:
+    return pb.Compare(key=key, target=pb.Compare.MOD, mod_revision=expected_revision)
 
 
-def _build_put_txn(key: bytes, expected: int, value: bytes, lease: int, guards: Sequence[Guard]) -> Any:
+def _build_put_txn(
+    key: bytes, expected_revision: int, value: bytes, lease: int, revision_guards: Sequence[Guard]
+) -> Any:
     """Builds a compare-and-swap in place, because nesting a finished message would copy the value."""
     request = pb.TxnRequest()
-    compare, put = request.compare.add(), request.success.add().request_put
-    compare.key, compare.target, compare.mod_revision = key, pb.Compare.MOD, expected
-    put.key, put.value, put.lease = key, value, lease
-    for guarded, revision in guards:
+    compare, put_request = request.compare.add(), request.success.add().request_put
+    compare.key, compare.target, compare.mod_revision = key, pb.Compare.MOD, expected_revision
+    put_request.key, put_request.value, put_request.lease = key, value, lease
+    for guard_key, revision in revision_guards:
         request.compare.add(
-            key=guarded.encode(), target=pb.Compare.MOD, result=pb.Compare.LESS, mod_revision=revision + 1
+            key=guard_key.encode(), target=pb.Compare.MOD, result=pb.Compare.LESS, mod_revision=revision + 1
         )
     request.failure.add().request_range.key = key
     return request

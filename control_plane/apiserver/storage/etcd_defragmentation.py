@@ -77,16 +77,18 @@ async def recover_space(members: Members, backoff: RecoveryPacer | None = None) 
         await members.call("compact", pb.CompactionRequest(revision=revision), patient=True)
     except Rejected as error:
         log.debug("nothing to compact: %s", error)
-    before = await _member_db_sizes(members)
+    old_sizes = await _member_db_sizes(members)
     # etcd 3.3 does not report the size in use.
-    is_worth = any(0 < used_bytes < total * (1 - _MIN_FREE_FRACTION) for total, used_bytes in before)
-    if not is_worth and not backoff.can_probe():
+    is_fragmented = any(0 < used_bytes < total * (1 - _MIN_FREE_FRACTION) for total, used_bytes in old_sizes)
+    if not is_fragmented and not backoff.can_probe():
         return OUT_OF_SPACE_MESSAGE
-    if is_worth or (not all(used_bytes for _, used_bytes in before) and backoff.can_defragment(revision)):
+    if is_fragmented or (
+        not all(used_bytes for _, used_bytes in old_sizes) and backoff.can_defragment(revision)
+    ):
         await members.of_each("defragment", pb.DefragmentRequest(), _DEFRAGMENT_SECONDS)
         log.info(
             "etcd was full: %s MiB before, %s now",
-            _format_sizes_mib(before),
+            _format_sizes_mib(old_sizes),
             _format_sizes_mib(await _member_db_sizes(members)),
         )
     # Also without free pages: the quota may have been raised.
@@ -102,9 +104,9 @@ async def recover_space(members: Members, backoff: RecoveryPacer | None = None) 
 async def _probe_for_nospace_alarm(members: Members) -> None:
     """Makes etcd raise the alarm again at once if it is still full; writes nothing."""
     always_false = pb.Compare(key=b"\0", target=pb.Compare.MOD, result=pb.Compare.EQUAL, mod_revision=-1)
-    write = pb.RequestOp(request_put=pb.PutRequest(key=b"\0", value=bytes(_PROBE_BYTES)))
+    put_op = pb.RequestOp(request_put=pb.PutRequest(key=b"\0", value=bytes(_PROBE_BYTES)))
     try:
-        await members.call("txn", pb.TxnRequest(compare=[always_false], success=[write]))
+        await members.call("txn", pb.TxnRequest(compare=[always_false], success=[put_op]))
     except Rejected as error:
         log.debug("etcd is still full: %s", error)
 

@@ -63,10 +63,10 @@ class Leases:
         return lease
 
     async def _grant_lease(self, ttl: int) -> _Lease:
-        reuse = int(min(ttl * _REUSE_SHARE, self._reuse_seconds))
+        reuse_seconds = int(min(ttl * _REUSE_SHARE, self._reuse_seconds))
         requested_at = self._clock.monotonic()
         try:
-            response = await self._members.call("grant", pb.LeaseGrantRequest(TTL=ttl + reuse))
+            response = await self._members.call("grant", pb.LeaseGrantRequest(TTL=ttl + reuse_seconds))
         except Rejected as error:
             raise BackendUnavailable(f"etcd: no lease: {error.details}") from error
-        return _Lease(response.message.ID, requested_at + reuse)
+        return _Lease(response.message.ID, requested_at + reuse_seconds)

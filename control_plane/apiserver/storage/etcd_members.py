@@ -181,27 +181,27 @@ class Members:
         path, decode = _METHODS[method]
         message = request.SerializeToString()
         deadline = self._loop.time() + budget
-        doubtful = False
+        is_outcome_unknown = False
         reason = "timed out"
         while True:
             if self._selection_task is not None:
                 await self._wait_for_member_selection(deadline)
-            if doubtful and before_retry is not None and self._loop.time() < deadline:
+            if is_outcome_unknown and before_retry is not None and self._loop.time() < deadline:
                 await before_retry()
-            remaining = deadline - self._loop.time()
-            if remaining <= 0:
+            remaining_seconds = deadline - self._loop.time()
+            if remaining_seconds <= 0:
                 raise BackendUnavailable(f"etcd: {reason}")
             member = self.current
-            timeout = min(remaining, budget if patient else CALL_TIMEOUT)
-            call = member.channel.unary(path, message, timeout, max_size=max_size)
-            flight = member.long_running_calls if patient else member.in_flight_calls
-            flight[call] = self._loop.time()
+            timeout = min(remaining_seconds, budget if patient else CALL_TIMEOUT)
+            rpc_call = member.channel.unary(path, message, timeout, max_size=max_size)
+            active_calls = member.long_running_calls if patient else member.in_flight_calls
+            active_calls[rpc_call] = self._loop.time()
             try:
-                data = await call
+                data = await rpc_call
                 self._last_response_time = self._loop.time()
                 response = decode(data)
                 self.revision = response.header.revision or self.revision
-                return Response(response, doubtful)
+                return Response(response, is_outcome_unknown)
             except MessageTooLarge:
                 raise
             except RpcError as error:
@@ -210,13 +210,13 @@ class Members:
                     await asyncio.sleep(_PROBE_PAUSE)
             except asyncio.CancelledError:
                 task = asyncio.current_task()
-                if call not in self._abandoned_calls or (task is not None and task.cancelling()):
+                if rpc_call not in self._abandoned_calls or (task is not None and task.cancelling()):
                     raise
                 reason = "the connection to the member was abandoned"
             finally:
-                del flight[call]
-                self._abandoned_calls.discard(call)
-            doubtful = doubtful or reason != _OVERLOADED
+                del active_calls[rpc_call]
+                self._abandoned_calls.discard(rpc_call)
+            is_outcome_unknown = is_outcome_unknown or reason != _OVERLOADED
 
     async def of_each(self, method: str, request: Any, timeout: float) -> list[Any]:
         """Calls each member in turn and returns the responses, with None for a failure."""
@@ -244,9 +244,9 @@ class Members:
         raise Rejected(error) from error
 
     async def _wait_for_member_selection(self, deadline: float) -> None:
-        contest = self._selection_task
-        if contest is not None:
-            await asyncio.wait([contest], timeout=max(0.0, deadline - self._loop.time()))
+        selection_task = self._selection_task
+        if selection_task is not None:
+            await asyncio.wait([selection_task], timeout=max(0.0, deadline - self._loop.time()))
 
     # -- member selection
 
@@ -257,26 +257,33 @@ class Members:
                 self._select_member(suspicion, reason), name="etcd-contest"
             )
 
-    async def _select_member(self, suspicion: bool, reason: str) -> None:
-        before = self.current
-        stuck = list(before.in_flight_calls)
+    async def _select_member(self, is_suspected: bool, reason: str) -> None:
+        previous_member = self.current
+        stuck_calls = list(previous_member.in_flight_calls)
         try:
-            winner = await self._first_healthy_member(before, HEAD_START if suspicion else 0.0, reason)
+            healthy_member = await self._first_healthy_member(
+                previous_member, HEAD_START if is_suspected else 0.0, reason
+            )
             self._last_response_time = self._loop.time()
-            if winner is before:
+            if healthy_member is previous_member:
                 # The member was slow or its leader changed. Resend its pending calls, which may be lost, and
                 # raise the threshold.
-                if suspicion:
+                if is_suspected:
                     self._suspect_after_seconds = min(self._suspect_after_seconds * 2, MAX_SUSPECT_AFTER)
             else:
-                log.warning("etcd: now using %s instead of %s (%s)", winner.endpoint, before.endpoint, reason)
-                self.current = winner
-                stuck = [*before.in_flight_calls, *before.long_running_calls]
+                log.warning(
+                    "etcd: now using %s instead of %s (%s)",
+                    healthy_member.endpoint,
+                    previous_member.endpoint,
+                    reason,
+                )
+                self.current = healthy_member
+                stuck_calls = [*previous_member.in_flight_calls, *previous_member.long_running_calls]
                 self._cancel_watches()
-            for call in stuck:
-                if not call.done():
-                    self._abandoned_calls.add(call)
-                    call.cancel()
+            for rpc_call in stuck_calls:
+                if not rpc_call.done():
+                    self._abandoned_calls.add(rpc_call)
+                    rpc_call.cancel()
         finally:
             self._selection_task = None
 
@@ -285,9 +292,9 @@ class Members:
         for watch in watches:
             watch.cancel()
 
-    async def _first_healthy_member(self, favourite: Member, head_start: float, reason: str) -> Member:
+    async def _first_healthy_member(self, preferred_member: Member, head_start: float, reason: str) -> Member:
         async def run(member: Member) -> Member:
-            if member is not favourite and head_start:
+            if member is not preferred_member and head_start:
                 await asyncio.sleep(head_start)
             await member.read_linearizable_revision()
             return member
@@ -317,14 +324,14 @@ class Members:
                 continue
             if now - self._last_selection_time > _SUSPICION_RESET_SECONDS:
                 self._suspect_after_seconds = SUSPECT_AFTER
-            oldest = next(iter(self.current.in_flight_calls.values()), None)
-            if oldest is not None:
+            oldest_call_time = next(iter(self.current.in_flight_calls.values()), None)
+            if oldest_call_time is not None:
                 if (
-                    now - oldest > self._suspect_after_seconds
+                    now - oldest_call_time > self._suspect_after_seconds
                     and now - self._last_selection_time > self._suspect_after_seconds
                 ):
                     self._start_member_selection(
-                        suspicion=True, reason=f"no response for {now - oldest:.1f} s"
+                        suspicion=True, reason=f"no response for {now - oldest_call_time:.1f} s"
                     )
             elif now - self._last_response_time > HEARTBEAT and (
                 self._heartbeat_task is None or self._heartbeat_task.done()

@@ -66,9 +66,9 @@ async def key_changes_between(members: Members, key: str, after: int, until: int
 
     Raises: BackendUnavailable if the history cannot be read completely.
     """
-    matching: list[BackendEvent] = []
+    matching_events: list[BackendEvent] = []
     if until <= after:
-        return matching
+        return matching_events
     start = after + 1
     try:
         async with (
@@ -77,15 +77,15 @@ async def key_changes_between(members: Members, key: str, after: int, until: int
         ):
             async for batch in stream:
                 start = _next_revision(start, batch)
-                matching += [event for event in batch if event.key == key and event.revision <= until]
+                matching_events += [event for event in batch if event.key == key and event.revision <= until]
                 if start > until:
                     break
     except (_StreamInterrupted, RevisionCompacted, TimeoutError) as error:
         raise BackendUnavailable(f"etcd: cannot read the history of {key}: {error!r}") from error
-    return matching
+    return matching_events
 
 
-def _next_revision(expected: int, batch: Sequence[BackendEvent]) -> int:
+def _next_revision(expected_revision: int, batch: Sequence[BackendEvent]) -> int:
     """The revision that must follow ``batch``.
 
     Every revision changes at least one key, so a missing one means that etcd lost events. Releases before
@@ -94,22 +94,22 @@ def _next_revision(expected: int, batch: Sequence[BackendEvent]) -> int:
     Raises: EventsLost.
     """
     for event in batch:
-        if event.revision > expected:
-            raise EventsLost(expected, event.revision)
-        expected = max(expected, event.revision + 1)
-    return expected
+        if event.revision > expected_revision:
+            raise EventsLost(expected_revision, event.revision)
+        expected_revision = max(expected_revision, event.revision + 1)
+    return expected_revision
 
 
 async def _stream_events(members: Members, start: int) -> AsyncGenerator[list[BackendEvent], None]:
-    create = pb.WatchCreateRequest(
+    create_request = pb.WatchCreateRequest(
         key=b"\0", range_end=b"\0", start_revision=start, progress_notify=True, fragment=True
     )
-    call = members.current.watch(pb.WatchRequest(create_request=create))
-    members.watches.add(call)
+    rpc_call = members.current.watch(pb.WatchRequest(create_request=create_request))
+    members.watches.add(rpc_call)
     try:
         fragments: list[Any] = []
         while True:
-            data = await call.read()
+            data = await rpc_call.read()
             if data is None:
                 raise _StreamInterrupted("the stream has ended")
             response = pb.WatchResponse.FromString(data)
@@ -129,14 +129,14 @@ async def _stream_events(members: Members, start: int) -> AsyncGenerator[list[Ba
     except RpcError as error:
         raise _StreamInterrupted(str(error)) from error
     finally:
-        members.watches.discard(call)
-        call.cancel()
+        members.watches.discard(rpc_call)
+        rpc_call.cancel()
 
 
 def _to_backend_event(event: Any) -> BackendEvent:
     kv = event.kv
     revision = kv.mod_revision
-    deleted = event.type == pb.Event.DELETE
+    is_deleted = event.type == pb.Event.DELETE
     return BackendEvent(
-        kv.key.decode(), kv.value, revision, deleted, not deleted and kv.create_revision == revision
+        kv.key.decode(), kv.value, revision, is_deleted, not is_deleted and kv.create_revision == revision
     )

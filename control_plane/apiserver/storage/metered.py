@@ -78,26 +78,26 @@ class MeteredBackend:
     def has_local_revision(self) -> bool:
         return self._backend.has_local_revision
 
-    async def _record_timed_call(self, operation: str, key: str, work: Awaitable[T]) -> T:
-        started = time.perf_counter()
-        failed = False
+    async def _record_timed_call(self, operation: str, key: str, backend_call: Awaitable[T]) -> T:
+        start_time = time.perf_counter()
+        has_failed = False
         try:
-            return await work
+            return await backend_call
         except (KeyExists, RevisionMismatch, GuardFailed):
             # A failed comparison is not a backend error.
             raise
         except Exception:
-            failed = True
+            has_failed = True
             raise
         finally:
-            seconds = time.perf_counter() - started
+            seconds = time.perf_counter() - start_time
             name = (operation, key[len(_ROOT) :].partition("/")[0])
             stats = self._operation_stats.get(name)
             if stats is None:
                 stats = self._operation_stats[name] = _Operation()
             stats.bucket_counts[bisect_left(_BOUNDS, seconds)] += 1
             stats.total_seconds += seconds
-            if failed:
+            if has_failed:
                 stats.error_count += 1
 
     def prune_unserved_series(self, served: Callable[[], Iterable[tuple[str, str]]]) -> None:
@@ -112,8 +112,8 @@ class MeteredBackend:
         return await self._record_timed_call("get", key, self._backend.get(key))
 
     async def list(self, prefix: str, *, start: str = "", limit: int = 0, revision: int = 0) -> BackendPage:
-        work = self._backend.list(prefix, start=start, limit=limit, revision=revision)
-        return await self._record_timed_call("list", prefix, work)
+        backend_call = self._backend.list(prefix, start=start, limit=limit, revision=revision)
+        return await self._record_timed_call("list", prefix, backend_call)
 
     async def create(self, key: str, value: bytes, *, ttl: int = 0, guards: Sequence[Guard] = ()) -> int:
         return await self._record_timed_call(
@@ -168,14 +168,14 @@ class MeteredBackend:
         for (operation, prefix), stats in self._operation_stats.items():
             values = (operation, *_group_resource_of_prefix(prefix))
             buckets: list[tuple[str, float]] = []
-            cumulative = 0
-            for bound, count in zip(_BOUNDS, stats.bucket_counts, strict=False):
-                cumulative += count
-                buckets.append((str(bound), float(cumulative)))
-            cumulative += stats.bucket_counts[-1]
-            buckets.append(("+Inf", float(cumulative)))
+            cumulative_count = 0
+            for upper_bound, count in zip(_BOUNDS, stats.bucket_counts, strict=False):
+                cumulative_count += count
+                buckets.append((str(upper_bound), float(cumulative_count)))
+            cumulative_count += stats.bucket_counts[-1]
+            buckets.append(("+Inf", float(cumulative_count)))
             duration.add_metric(values, buckets, stats.total_seconds)
-            requests.add_metric(values, cumulative)
+            requests.add_metric(values, cumulative_count)
             if stats.error_count:
                 errors.add_metric(values, stats.error_count)
         yield duration

@@ -35,21 +35,21 @@ async def migrate_keys(database: sqlite3.Connection, target: Backend, now: float
     async for key, revision in _list_keys(target):
         await target.delete(key, revision)
     rows = database.execute(_LIVE)
-    copied = 0
+    copied_count = 0
 
     async def copy() -> None:
-        nonlocal copied
+        nonlocal copied_count
         for key, value, expires in rows:
             # The compaction key holds a revision of the old store, which means nothing in etcd.
             if key == compaction.KEY or (expires and expires <= now):
                 continue
             await target.create(key, bytes(value), ttl=max(1, int(expires - now)) if expires else 0)
-            copied += 1
+            copied_count += 1
 
     async with asyncio.TaskGroup() as group:
         for _ in range(_CONCURRENCY):
             group.create_task(copy())
-    return copied
+    return copied_count
 
 
 async def _run_migration(arguments: argparse.Namespace) -> int:
@@ -70,11 +70,11 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("to", help="the URL of etcd")
     for name in ("--etcd-cafile", "--etcd-certfile", "--etcd-keyfile"):
         parser.add_argument(name, default="")
-    parsed = parser.parse_args(arguments)
+    parsed_args = parser.parse_args(arguments)
     # The copy of a killed run goes on after its SSH connection has closed: wait for it.
-    with open(f"{parsed.file}.move.lock", "w") as lock:
+    with open(f"{parsed_args.file}.move.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        print(f"{asyncio.run(_run_migration(parsed))} objects copied")
+        print(f"{asyncio.run(_run_migration(parsed_args))} objects copied")
 
 
 if __name__ == "__main__":

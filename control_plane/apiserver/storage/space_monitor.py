@@ -27,13 +27,13 @@ class QuotaMonitor:
 
     async def run(self) -> None:
         while True:
-            before, is_known = self.unready_reason, True
+            previous_reason, is_known = self.unready_reason, True
             try:
                 self.unready_reason = await self._backend.reclaim_space()
             except BackendUnavailable as error:
                 is_known = False
                 log.info("cannot determine whether the datastore has free space: %s", error)
-            if self.unready_reason != before:
+            if self.unready_reason != previous_reason:
                 log.warning("%s", self.unready_reason or "the datastore has free space again")
             for _ in range(1 if self.unready_reason or not is_known else _IDLE_INTERVALS):
                 # Jitter keeps API servers that share an etcd from checking at the same time.

@@ -115,12 +115,12 @@ class SQLiteBackend:
         if self._synchronous == "OFF":
             self._inline_table = sqlite_table.Table(self._path, self._synchronous)
             return self._inline_table.revision
-        opened: asyncio.Future[int] = self._loop.create_future()
+        open_future: asyncio.Future[int] = self._loop.create_future()
         self._thread = threading.Thread(
-            target=self._run_worker_thread, args=(opened,), name="sqlite", daemon=True
+            target=self._run_worker_thread, args=(open_future,), name="sqlite", daemon=True
         )
         self._thread.start()
-        return await opened
+        return await open_future
 
     async def close(self) -> None:
         if self._expiry_task is not None:
@@ -135,9 +135,9 @@ class SQLiteBackend:
             self._run_jobs_inline()
             self._inline_table.close()
             self._inline_table = None
-        for feed in self._watch_feeds:
-            feed.closed = True
-            feed.wake_event.set()
+        for watch_feed in self._watch_feeds:
+            watch_feed.closed = True
+            watch_feed.wake_event.set()
         self._release_file_lock()
 
     def _acquire_file_lock(self) -> None:
@@ -147,9 +147,9 @@ class SQLiteBackend:
         try:
             fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
-            holder = os.read(self._lock_fd, 32).decode(errors="replace").strip()
+            holder_pid = os.read(self._lock_fd, 32).decode(errors="replace").strip()
             self._release_file_lock()
-            raise DatastoreLocked(self._path, holder) from error
+            raise DatastoreLocked(self._path, holder_pid) from error
         os.ftruncate(self._lock_fd, 0)
         os.pwrite(self._lock_fd, b"%d\n" % os.getpid(), 0)
         if not self._path.exists():  # SQLite gives the WAL files the mode of this one
@@ -162,13 +162,13 @@ class SQLiteBackend:
 
     # -- the writer thread
 
-    def _run_worker_thread(self, opened: asyncio.Future[int]) -> None:
+    def _run_worker_thread(self, open_future: asyncio.Future[int]) -> None:
         try:
             table = sqlite_table.Table(self._path, self._synchronous)
         except sqlite3.Error as error:
-            self._loop.call_soon_threadsafe(opened.set_exception, error)
+            self._loop.call_soon_threadsafe(open_future.set_exception, error)
             return
-        self._loop.call_soon_threadsafe(opened.set_result, table.revision)
+        self._loop.call_soon_threadsafe(open_future.set_result, table.revision)
         try:
             while (group := self._next_job_group()) is not None:
                 events = self._commit_job_group(table, group)
@@ -206,17 +206,17 @@ class SQLiteBackend:
             log.error("SQLite write failed: %s", error)
             text = f"sqlite: {error}"
             # A retry cannot fix a full disk, so that error goes to the client unchanged.
-            full = getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL
+            is_disk_full = getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL
             for job in group:
-                job.error = StatusError(500, "", text) if full else BackendUnavailable(text)
+                job.error = StatusError(500, "", text) if is_disk_full else BackendUnavailable(text)
             return []
 
     def _deliver_results(self, group: list[_Job], events: list[BackendEvent], revision: int) -> None:
         self._revision = revision
         if events:
-            for feed in self._watch_feeds:
-                feed.event_batches.append(events)
-                feed.wake_event.set()
+            for watch_feed in self._watch_feeds:
+                watch_feed.event_batches.append(events)
+                watch_feed.wake_event.set()
         for job in group:
             if job.future.cancelled():
                 continue
@@ -231,11 +231,11 @@ class SQLiteBackend:
             events = self._commit_job_group(self._inline_table, group)
             self._deliver_results(group, events, self._inline_table.revision)
 
-    def _submit_job(self, run: Callable[[sqlite_table.Table], T]) -> asyncio.Future[T]:
+    def _submit_job(self, operation: Callable[[sqlite_table.Table], T]) -> asyncio.Future[T]:
         if self._thread is None and self._inline_table is None:
             raise BackendUnavailable("the datastore is closed")
         future: asyncio.Future[T] = self._loop.create_future()
-        job = _Job(run, future)
+        job = _Job(operation, future)
         if self._inline_table is None:
             self._job_queue.put(job)
         else:
@@ -277,9 +277,9 @@ class SQLiteBackend:
         return self._revision
 
     async def watch(self, start: int) -> AsyncIterator[Sequence[BackendEvent]]:
-        feed = _Feed()
+        watch_feed = _Feed()
         # From here on the feed gets what is delivered; what was delivered before is read from the table.
-        self._watch_feeds.append(feed)
+        self._watch_feeds.append(watch_feed)
         end = self._revision
         try:
             while start <= end:
@@ -287,16 +287,16 @@ class SQLiteBackend:
                 if history:
                     yield history
                 start = history[-1].revision + 1 if len(history) == _HISTORY_PAGE else end + 1
-            while not feed.closed:
-                while feed.event_batches:
-                    batch = feed.event_batches.popleft()
+            while not watch_feed.closed:
+                while watch_feed.event_batches:
+                    batch = watch_feed.event_batches.popleft()
                     if batch[-1].revision >= start:
                         yield [event for event in batch if event.revision >= start]
-                feed.wake_event.clear()
-                if not feed.closed:
-                    await feed.wake_event.wait()
+                watch_feed.wake_event.clear()
+                if not watch_feed.closed:
+                    await watch_feed.wake_event.wait()
         finally:
-            self._watch_feeds.remove(feed)
+            self._watch_feeds.remove(watch_feed)
 
     def _read_history(self, start: int, end: int) -> asyncio.Future[History]:
         return self._submit_job(lambda table: table.list_history(start, end, _HISTORY_PAGE))
@@ -309,9 +309,9 @@ class SQLiteBackend:
         return False
 
     async def compact(self, revision: int) -> None:
-        done = False
-        while not done:  # step by step, so that writers get their turn
-            done = await self._submit_job(lambda table: table.compact(revision, _COMPACT_STEP))
+        is_done = False
+        while not is_done:  # step by step, so that writers get their turn
+            is_done = await self._submit_job(lambda table: table.compact(revision, _COMPACT_STEP))
 
     async def db_size_bytes(self) -> int:
         return sum(
@@ -346,14 +346,14 @@ class SQLiteBackend:
             await self._wait_for_next_expiry(now)
 
     async def _wait_for_next_expiry(self, now: float) -> None:
-        waits: list[asyncio.Future[Any]] = [asyncio.ensure_future(self._earlier_expiry_event.wait())]
+        waiters: list[asyncio.Future[Any]] = [asyncio.ensure_future(self._earlier_expiry_event.wait())]
         if self._next_expiry_time:
-            waits.append(asyncio.ensure_future(self._clock.sleep(max(self._next_expiry_time - now, 1.0))))
+            waiters.append(asyncio.ensure_future(self._clock.sleep(max(self._next_expiry_time - now, 1.0))))
         try:
-            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(waiters, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            for wait in waits:
-                wait.cancel()
+            for waiter in waiters:
+                waiter.cancel()
 
 
 def open_backend(url: str, *, clock: clocks.Clock | None = None) -> SQLiteBackend:
@@ -372,9 +372,9 @@ def open_backend(url: str, *, clock: clocks.Clock | None = None) -> SQLiteBacken
     return SQLiteBackend(path, clock=clock, synchronous=_SYNCHRONOUS[parameters])
 
 
-def _check_guards(table: sqlite_table.Table, guards: Sequence[Guard]) -> sqlite_table.Table:
+def _check_guards(table: sqlite_table.Table, revision_guards: Sequence[Guard]) -> sqlite_table.Table:
     """Returns the table if all guards hold. Raises: GuardFailed."""
-    for key, revision in guards:
+    for key, revision in revision_guards:
         if (item := table.get(key)) is not None and item.revision > revision:
             raise GuardFailed
     return table

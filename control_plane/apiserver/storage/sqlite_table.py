@@ -88,14 +88,14 @@ class Table:
             raise sqlite3.DatabaseError(f"its format is {db_metadata['format']}, this version reads {FORMAT}")
         db.execute("INSERT OR IGNORE INTO facts VALUES ('format', ?)", (FORMAT,))
         self.compacted_revision = db_metadata.get("compacted", 0)
-        newest = db.execute("SELECT MAX(revision) FROM changes").fetchone()[0] or 1
-        self.revision = max(int(newest), self.compacted_revision)
+        newest_revision = db.execute("SELECT MAX(revision) FROM changes").fetchone()[0] or 1
+        self.revision = max(int(newest_revision), self.compacted_revision)
         self._committed_revisions = (self.revision, self.compacted_revision)
         rows = db.execute(
             "SELECT key, MAX(revision), create_revision, expires, deleted FROM changes GROUP BY key"
         )
-        for key, revision, create_revision, expires, deleted in rows:
-            if not deleted:
+        for key, revision, create_revision, expires, is_deleted in rows:
+            if not is_deleted:
                 self._index_key(key, LiveKey(revision, create_revision, expires or 0.0))
 
     def close(self) -> None:
@@ -118,44 +118,52 @@ class Table:
         """Deletes what has expired; returns when the next key will (0: none does)."""
         while self._expiry_heap:
             expires, key, revision = self._expiry_heap[0]
-            live = self._live_keys.get(key)
-            current = live is not None and live.revision == revision
-            if current and expires > now:
+            live_key = self._live_keys.get(key)
+            is_current = live_key is not None and live_key.revision == revision
+            if is_current and expires > now:
                 return expires
-            if current:
-                self._write(key, b"", live, deleted=True)
+            if is_current:
+                self._write(key, b"", live_key, deleted=True)
             # Only now, so that the next call retries a deletion that failed.
             heapq.heappop(self._expiry_heap)
         return 0.0
 
-    def _require_revision(self, key: str, expected: int) -> LiveKey:
-        live = self._live_keys.get(key)
-        if live is None or live.revision != expected:
+    def _require_revision(self, key: str, expected_revision: int) -> LiveKey:
+        live_key = self._live_keys.get(key)
+        if live_key is None or live_key.revision != expected_revision:
             raise RevisionMismatch(self.get(key))
-        return live
+        return live_key
 
     def _write(
-        self, key: str, value: bytes, before: LiveKey | None, *, deleted: bool = False, expires: float = 0.0
+        self,
+        key: str,
+        value: bytes,
+        previous_key: LiveKey | None,
+        *,
+        deleted: bool = False,
+        expires: float = 0.0,
     ) -> int:
         if not self._db.in_transaction:
             self._db.execute("BEGIN IMMEDIATE")
         revision = self.revision + 1
-        created = before.create_revision if before else revision
-        previous = before.revision if before else 0
-        self._db.execute(_INSERT, (revision, key, value, deleted, created, previous, expires or None))
+        create_revision = previous_key.create_revision if previous_key else revision
+        previous_revision = previous_key.revision if previous_key else 0
+        self._db.execute(
+            _INSERT, (revision, key, value, deleted, create_revision, previous_revision, expires or None)
+        )
         self.revision = revision
-        self._undo_log.append((key, before))
+        self._undo_log.append((key, previous_key))
         if deleted:
             del self._live_keys[key]
         else:
-            self._index_key(key, LiveKey(revision, created, expires))
-        self.uncommitted_events.append(BackendEvent(key, value, revision, deleted, before is None))
+            self._index_key(key, LiveKey(revision, create_revision, expires))
+        self.uncommitted_events.append(BackendEvent(key, value, revision, deleted, previous_key is None))
         return revision
 
-    def _index_key(self, key: str, live: LiveKey) -> None:
-        self._live_keys[key] = live
-        if live.expires:
-            heapq.heappush(self._expiry_heap, (live.expires, key, live.revision))
+    def _index_key(self, key: str, live_key: LiveKey) -> None:
+        self._live_keys[key] = live_key
+        if live_key.expires:
+            heapq.heappush(self._expiry_heap, (live_key.expires, key, live_key.revision))
 
     def commit(self) -> list[BackendEvent]:
         """Makes the transaction durable and returns its events; undoes all of it if that fails.
@@ -178,11 +186,11 @@ class Table:
         if self._db.in_transaction:
             with contextlib.suppress(sqlite3.OperationalError):  # SQLite has rolled back by itself
                 self._db.execute("ROLLBACK")
-        for key, before in reversed(self._undo_log):
-            if before is None:
+        for key, previous_key in reversed(self._undo_log):
+            if previous_key is None:
                 self._live_keys.pop(key, None)
             else:
-                self._index_key(key, before)
+                self._index_key(key, previous_key)
         self._undo_log.clear()
         self.uncommitted_events = []
         self.revision, self.compacted_revision = self._committed_revisions
@@ -190,11 +198,13 @@ class Table:
     # -- reading
 
     def get(self, key: str) -> KeyValue | None:
-        live = self._live_keys.get(key)
-        if live is None:
+        live_key = self._live_keys.get(key)
+        if live_key is None:
             return None
-        row = self._db.execute("SELECT value FROM changes WHERE revision = ?", (live.revision,)).fetchone()
-        return KeyValue(key, row[0], live.revision, live.create_revision)
+        row = self._db.execute(
+            "SELECT value FROM changes WHERE revision = ?", (live_key.revision,)
+        ).fetchone()
+        return KeyValue(key, row[0], live_key.revision, live_key.create_revision)
 
     def list_page(self, prefix: str, start: str, limit: int, revision: int) -> BackendPage:
         if revision and revision < self.compacted_revision:
@@ -224,8 +234,8 @@ class Table:
             " ORDER BY revision LIMIT ?",
             (start, end, limit),
         )
-        for key, value, revision, deleted, previous in rows:
-            yield BackendEvent(key, value, revision, bool(deleted), previous == 0)
+        for key, value, revision, is_deleted, previous_revision in rows:
+            yield BackendEvent(key, value, revision, bool(is_deleted), previous_revision == 0)
 
     # -- compaction
 

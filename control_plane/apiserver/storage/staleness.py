@@ -47,13 +47,13 @@ class StalenessMonitor:
         failing_since: float | None = None
         while True:
             await asyncio.sleep(INTERVAL)
-            started = clock()
+            start_time = clock()
             try:
                 await self._catch_up_cache()
             except (BackendUnavailable, errors.StatusError) as error:
                 # One failure is never enough: this process may have been paused during the check.
                 if failing_since is None:
-                    failing_since = started
+                    failing_since = start_time
                 elif clock() - failing_since >= TOLERANCE and not self.unready_reason:
                     self.unready_reason = f"the watch cache cannot follow the datastore: {error}"
                     log.error("%s; ending all watches", self.unready_reason)

@@ -135,11 +135,11 @@ class CachedStore:
         return self._cache_replica.revision_gate.revision
 
     async def wait_until_fresh(self) -> int:
-        newest = await (
+        newest_revision = await (
             self._backend.revision() if self._has_local_revision else self._revision_batcher.revision()
         )
-        if newest > self._cache_replica.revision_gate.revision:
-            await self.wait_for_revision(newest, _FRESH_SECONDS)
+        if newest_revision > self._cache_replica.revision_gate.revision:
+            await self.wait_for_revision(newest_revision, _FRESH_SECONDS)
         self._staleness_monitor.mark_caught_up()
         return self._cache_replica.revision_gate.revision
 
@@ -229,10 +229,10 @@ class CachedStore:
     ) -> Page:
         root = resource.key(namespace, "") if namespace else resource.key_prefix
         entries: list[Entry] = []
-        first = limit + 1 if limit and matches is None else _BACKEND_PAGE
+        page_size = limit + 1 if limit and matches is None else _BACKEND_PAGE
         try:
             async for page in paging.iter_pages(
-                self._backend, root, start=start, revision=revision, first=first
+                self._backend, root, start=start, revision=revision, first=page_size
             ):
                 await self._cache_replica.prefetch_decryption_keys(page.items)
                 page_entries = await offloading.paced_map(
@@ -261,20 +261,22 @@ class CachedStore:
         guards: Sequence[Guard] = (),
     ) -> Entry:
         resource = self._resource_cache_for(prefix)
-        stored = await offloading.run(value.encode, obj)
+        stored_value = await offloading.run(value.encode, obj)
         attributes = resource.attributes_of(obj)
         key = resource.key(namespace, name)
-        encrypted = await self._to_storage(key, stored)
-        pending = self._cache_replica.pending_writes[key] = PendingWrite(encrypted, stored, attributes)
+        encrypted_value = await self._to_storage(key, stored_value)
+        pending_write = self._cache_replica.pending_writes[key] = PendingWrite(
+            encrypted_value, stored_value, attributes
+        )
         try:
-            revision = await self._backend.create(key, encrypted, ttl=ttl, guards=guards)
-        except OutcomeUnknown as unknown:
+            revision = await self._backend.create(key, encrypted_value, ttl=ttl, guards=guards)
+        except OutcomeUnknown as error:
             if not (obj.get("metadata") or {}).get("uid"):
                 raise
-            revision = unknown.revision  # No other request has this new, random UID.
+            revision = error.revision  # No other request has this new, random UID.
         finally:
-            self._cache_replica.finish_write(key, pending)
-        return await self._cache_written_entry(resource, namespace, name, revision, stored, attributes)
+            self._cache_replica.finish_write(key, pending_write)
+        return await self._cache_written_entry(resource, namespace, name, revision, stored_value, attributes)
 
     async def update(
         self,
@@ -288,52 +290,59 @@ class CachedStore:
         guards: Sequence[Guard] = (),
     ) -> Entry:
         resource = self._resource_cache_for(prefix)
-        current = self._lookup(resource, namespace, name)
-        certain = False  # whether ``current`` is known to be the newest
-        if current is None:
-            current, certain = await self._get_latest_entry(resource, namespace, name), True
+        current_entry = self._lookup(resource, namespace, name)
+        is_latest = False  # whether ``current_entry`` is known to be the newest
+        if current_entry is None:
+            current_entry, is_latest = await self._get_latest_entry(resource, namespace, name), True
         conflicts = 0
         contention_lock: asyncio.Lock | None = None
         try:
             while True:
-                if current is None and not upsert:
+                if current_entry is None and not upsert:
                     raise KeyError(resource.key(namespace, name))
                 try:
                     obj = await transform(
-                        await offloading.run(current.decode) if current else None,
-                        current.revision if current else 0,
+                        await offloading.run(current_entry.decode) if current_entry else None,
+                        current_entry.revision if current_entry else 0,
                     )
                 except Exception:
-                    if certain:
+                    if is_latest:
                         raise
-                    newest = await self._get_latest_entry(resource, namespace, name)
-                    if newest is current:
+                    newest_entry = await self._get_latest_entry(resource, namespace, name)
+                    if newest_entry is current_entry:
                         raise
-                    current, certain = newest, True
+                    current_entry, is_latest = newest_entry, True
                     continue
-                stored = await offloading.run(value.encode, obj)
+                stored_value = await offloading.run(value.encode, obj)
                 attributes = resource.attributes_of(obj)
                 if (
-                    current is not None
-                    and not resource.differs_from_stored_value(current)
+                    current_entry is not None
+                    and not resource.differs_from_stored_value(current_entry)
                     and await offloading.run(
                         value.is_same_json,
-                        value.splice_resource_version(stored, current.revision),
-                        current.data,
+                        value.splice_resource_version(stored_value, current_entry.revision),
+                        current_entry.data,
                     )
                 ):
-                    newest = current if certain else await self._get_latest_entry(resource, namespace, name)
-                    if newest is not current:
-                        current, certain = newest, True
+                    newest_entry = (
+                        current_entry
+                        if is_latest
+                        else await self._get_latest_entry(resource, namespace, name)
+                    )
+                    if newest_entry is not current_entry:
+                        current_entry, is_latest = newest_entry, True
                         continue
-                    if not await self._has_stale_encryption(current):
-                        return current
+                    if not await self._has_stale_encryption(current_entry):
+                        return current_entry
                 try:
                     revision = await self._compare_and_swap(
-                        resource, namespace, name, current, stored, attributes, ttl, guards
+                        resource, namespace, name, current_entry, stored_value, attributes, ttl, guards
                     )
                 except RevisionMismatch as mismatch:
-                    current, certain = await self._decode_entry(resource, mismatch.current_value), True
+                    current_entry, is_latest = (
+                        await self._decode_entry(resource, mismatch.current_value),
+                        True,
+                    )
                     conflicts += 1
                     if conflicts == _CONFLICTS_BEFORE_QUEUEING:
                         lock = self._contention_locks.setdefault(
@@ -341,13 +350,13 @@ class CachedStore:
                         )
                         await lock.acquire()
                         contention_lock = lock
-                        current = await self._get_latest_entry(resource, namespace, name)
+                        current_entry = await self._get_latest_entry(resource, namespace, name)
                     continue
                 except KeyExists:
-                    current, certain = await self._get_latest_entry(resource, namespace, name), True
+                    current_entry, is_latest = await self._get_latest_entry(resource, namespace, name), True
                     continue
                 return await self._cache_written_entry(
-                    resource, namespace, name, revision, stored, attributes
+                    resource, namespace, name, revision, stored_value, attributes
                 )
         finally:
             if contention_lock is not None:
@@ -358,21 +367,25 @@ class CachedStore:
         resource: Resource,
         namespace: str,
         name: str,
-        current: Entry | None,
-        stored: bytes,
+        current_entry: Entry | None,
+        stored_value: bytes,
         attributes: tuple[Mapping[str, str], Mapping[str, str]],
         ttl: int,
-        guards: Sequence[Guard],
+        revision_guards: Sequence[Guard],
     ) -> int:
         key = resource.key(namespace, name)
-        encrypted = await self._to_storage(key, stored)
-        pending = self._cache_replica.pending_writes[key] = PendingWrite(encrypted, stored, attributes)
+        encrypted_value = await self._to_storage(key, stored_value)
+        pending_write = self._cache_replica.pending_writes[key] = PendingWrite(
+            encrypted_value, stored_value, attributes
+        )
         try:
-            if current is None:
-                return await self._backend.create(key, encrypted, ttl=ttl, guards=guards)
-            return await self._backend.update(key, encrypted, current.revision, ttl=ttl, guards=guards)
+            if current_entry is None:
+                return await self._backend.create(key, encrypted_value, ttl=ttl, guards=revision_guards)
+            return await self._backend.update(
+                key, encrypted_value, current_entry.revision, ttl=ttl, guards=revision_guards
+            )
         finally:
-            self._cache_replica.finish_write(key, pending)
+            self._cache_replica.finish_write(key, pending_write)
 
     async def fence(self, key: str, guard: Guard) -> bool:
         item, _ = await self._backend.get(key)
@@ -390,40 +403,40 @@ class CachedStore:
 
     async def delete(self, prefix: str, namespace: str, name: str, validate: Validate | None = None) -> Entry:
         resource = self._resource_cache_for(prefix)
-        current = self._lookup(resource, namespace, name)
-        certain = False
-        if current is None:
-            current, certain = await self._get_latest_entry(resource, namespace, name), True
+        current_entry = self._lookup(resource, namespace, name)
+        is_latest = False
+        if current_entry is None:
+            current_entry, is_latest = await self._get_latest_entry(resource, namespace, name), True
         while True:
-            if current is None:
+            if current_entry is None:
                 raise KeyError(resource.key(namespace, name))
             try:
                 if validate is not None:
-                    await validate(current.decode(), current.revision)
+                    await validate(current_entry.decode(), current_entry.revision)
             except Exception:
-                if certain:
+                if is_latest:
                     raise
-                newest = await self._get_latest_entry(resource, namespace, name)
-                if newest is current:
+                newest_entry = await self._get_latest_entry(resource, namespace, name)
+                if newest_entry is current_entry:
                     raise
-                current, certain = newest, True
+                current_entry, is_latest = newest_entry, True
                 continue
             try:
-                revision = await self._backend.delete(current.key, current.revision)
+                revision = await self._backend.delete(current_entry.key, current_entry.revision)
             except RevisionMismatch as mismatch:
-                current, certain = await self._decode_entry(resource, mismatch.current_value), True
+                current_entry, is_latest = await self._decode_entry(resource, mismatch.current_value), True
                 continue
             await self._cache_replica.wait_for_local_change(
                 LocalChange(resource, namespace, name, revision, None), _WRITE_VISIBLE_TIMEOUT_SECONDS
             )
             return Entry(
-                current.key,
+                current_entry.key,
                 namespace,
                 name,
                 revision,
-                value.with_revision(current.data, revision),
-                current.labels,
-                current.fields,
+                value.with_revision(current_entry.data, revision),
+                current_entry.labels,
+                current_entry.fields,
             )
 
     async def delete_unreadable(
@@ -464,22 +477,24 @@ class CachedStore:
         except value.UnreadableValue as error:
             raise errors.internal_error(str(error)) from error
 
-    async def _to_storage(self, key: str, stored: bytes) -> bytes:
-        packed = await offloading.run(value.to_protobuf, stored) if self._write_protobuf else stored
-        stored = value.mark_canonical(stored) if packed is stored else packed
+    async def _to_storage(self, key: str, stored_value: bytes) -> bytes:
+        encoded_value = (
+            await offloading.run(value.to_protobuf, stored_value) if self._write_protobuf else stored_value
+        )
+        stored_value = value.mark_canonical(stored_value) if encoded_value is stored_value else encoded_value
         if self._transformer is None:
-            return stored
+            return stored_value
         try:
-            return self._transformer.to_storage(key, stored)
+            return self._transformer.to_storage(key, stored_value)
         except ValueError as error:
             raise errors.internal_error(str(error)) from error
 
-    async def _has_stale_encryption(self, current: Entry) -> bool:
+    async def _has_stale_encryption(self, current_entry: Entry) -> bool:
         """Whether the stored value uses an outdated encryption provider or key."""
-        if self._transformer is None or not self._transformer.has_provider_for(current.key):
+        if self._transformer is None or not self._transformer.has_provider_for(current_entry.key):
             return False
-        item, _ = await self._backend.get(current.key)
-        if item is None or item.revision != current.revision:
+        item, _ = await self._backend.get(current_entry.key)
+        if item is None or item.revision != current_entry.revision:
             return True  # The write will detect the conflict.
         await self._cache_replica.prefetch_decryption_keys((item,))
         try:
@@ -494,13 +509,13 @@ class CachedStore:
         namespace: str,
         name: str,
         revision: int,
-        stored: bytes,
+        stored_value: bytes,
         attributes: tuple[Mapping[str, str], Mapping[str, str]],
     ) -> Entry:
-        cached = resource.get(namespace, name)
-        if cached is not None and cached.revision == revision:
-            return cached
-        data = value.splice_resource_version(stored, revision)
+        cached_entry = resource.get(namespace, name)
+        if cached_entry is not None and cached_entry.revision == revision:
+            return cached_entry
+        data = value.splice_resource_version(stored_value, revision)
         entry = Entry(resource.key(namespace, name), namespace, name, revision, data, *attributes)
         await self._cache_replica.wait_for_local_change(
             LocalChange(resource, namespace, name, revision, entry), _WRITE_VISIBLE_TIMEOUT_SECONDS
@@ -534,14 +549,14 @@ def paginate(entries: list[Entry], revision: int, matches: Filter | None, limit:
     if matches is None:
         if not limit or len(entries) <= limit:
             return Page(entries, revision)
-        head = entries[:limit]
-        return Page(head, revision, head[-1].key + "\0", len(entries) - limit)
+        page_entries = entries[:limit]
+        return Page(page_entries, revision, page_entries[-1].key + "\0", len(entries) - limit)
     if not limit:
         return Page([entry for entry in entries if matches(entry)], revision)
-    selected: list[Entry] = []
+    selected_entries: list[Entry] = []
     for entry in entries:
         if matches(entry):
-            if len(selected) == limit:
-                return Page(selected, revision, selected[-1].key + "\0")
-            selected.append(entry)
-    return Page(selected, revision)
+            if len(selected_entries) == limit:
+                return Page(selected_entries, revision, selected_entries[-1].key + "\0")
+            selected_entries.append(entry)
+    return Page(selected_entries, revision)

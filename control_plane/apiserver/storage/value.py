@@ -58,9 +58,9 @@ def encode(obj: Object) -> bytes:
             **metadata,
             "managedFields": [{**entries[0], "fieldsV1": fieldset.with_cached_json(fields)}],
         }
-    ordered = {"kind": obj["kind"], "apiVersion": obj["apiVersion"], "metadata": metadata, **obj}
-    ordered["metadata"] = metadata
-    text = _encode(ordered)
+    ordered_obj = {"kind": obj["kind"], "apiVersion": obj["apiVersion"], "metadata": metadata, **obj}
+    ordered_obj["metadata"] = metadata
+    text = _encode(ordered_obj)
     return go_json.escape_html(text) if obj["kind"] == "ControllerRevision" else text
 
 
@@ -93,9 +93,9 @@ def decode_partial(value: bytes, paths: tuple[str, ...]) -> Object | None:
     This is the common case for the writes of other API servers and workers.
     """
     # Skipped strings are not checked for valid UTF-8.
-    if not value.endswith(b"\n") or (head := _HEAD.match(value)) is None or not value.isascii():
+    if not value.endswith(b"\n") or (head_match := _HEAD.match(value)) is None or not value.isascii():
         return None
-    if b".k8s.io/v1beta1" in head[0]:  # `normalize_stored_object` may have to convert all of it
+    if b".k8s.io/v1beta1" in head_match[0]:  # `normalize_stored_object` may have to convert all of it
         return None
     try:
         obj = projection.projection_for_paths(paths).decode(value)
@@ -119,8 +119,8 @@ def normalize_stored_object(value: bytes, obj: Object) -> Object:
         return stored_versions.to_v1(obj)
     if value.endswith(b"\n") or value.startswith(protobuf.MAGIC):
         return obj
-    definition = protobuf.stored_definition(meta.gvk_of(obj))
-    return codec.normalize_stored(obj, definition) if definition in schema.definitions() else obj
+    definition_name = protobuf.stored_definition(meta.gvk_of(obj))
+    return codec.normalize_stored(obj, definition_name) if definition_name in schema.definitions() else obj
 
 
 def to_protobuf(value: bytes) -> bytes:
@@ -131,13 +131,13 @@ def to_protobuf(value: bytes) -> bytes:
 
 def splice_resource_version(value: bytes, revision: int) -> bytes:
     """Inserts the resourceVersion into a value from ``encode``."""
-    head = _HEAD.match(value)
-    if head is None:
+    head_match = _HEAD.match(value)
+    if head_match is None:
         raise ValueError("the value does not begin with kind, apiVersion and metadata")
-    end = head.end()
+    end = head_match.end()
     comma = b"" if value[end : end + 1] == b"}" else b","
     return b'%b"resourceVersion":"%d"%b%b' % (
-        value[: _metadata_fields_offset(head)],
+        value[: _metadata_fields_offset(head_match)],
         revision,
         comma,
         value[end:],
@@ -148,10 +148,10 @@ def splice_resource_version(value: bytes, revision: int) -> bytes:
 with_revision = splice_resource_version
 
 
-def _metadata_fields_offset(head: re.Match[bytes]) -> int:
+def _metadata_fields_offset(head_match: re.Match[bytes]) -> int:
     """Where ``metadata``'s first field begins."""
-    start = head.start(1)
-    return head.end() if start < 0 else start - len(b'"resourceVersion":"')
+    start = head_match.start(1)
+    return head_match.end() if start < 0 else start - len(b'"resourceVersion":"')
 
 
 def to_served_json(value: bytes, obj: Object, revision: int) -> bytes:

@@ -118,9 +118,9 @@ class CacheWatch:
             _resolve_waiter(self._waiter, True)
 
 
-def _resolve_waiter(waiter: asyncio.Future[bool], happened: bool) -> None:
+def _resolve_waiter(waiter: asyncio.Future[bool], has_events: bool) -> None:
     if not waiter.done():
-        waiter.set_result(happened)
+        waiter.set_result(has_events)
 
 
 class Fanout:

@@ -35,9 +35,9 @@ class PropertyIndex(msgspec.Struct, frozen=True):
 
     def values(self, event: Event) -> Collection[str]:
         """Returns the new and the old value, so that watches also see objects that stop matching."""
-        now = self.value(event.entry)
-        before = now if event.previous is None else self.value(event.previous)
-        return (now,) if now == before else (now, before)
+        new_value = self.value(event.entry)
+        previous_value = new_value if event.previous is None else self.value(event.previous)
+        return (new_value,) if new_value == previous_value else (new_value, previous_value)
 
 
 class MatchAllIndex(msgspec.Struct, frozen=True):
@@ -51,9 +51,11 @@ class MatchAllIndex(msgspec.Struct, frozen=True):
     def values(self, event: Event) -> Collection[str]:
         if self.routine or event.type != "MODIFIED" or event.previous is None:
             return ("",)
-        substance = event.entry.fields.get(SIGNIFICANT_FIELDS_DIGEST)
+        fields_digest = event.entry.fields.get(SIGNIFICANT_FIELDS_DIGEST)
         return (
-            () if substance and substance == event.previous.fields.get(SIGNIFICANT_FIELDS_DIGEST) else ("",)
+            ()
+            if fields_digest and fields_digest == event.previous.fields.get(SIGNIFICANT_FIELDS_DIGEST)
+            else ("",)
         )
 
 

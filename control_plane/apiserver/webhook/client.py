@@ -79,19 +79,19 @@ class WebhookClient:
             self._host, self._port = service.server_name, service.port
             self._netloc = f"{service.server_name}:{service.port}"
             path = service.path
-            secure = True
+            use_tls = True
         else:
             parts = urlsplit(config.url)
-            secure = parts.scheme == "https"
+            use_tls = parts.scheme == "https"
             if parts.scheme not in ("https", "http") or not parts.hostname:
                 raise ValueError("webhook configuration must have either service or URL")
-            self._host, self._port = parts.hostname, parts.port or (443 if secure else 80)
+            self._host, self._port = parts.hostname, parts.port or (443 if use_tls else 80)
             self._netloc = parts.netloc.rpartition("@")[2]
             path = parts.path
         # Servers redirect unclean paths, which would turn the POST into a GET.
         self._path = "/" + posixpath.normpath("/" + path).lstrip("/")
-        self._scheme = "https" if secure else "http"
-        context = credentials.tls_context(config.ca_bundle, who, insecure=insecure) if secure else None
+        self._scheme = "https" if use_tls else "http"
+        context = credentials.tls_context(config.ca_bundle, who, insecure=insecure) if use_tls else None
         self._pool = connection.Pool(context, server_name or self._host)
 
     @property
@@ -107,9 +107,9 @@ class WebhookClient:
         Raises: CallFailed for a timeout, an error status or a response that is not a JSON object.
         """
         seconds = self._timeout_seconds if timeout is None else timeout
-        announced = min(seconds, deadline - time.monotonic()) if deadline else seconds
+        timeout_seconds = min(seconds, deadline - time.monotonic()) if deadline else seconds
         data = await self.call(
-            msgspec.json.encode(body), seconds, query=f"timeout={_format_go_duration(announced)}"
+            msgspec.json.encode(body), seconds, query=f"timeout={_format_go_duration(timeout_seconds)}"
         )
         return decode_object(data)
 
@@ -152,19 +152,21 @@ class WebhookClient:
             response = await self._post_once(target, url, data, content_type)
             if 200 <= response.status < 300:
                 return response.body
-            failed = error_messages.from_error_response(
+            status_error = error_messages.from_error_response(
                 response.status, response.body, response.headers.get("retry-after", "")
             )
-            retryable = failed.retry_after is not None and (response.status == 429 or response.status >= 500)
+            retryable = status_error.retry_after is not None and (
+                response.status == 429 or response.status >= 500
+            )
             if not retryable or attempt == _MAX_RETRIES:
-                raise failed
-            await asyncio.sleep(failed.retry_after or 0)
+                raise status_error
+            await asyncio.sleep(status_error.retry_after or 0)
         raise AssertionError("the loop ends by itself")
 
     async def _post_once(self, target: str, url: str, data: bytes, content_type: str) -> connection.Response:
         try:
             host, port = self._resolve_address()
-            head = connection.encode_request_head(
+            request_head = connection.encode_request_head(
                 "POST",
                 target,
                 self._netloc,
@@ -176,7 +178,7 @@ class WebhookClient:
                     *self._client_credentials.headers(),
                 ),
             )
-            return await self._pool.exchange(host, port, head, data, RESPONSE_LIMIT)
+            return await self._pool.exchange(host, port, request_head, data, RESPONSE_LIMIT)
         except StatusError as error:
             raise CallFailed(f'Post "{url}": {error.message}', code=503) from error
         except connection.ResponseTooLarge as error:
@@ -207,17 +209,18 @@ def decode_object(data: bytes) -> Object:
     Raises: CallFailed.
     """
     try:
-        decoded: Any = msgspec.json.decode(data)
+        decoded_body: Any = msgspec.json.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise CallFailed(f"couldn't get version/kind; json parse error: {error}", code=500) from error
-    if not isinstance(decoded, dict):
-        kind = {list: "array", str: "string", bool: "bool"}.get(type(decoded), "number")
+    if not isinstance(decoded_body, dict):
+        json_type = {list: "array", str: "string", bool: "bool"}.get(type(decoded_body), "number")
         raise CallFailed(
-            f"couldn't get version/kind; json parse error: json: cannot unmarshal {kind} into Go value of "
+            "couldn't get version/kind; json parse error: json: "
+            f"cannot unmarshal {json_type} into Go value of "
             "type struct",
             code=500,
         )
-    return decoded
+    return decoded_body
 
 
 def _format_go_duration(seconds: float) -> str:
@@ -240,15 +243,15 @@ class ClientManager:
 
         Raises: ValueError.
         """
-        cached = self._clients.get(config)
-        if cached is None:
-            cached = self._create_client(config)
-            self._clients[config] = cached
+        cached_client = self._clients.get(config)
+        if cached_client is None:
+            cached_client = self._create_client(config)
+            self._clients[config] = cached_client
             if len(self._clients) > _CACHE_SIZE:
                 self._clients.popitem(last=False)[1].close()
         else:
             self._clients.move_to_end(config)
-        return cached
+        return cached_client
 
     def _create_client(self, config: ClientConfig) -> WebhookClient:
         if config.service is not None:

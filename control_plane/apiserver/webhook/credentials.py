@@ -136,9 +136,11 @@ class KubeConfig:
         info = self.users.get(user)
         if info is None:
             raise ValueError(f'{self.path}: auth info "{user}" does not exist')
-        for unsupported in ("exec", "auth-provider"):
-            if info.get(unsupported):
-                raise ValueError(f"{self.path}: {unsupported} of user {user} is not supported by KubeForge")
+        for unsupported_key in ("exec", "auth-provider"):
+            if info.get(unsupported_key):
+                raise ValueError(
+                    f"{self.path}: {unsupported_key} of user {user} is not supported by KubeForge"
+                )
         token_file = str(info.get("tokenFile") or "")
         result = Credentials(
             certificate=self.read_data_or_file(info, "client-certificate"),

@@ -48,10 +48,12 @@ def from_transport_error(method: str, url: str, error: BaseException) -> CallFai
     """Converts a transport error to the message of Go's HTTP client."""
     if isinstance(error, CallFailed):
         return error
-    reset = isinstance(error, (ConnectionResetError, BrokenPipeError))
+    is_reset = isinstance(error, (ConnectionResetError, BrokenPipeError))
     timed_out = isinstance(error, TimeoutError)
     return CallFailed(
-        f'{method} "{url}": {describe_transport_error(error)}', retry=reset or timed_out, timed_out=timed_out
+        f'{method} "{url}": {describe_transport_error(error)}',
+        retry=is_reset or timed_out,
+        timed_out=timed_out,
     )
 
 
@@ -74,10 +76,10 @@ def from_dial_error(host: str, port: int, error: OSError) -> OSError:
     if isinstance(error, socket.gaierror):
         return ConnectionError(f"dial tcp: lookup {host}: no such host")
     display_host = f"[{host}]" if ":" in host else host
-    number = error.errno
-    if number is None and isinstance(error, ConnectionRefusedError):
-        number = errno.ECONNREFUSED
-    text = os.strerror(number).lower() if number else str(error)
+    errno_value = error.errno
+    if errno_value is None and isinstance(error, ConnectionRefusedError):
+        errno_value = errno.ECONNREFUSED
+    text = os.strerror(errno_value).lower() if errno_value else str(error)
     return ConnectionError(f"dial tcp {display_host}:{port}: connect: {text}")
 
 
@@ -125,22 +127,26 @@ def from_error_response(code: int, body: bytes, retry_after: str) -> CallFailed:
     """Converts an unsuccessful response to an error."""
     seconds = float(retry_after) if retry_after.isascii() and retry_after.isdigit() else None
     # The responses that are worth a retry.
-    retry = code in (429, 500, 504) or seconds is not None
+    is_retryable = code in (429, 500, 504) or seconds is not None
     try:
-        decoded = msgspec.json.decode(body)
+        decoded_body = msgspec.json.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError):
-        decoded = None
-    if isinstance(decoded, dict) and decoded.get("kind") == "Status" and decoded.get("status") != "Success":
-        message = str(decoded.get("message") or "")
-        return CallFailed(message, code=code, status=decoded, retry=retry, retry_after=seconds)
+        decoded_body = None
+    if (
+        isinstance(decoded_body, dict)
+        and decoded_body.get("kind") == "Status"
+        and decoded_body.get("status") != "Success"
+    ):
+        message = str(decoded_body.get("message") or "")
+        return CallFailed(message, code=code, status=decoded_body, retry=is_retryable, retry_after=seconds)
     text = body[:_TEXT_LIMIT].decode("utf-8", "replace").strip()
     if code in _MESSAGES:
         message = _MESSAGES[code][1]
     elif code in _REASONS_USING_RESPONSE_BODY:
         message = text or "unknown"
     elif code >= 500:
-        quoted = msgspec.json.encode(text or "unknown").decode()
-        message = f"an error on the server ({quoted}) has prevented the request from succeeding"
+        quoted_text = msgspec.json.encode(text or "unknown").decode()
+        message = f"an error on the server ({quoted_text}) has prevented the request from succeeding"
     else:
         message = f"the server responded with the status code {code} but did not return more information"
-    return CallFailed(message, code=code, retry=retry, retry_after=seconds)
+    return CallFailed(message, code=code, retry=is_retryable, retry_after=seconds)

@@ -77,15 +77,15 @@ class StoreResolver:
         return str(spec.get("clusterIP") or ""), int(service_port(spec, name, port)["port"])
 
     def _pick_ready_endpoint(
-        self, namespace: str, name: str, spec: Object, kind: str, port: int
+        self, namespace: str, name: str, spec: Object, service_type: str, port: int
     ) -> tuple[str, int]:
-        if kind not in _ROUTABLE:
-            raise _unroutable_error(f'unsupported service type "{kind}"')
+        if service_type not in _ROUTABLE:
+            raise _unroutable_error(f'unsupported service type "{service_type}"')
         port_name = service_port(spec, name, port).get("name") or ""
         endpoints = [
-            (address, number)
+            (address, port_number)
             for slice_ in endpoint_slices_of(self._store, namespace, name)
-            for number in _port_numbers(slice_, port_name)
+            for port_number in _port_numbers(slice_, port_name)
             for address in _ready_addresses(slice_)
         ]
         if not endpoints:

@@ -16,7 +16,7 @@ def read(response: Object) -> Object:
     status = response.get("status")
     if not isinstance(status, dict):
         return {}
-    for field, expected in _TYPES.items():
-        if status.get(field) is not None and not isinstance(status[field], expected):
+    for field, expected_type in _TYPES.items():
+        if status.get(field) is not None and not isinstance(status[field], expected_type):
             raise CallFailed(f"the webhook's response has the wrong type in status.{field}")
     return status

@@ -128,7 +128,7 @@ class NodeController:
         return self._period_seconds
 
     async def _update_node(self, node: Object, machine: Machine, addresses: list[Object]) -> None:
-        name, new = meta.name_of(node), _is_uninitialized(node)
+        name, is_new = meta.name_of(node), _is_uninitialized(node)
         if addresses != ((node.get("status") or {}).get("addresses") or []):
             # Replace the list, because a merge would keep stale addresses.
             change = [{"op": "add", "path": "/status/addresses", "value": addresses}]
@@ -139,19 +139,19 @@ class NodeController:
         labels = {
             key: value for key, value in instance_labels(machine).items() if current_labels.get(key) != value
         }
-        if not labels and not new and (node.get("spec") or {}).get("providerID"):
+        if not labels and not is_new and (node.get("spec") or {}).get("providerID"):
             return
         patch: Object = {"metadata": {"labels": labels}}
-        if new or not (node.get("spec") or {}).get("providerID"):
+        if is_new or not (node.get("spec") or {}).get("providerID"):
             # This replaces all taints, so guard against concurrent changes.
-            current = await self._client.get(NODES, name)
-            patch["metadata"]["resourceVersion"] = meta.resource_version_of(current)
-            taints = [taint for taint in taints_of(current) if taint.get("key") != UNINITIALIZED]
+            current_node = await self._client.get(NODES, name)
+            patch["metadata"]["resourceVersion"] = meta.resource_version_of(current_node)
+            taints = [taint for taint in taints_of(current_node) if taint.get("key") != UNINITIALIZED]
             patch["spec"] = {"taints": taints}
-            if not (current.get("spec") or {}).get("providerID"):
+            if not (current_node.get("spec") or {}).get("providerID"):
                 patch["spec"]["providerID"] = machine.provider_id
         await self._client.patch(NODES, name, patch)
-        if new:
+        if is_new:
             log.info("node %s is %s", name, machine.provider_id)
             self._recorder.event(node, "Normal", "Synced", "Node synced successfully")
 

@@ -53,8 +53,8 @@ class NodeLifecycleController:
     async def _check_node(self, node: Object) -> None:
         if has_foreign_provider_id(node, self._provider_name):
             return
-        ready = meta.get_condition(node, "Ready")
-        if ready is not None and ready.get("status") == "True":
+        ready_condition = meta.get_condition(node, "Ready")
+        if ready_condition is not None and ready_condition.get("status") == "True":
             await self._set_shutdown_taint(node, shut_down=False)
             return
         if not await self._cloud_instances.exists(node):
@@ -69,9 +69,9 @@ class NodeLifecycleController:
 
     async def _set_shutdown_taint(self, node: Object, *, shut_down: bool) -> None:
         other_taints = [taint for taint in taints_of(node) if taint.get("key") != SHUTDOWN_TAINT["key"]]
-        desired = [*other_taints, SHUTDOWN_TAINT] if shut_down else other_taints
-        if len(desired) == len(taints_of(node)):
+        desired_taints = [*other_taints, SHUTDOWN_TAINT] if shut_down else other_taints
+        if len(desired_taints) == len(taints_of(node)):
             return
         version = meta.resource_version_of(node)
-        patch = {"metadata": {"resourceVersion": version}, "spec": {"taints": desired}}
+        patch = {"metadata": {"resourceVersion": version}, "spec": {"taints": desired_taints}}
         await self._client.patch(NODES, meta.name_of(node), patch)

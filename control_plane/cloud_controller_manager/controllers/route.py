@@ -63,20 +63,20 @@ class RouteController:
 
     async def reconcile(self) -> None:
         """Makes the cloud's routes equal to the nodes' pod networks."""
-        managed = [
+        managed_nodes = [
             node
             for node in self._node_informer.lister.list()
             if not has_foreign_provider_id(node, self._provider_name)
         ]
-        nodes = {meta.name_of(node): node for node in managed}
-        desired = {(name, network) for name, node in nodes.items() for network in pod_cidrs(node)}
-        existing = await self._cloud_routes.list(self._cluster_name, list(nodes.values()))
-        retained = set()
-        for route in existing:
+        nodes = {meta.name_of(node): node for node in managed_nodes}
+        desired_routes = {(name, network) for name, node in nodes.items() for network in pod_cidrs(node)}
+        existing_routes = await self._cloud_routes.list(self._cluster_name, list(nodes.values()))
+        retained_routes = set()
+        for route in existing_routes:
             if not is_pod_route(route, *self._cluster_cidrs):
                 continue
-            if (route.node, route.destination) in desired and not route.blackhole:
-                retained.add((route.node, route.destination))
+            if (route.node, route.destination) in desired_routes and not route.blackhole:
+                retained_routes.add((route.node, route.destination))
                 continue
             try:
                 await self._cloud_routes.delete(self._cluster_name, route)
@@ -88,7 +88,7 @@ class RouteController:
                 [
                     await self._create_route(node, network)
                     for network in pod_cidrs(node)
-                    if (name, network) not in retained
+                    if (name, network) not in retained_routes
                 ]
             )
             await self._update_network_condition(node, all_created and bool(pod_cidrs(node)))
@@ -96,11 +96,11 @@ class RouteController:
     async def _create_route(self, node: Object, network: str) -> bool:
         name = meta.name_of(node)
         route = Route(name=f"{meta.uid_of(node)}", node=name, destination=network)
-        started = self._clock.monotonic()
+        start_time = self._clock.monotonic()
         try:
             await self._cloud_routes.create(self._cluster_name, route, node)
         except CloudError as error:
-            elapsed = self._clock.monotonic() - started
+            elapsed = self._clock.monotonic() - start_time
             text = (
                 f"Could not create route {route.name} {network} for node {name} after {elapsed:.3g}s: {error}"
             )
@@ -110,18 +110,18 @@ class RouteController:
         log.info("created route %s to %s", network, name)
         return True
 
-    async def _update_network_condition(self, node: Object, reachable: bool) -> None:
-        existing = meta.get_condition(node, "NetworkUnavailable")
-        status = "False" if reachable else "True"
-        if existing is not None and existing.get("status") == status:
+    async def _update_network_condition(self, node: Object, is_reachable: bool) -> None:
+        existing_condition = meta.get_condition(node, "NetworkUnavailable")
+        status = "False" if is_reachable else "True"
+        if existing_condition is not None and existing_condition.get("status") == status:
             return
         now = meta.format_time(self._clock.now())
         condition = {
             "type": "NetworkUnavailable",
             "status": status,
-            "reason": "RouteCreated" if reachable else "NoRouteCreated",
+            "reason": "RouteCreated" if is_reachable else "NoRouteCreated",
             "message": "RouteController created a route"
-            if reachable
+            if is_reachable
             else "RouteController failed to create a route",
             "lastTransitionTime": now,
             "lastHeartbeatTime": now,

@@ -89,22 +89,22 @@ _EVENT_FIELDS = (
 
 def describe_service_change(old: Object, new: Object, classes: Sequence[str]) -> tuple[str, str] | None:
     """Returns the Event reason and message for the first change that affects the load balancer."""
-    before, after = old.get("spec") or {}, new.get("spec") or {}
-    wanted_before, wanted_now = wants_load_balancer(old, classes), wants_load_balancer(new, classes)
-    if wanted_before is not wanted_now:
-        return "Type", f"{before.get('type')} -> {after.get('type')}"
-    for field, reason in _EVENT_FIELDS if wanted_now else ():
+    old_spec, new_spec = old.get("spec") or {}, new.get("spec") or {}
+    old_needs_lb, new_needs_lb = wants_load_balancer(old, classes), wants_load_balancer(new, classes)
+    if old_needs_lb is not new_needs_lb:
+        return "Type", f"{old_spec.get('type')} -> {new_spec.get('type')}"
+    for field, reason in _EVENT_FIELDS if new_needs_lb else ():
         # An empty list is as good as none.
-        previous, now = before.get(field) or None, after.get(field) or None
-        if previous == now:
+        previous_value, new_value = old_spec.get(field) or None, new_spec.get(field) or None
+        if previous_value == new_value:
             continue
         if field == "externalIPs":
-            previous, now = previous or [], now or []
-            if len(previous) != len(now):
-                return reason, f"Count: {len(previous)} -> {len(now)}"
-            added = next(new for new, old in zip(now, previous, strict=True) if new != old)
-            return reason, f"Added: {added}"
-        return reason, f"{_format_value(previous, field)} -> {_format_value(now, field)}"
+            previous_value, new_value = previous_value or [], new_value or []
+            if len(previous_value) != len(new_value):
+                return reason, f"Count: {len(previous_value)} -> {len(new_value)}"
+            added_item = next(new for new, old in zip(new_value, previous_value, strict=True) if new != old)
+            return reason, f"Added: {added_item}"
+        return reason, f"{_format_value(previous_value, field)} -> {_format_value(new_value, field)}"
     return None
 
 
@@ -161,12 +161,12 @@ class ServiceController:
             self._recorder.event(new, "Normal", *change)
 
     def _eligible_nodes(self, nodes: Sequence[Object]) -> list[Object]:
-        managed = [
+        managed_nodes = [
             node
             for node in nodes
             if not self._has_instances or not has_foreign_provider_id(node, self._provider_name)
         ]
-        return eligible_nodes(managed, machines=self._has_instances)
+        return eligible_nodes(managed_nodes, machines=self._has_instances)
 
     def _enqueue_load_balancer_services(self) -> None:
         for service in self._service_informer.lister.list():
@@ -209,10 +209,10 @@ class ServiceController:
     async def _ensure_load_balancer(self, service: Object) -> None:
         nodes = self._eligible_nodes(self._node_informer.lister.list())
         last_synced = self._last_synced_by_uid.get(meta.uid_of(service))
-        now = _LastSynced(
+        sync_state = _LastSynced(
             self._service_fingerprint(service), tuple(sorted(map(_node_fingerprint, nodes), key=repr))
         )
-        if last_synced == now:
+        if last_synced == sync_state:
             return
         if not nodes:
             self._recorder.event(
@@ -221,7 +221,7 @@ class ServiceController:
                 "UnAvailableLoadBalancer",
                 "There are no available nodes for LoadBalancer",
             )
-        if last_synced is not None and last_synced.service == now.service:
+        if last_synced is not None and last_synced.service == sync_state.service:
             await self._load_balancers.update_nodes(self._cluster_name, service, nodes)
             self._recorder.event(
                 service, "Normal", "UpdatedLoadBalancer", "Updated load balancer with new hosts"
@@ -232,7 +232,7 @@ class ServiceController:
             ingress = await self._load_balancers.ensure_load_balancer(self._cluster_name, service, nodes)
             await self._set_status(service, load_balancer_status(ingress))
             self._recorder.event(service, "Normal", "EnsuredLoadBalancer", "Ensured load balancer")
-        self._last_synced_by_uid[meta.uid_of(service)] = now
+        self._last_synced_by_uid[meta.uid_of(service)] = sync_state
 
     def _service_fingerprint(self, service: Object) -> bytes:
         return self._encode_json([service.get("spec"), meta.annotations_of(service)])
@@ -269,8 +269,8 @@ class ServiceController:
         )
 
     async def _set_status(self, service: Object, status: Object) -> None:
-        existing = (service.get("status") or {}).get("loadBalancer") or {}
-        if existing == status:
+        existing_status = (service.get("status") or {}).get("loadBalancer") or {}
+        if existing_status == status:
             return
         await self._client.patch(
             SERVICES,

@@ -40,13 +40,13 @@ def parse_ports(service: Object, cloud: str) -> tuple[Port, ...]:
     entries = (service.get("spec") or {}).get("ports") or ()
     if not entries:
         raise CloudError("requested load balancer with no ports")
-    parsed = []
+    parsed_ports = []
     for entry in entries:
         protocol = _PROTOCOLS.get(entry.get("protocol") or "TCP")
         if protocol is None:
             raise CloudError(f"{cloud} load balancers support TCP and UDP, not {entry['protocol']}")
-        parsed.append(Port(port=entry["port"], protocol=protocol, node_port=entry.get("nodePort") or 0))
-    return tuple(parsed)
+        parsed_ports.append(Port(port=entry["port"], protocol=protocol, node_port=entry.get("nodePort") or 0))
+    return tuple(parsed_ports)
 
 
 def health_check_node_port(service: Object) -> int:

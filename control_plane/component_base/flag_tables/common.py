@@ -64,7 +64,7 @@ GATES: Final = (
 
 def secure_port_flags(port: int) -> tuple[Flag, ...]:
     """Returns the flags for a port that serves health checks and metrics."""
-    serving = with_help_heading(
+    serving_flags = with_help_heading(
         "Secure serving",
         Flag("bind-address", "string", "0.0.0.0", "address of the secure port"),
         Flag("secure-port", "int", port, "port for health checks and metrics; 0 disables it"),
@@ -87,7 +87,7 @@ def secure_port_flags(port: int) -> tuple[Flag, ...]:
             "the address is always bound with SO_REUSEADDR", Flag("permit-address-sharing", "bool")
         ),
     )
-    authentication = with_help_heading(
+    authentication_flags = with_help_heading(
         "Authentication",
         Flag("client-ca-file", help="CA of client certificates for the secure port"),
         Flag("authentication-kubeconfig", help="kubeconfig for TokenReviews"),
@@ -119,7 +119,7 @@ def secure_port_flags(port: int) -> tuple[Flag, ...]:
             "prefixes of headers with the user's extra attributes",
         ),
     )
-    authorization = with_help_heading(
+    authorization_flags = with_help_heading(
         "Authorization",
         Flag("authorization-kubeconfig", help="kubeconfig for SubjectAccessReviews"),
         Flag(
@@ -141,7 +141,7 @@ def secure_port_flags(port: int) -> tuple[Flag, ...]:
             "paths that need no authorization; a trailing * matches any suffix",
         ),
     )
-    return (*serving, *authentication, *authorization)
+    return (*serving_flags, *authentication_flags, *authorization_flags)
 
 
 def leader_election_flags(lease: str) -> tuple[Flag, ...]:

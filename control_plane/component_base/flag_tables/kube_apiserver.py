@@ -32,14 +32,14 @@ _UNSUPPORTED_FEATURES: Final = frozenset(
 
 
 def _audit_backend_flags(
-    name: str, mode: str, batch: int, wait: float, throttle: bool, qps: float, burst: int
+    name: str, mode: str, batch: int, max_wait: float, throttle: bool, qps: float, burst: int
 ) -> tuple[Flag, ...]:
     prefix = f"audit-{name}"
     return (
         Flag(f"{prefix}-mode", "string", mode, "batch, blocking or blocking-strict"),
         Flag(f"{prefix}-batch-buffer-size", "int", 10000, "number of events to buffer before batching"),
         Flag(f"{prefix}-batch-max-size", "int", batch, "maximum number of events in a batch"),
-        Flag(f"{prefix}-batch-max-wait", "duration", wait, "how long to wait for a batch to fill"),
+        Flag(f"{prefix}-batch-max-wait", "duration", max_wait, "how long to wait for a batch to fill"),
         Flag(f"{prefix}-batch-throttle-enable", "bool", throttle, "limit the rate of batches"),
         Flag(f"{prefix}-batch-throttle-qps", "float", qps, "maximum average number of batches per second"),
         Flag(f"{prefix}-batch-throttle-burst", "int", burst, "maximum burst of batches"),

@@ -58,8 +58,8 @@ def detached_signature(content: str, token_id: str, token_secret: str) -> str:
         return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
 
     header = encode(b'{"alg":"HS256","kid":"%s"}' % token_id.encode())
-    signed = f"{header}.{encode(content.encode())}".encode()
-    return f"{header}..{encode(hmac.new(token_secret.encode(), signed, hashlib.sha256).digest())}"
+    signing_input = f"{header}.{encode(content.encode())}".encode()
+    return f"{header}..{encode(hmac.new(token_secret.encode(), signing_input, hashlib.sha256).digest())}"
 
 
 def signing_tokens(secrets: list[v1.Secret], now: datetime) -> dict[str, str]:
@@ -67,12 +67,12 @@ def signing_tokens(secrets: list[v1.Secret], now: datetime) -> dict[str, str]:
     tokens: dict[str, str] = {}
     for secret in secrets:
         token_id, token_secret = secret_value(secret, "token-id"), secret_value(secret, "token-secret")
-        remaining = seconds_until_expiry(secret, now)
+        remaining_seconds = seconds_until_expiry(secret, now)
         if (
             token_id
             and token_secret
             and name_of(secret) == f"bootstrap-token-{token_id}"
-            and (remaining is None or remaining > 0)
+            and (remaining_seconds is None or remaining_seconds > 0)
             and secret_value(secret, "usage-bootstrap-signing") == "true"
         ):
             tokens[token_id] = token_secret
@@ -81,10 +81,10 @@ def signing_tokens(secrets: list[v1.Secret], now: datetime) -> dict[str, str]:
 
 def signed_cluster_info_data(config_map: v1.ConfigMap, tokens: dict[str, str]) -> dict[str, str]:
     """Returns the data of ``cluster-info`` with exactly one signature for each token."""
-    current = config_map.get("data") or {}
-    if KUBECONFIG not in current:
-        return current
-    data = {key: value for key, value in current.items() if not key.startswith(SIGNATURE_PREFIX)}
+    current_data = config_map.get("data") or {}
+    if KUBECONFIG not in current_data:
+        return current_data
+    data = {key: value for key, value in current_data.items() if not key.startswith(SIGNATURE_PREFIX)}
     for token_id, token_secret in tokens.items():
         data[SIGNATURE_PREFIX + token_id] = detached_signature(data[KUBECONFIG], token_id, token_secret)
     return data
@@ -112,9 +112,9 @@ class TokenCleaner:
         secret = self._secret_informer.lister.get_by_key(key)
         if secret is None:
             return None
-        remaining = seconds_until_expiry(secret, self._clock.now())
-        if remaining is None or remaining > 0:
-            return remaining
+        remaining_seconds = seconds_until_expiry(secret, self._clock.now())
+        if remaining_seconds is None or remaining_seconds > 0:
+            return remaining_seconds
         log.info("deleting expired bootstrap token %s", key)
         try:
             await self._client.delete(SECRETS, key.name, key.namespace, uid=uid_of(secret))
@@ -148,14 +148,14 @@ class BootstrapSigner:
         await self._controller.run()
 
     async def reconcile(self, name: str) -> float | None:
-        current = self._config_map_informer.lister.get(name, PUBLIC_NAMESPACE)
-        if current is None or namespace_of(current) != PUBLIC_NAMESPACE:
+        current_config_map = self._config_map_informer.lister.get(name, PUBLIC_NAMESPACE)
+        if current_config_map is None or namespace_of(current_config_map) != PUBLIC_NAMESPACE:
             return None
         data = signed_cluster_info_data(
-            current, signing_tokens(self._secret_informer.lister.list(), self._clock.now())
+            current_config_map, signing_tokens(self._secret_informer.lister.list(), self._clock.now())
         )
-        if data != (current.get("data") or {}):
+        if data != (current_config_map.get("data") or {}):
             self._config_map_informer.cache_own_write(
-                await self._client.update(CONFIG_MAPS, {**current, "data": data})
+                await self._client.update(CONFIG_MAPS, {**current_config_map, "data": data})
             )
         return None

@@ -41,7 +41,7 @@ class ClusterRoleAggregationController:
         rules = aggregated_roles.aggregate_rules(role, self._cluster_role_informer.lister.list())
         if rules != (role.get("rules") or []):
             metadata = {"name": name, "resourceVersion": role["metadata"]["resourceVersion"]}
-            applied = {
+            applied_role = {
                 "apiVersion": "rbac.authorization.k8s.io/v1",
                 "kind": "ClusterRole",
                 "metadata": metadata,
@@ -49,7 +49,7 @@ class ClusterRoleAggregationController:
             await self._client.patch(
                 CLUSTER_ROLES,
                 name,
-                {**applied, "rules": rules} if rules else applied,
+                {**applied_role, "rules": rules} if rules else applied_role,
                 patch_type=rest.APPLY,
                 field_manager=aggregated_roles.MANAGER,
                 force=True,

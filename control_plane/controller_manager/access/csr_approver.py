@@ -142,20 +142,20 @@ class CsrApprover:
         self, spec: v1.CertificateSigningRequestSpec, request: x509.CertificateSigningRequest
     ) -> bool:
         """Returns whether the requester is the node and all requested SANs belong to that node."""
-        common, _ = requested_subject(request)
-        if spec.get("username") != common:
+        common_name, _ = requested_subject(request)
+        if spec.get("username") != common_name:
             return False
         node = self._node_informer.lister.get(_requested_node_name(request))
         if node is None:
             return False
-        permitted = serving_certificate_sans.permitted_sans(
+        permitted_sans = serving_certificate_sans.permitted_sans(
             node, self._node_informer.lister.list(), await self._load_machine_record()
         )
         names = requested_sans(request)
         assert names is not None
         san_values = {str(item) for item in names.get_values_for_type(x509.DNSName)}
         san_values.update(str(item) for item in names.get_values_for_type(x509.IPAddress))
-        return {serving_certificate_sans.canonical_san(item) for item in san_values} <= permitted
+        return {serving_certificate_sans.canonical_san(item) for item in san_values} <= permitted_sans
 
     async def _load_machine_record(self) -> serving_certificate_sans.MachineRecord:
         try:

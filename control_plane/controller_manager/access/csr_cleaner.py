@@ -55,7 +55,7 @@ def is_stale(csr: v1.CertificateSigningRequest, now: dt.datetime) -> bool:
 
     Source: pkg/controller/certificates/cleaner.
     """
-    issued = (csr.get("status") or {}).get("certificate")
+    issued_certificate = (csr.get("status") or {}).get("certificate")
     conditions = conditions_of(csr)
 
     def is_older(timestamp: str | None, retention: dt.timedelta) -> bool:
@@ -64,14 +64,14 @@ def is_stale(csr: v1.CertificateSigningRequest, now: dt.datetime) -> bool:
     if not conditions:
         return is_older(metadata(csr).get("creationTimestamp"), _PENDING_RETENTION)
     retention = {
-        "Approved": _DECIDED_RETENTION if issued else _PENDING_RETENTION,
+        "Approved": _DECIDED_RETENTION if issued_certificate else _PENDING_RETENTION,
         "Denied": _DECIDED_RETENTION,
         "Failed": _DECIDED_RETENTION,
     }
-    for kind in conditions.keys() & retention.keys():
-        if is_older(conditions[kind].get("lastUpdateTime"), retention[kind]):
+    for condition_type in conditions.keys() & retention.keys():
+        if is_older(conditions[condition_type].get("lastUpdateTime"), retention[condition_type]):
             return True
-    return bool(issued) and _has_expired(str(issued), now)
+    return bool(issued_certificate) and _has_expired(str(issued_certificate), now)
 
 
 def _has_expired(certificate: str, now: dt.datetime) -> bool:

@@ -64,9 +64,9 @@ def client_usages_error(usages: set[str]) -> str:
 
     Source: validAPIServerClientUsages.
     """
-    invalid = sorted(usages - {"digital signature", "key encipherment", "client auth"})
-    if invalid:
-        return f"invalid usage for client certificate: {invalid[0]}"
+    invalid_usages = sorted(usages - {"digital signature", "key encipherment", "client auth"})
+    if invalid_usages:
+        return f"invalid usage for client certificate: {invalid_usages[0]}"
     return "" if "client auth" in usages else "missing required usage for client certificate: client auth"
 
 
@@ -75,15 +75,15 @@ def kubelet_client_csr_error(request: x509.CertificateSigningRequest, usages: se
 
     Source: IsKubeletClientCSR.
     """
-    common, organizations = requested_subject(request)
+    common_name, organizations = requested_subject(request)
     if organizations != ["system:nodes"]:
         return _NOT_THE_NODES_GROUP
-    for label in _SAN_TYPES:
-        if _has_san(request, label):
-            return f"{label} subjectAltNames are not allowed"
+    for san_type in _SAN_TYPES:
+        if _has_san(request, san_type):
+            return f"{san_type} subjectAltNames are not allowed"
     if requested_sans(request):
         return "subjectAltNames are not allowed"
-    if not common.startswith("system:node:"):
+    if not common_name.startswith("system:node:"):
         return _NOT_A_NODE
     return _usage_mismatch_error(usages, _CLIENT_USAGES)
 
@@ -93,25 +93,27 @@ def kubelet_serving_csr_error(request: x509.CertificateSigningRequest, usages: s
 
     Source: IsKubeletServingCSR.
     """
-    common, organizations = requested_subject(request)
+    common_name, organizations = requested_subject(request)
     if organizations != ["system:nodes"]:
         return _NOT_THE_NODES_GROUP
     if not _has_san(request, "DNS") and not _has_san(request, "IP"):
         return "DNS or IP subjectAltName is required"
-    for label in ("Email", "URI"):
-        if _has_san(request, label):
-            return f"{label} subjectAltNames are not allowed"
+    for san_type in ("Email", "URI"):
+        if _has_san(request, san_type):
+            return f"{san_type} subjectAltNames are not allowed"
     return _usage_mismatch_error(usages, _SERVING_USAGES) or (
-        "" if common.startswith("system:node:") else _NOT_A_NODE
+        "" if common_name.startswith("system:node:") else _NOT_A_NODE
     )
 
 
-def _has_san(request: x509.CertificateSigningRequest, label: str) -> bool:
-    return any(isinstance(name, _SAN_TYPES[label]) for name in requested_sans(request) or ())
+def _has_san(request: x509.CertificateSigningRequest, san_type: str) -> bool:
+    return any(isinstance(name, _SAN_TYPES[san_type]) for name in requested_sans(request) or ())
 
 
-def _usage_mismatch_error(usages: set[str], allowed: tuple[set[str], ...]) -> str:
-    return "" if usages in allowed else f"usages did not match [{' '.join(sorted(allowed[-1]))}]"
+def _usage_mismatch_error(usages: set[str], allowed_usages: tuple[set[str], ...]) -> str:
+    return (
+        "" if usages in allowed_usages else f"usages did not match [{' '.join(sorted(allowed_usages[-1]))}]"
+    )
 
 
 def is_node_service_request(
@@ -123,12 +125,12 @@ def is_node_service_request(
         return False
     if len(request.extensions) or set(spec.get("usages") or ()) not in _CLIENT_USAGES:
         return False
-    common, organizations = requested_subject(request)
+    common_name, organizations = requested_subject(request)
     if len(request.subject) != 1 + len(organizations):
         return False
     if organizations:
         return any(
-            common == f"system:{service}:{node}" and organizations == [f"system:{service}s"]
+            common_name == f"system:{service}:{node}" and organizations == [f"system:{service}s"]
             for service in ("kube-network", "node-storage", "gateway", "log-shipper", "metrics-relay")
         )
-    return common == "system:kube-proxy"
+    return common_name == "system:kube-proxy"

@@ -68,8 +68,8 @@ class CsrSigner:
         self._client = context.client
         self._clock = context.clock
         self._signing_duration = options.cluster_signing_duration
-        general = options.cluster_signing_cert_file, options.cluster_signing_key_file
-        files = {signer: options.signers.get(signer, general) for signer in SIGNERS}
+        default_files = options.cluster_signing_cert_file, options.cluster_signing_key_file
+        files = {signer: options.signers.get(signer, default_files) for signer in SIGNERS}
         cas_by_files = {pair: load_ca(*pair) for pair in set(files.values()) if pair[0]}
         #: The CA of each signer. Requests for a signer without a CA are left to an external signer.
         self._cas_by_signer = {
@@ -99,8 +99,8 @@ class CsrSigner:
         if problem:
             await self._mark_csr_failed(csr, problem)
             return None
-        signed = sign_csr(csr, *ca, self._clock.now(), self._signing_duration)
-        status = {**status, "certificate": base64.b64encode(signed).decode()}
+        signed_csr = sign_csr(csr, *ca, self._clock.now(), self._signing_duration)
+        status = {**status, "certificate": base64.b64encode(signed_csr).decode()}
         await self._client.update_status(CERTIFICATE_SIGNING_REQUESTS, {**csr, "status": status})
         return None
 
@@ -194,13 +194,13 @@ def sign_csr(
     )
     if usages - _EXTENDED_KEY_USAGES.keys():
         builder = builder.add_extension(_key_usage(usages), critical=True)
-    extended = list(
+    extended_usages = list(
         dict.fromkeys(
             _EXTENDED_KEY_USAGES[usage] for usage in sorted(usages) if usage in _EXTENDED_KEY_USAGES
         )
     )
-    if extended:
-        builder = builder.add_extension(x509.ExtendedKeyUsage(extended), critical=False)
+    if extended_usages:
+        builder = builder.add_extension(x509.ExtendedKeyUsage(extended_usages), critical=False)
     # Only the kinds of names that approvers look at, as upstream does.
     names = [name for name in requested_sans(request) or () if isinstance(name, _SIGNED_NAMES)]
     if names:

@@ -60,10 +60,10 @@ class RootCaPublisher:
         namespace_obj = self._namespace_informer.lister.get(namespace)
         if namespace_obj is None or is_deleting(namespace_obj):
             return None
-        current = self._config_map_informer.lister.get(ROOT_CA, namespace)
+        current_config_map = self._config_map_informer.lister.get(ROOT_CA, namespace)
         annotations = {_DESCRIPTION_KEY: _DESCRIPTION}
         data = {"ca.crt": self._root_ca_pem}
-        if current is None:
+        if current_config_map is None:
             body: v1.ConfigMap = {
                 "apiVersion": "v1",
                 "kind": "ConfigMap",
@@ -75,7 +75,11 @@ class RootCaPublisher:
             except StatusError as error:
                 if not is_creation_unnecessary(error):
                     raise
-        elif current.get("data") != data or not annotations_of(current).get(_DESCRIPTION_KEY):
-            described = with_metadata(current, annotations={**annotations_of(current), **annotations})
-            await self._client.update(CONFIG_MAPS, {**described, "data": data})
+        elif current_config_map.get("data") != data or not annotations_of(current_config_map).get(
+            _DESCRIPTION_KEY
+        ):
+            described_config_map = with_metadata(
+                current_config_map, annotations={**annotations_of(current_config_map), **annotations}
+            )
+            await self._client.update(CONFIG_MAPS, {**described_config_map, "data": data})
         return None

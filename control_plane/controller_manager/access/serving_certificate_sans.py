@@ -50,8 +50,8 @@ def read(config_map: v1.ConfigMap | None) -> MachineRecord:
 
 def can_token_join_node(user: str, node: str, record: MachineRecord) -> bool:
     """Returns whether a bootstrap token may be used for this node. Unrecorded tokens allow any node."""
-    awaited = record.joining.get(user.removeprefix(_TOKEN_USER))
-    return not user.startswith(_TOKEN_USER) or awaited is None or node in awaited
+    awaited_machine = record.joining.get(user.removeprefix(_TOKEN_USER))
+    return not user.startswith(_TOKEN_USER) or awaited_machine is None or node in awaited_machine
 
 
 def canonical_san(name: str) -> str:
@@ -64,8 +64,8 @@ def canonical_san(name: str) -> str:
 
 
 def addresses_of(node: v1.Node) -> set[str]:
-    reported = (item["address"] for item in (node.get("status") or {}).get("addresses") or ())
-    return {canonical_san(item) for item in (name_of(node), *reported)}
+    reported_addresses = (item["address"] for item in (node.get("status") or {}).get("addresses") or ())
+    return {canonical_san(item) for item in (name_of(node), *reported_addresses)}
 
 
 def permitted_sans(node: v1.Node, nodes: Iterable[v1.Node], record: MachineRecord) -> set[str]:
@@ -76,11 +76,13 @@ def permitted_sans(node: v1.Node, nodes: Iterable[v1.Node], record: MachineRecor
     other_addresses = {
         item for other_node in nodes if name_of(other_node) != name for item in addresses_of(other_node)
     }
-    recorded = {item for machine, addresses in record.machines.items() for item in (machine, *addresses)}
-    reserved = (
-        other_addresses | {canonical_san(item) for item in (*recorded, *record.api)} | _API_SERVER_NAMES
+    recorded_sans = {item for machine, addresses in record.machines.items() for item in (machine, *addresses)}
+    reserved_sans = (
+        other_addresses | {canonical_san(item) for item in (*recorded_sans, *record.api)} | _API_SERVER_NAMES
     )
     # A wildcard could match other hosts' names.
     return {
-        item for item in addresses_of(node) - reserved if "*" not in item and not item.startswith(_API_PREFIX)
+        item
+        for item in addresses_of(node) - reserved_sans
+        if "*" not in item and not item.startswith(_API_PREFIX)
     }

@@ -48,10 +48,10 @@ class Signer:
         else:
             raise ValueError("neither an RSA nor an ECDSA key")
         self._signing_key: Any = key
-        public = key.public_key().public_bytes(
+        public_der = key.public_key().public_bytes(
             serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
         )
-        self._key_id = base64.urlsafe_b64encode(hashlib.sha256(public).digest()).rstrip(b"=").decode()
+        self._key_id = base64.urlsafe_b64encode(hashlib.sha256(public_der).digest()).rstrip(b"=").decode()
 
     def sign(self, account: v1.ServiceAccount, secret: v1.Secret) -> str:
         prefix = "kubernetes.io/serviceaccount/"
@@ -153,9 +153,9 @@ class TokensController:
                 await self._delete_secret(secret)
                 return None
         assert account is not None
-        desired = populate_token_secret(secret, account, self._root_ca_pem, self._signer)
-        if desired is not secret:
-            self._secret_informer.cache_own_write(await self._client.update(SECRETS, desired))
+        desired_secret = populate_token_secret(secret, account, self._root_ca_pem, self._signer)
+        if desired_secret is not secret:
+            self._secret_informer.cache_own_write(await self._client.update(SECRETS, desired_secret))
         return None
 
     async def _remove_secret_reference(self, secret: v1.Secret) -> None:
@@ -164,9 +164,11 @@ class TokensController:
         if account is None or not belongs_to_account(secret, account):
             return
         references = account.get("secrets") or []
-        remaining = [reference for reference in references if reference.get("name") != name_of(secret)]
-        if remaining != references:
-            await self._client.update(SERVICE_ACCOUNTS, {**account, "secrets": remaining})
+        remaining_references = [
+            reference for reference in references if reference.get("name") != name_of(secret)
+        ]
+        if remaining_references != references:
+            await self._client.update(SERVICE_ACCOUNTS, {**account, "secrets": remaining_references})
 
     async def _get_live_service_account(self, name: str, namespace: str) -> v1.ServiceAccount | None:
         try:

@@ -46,8 +46,8 @@ class ServingBundlePublisher:
         digest = hashlib.sha256(self._trust_anchors_pem.encode()).digest()[:12].hex()
         name = f"{signer.replace('/', ':')}:{digest}"
         spec: v1.ClusterTrustBundleSpec = {"signerName": signer, "trustBundle": self._trust_anchors_pem}
-        existing = self._trust_bundle_informer.lister.get(name)
-        if existing is None:
+        existing_bundle = self._trust_bundle_informer.lister.get(name)
+        if existing_bundle is None:
             body: v1.ClusterTrustBundle = {
                 "apiVersion": "certificates.k8s.io/v1",
                 "kind": "ClusterTrustBundle",
@@ -57,9 +57,9 @@ class ServingBundlePublisher:
             self._trust_bundle_informer.cache_own_write(
                 await self._client.create(CLUSTER_TRUST_BUNDLES, body)
             )
-        elif existing["spec"] != spec:
+        elif existing_bundle["spec"] != spec:
             self._trust_bundle_informer.cache_own_write(
-                await self._client.update(CLUSTER_TRUST_BUNDLES, {**existing, "spec": spec})
+                await self._client.update(CLUSTER_TRUST_BUNDLES, {**existing_bundle, "spec": spec})
             )
         for bundle in self._trust_bundle_informer.lister.list():
             if name_of(bundle) != name:

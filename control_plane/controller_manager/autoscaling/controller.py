@@ -122,10 +122,15 @@ class HorizontalPodAutoscalerController:
         return self._options.horizontal_pod_autoscaler_sync_period
 
     def _set_hpa_condition(
-        self, status: v1.HorizontalPodAutoscalerStatus, kind: str, is_true: bool, reason: str, message: str
+        self,
+        status: v1.HorizontalPodAutoscalerStatus,
+        condition_type: str,
+        is_true: bool,
+        reason: str,
+        message: str,
     ) -> None:
         condition: v1.HorizontalPodAutoscalerCondition = {
-            "type": kind,
+            "type": condition_type,
             "status": "True" if is_true else "False",
             "reason": reason,
             "message": message,
@@ -148,60 +153,73 @@ class HorizontalPodAutoscalerController:
             "SucceededGetScale",
             "the HPA controller was able to get the target's current scale",
         )
-        current = int(scale["spec"].get("replicas") or 0)
+        current_replicas = int(scale["spec"].get("replicas") or 0)
         now = self._clock.monotonic()
-        history = self._scale_history_by_hpa.setdefault(key, History(recommendations=[Change(now, current)]))
+        history = self._scale_history_by_hpa.setdefault(
+            key, History(recommendations=[Change(now, current_replicas)])
+        )
         bounds = Bounds(int(spec.get("minReplicas", 1)), int(spec["maxReplicas"]))
         status |= {
-            "currentReplicas": current,
+            "currentReplicas": current_replicas,
             "observedGeneration": autoscaler["metadata"].get("generation", 0),
         }
         status.setdefault("desiredReplicas", 0)
         status.pop("currentMetrics", None)
-        desired, rescale_reason = current, ""
-        to_zero = any(metric["type"] in ("Object", "External") for metric in spec.get("metrics") or ())
+        desired_replicas, rescale_reason = current_replicas, ""
+        scales_to_zero = any(metric["type"] in ("Object", "External") for metric in spec.get("metrics") or ())
         # A target that was manually scaled to zero stays there.
-        from_zero = current == 0 and is_condition_true(autoscaler, _SCALED_TO_ZERO)
-        if current == 0 and not (from_zero and (to_zero or bounds.least)):
+        is_scaled_to_zero = current_replicas == 0 and is_condition_true(autoscaler, _SCALED_TO_ZERO)
+        if current_replicas == 0 and not (is_scaled_to_zero and (scales_to_zero or bounds.least)):
             text = "scaling is disabled since the replica count of the target is zero"
             self._set_hpa_condition(status, "ScalingActive", False, "ScalingDisabled", text)
-            desired = 0
-        elif current > bounds.most:
-            desired, rescale_reason = bounds.most, "Current number of replicas above Spec.MaxReplicas"
-        elif current < bounds.least and not from_zero:
-            desired, rescale_reason = bounds.least, "Current number of replicas below Spec.MinReplicas"
+            desired_replicas = 0
+        elif current_replicas > bounds.most:
+            desired_replicas, rescale_reason = (
+                bounds.most,
+                "Current number of replicas above Spec.MaxReplicas",
+            )
+        elif current_replicas < bounds.least and not is_scaled_to_zero:
+            desired_replicas, rescale_reason = (
+                bounds.least,
+                "Current number of replicas below Spec.MinReplicas",
+            )
         else:
-            best = await self._compute_replicas_for_metrics(key, autoscaler, scale, status)
-            if best.replicas > current:
-                rescale_reason = f"{best.metric} above target"
-            elif best.replicas < current:
+            best_proposal = await self._compute_replicas_for_metrics(key, autoscaler, scale, status)
+            if best_proposal.replicas > current_replicas:
+                rescale_reason = f"{best_proposal.metric} above target"
+            elif best_proposal.replicas < current_replicas:
                 rescale_reason = "All metrics below target"
             rules = spec.get("behavior")
             window = self._options.horizontal_pod_autoscaler_downscale_stabilization
             decision = behavior.normalize_desired_replicas(
-                current, best.replicas, bounds, rules, history, now, window
+                current_replicas, best_proposal.replicas, bounds, rules, history, now, window
             )
             self._set_hpa_condition(status, "AbleToScale", True, *decision.able)
             self._set_hpa_condition(status, "ScalingLimited", decision.is_limited, *decision.limited)
-            desired = decision.replicas
-            if from_zero and desired < bounds.least:
-                desired, rescale_reason = (
+            desired_replicas = decision.replicas
+            if is_scaled_to_zero and desired_replicas < bounds.least:
+                desired_replicas, rescale_reason = (
                     bounds.least,
                     rescale_reason or "Current number of replicas below Spec.MinReplicas",
                 )
-        if desired != current:
-            await self._update_scale_with_retries(resource, scale, desired, rescale_reason)
-            text = f"the HPA controller was able to update the target scale to {desired}"
+        if desired_replicas != current_replicas:
+            await self._update_scale_with_retries(resource, scale, desired_replicas, rescale_reason)
+            text = f"the HPA controller was able to update the target scale to {desired_replicas}"
             self._set_hpa_condition(status, "AbleToScale", True, "SucceededRescale", text)
-            message = f"New size: {desired}; reason: {rescale_reason}"
+            message = f"New size: {desired_replicas}; reason: {rescale_reason}"
             self._recorder.event(autoscaler, "Normal", "SuccessfulRescale", message)
-            behavior.record_scale_event(history, spec.get("behavior"), current, desired, now)
-            zeroed = desired == 0 and bounds.least == 0 and to_zero
-            reason = "ScaledToZero" if zeroed else "NotScaledToZero"
-            text = f"the HPA controller {'scaled' if zeroed else 'did not scale'} the workload to zero"
-            self._set_hpa_condition(status, _SCALED_TO_ZERO, zeroed, reason, text)
+            behavior.record_scale_event(
+                history, spec.get("behavior"), current_replicas, desired_replicas, now
+            )
+            will_scale_to_zero = desired_replicas == 0 and bounds.least == 0 and scales_to_zero
+            reason = "ScaledToZero" if will_scale_to_zero else "NotScaledToZero"
+            text = (
+                f"the HPA controller {'scaled' if will_scale_to_zero else 'did not scale'} "
+                "the workload to zero"
+            )
+            self._set_hpa_condition(status, _SCALED_TO_ZERO, will_scale_to_zero, reason, text)
             status["lastScaleTime"] = format_time(self._clock.now())
-        status["desiredReplicas"] = desired
+        status["desiredReplicas"] = desired_replicas
 
     async def _get_scale_target(
         self, namespace: str, reference: v1.CrossVersionObjectReference
@@ -233,7 +251,7 @@ class HorizontalPodAutoscalerController:
             raise _SyncFailed("AbleToScale", "FailedGetScale", f"{_NO_SCALE}{error}", event) from error
 
     async def _update_scale_with_retries(
-        self, resource: GroupVersionResource, scale: v1.Scale, desired: int, rescale_reason: str
+        self, resource: GroupVersionResource, scale: v1.Scale, desired_replicas: int, rescale_reason: str
     ) -> None:
         """Writes the new replica count, retrying on conflicts.
 
@@ -242,7 +260,7 @@ class HorizontalPodAutoscalerController:
         try:
             for _ in range(_MAX_CONFLICT_RETRIES):
                 try:
-                    await self._write_scale(resource, scale, desired)
+                    await self._write_scale(resource, scale, desired_replicas)
                     return
                 except StatusError as error:
                     if not is_conflict(error):
@@ -251,15 +269,20 @@ class HorizontalPodAutoscalerController:
                 scale = await self._client.get(
                     resource, name_of(scale), namespace_of(scale), subresource="scale"
                 )
-            await self._write_scale(resource, scale, desired)
+            await self._write_scale(resource, scale, desired_replicas)
         except (StatusError, Unavailable, TimeoutError) as error:
-            event = "FailedRescale", f"New size: {desired}; reason: {rescale_reason}; error: {error}"
+            event = "FailedRescale", f"New size: {desired_replicas}; reason: {rescale_reason}; error: {error}"
             text = f"the HPA controller was unable to update the target scale: {error}"
             raise _SyncFailed("AbleToScale", "FailedUpdateScale", text, event) from error
 
-    async def _write_scale(self, resource: GroupVersionResource, scale: v1.Scale, desired: int) -> None:
-        changed: v1.Scale = {**scale, "spec": {**(scale.get("spec") or {}), "replicas": desired}}
-        await self._client.update(resource, changed, subresource="scale")
+    async def _write_scale(
+        self, resource: GroupVersionResource, scale: v1.Scale, desired_replicas: int
+    ) -> None:
+        updated_scale: v1.Scale = {
+            **scale,
+            "spec": {**(scale.get("spec") or {}), "replicas": desired_replicas},
+        }
+        await self._client.update(resource, updated_scale, subresource="scale")
 
     def _resolve_target_pods(self, key: ObjectKey, scale: v1.Scale) -> Target:
         """Finds the target's pods and checks that no other HPA selects them.
@@ -280,19 +303,19 @@ class HorizontalPodAutoscalerController:
         pods = [
             pod for pod in self._pod_informer.lister.list(key.namespace) if selector.matches(labels_of(pod))
         ]
-        rivals = [
+        conflicting_hpas = [
             str(other_key)
             for other_key, other_selector in self._pod_selector_by_hpa.items()
             if other_key.namespace == key.namespace
             and any(other_selector.matches(labels_of(pod)) for pod in pods)
         ]
-        if len(rivals) > 1:
-            hpa_names = " ".join(sorted(rivals))
+        if len(conflicting_hpas) > 1:
+            hpa_names = " ".join(sorted(conflicting_hpas))
             message = f"pods by selector {text} are controlled by multiple HPAs: [{hpa_names}]"
             raise _invalid_selector_error("AmbiguousSelector", message)
-        desired = int(scale["spec"].get("replicas") or 0)
-        current = int((scale.get("status") or {}).get("replicas") or 0)
-        return Target(key.namespace, desired, current, pods, text)
+        desired_replicas = int(scale["spec"].get("replicas") or 0)
+        current_replicas = int((scale.get("status") or {}).get("replicas") or 0)
+        return Target(key.namespace, desired_replicas, current_replicas, pods, text)
 
     async def _compute_replicas_for_metrics(
         self,
@@ -323,16 +346,16 @@ class HorizontalPodAutoscalerController:
                 failures.append(failure)
             else:
                 status["currentMetrics"][position] = proposals[-1].status
-        best = max(proposals, key=lambda proposed: proposed.replicas, default=None)
-        if best is None or (failures and best.replicas < target.wanted):
-            first = failures[0]
-            text = f"the HPA was unable to compute the replica count: {first}"
+        best_proposal = max(proposals, key=lambda proposal: proposal.replicas, default=None)
+        if best_proposal is None or (failures and best_proposal.replicas < target.wanted):
+            first_failure = failures[0]
+            text = f"the HPA was unable to compute the replica count: {first_failure}"
             summary = f"({len(failures)} invalid out of {len(metrics)})"
-            event = _NOT_COMPUTED, f"invalid metrics {summary}, first error is: {first.summary}"
-            raise _SyncFailed("ScalingActive", first.reason, text, event)
-        text = f"the HPA was able to successfully calculate a replica count from {best.metric}"
+            event = _NOT_COMPUTED, f"invalid metrics {summary}, first error is: {first_failure.summary}"
+            raise _SyncFailed("ScalingActive", first_failure.reason, text, event)
+        text = f"the HPA was able to successfully calculate a replica count from {best_proposal.metric}"
         self._set_hpa_condition(status, "ScalingActive", True, "ValidMetricFound", text)
-        return best
+        return best_proposal
 
     def _calculation_settings(self, autoscaler: v1.HorizontalPodAutoscaler) -> replicas.Settings:
         """Returns the settings from the flags, overridden by the HPA's own tolerances."""
@@ -340,8 +363,8 @@ class HorizontalPodAutoscalerController:
         default = self._options.horizontal_pod_autoscaler_tolerance
 
         def tolerance_for_direction(direction: Literal["scaleUp", "scaleDown"]) -> float:
-            override = (rules.get(direction) or {}).get("tolerance")
-            return default if override is None else float(quantity.parse(override))
+            tolerance_override = (rules.get(direction) or {}).get("tolerance")
+            return default if tolerance_override is None else float(quantity.parse(tolerance_override))
 
         return replicas.Settings(
             scale_up=tolerance_for_direction("scaleUp"),

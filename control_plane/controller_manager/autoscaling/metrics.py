@@ -75,11 +75,11 @@ class MetricsClient:
     def __init__(self, client: Client) -> None:
         self._client = client
 
-    async def _fetch_items(self, api: str, path: str, kind: type[T], **selectors: str) -> list[T]:
+    async def _fetch_items(self, api: str, path: str, item_type: type[T], **selectors: str) -> list[T]:
         data = await self._client.raw(
             "GET", path, params={key: text for key, text in selectors.items() if text}
         )
-        response: _MetricList[T] = msgspec.json.decode(data, type=_MetricList[kind])  # type: ignore[valid-type]
+        response: _MetricList[T] = msgspec.json.decode(data, type=_MetricList[item_type])  # type: ignore[valid-type]
         if not response.items:
             raise NoProposal(f"no metrics returned from {api} metrics API")
         return response.items

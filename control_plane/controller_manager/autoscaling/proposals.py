@@ -134,28 +134,30 @@ class Proposals:
             )
             groups = _group_target_pods(target, samples, resource, settings, now)
             if by_value:
-                goal = quantity.milli_value(metric_target["averageValue"])
-                proposal = replicas.replicas_for_average_value(target.wanted, goal, samples, groups, settings)
+                target_value = quantity.milli_value(metric_target["averageValue"])
+                proposal = replicas.replicas_for_average_value(
+                    target.wanted, target_value, samples, groups, settings
+                )
                 name = f"{resource} resource"
             else:
                 requests = replicas.requests_of(target.pods, resource, container)
-                goal = int(metric_target["averageUtilization"])
+                target_value = int(metric_target["averageUtilization"])
                 proposal = replicas.replicas_for_utilization(
-                    target.wanted, goal, samples, requests, groups, settings
+                    target.wanted, target_value, samples, requests, groups, settings
                 )
                 scope = "container resource" if container else "resource"
                 name = f"{resource} {scope} utilization (percentage of request)"
-        form = quantity.Format.BINARY_SI if resource == "memory" else quantity.Format.DECIMAL_SI
-        current: v1.MetricValueStatus = {
-            "averageValue": quantity.render(Fraction(proposal.value, 1000), form)
+        quantity_format = quantity.Format.BINARY_SI if resource == "memory" else quantity.Format.DECIMAL_SI
+        current_value: v1.MetricValueStatus = {
+            "averageValue": quantity.render(Fraction(proposal.value, 1000), quantity_format)
         }
         if proposal.utilization is not None:
-            current["averageUtilization"] = proposal.utilization
+            current_value["averageUtilization"] = proposal.utilization
         status: v1.MetricStatus = {"type": metric_type}
         if metric_type == "Resource":
-            status["resource"] = {"name": resource, "current": current}
+            status["resource"] = {"name": resource, "current": current_value}
         else:
-            status["containerResource"] = {"name": resource, "container": container, "current": current}
+            status["containerResource"] = {"name": resource, "container": container, "current": current_value}
         return MetricProposal(proposal.replicas, name, status)
 
     async def _compute_for_pods_metric(
@@ -168,8 +170,8 @@ class Proposals:
                 metric["name"], target.namespace, target.selector, _metric_selector_text(metric)
             )
         groups = _group_target_pods(target, samples, "", settings, now)
-        goal = quantity.milli_value(spec["target"]["averageValue"])
-        proposal = replicas.replicas_for_average_value(target.wanted, goal, samples, groups, settings)
+        target_value = quantity.milli_value(spec["target"]["averageValue"])
+        proposal = replicas.replicas_for_average_value(target.wanted, target_value, samples, groups, settings)
         status: v1.PodsMetricStatus = {
             "metric": metric,
             "current": {"averageValue": _format_milli_quantity(proposal.value)},
@@ -182,27 +184,37 @@ class Proposals:
         self, metric_spec: v1.MetricSpec, target: Target, settings: replicas.Settings, now: datetime
     ) -> MetricProposal:
         spec = metric_spec["object"]
-        metric, described = spec["metric"], spec["describedObject"]
-        group, _, version = str(described.get("apiVersion") or "v1").rpartition("/")
-        resource = await discovery.resource_for_kind(self._client, group, version, described["kind"])
+        metric, described_object = spec["metric"], spec["describedObject"]
+        group, _, version = str(described_object.get("apiVersion") or "v1").rpartition("/")
+        resource = await discovery.resource_for_kind(self._client, group, version, described_object["kind"])
         if resource is None:
             raise replicas.NoProposal(
-                f"no resource is known for {described.get('apiVersion')} {described['kind']}"
+                f"no resource is known for {described_object.get('apiVersion')} {described_object['kind']}"
             )
-        goal = spec["target"]
-        if goal.get("type") == "Value" and goal.get("value") is not None:
-            goal = {"value": goal["value"]}
-        prefix = f"failed to get {metric['name']} object metric: " if "averageValue" in goal else ""
+        metric_target = spec["target"]
+        if metric_target.get("type") == "Value" and metric_target.get("value") is not None:
+            metric_target = {"value": metric_target["value"]}
+        prefix = f"failed to get {metric['name']} object metric: " if "averageValue" in metric_target else ""
         prefix += f"unable to get metric {metric['name']}: "
-        with _prefix_error_message(f"{prefix}{described['kind']} on {target.namespace} {described['name']}/"):
+        with _prefix_error_message(
+            f"{prefix}{described_object['kind']} on {target.namespace} {described_object['name']}/"
+        ):
             value = await self._metrics_client.get_object_metric(
-                metric["name"], target.namespace, resource, described["name"], _metric_selector_text(metric)
+                metric["name"],
+                target.namespace,
+                resource,
+                described_object["name"],
+                _metric_selector_text(metric),
             )
-        proposal, current = _compute_for_total_value(value, goal, target, settings)
-        status: v1.ObjectMetricStatus = {"metric": metric, "describedObject": described, "current": current}
+        proposal, current_value = _compute_for_total_value(value, metric_target, target, settings)
+        status: v1.ObjectMetricStatus = {
+            "metric": metric,
+            "describedObject": described_object,
+            "current": current_value,
+        }
         return MetricProposal(
             proposal.replicas,
-            f"{described['kind']} metric {metric['name']}",
+            f"{described_object['kind']} metric {metric['name']}",
             {"type": "Object", "object": status},
         )
 
@@ -218,8 +230,11 @@ class Proposals:
                 f"unable to get external metric {target.namespace}/{name}/{selector or 'nil'}: "
             ):
                 value = await self._metrics_client.get_external_metric(name, target.namespace, selector)
-            proposal, current = _compute_for_total_value(value, spec["target"], target, settings)
-        status: v1.MetricStatus = {"type": "External", "external": {"metric": metric, "current": current}}
+            proposal, current_value = _compute_for_total_value(value, spec["target"], target, settings)
+        status: v1.MetricStatus = {
+            "type": "External",
+            "external": {"metric": metric, "current": current_value},
+        }
         return MetricProposal(proposal.replicas, f"external metric {name}({selector or 'nil'})", status)
 
 

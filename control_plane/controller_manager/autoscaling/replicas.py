@@ -74,32 +74,34 @@ def group_pods(
     pods: Iterable[v1.Pod], samples: Mapping[str, Sample], resource: str, settings: Settings, now: datetime
 ) -> PodGroups:
     """Classifies pods as ready, starting, missing metrics or terminating."""
-    ready, ignored, missing, terminating = 0, set(), set(), set()
+    ready_count, ignored_pods, missing_pods, terminating_pods = 0, set(), set(), set()
     for pod in pods:
         name, phase = name_of(pod), phase_of(pod)
         if is_deleting(pod) or phase == "Failed":
-            terminating.add(name)
+            terminating_pods.add(name)
         elif phase == "Pending":
-            ignored.add(name)
+            ignored_pods.add(name)
         elif name not in samples:
-            missing.add(name)
+            missing_pods.add(name)
         elif resource == "cpu" and _is_pod_starting(pod, samples[name], settings, now):
-            ignored.add(name)
+            ignored_pods.add(name)
         else:
-            ready += 1
-    return PodGroups(ready, frozenset(ignored), frozenset(missing), frozenset(terminating))
+            ready_count += 1
+    return PodGroups(
+        ready_count, frozenset(ignored_pods), frozenset(missing_pods), frozenset(terminating_pods)
+    )
 
 
 def _is_pod_starting(pod: v1.Pod, sample: Sample, settings: Settings, now: datetime) -> bool:
     """Returns whether the pod's CPU sample reflects its startup rather than its load."""
-    condition, started = get_condition(pod, "Ready"), (pod.get("status") or {}).get("startTime")
-    if condition is None or not started:
+    condition, start_time = get_condition(pod, "Ready"), (pod.get("status") or {}).get("startTime")
+    if condition is None or not start_time:
         return True
-    since, unready = parse_time(str(started)), condition["status"] == "False"
-    changed = parse_time(str(condition.get("lastTransitionTime") or started))
-    if since + timedelta(seconds=settings.cpu_initialization_period) > now:
-        return unready or sample.taken < changed + timedelta(seconds=sample.window)
-    return unready and since + timedelta(seconds=settings.initial_readiness_delay) > changed
+    started_at, is_unready = parse_time(str(start_time)), condition["status"] == "False"
+    transition_time = parse_time(str(condition.get("lastTransitionTime") or start_time))
+    if started_at + timedelta(seconds=settings.cpu_initialization_period) > now:
+        return is_unready or sample.taken < transition_time + timedelta(seconds=sample.window)
+    return is_unready and started_at + timedelta(seconds=settings.initial_readiness_delay) > transition_time
 
 
 def requests_of(pods: Iterable[v1.Pod], resource: str, container: str = "") -> dict[str, int]:
@@ -138,16 +140,18 @@ def _pod_level_request(pod: v1.Pod, resource: str) -> int:
     Raises: NoProposal.
     """
 
-    def milli_request(holder: Mapping[str, Any]) -> int:
-        return quantity.milli_value(((holder.get("resources") or {}).get("requests") or {}).get(resource, 0))
+    def milli_request(container: Mapping[str, Any]) -> int:
+        return quantity.milli_value(
+            ((container.get("resources") or {}).get("requests") or {}).get(resource, 0)
+        )
 
     spec = pod["spec"]
-    sidecars = startup = 0
+    sidecars = init_peak = 0
     for item in spec.get("initContainers") or ():
-        startup = max(startup, sidecars + milli_request(item))
+        init_peak = max(init_peak, sidecars + milli_request(item))
         if item.get("restartPolicy") == "Always":
             sidecars += milli_request(item)
-    total = milli_request(spec) or max(startup, sidecars + sum(map(milli_request, spec["containers"])))
+    total = milli_request(spec) or max(init_peak, sidecars + sum(map(milli_request, spec["containers"])))
     total += quantity.milli_value((spec.get("overhead") or {}).get(resource, 0))
     if not total:
         raise NoProposal(f"missing pod-level request for {resource} in Pod {name_of(pod)}")
@@ -176,14 +180,20 @@ def replicas_for_utilization(
         percent = sum(usage_by_pod.values()) * 100 // total_requests
         return percent / target, percent
 
-    first, percent = utilization_ratio(values)
+    initial_ratio, percent = utilization_ratio(values)
     # If the target is above 100%, a fully used pod is one that is at the target.
-    full = {name: request * max(100, target) // 100 for name, request in requests.items()}
+    fallback_values = {name: request * max(100, target) // 100 for name, request in requests.items()}
     replicas = _conservative_replicas(
-        current, first, values, full, groups, settings, lambda usage: utilization_ratio(usage)[0]
+        current,
+        initial_ratio,
+        values,
+        fallback_values,
+        groups,
+        settings,
+        lambda usage: utilization_ratio(usage)[0],
     )
-    of_known_pods = [value for name, value in values.items() if name in requests]
-    return Proposal(replicas, sum(of_known_pods) // len(of_known_pods), percent)
+    known_pod_values = [value for name, value in values.items() if name in requests]
+    return Proposal(replicas, sum(known_pod_values) // len(known_pod_values), percent)
 
 
 def replicas_for_average_value(
@@ -198,50 +208,56 @@ def replicas_for_average_value(
     def usage_ratio(usage: Mapping[str, int]) -> float:
         return sum(usage.values()) // len(usage) / target
 
-    full = dict.fromkeys(groups.missing, target)
+    fallback_values = dict.fromkeys(groups.missing, target)
     replicas = _conservative_replicas(
-        current, usage_ratio(values), values, full, groups, settings, usage_ratio
+        current, usage_ratio(values), values, fallback_values, groups, settings, usage_ratio
     )
     return Proposal(replicas, sum(values.values()) // len(values))
 
 
 def _usable_metric_values(samples: Mapping[str, Sample], groups: PodGroups) -> dict[str, int]:
-    excluded = groups.ignored | groups.ending
-    values = {name: sample.value for name, sample in samples.items() if name not in excluded}
+    excluded_pods = groups.ignored | groups.ending
+    values = {name: sample.value for name, sample in samples.items() if name not in excluded_pods}
     if not values:
         raise NoProposal("did not receive metrics for targeted pods (pods might be unready)")
     return values
 
 
 def _conservative_replicas(
-    current: int,
+    current_replicas: int,
     ratio: float,
     values: Mapping[str, int],
-    full: Mapping[str, int],
+    fallback_values: Mapping[str, int],
     groups: PodGroups,
     settings: Settings,
     recompute_ratio: Ratio,
 ) -> int:
     """Calculates replicas after estimating the usage of missing and starting pods.
 
-    ``full`` holds the value at which each pod counts as fully used.
+    ``fallback_values`` holds the value at which each pod counts as fully used.
     """
-    fills_ignored = bool(groups.ignored) and ratio > 1
-    if not fills_ignored and not groups.missing:
-        return current if settings.is_within_tolerance(ratio) else math.ceil(ratio * groups.ready)
-    filled = dict(values)
+    counts_ignored_pods = bool(groups.ignored) and ratio > 1
+    if not counts_ignored_pods and not groups.missing:
+        return current_replicas if settings.is_within_tolerance(ratio) else math.ceil(ratio * groups.ready)
+    filled_values = dict(values)
     if ratio < 1:
-        filled |= {name: full.get(name, 0) for name in groups.missing}
+        filled_values |= {name: fallback_values.get(name, 0) for name in groups.missing}
     elif ratio > 1:
-        filled |= dict.fromkeys(groups.missing, 0)
-    if fills_ignored:
-        filled |= dict.fromkeys(groups.ignored, 0)
-    careful = recompute_ratio(filled)
-    if settings.is_within_tolerance(careful) or (ratio < 1 < careful) or (careful < 1 < ratio):
-        return current
-    replicas = math.ceil(careful * len(filled))
-    turns = (careful < 1 and replicas > current) or (careful > 1 and replicas < current)
-    return current if turns else replicas
+        filled_values |= dict.fromkeys(groups.missing, 0)
+    if counts_ignored_pods:
+        filled_values |= dict.fromkeys(groups.ignored, 0)
+    adjusted_ratio = recompute_ratio(filled_values)
+    if (
+        settings.is_within_tolerance(adjusted_ratio)
+        or (ratio < 1 < adjusted_ratio)
+        or (adjusted_ratio < 1 < ratio)
+    ):
+        return current_replicas
+    replicas = math.ceil(adjusted_ratio * len(filled_values))
+    reverses_direction = (adjusted_ratio < 1 and replicas > current_replicas) or (
+        adjusted_ratio > 1 and replicas < current_replicas
+    )
+    return current_replicas if reverses_direction else replicas
 
 
 def replicas_for_total_value(
@@ -259,8 +275,8 @@ def replicas_for_total_value(
     pod_list = list(pods)
     if not pod_list:
         raise NoProposal("no pods returned by selector while calculating replica count")
-    ready = sum(phase_of(pod) == "Running" and is_pod_ready(pod) for pod in pod_list)
-    return Proposal(math.ceil(ratio * ready), total)
+    ready_count = sum(phase_of(pod) == "Running" and is_pod_ready(pod) for pod in pod_list)
+    return Proposal(math.ceil(ratio * ready_count), total)
 
 
 def replicas_for_per_pod_value(current: int, total: int, target: int, settings: Settings) -> Proposal:

@@ -103,10 +103,10 @@ class GarbageCollector:
         for informer in self._informers:
             await informer.wait_for_sync()
         async with asyncio.TaskGroup() as group:
-            started = await self._sync_resource_informers(group)
+            started_informers = await self._sync_resource_informers(group)
             try:
                 async with asyncio.timeout(_SYNC_TIMEOUT):
-                    for informer in started:
+                    for informer in started_informers:
                         await informer.wait_for_sync()
             except TimeoutError:
                 log.warning("custom resources cannot be listed yet, collecting without them")
@@ -128,35 +128,37 @@ class GarbageCollector:
     async def _sync_resource_informers(self, group: asyncio.TaskGroup) -> list[Informer]:
         """Starts and stops informers to match the served resources, and returns the new ones."""
         try:
-            discovered = await discovery.discover_resources(self._client)
+            discovery_result = await discovery.discover_resources(self._client)
         except (StatusError, Unavailable) as error:
             log.warning("unable to discover the served resources: %s", error)
             return []
-        desired = {
+        desired_resources = {
             resource
-            for resource, verbs in discovered.resources.items()
+            for resource, verbs in discovery_result.resources.items()
             if {"list", "watch", "delete"} <= verbs and (resource.group, resource.resource) not in IGNORED
         }
-        failed = {name.partition("/")[0] for name in discovered.failures}
-        for resource in [resource for resource in self._custom_informer_tasks if resource not in desired]:
-            if resource.group in failed:
+        failed_groups = {name.partition("/")[0] for name in discovery_result.failures}
+        for resource in [
+            resource for resource in self._custom_informer_tasks if resource not in desired_resources
+        ]:
+            if resource.group in failed_groups:
                 continue
             self._custom_informer_tasks.pop(resource).cancel()
             self._forget_resource(resource)
-        started = []
-        for resource in desired - self._custom_informer_tasks.keys():
+        started_informers = []
+        for resource in desired_resources - self._custom_informer_tasks.keys():
             informer = Informer(self._client, resource, transform=metadata_only, clock=self._clock)
             self._add_graph_handlers(informer)
             name = f"informer-{resource.resource}.{resource.group}"
             self._custom_informer_tasks[resource] = group.create_task(informer.run(), name=name)
             self._custom_resource_by_kind[resource.group, resource.kind] = resource
-            started.append(informer)
-        if started:
+            started_informers.append(informer)
+        if started_informers:
             # Owners of a kind that was unknown until now can be looked up.
             for owner in self._dependents_of.keys() - self._graph.keys():
                 for dependent in self._dependents_of[owner]:
                     self._enqueue(dependent)
-        return started
+        return started_informers
 
     def _forget_resource(self, resource: GroupVersionResource) -> None:
         """Drops a resource's objects from the graph. They may still exist in another version."""
@@ -185,7 +187,9 @@ class GarbageCollector:
         old_owners = {owner["uid"] for owner in node.owners} if node is not None else set()
         owners = list(meta.get("ownerReferences") or ())
         new_owners = {owner["uid"] for owner in owners}
-        previous = (node.owners, node.deleting, node.finalizers) if node is not None else ([], False, ())
+        previous_state = (
+            (node.owners, node.deleting, node.finalizers) if node is not None else ([], False, ())
+        )
         node = Node(
             uid,
             resource,
@@ -199,9 +203,9 @@ class GarbageCollector:
         for removed_owner in old_owners - new_owners:
             self._dependents_of.get(removed_owner, set()).discard(uid)
             self._enqueue(removed_owner)
-        for added in new_owners - old_owners:
-            self._dependents_of.setdefault(added, set()).add(uid)
-        if previous != (owners, node.deleting, node.finalizers):
+        for added_owner in new_owners - old_owners:
+            self._dependents_of.setdefault(added_owner, set()).add(uid)
+        if previous_state != (owners, node.deleting, node.finalizers):
             if owners or node.is_deleting_dependents or node.is_orphaning_dependents:
                 self._enqueue(uid)
             for owner in new_owners:
@@ -253,17 +257,19 @@ class GarbageCollector:
             return None
         if node.deleting or not node.owners:
             return None
-        solid, dangling, waiting_owners = await self._classify_owner_references(node)
-        if solid:
-            if dangling or waiting_owners:
-                await self._patch_owners(node, {owner["uid"]: None for owner in (*dangling, *waiting_owners)})
+        solid_owners, dangling_owners, waiting_owners = await self._classify_owner_references(node)
+        if solid_owners:
+            if dangling_owners or waiting_owners:
+                await self._patch_owners(
+                    node, {owner["uid"]: None for owner in (*dangling_owners, *waiting_owners)}
+                )
             return None
         if waiting_owners and (dependents := self._dependents(uid)):
             # The owner is waiting for this object, whose own dependents must be deleted first.
             if any(item.is_deleting_dependents for item in dependents):
                 # This is probably an ownership cycle, whose members would wait for each other forever.
-                free = {"blockOwnerDeletion": False}
-                await self._patch_owners(node, {owner["uid"]: free for owner in node.owners})
+                unblock_patch = {"blockOwnerDeletion": False}
+                await self._patch_owners(node, {owner["uid"]: unblock_patch for owner in node.owners})
             await self._delete_object(node, "Foreground")
         else:
             policy = "Orphan" if ORPHAN in node.finalizers else "Background"
@@ -276,8 +282,8 @@ class GarbageCollector:
         self, node: Node
     ) -> tuple[list[v1.OwnerReference], list[v1.OwnerReference], list[v1.OwnerReference]]:
         """Splits the owners into existing, absent, and waiting for this object in a foreground deletion."""
-        solid: list[v1.OwnerReference] = []
-        dangling: list[v1.OwnerReference] = []
+        solid_owners: list[v1.OwnerReference] = []
+        dangling_owners: list[v1.OwnerReference] = []
         waiting_owners: list[v1.OwnerReference] = []
         for owner in node.owners:
             owner_node = self._graph.get(owner["uid"])
@@ -285,12 +291,12 @@ class GarbageCollector:
                 self._report_invalid_namespace(node, owner)
                 owner_node = None
             if owner_node is None or not owner_node.matches_owner_reference(owner):
-                (dangling if await self._is_owner_absent(owner, node) else solid).append(owner)
+                (dangling_owners if await self._is_owner_absent(owner, node) else solid_owners).append(owner)
             elif owner_node.is_deleting_dependents:
                 waiting_owners.append(owner)
             else:
-                solid.append(owner)
-        return solid, dangling, waiting_owners
+                solid_owners.append(owner)
+        return solid_owners, dangling_owners, waiting_owners
 
     def _report_invalid_namespace(self, node: Node, owner: v1.OwnerReference) -> None:
         """Records one Event for an owner in another namespace, which is treated as absent."""
@@ -333,13 +339,13 @@ class GarbageCollector:
         if identity in self._absent_owners:
             return True
         try:
-            live = await self._client.get(resource, str(owner["name"]), namespace)
+            live_owner = await self._client.get(resource, str(owner["name"]), namespace)
         except StatusError as error:
             if is_not_found(error):
                 self._record_absent_owner(identity)
                 return True
             raise
-        return uid_of(live) != str(owner["uid"])
+        return uid_of(live_owner) != str(owner["uid"])
 
     # --- actions
 
@@ -359,16 +365,18 @@ class GarbageCollector:
 
     async def _delete_if_unchanged(self, node: Node, policy: str, *, check_version: bool) -> None:
         """Deletes the object if the API server confirms its UID and owners."""
-        live = await self._client.get(node.resource, node.key.name, node.key.namespace)
-        owners = {owner["uid"] for owner in metadata(live).get("ownerReferences") or ()}
-        if uid_of(live) == node.uid and owners == {owner["uid"] for owner in node.owners}:
+        live_obj = await self._client.get(node.resource, node.key.name, node.key.namespace)
+        owners = {owner["uid"] for owner in metadata(live_obj).get("ownerReferences") or ()}
+        if uid_of(live_obj) == node.uid and owners == {owner["uid"] for owner in node.owners}:
             await self._client.delete(
                 node.resource,
                 node.key.name,
                 node.key.namespace,
                 propagation_policy=policy,
                 uid=node.uid,
-                resource_version=str(metadata(live).get("resourceVersion") or "") if check_version else "",
+                resource_version=str(metadata(live_obj).get("resourceVersion") or "")
+                if check_version
+                else "",
             )
 
     async def _patch_owners(self, node: Node, changes: dict[str, Object | None]) -> None:
@@ -379,13 +387,18 @@ class GarbageCollector:
         meta: Object = {"uid": node.uid}
         try:
             if node.resource in self._custom_informer_tasks:
-                live = metadata(await self._client.get(node.resource, node.key.name, node.key.namespace))
-                remaining = [
+                live_metadata = metadata(
+                    await self._client.get(node.resource, node.key.name, node.key.namespace)
+                )
+                remaining_owners = [
                     {**owner, **(changes.get(owner["uid"]) or {})}
-                    for owner in live.get("ownerReferences") or ()
+                    for owner in live_metadata.get("ownerReferences") or ()
                     if changes.get(owner["uid"], {}) is not None
                 ]
-                meta |= {"resourceVersion": live.get("resourceVersion"), "ownerReferences": remaining or None}
+                meta |= {
+                    "resourceVersion": live_metadata.get("resourceVersion"),
+                    "ownerReferences": remaining_owners or None,
+                }
             else:
                 meta["ownerReferences"] = [
                     remove_owner_patch(uid) if change is None else {"uid": uid, **change}
@@ -405,12 +418,12 @@ class GarbageCollector:
     async def _delete_dependents(self, node: Node) -> None:
         """Enqueues the dependents, and removes the foreground deletion finalizer once none is blocking."""
         dependents = self._dependents(node.uid)
-        blocking = [
+        blocking_dependents = [
             item
             for item in dependents
             if any(owner["uid"] == node.uid and owner.get("blockOwnerDeletion") for owner in item.owners)
         ]
-        if not blocking:
+        if not blocking_dependents:
             await self._remove_finalizer(node, FOREGROUND)
             for item in dependents:
                 self._enqueue(item.uid)
@@ -427,14 +440,16 @@ class GarbageCollector:
 
     async def _remove_finalizer(self, node: Node, finalizer: str) -> None:
         try:
-            live = await self._client.get(node.resource, node.key.name, node.key.namespace)
-            if uid_of(live) != node.uid:
+            live_obj = await self._client.get(node.resource, node.key.name, node.key.namespace)
+            if uid_of(live_obj) != node.uid:
                 return
-            remaining = [item for item in metadata(live).get("finalizers") or () if item != finalizer]
+            remaining_finalizers = [
+                item for item in metadata(live_obj).get("finalizers") or () if item != finalizer
+            ]
             patch = {
                 "metadata": {
-                    "resourceVersion": metadata(live).get("resourceVersion"),
-                    "finalizers": remaining or None,
+                    "resourceVersion": metadata(live_obj).get("resourceVersion"),
+                    "finalizers": remaining_finalizers or None,
                 }
             }
             await self._client.patch(node.resource, node.key.name, patch, node.key.namespace)

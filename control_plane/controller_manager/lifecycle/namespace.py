@@ -102,57 +102,57 @@ class NamespaceController:
             raise
         if not is_deleting(namespace) or not (namespace.get("spec") or {}).get("finalizers"):
             return None
-        remaining = await self._delete_content(name)
-        namespace = await self._update_deletion_conditions(namespace, remaining)
-        if remaining.failures or remaining.counts or remaining.undiscovered:
-            return remaining.grace / 2 + _RETRY if remaining.grace else _RETRY
+        remaining_content = await self._delete_content(name)
+        namespace = await self._update_deletion_conditions(namespace, remaining_content)
+        if remaining_content.failures or remaining_content.counts or remaining_content.undiscovered:
+            return remaining_content.grace / 2 + _RETRY if remaining_content.grace else _RETRY
         await self._remove_namespace_finalizer(namespace)
         return None
 
     async def _delete_content(self, name: str) -> _Remaining:
-        remaining = _Remaining({}, {}, [], 0.0)
+        remaining_content = _Remaining({}, {}, [], 0.0)
         # Delete pods first, so that their Secrets, policies and ServiceAccounts outlive them.
-        await self._delete_resource_content(PODS, name, remaining)
-        if remaining.counts:
-            return remaining
+        await self._delete_resource_content(PODS, name, remaining_content)
+        if remaining_content.counts:
+            return remaining_content
         limit = asyncio.Semaphore(_PARALLEL)
-        custom = await self._discover_custom_resources(remaining)
+        custom_resources = await self._discover_custom_resources(remaining_content)
 
         async def empty(resource: GroupVersionResource) -> None:
             async with limit:
-                await self._delete_resource_content(resource, name, remaining)
+                await self._delete_resource_content(resource, name, remaining_content)
 
         async with asyncio.TaskGroup() as group:
-            for resource in (*self._builtin_resources, *custom):
+            for resource in (*self._builtin_resources, *custom_resources):
                 if resource != PODS:
                     group.create_task(empty(resource))
-        return remaining
+        return remaining_content
 
-    async def _discover_custom_resources(self, remaining: _Remaining) -> list[GroupVersionResource]:
+    async def _discover_custom_resources(self, remaining_content: _Remaining) -> list[GroupVersionResource]:
         """Discovers the namespaced resources that are not built in."""
         try:
-            discovered = await discovery.discover_resources(self._client)
+            discovery_result = await discovery.discover_resources(self._client)
         except (StatusError, Unavailable) as error:
-            remaining.undiscovered = f"Discovery failed for some groups, 1 failing: {error}"
+            remaining_content.undiscovered = f"Discovery failed for some groups, 1 failing: {error}"
             return []
-        if discovered.failures:
+        if discovery_result.failures:
             message = ", ".join(
-                f"{group}: {problem}" for group, problem in sorted(discovered.failures.items())
+                f"{group}: {problem}" for group, problem in sorted(discovery_result.failures.items())
             )
-            remaining.undiscovered = (
-                f"Discovery failed for some groups, {len(discovered.failures)} failing: unable to "
+            remaining_content.undiscovered = (
+                f"Discovery failed for some groups, {len(discovery_result.failures)} failing: unable to "
                 f"retrieve the complete list of server APIs: {message}"
             )
         return [
             resource
-            for resource, verbs in discovered.resources.items()
+            for resource, verbs in discovery_result.resources.items()
             if resource.namespaced and {"list", "delete"} <= verbs
         ]
 
     async def _delete_resource_content(
-        self, resource: GroupVersionResource, name: str, remaining: _Remaining
+        self, resource: GroupVersionResource, name: str, remaining_content: _Remaining
     ) -> None:
-        label = f"{resource.resource}.{resource.group}"
+        resource_name = f"{resource.resource}.{resource.group}"
         try:
             items = await self._list_metadata(resource, name)
             if items:
@@ -161,17 +161,17 @@ class NamespaceController:
         except (StatusError, Unavailable) as error:
             if _is_unsupported_error(error):
                 return
-            remaining.failures.append(str(error))
+            remaining_content.failures.append(str(error))
             return
         if not items:
             return
-        remaining.counts[label] = len(items)
+        remaining_content.counts[resource_name] = len(items)
         for item in items:
             for finalizer in metadata(item).get("finalizers") or ():
-                remaining.finalizers[finalizer] = remaining.finalizers.get(finalizer, 0) + 1
+                remaining_content.finalizers[finalizer] = remaining_content.finalizers.get(finalizer, 0) + 1
             if resource == PODS:
                 grace = float(metadata(item).get("deletionGracePeriodSeconds") or 0)
-                remaining.grace = max(remaining.grace, min(grace, 2.0))
+                remaining_content.grace = max(remaining_content.grace, min(grace, 2.0))
 
     async def _list_metadata(self, resource: GroupVersionResource, name: str) -> list[Object]:
         """Lists only metadata, because many large namespaces can be deleted at once."""
@@ -195,56 +195,62 @@ class NamespaceController:
                         raise
 
     async def _update_deletion_conditions(
-        self, namespace: v1.Namespace, remaining: _Remaining
+        self, namespace: v1.Namespace, remaining_content: _Remaining
     ) -> v1.Namespace:
         """Writes the deletion conditions that ``kubectl describe namespace`` shows."""
         problems: dict[str, tuple[str, str]] = {}
-        if remaining.undiscovered:
-            problems["NamespaceDeletionDiscoveryFailure"] = "DiscoveryFailed", remaining.undiscovered
-        if remaining.failures:
-            causes = ", ".join(sorted(remaining.failures))
-            text = f"Failed to delete all resource types, {len(remaining.failures)} remaining: {causes}"
+        if remaining_content.undiscovered:
+            problems["NamespaceDeletionDiscoveryFailure"] = "DiscoveryFailed", remaining_content.undiscovered
+        if remaining_content.failures:
+            causes = ", ".join(sorted(remaining_content.failures))
+            text = (
+                f"Failed to delete all resource types, {len(remaining_content.failures)} remaining: {causes}"
+            )
             problems["NamespaceDeletionContentFailure"] = "ContentDeletionFailed", text
-        if remaining.counts:
+        if remaining_content.counts:
             parts = [
-                f"{label} has {count} resource instances" for label, count in sorted(remaining.counts.items())
+                f"{resource_name} has {count} resource instances"
+                for resource_name, count in sorted(remaining_content.counts.items())
             ]
             text = "Some resources are remaining: " + ", ".join(parts)
             problems["NamespaceContentRemaining"] = "SomeResourcesRemain", text
-        if remaining.finalizers:
+        if remaining_content.finalizers:
             parts = [
                 f"{name} in {count} resource instances"
-                for name, count in sorted(remaining.finalizers.items())
+                for name, count in sorted(remaining_content.finalizers.items())
             ]
             text = "Some content in the namespace has finalizers remaining: " + ", ".join(parts)
             problems["NamespaceFinalizersRemaining"] = "SomeFinalizersRemain", text
         now = self._clock.now()
-        before = conditions = list((namespace.get("status") or {}).get("conditions") or ())
-        for kind, ok_state in _CONDITIONS.items():
-            reason, message = problems.get(kind, ok_state)
-            status = "True" if kind in problems else "False"
-            new: v1.NamespaceCondition = {
-                "type": kind,
+        old_conditions = conditions = list((namespace.get("status") or {}).get("conditions") or ())
+        for condition_type, ok_state in _CONDITIONS.items():
+            reason, message = problems.get(condition_type, ok_state)
+            status = "True" if condition_type in problems else "False"
+            new_condition: v1.NamespaceCondition = {
+                "type": condition_type,
                 "status": status,
                 "reason": reason,
                 "message": message,
             }
-            conditions = set_condition(conditions, new, now)
-        if conditions == before:
+            conditions = set_condition(conditions, new_condition, now)
+        if conditions == old_conditions:
             return namespace
-        changed: v1.NamespaceStatus = {
+        new_status: v1.NamespaceStatus = {
             **(namespace.get("status") or {}),
             "conditions": conditions,
             "phase": "Terminating",
         }
-        return await self._client.update_status(NAMESPACES, {**namespace, "status": changed})
+        return await self._client.update_status(NAMESPACES, {**namespace, "status": new_status})
 
     async def _remove_namespace_finalizer(self, namespace: v1.Namespace) -> None:
         finalizers = (namespace.get("spec") or {}).get("finalizers") or []
-        remaining = [item for item in finalizers if item != "kubernetes"]
-        if remaining == finalizers:
+        remaining_finalizers = [item for item in finalizers if item != "kubernetes"]
+        if remaining_finalizers == finalizers:
             return
-        body: v1.Namespace = {**namespace, "spec": {**(namespace.get("spec") or {}), "finalizers": remaining}}
+        body: v1.Namespace = {
+            **namespace,
+            "spec": {**(namespace.get("spec") or {}), "finalizers": remaining_finalizers},
+        }
         try:
             await self._client.update(NAMESPACES, body, subresource="finalize")
         except StatusError as error:

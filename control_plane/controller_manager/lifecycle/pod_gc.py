@@ -52,8 +52,8 @@ class PodGcController:
     async def garbage_collect_pods(self) -> None:
         """Runs one garbage collection pass."""
         pods = self._pod_informer.lister.list()
-        missing = self._missing_nodes(pods)
-        deleted_nodes = {name for name in missing if await self._is_node_deleted(name)}
+        missing_nodes = self._missing_nodes(pods)
+        deleted_nodes = {name for name in missing_nodes if await self._is_node_deleted(name)}
         for pod in pods:
             node_name = str((pod.get("spec") or {}).get("nodeName") or "")
             if node_name in deleted_nodes:
@@ -61,19 +61,23 @@ class PodGcController:
             elif is_deleting(pod) and (not node_name or self._is_node_out_of_service(node_name)):
                 await self._fail_and_delete_pod(pod)
         if self._terminated_pod_threshold > 0:
-            finished = sorted(
+            finished_pods = sorted(
                 (pod for pod in pods if is_pod_terminated(pod)), key=_evicted_then_oldest_sort_key
             )
-            for pod in finished[: max(0, len(finished) - self._terminated_pod_threshold)]:
+            for pod in finished_pods[: max(0, len(finished_pods) - self._terminated_pod_threshold)]:
                 await self._fail_and_delete_pod(pod)
 
     def _missing_nodes(self, pods: list[v1.Pod]) -> set[str]:
         """Returns the nodes that have pods but have been missing for longer than the quarantine."""
         now = self._clock.monotonic()
-        bound = {str(name) for pod in pods if (name := (pod.get("spec") or {}).get("nodeName"))}
-        missing = {name for name in bound if self._node_informer.lister.get(name) is None}
-        self._node_missing_since = {name: self._node_missing_since.get(name, now) for name in missing}
-        return {name for name, since in self._node_missing_since.items() if now - since >= _QUARANTINE}
+        bound_nodes = {str(name) for pod in pods if (name := (pod.get("spec") or {}).get("nodeName"))}
+        missing_nodes = {name for name in bound_nodes if self._node_informer.lister.get(name) is None}
+        self._node_missing_since = {name: self._node_missing_since.get(name, now) for name in missing_nodes}
+        return {
+            name
+            for name, missing_since in self._node_missing_since.items()
+            if now - missing_since >= _QUARANTINE
+        }
 
     async def _is_node_deleted(self, node_name: str) -> bool:
         """Confirms with the API server that a node is gone, because the cache may be stale."""
@@ -92,26 +96,26 @@ class PodGcController:
             return False
         return any(taint["key"] == _OUT_OF_SERVICE for taint in taints_of(node))
 
-    async def _fail_and_delete_pod(self, pod: v1.Pod, disruption: str = "") -> None:
+    async def _fail_and_delete_pod(self, pod: v1.Pod, disruption_message: str = "") -> None:
         """Marks the pod as Failed and force-deletes it.
 
         No kubelet will set a terminal phase, so controllers that wait for one would otherwise wait forever.
         """
         key = key_of(pod)
         uid = str(metadata(pod).get("uid"))
-        log.info("deleting pod %s: %s", key, disruption or phase_of(pod) or "unscheduled")
+        log.info("deleting pod %s: %s", key, disruption_message or phase_of(pod) or "unscheduled")
         try:
             if not is_pod_terminated(pod):
                 status: v1.PodStatus = {"phase": "Failed"}
                 if generation := metadata(pod).get("generation"):
                     status["observedGeneration"] = generation
-                if disruption:
+                if disruption_message:
                     condition: v1.PodCondition = {
                         "type": "DisruptionTarget",
                         "status": "True",
                         "observedGeneration": metadata(pod).get("generation", 0),
                         "reason": "DeletionByPodGC",
-                        "message": disruption,
+                        "message": disruption_message,
                         "lastTransitionTime": format_time(self._clock.now()),
                     }
                     status["conditions"] = [condition]
@@ -126,5 +130,5 @@ class PodGcController:
 
 
 def _evicted_then_oldest_sort_key(pod: v1.Pod) -> tuple[bool, str, str]:
-    evicted = phase_of(pod) == "Failed" and pod["status"].get("reason") == "Evicted"
-    return not evicted, str(metadata(pod).get("creationTimestamp")), name_of(pod)
+    is_evicted = phase_of(pod) == "Failed" and pod["status"].get("reason") == "Evicted"
+    return not is_evicted, str(metadata(pod).get("creationTimestamp")), name_of(pod)

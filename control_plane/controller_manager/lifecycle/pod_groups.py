@@ -26,8 +26,8 @@ def pod_group_key(pod: v1.Pod) -> ObjectKey | None:
 
 def _active_pod_group_index(pod: v1.Pod) -> tuple[str, ...]:
     group = pod_group_key(pod)
-    finished = (pod.get("status") or {}).get("phase") in ("Succeeded", "Failed")
-    return () if group is None or finished else (str(group),)
+    is_finished = (pod.get("status") or {}).get("phase") in ("Succeeded", "Failed")
+    return () if group is None or is_finished else (str(group),)
 
 
 class PodGroupProtectionController:
@@ -61,8 +61,8 @@ class PodGroupProtectionController:
         finalizers = metadata(group).get("finalizers") or []
         if FINALIZER not in finalizers or self._pod_informer.lister.by_index(_BY_GROUP, str(key)):
             return None
-        remaining = [name for name in finalizers if name != FINALIZER]
+        remaining_finalizers = [name for name in finalizers if name != FINALIZER]
         await self._client.update(
-            POD_GROUPS, {**group, "metadata": {**metadata(group), "finalizers": remaining}}
+            POD_GROUPS, {**group, "metadata": {**metadata(group), "finalizers": remaining_finalizers}}
         )
         return None

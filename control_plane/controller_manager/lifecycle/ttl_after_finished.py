@@ -60,11 +60,11 @@ class TtlAfterFinishedController:
 
     async def reconcile(self, key: ObjectKey) -> float | None:
         job = self._job_informer.lister.get_by_key(key)
-        remaining = None if job is None else seconds_until_expiry(job, self._clock.now())
-        if job is None or remaining is None:
+        remaining_seconds = None if job is None else seconds_until_expiry(job, self._clock.now())
+        if job is None or remaining_seconds is None:
             return None
-        if remaining > 0:
-            return remaining
+        if remaining_seconds > 0:
+            return remaining_seconds
         try:
             await self._client.delete(
                 JOBS,

@@ -117,8 +117,14 @@ def claim_eviction_time(
 def latest_generation_slices(slices: Iterable[v1.ResourceSlice]) -> list[v1.ResourceSlice]:
     """Returns the slices from a pool's latest generation."""
     slice_list = list(slices)
-    latest = max((int(slice_["spec"]["pool"].get("generation") or 0) for slice_ in slice_list), default=0)
-    return [slice_ for slice_ in slice_list if int(slice_["spec"]["pool"].get("generation") or 0) == latest]
+    latest_generation = max(
+        (int(slice_["spec"]["pool"].get("generation") or 0) for slice_ in slice_list), default=0
+    )
+    return [
+        slice_
+        for slice_ in slice_list
+        if int(slice_["spec"]["pool"].get("generation") or 0) == latest_generation
+    ]
 
 
 class Progress(msgspec.Struct, frozen=True):
@@ -138,19 +144,22 @@ def eviction_in_progress_condition(rule: v1.DeviceTaintRule, progress: Progress)
         return f"{count} {singular if count == 1 else plural or singular + 's'}"
 
     effect, status, message = rule["spec"]["taint"]["effect"], "False", []
-    spaces = pluralize(progress.namespaces, "namespace", "different namespaces")
+    namespaces_text = pluralize(progress.namespaces, "namespace", "different namespaces")
     if effect == "NoExecute":
         reason = "Completed" if progress.evicted else "NotStarted"
         if progress.pending:
             status, reason = "True", "PodsPendingEviction"
-            verb = "needs" if progress.pending == 1 else "need"
-            message = [f"{pluralize(progress.pending, 'pod')} {verb} to be evicted in {spaces}."]
+            verb_form = "needs" if progress.pending == 1 else "need"
+            message = [
+                f"{pluralize(progress.pending, 'pod')} {verb_form} to be evicted in {namespaces_text}."
+            ]
     elif effect == "None":
         reason = "NoEffect"
         message = [
             f"{pluralize(progress.published, 'published device')} selected.",
             f"{pluralize(progress.allocated, 'allocated device')} selected.",
-            f"{pluralize(progress.pending, 'pod')} would be evicted in {spaces} if the effect was NoExecute.",
+            f"{pluralize(progress.pending, 'pod')} would be evicted "
+            f"in {namespaces_text} if the effect was NoExecute.",
             "This information will not be updated again.",
             "Recreate the DeviceTaintRule to trigger an update.",
         ]
@@ -286,9 +295,9 @@ class DeviceTaintEvictionController:
             return None
         self._schedule_status_updates(pod_eviction)
         self._pending_evictions[work.key] = uid_of(pod)
-        remaining = (pod_eviction.at - self._clock.now()).total_seconds()
-        if remaining > 0:
-            return remaining
+        remaining_seconds = (pod_eviction.at - self._clock.now()).total_seconds()
+        if remaining_seconds > 0:
+            return remaining_seconds
         self._recorder.event(pod, "Normal", "DeviceTaintManagerEviction", "Marking for deletion")
         if await self._evict_pod(pod):
             self._eviction_count_by_rule.update(pod_eviction.rules)
@@ -349,11 +358,11 @@ class DeviceTaintEvictionController:
 
     def _compute_rule_progress(self, rule: v1.DeviceTaintRule) -> Progress:
         effect = rule["spec"]["taint"]["effect"]
-        evicted = self._eviction_count_by_rule[uid_of(rule)]
+        evicted_count = self._eviction_count_by_rule[uid_of(rule)]
         if effect not in ("NoExecute", "None"):
-            return Progress(evicted=evicted)
+            return Progress(evicted=evicted_count)
         # A rule with the effect None reports what NoExecute would do.
-        trial: v1.DeviceTaintRule = {
+        simulated_rule: v1.DeviceTaintRule = {
             **rule,
             "spec": {**rule["spec"], "taint": {**rule["spec"]["taint"], "effect": "NoExecute"}},
         }
@@ -362,39 +371,49 @@ class DeviceTaintEvictionController:
             for claim in self._claims_selected_by_rule(rule)
             for user in resource_claims.claim_consumers(claim)
         }
-        pending = []
+        pending_namespaces = []
         for key in pods:
             pod = self._pod_informer.lister.get_by_key(key)
             pod_eviction = (
-                None if pod is None or is_deleting(pod) else self._earliest_pod_eviction(pod, [trial])
+                None
+                if pod is None or is_deleting(pod)
+                else self._earliest_pod_eviction(pod, [simulated_rule])
             )
             if pod_eviction is not None and uid_of(rule) in pod_eviction.rules:
-                pending.append(key.namespace)
-        published = [
+                pending_namespaces.append(key.namespace)
+        published_devices = [
             device
             for driver, pool in {_driver_and_pool(slice_) for slice_ in self._slice_informer.lister.list()}
             for slice_ in self._current_pool_slices(f"{driver}/{pool}")
             for device in slice_["spec"].get("devices") or ()
             if device_taints.rule_selects_device(rule, driver, pool, device["name"])
         ]
-        allocated = [
+        allocated_devices = [
             result
             for claim in self._claim_informer.lister.list()
             for result in _allocation_results(claim)
             if device_taints.rule_selects_device(rule, result["driver"], result["pool"], result["device"])
         ]
-        return Progress(len(pending), len(set(pending)), evicted, len(published), len(allocated))
+        return Progress(
+            len(pending_namespaces),
+            len(set(pending_namespaces)),
+            evicted_count,
+            len(published_devices),
+            len(allocated_devices),
+        )
 
     async def _update_rule_status(self, rule: v1.DeviceTaintRule) -> float | None:
-        existing = get_condition(rule, _IN_PROGRESS)
+        existing_condition = get_condition(rule, _IN_PROGRESS)
         now = self._clock.now()
-        if existing is not None and existing.get("observedGeneration") == metadata(rule).get("generation"):
-            since = (now - parse_time(existing["lastTransitionTime"])).total_seconds()
-            if since < _STATUS_SECONDS:
-                return _STATUS_SECONDS - since
-        desired = eviction_in_progress_condition(rule, self._compute_rule_progress(rule))
-        if existing is None or {**existing, "lastTransitionTime": None} != {
-            **desired,
+        if existing_condition is not None and existing_condition.get("observedGeneration") == metadata(
+            rule
+        ).get("generation"):
+            elapsed_seconds = (now - parse_time(existing_condition["lastTransitionTime"])).total_seconds()
+            if elapsed_seconds < _STATUS_SECONDS:
+                return _STATUS_SECONDS - elapsed_seconds
+        desired_condition = eviction_in_progress_condition(rule, self._compute_rule_progress(rule))
+        if existing_condition is None or {**existing_condition, "lastTransitionTime": None} != {
+            **desired_condition,
             "lastTransitionTime": None,
         }:
             conditions = [
@@ -402,12 +421,12 @@ class DeviceTaintEvictionController:
                 for entry in (rule.get("status") or {}).get("conditions") or ()
                 if entry["type"] != _IN_PROGRESS
             ]
-            updated: v1.Condition = {**desired, "lastTransitionTime": format_time(now)}
-            changed: v1.DeviceTaintRule = {
+            updated_condition: v1.Condition = {**desired_condition, "lastTransitionTime": format_time(now)}
+            updated_rule: v1.DeviceTaintRule = {
                 **rule,
-                "status": {**(rule.get("status") or {}), "conditions": [*conditions, updated]},
+                "status": {**(rule.get("status") or {}), "conditions": [*conditions, updated_condition]},
             }
             self._taint_rule_informer.cache_own_write(
-                await self._client.update_status(DEVICE_TAINT_RULES, changed)
+                await self._client.update_status(DEVICE_TAINT_RULES, updated_rule)
             )
         return None

@@ -58,18 +58,19 @@ class CidrSet:
         self._used_indexes.difference_update(self._overlapping_indexes(network))
 
     def _subnet_at(self, index: int) -> Network:
-        first = int(self._cidr.network_address) + index * self._addresses_per_subnet
-        return ipaddress.ip_network((first, self._node_mask_size))
+        first_address = int(self._cidr.network_address) + index * self._addresses_per_subnet
+        return ipaddress.ip_network((first_address, self._node_mask_size))
 
     def _overlapping_indexes(self, network: Network) -> range:
         if network.version != self._cidr.version or not network.overlaps(self._cidr):
             return range(0)
-        base = int(self._cidr.network_address)
-        first = max(0, (int(network.network_address) - base) // self._addresses_per_subnet)
-        last = min(
-            self._subnet_count - 1, (int(network.broadcast_address) - base) // self._addresses_per_subnet
+        base_address = int(self._cidr.network_address)
+        first_index = max(0, (int(network.network_address) - base_address) // self._addresses_per_subnet)
+        last_index = min(
+            self._subnet_count - 1,
+            (int(network.broadcast_address) - base_address) // self._addresses_per_subnet,
         )
-        return range(first, last + 1)
+        return range(first_index, last_index + 1)
 
 
 def build_cidr_sets(options: Options) -> tuple[CidrSet, ...]:
@@ -149,27 +150,27 @@ class NodeIpamController:
         assigned_versions = {cidr.version for cidr in _node_pod_cidrs(node)}
         return [ranges for ranges in self._cidr_sets if ranges.ip_version not in assigned_versions]
 
-    def _allocate_subnets(self, missing: Iterable[CidrSet]) -> tuple[Network, ...] | None:
+    def _allocate_subnets(self, missing_allocators: Iterable[CidrSet]) -> tuple[Network, ...] | None:
         """Allocates a subnet from every allocator, or from none if one is exhausted."""
-        allocated: list[Network] = []
-        for ranges in missing:
+        allocated_cidrs: list[Network] = []
+        for ranges in missing_allocators:
             cidr = ranges.allocate()
             if cidr is None:
-                self._release_cidrs(allocated)
+                self._release_cidrs(allocated_cidrs)
                 return None
-            allocated.append(cidr)
-        return tuple(allocated)
+            allocated_cidrs.append(cidr)
+        return tuple(allocated_cidrs)
 
     async def reconcile(self, name: str) -> float | None:
         node = self._node_informer.lister.get(name)
         if node is None or is_deleting(node):
             return None
-        missing = self._missing_family_allocators(node)
-        if not missing:
+        missing_allocators = self._missing_family_allocators(node)
+        if not missing_allocators:
             self._release_unused_reservation(node)
             return None
-        retry = name in self._reserved_cidrs
-        subnets = self._reserved_cidrs.get(name) or self._allocate_subnets(missing)
+        is_retry = name in self._reserved_cidrs
+        subnets = self._reserved_cidrs.get(name) or self._allocate_subnets(missing_allocators)
         if subnets is None:
             self._recorder.event(
                 node, "Normal", "CIDRNotAvailable", f"Node {name} status is now: CIDRNotAvailable"
@@ -179,18 +180,18 @@ class NodeIpamController:
         patch = {"spec": {"podCIDR": cidrs[0], "podCIDRs": cidrs}}
         self._reserved_cidrs[name] = subnets
         try:
-            updated: v1.Node = await self._client.patch(NODES, name, patch)
+            updated_node: v1.Node = await self._client.patch(NODES, name, patch)
         except StatusError as error:
             # The subnets may be stored despite a server error, or by an earlier attempt.
-            if is_not_found(error) or (error.code < 500 and not retry):
+            if is_not_found(error) or (error.code < 500 and not is_retry):
                 self._release_unused_reservation(node)
             if is_not_found(error):
                 return None
             reason = "CIDRAssignmentFailed"
             self._recorder.event(node, "Normal", reason, f"Node {name} status is now: {reason}")
             raise
-        self._node_informer.cache_own_write(updated)
-        self._release_unused_reservation(updated)
+        self._node_informer.cache_own_write(updated_node)
+        self._release_unused_reservation(updated_node)
         log.info("node %s gets pod CIDR %s", name, ", ".join(map(str, subnets)))
         return None
 

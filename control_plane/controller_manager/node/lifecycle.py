@@ -79,16 +79,16 @@ def no_schedule_taints(node: v1.Node) -> set[str]:
 
 def no_execute_taint(node: v1.Node) -> str:
     """The NoExecute taint for the Ready condition; empty for a ready node."""
-    ready = get_condition(node, "Ready")
-    if ready is None:
+    ready_condition = get_condition(node, "Ready")
+    if ready_condition is None:
         return ""
-    return {"False": NOT_READY, "Unknown": UNREACHABLE}.get(str(ready.get("status")), "")
+    return {"False": NOT_READY, "Unknown": UNREACHABLE}.get(str(ready_condition.get("status")), "")
 
 
 def reconciled_taints(node: v1.Node, no_execute: str, now: datetime) -> list[v1.Taint]:
     """Returns the node's taints with the managed ones updated. Existing taints keep ``timeAdded``."""
     schedule = no_schedule_taints(node)
-    execute = {no_execute} if no_execute else set()
+    no_execute_keys = {no_execute} if no_execute else set()
     result: list[v1.Taint] = []
     for taint in taints_of(node):
         key, effect = taint["key"], taint["effect"]
@@ -97,13 +97,15 @@ def reconciled_taints(node: v1.Node, no_execute: str, now: datetime) -> list[v1.
                 continue
             schedule.discard(key)
         elif effect == "NoExecute" and key in MANAGED_NO_EXECUTE:
-            if key not in execute:
+            if key not in no_execute_keys:
                 continue
-            execute.discard(key)
+            no_execute_keys.discard(key)
         result.append(taint)
-    stamp = format_time(now)
-    result.extend({"key": key, "effect": "NoSchedule", "timeAdded": stamp} for key in sorted(schedule))
-    result.extend({"key": key, "effect": "NoExecute", "timeAdded": stamp} for key in sorted(execute))
+    timestamp = format_time(now)
+    result.extend({"key": key, "effect": "NoSchedule", "timeAdded": timestamp} for key in sorted(schedule))
+    result.extend(
+        {"key": key, "effect": "NoExecute", "timeAdded": timestamp} for key in sorted(no_execute_keys)
+    )
     return result
 
 
@@ -160,21 +162,21 @@ class NodeLifecycleController:
     async def run(self) -> None:
         for informer in (self._node_informer, self._lease_informer, self._pod_informer):
             await informer.wait_for_sync()
-        monitor = Controller("node-monitor", self._monitor_node_health, workers=1, clock=self._clock)
-        monitor.enqueue("monitor")
+        health_monitor = Controller("node-monitor", self._monitor_node_health, workers=1, clock=self._clock)
+        health_monitor.enqueue("monitor")
         async with asyncio.TaskGroup() as group:
             group.create_task(self._controller.run(), name="node-lifecycle")
-            group.create_task(monitor.run(), name="node-monitor")
+            group.create_task(health_monitor.run(), name="node-monitor")
 
     async def _monitor_node_health(self, _: str) -> float | None:
         """Checks the heartbeats of all nodes."""
         nodes = self._node_informer.lister.list()
         self._record_added_and_removed_nodes(nodes)
-        disrupted = self._is_fully_disrupted()
-        if disrupted != self._was_fully_disrupted:
-            self._was_fully_disrupted = disrupted
-            log.info("no node is ready: evictions stop" if disrupted else "evictions can resume")
-            if not disrupted:
+        is_disrupted = self._is_fully_disrupted()
+        if is_disrupted != self._was_fully_disrupted:
+            self._was_fully_disrupted = is_disrupted
+            log.info("no node is ready: evictions stop" if is_disrupted else "evictions can resume")
+            if not is_disrupted:
                 # The other kubelets get a full grace period to reconnect.
                 for health in self._health_by_node.values():
                     health.seen_at = self._clock.monotonic()
@@ -202,26 +204,28 @@ class NodeLifecycleController:
     async def _check_node_heartbeat(self, node: v1.Node) -> None:
         name = name_of(node)
         lease = self._lease_informer.lister.get(name, LEASE_NAMESPACE)
-        renewed = str(((lease or {}).get("spec") or {}).get("renewTime") or "")
-        ready = get_condition(node, "Ready")
-        heartbeat = str((ready or {}).get("lastHeartbeatTime") or "")
+        renew_time = str(((lease or {}).get("spec") or {}).get("renewTime") or "")
+        ready_condition = get_condition(node, "Ready")
+        heartbeat = str((ready_condition or {}).get("lastHeartbeatTime") or "")
         health = self._health_by_node.get(name)
         now = self._clock.monotonic()
-        if health is None and ready is None and not renewed:
+        if health is None and ready_condition is None and not renew_time:
             # A node that has never reported anything has been starting since its creation.
-            created = metadata(node).get("creationTimestamp")
-            age = (self._clock.now() - parse_time(created)).total_seconds() if created else 0.0
-            health = self._health_by_node[name] = _Health(renewed, heartbeat, now - age)
-        if health is None or health.renew_time != renewed or health.heartbeat != heartbeat:
-            self._health_by_node[name] = _Health(renewed, heartbeat, now)
+            created_at = metadata(node).get("creationTimestamp")
+            age = (self._clock.now() - parse_time(created_at)).total_seconds() if created_at else 0.0
+            health = self._health_by_node[name] = _Health(renew_time, heartbeat, now - age)
+        if health is None or health.renew_time != renew_time or health.heartbeat != heartbeat:
+            self._health_by_node[name] = _Health(renew_time, heartbeat, now)
             return
         grace = self._options.node_monitor_grace_period
-        if now - health.seen_at <= (grace if ready is not None else self._options.node_startup_grace_period):
+        if now - health.seen_at <= (
+            grace if ready_condition is not None else self._options.node_startup_grace_period
+        ):
             return
-        if ready is not None and ready.get("status") == "Unknown":
+        if ready_condition is not None and ready_condition.get("status") == "Unknown":
             await self._mark_pods_not_ready(node)
             return
-        if await self._fetch_lease_renew_time(name) not in (renewed, ""):
+        if await self._fetch_lease_renew_time(name) not in (renew_time, ""):
             log.warning("node %s: the cached Lease is out of date, so the node is not marked as lost", name)
             return
         await self._mark_node_unknown(node)
@@ -245,13 +249,13 @@ class NodeLifecycleController:
         conditions_by_type = {
             item["type"]: item for item in (node.get("status") or {}).get("conditions") or ()
         }
-        changed: list[v1.NodeCondition] = []
-        for kind in _CONDITION_TYPES:
-            current = conditions_by_type.get(kind)
-            if current is None:
-                changed.append(
+        changed_conditions: list[v1.NodeCondition] = []
+        for condition_type in _CONDITION_TYPES:
+            current_condition = conditions_by_type.get(condition_type)
+            if current_condition is None:
+                changed_conditions.append(
                     {
-                        "type": kind,
+                        "type": condition_type,
                         "status": "Unknown",
                         "reason": "NodeStatusNeverUpdated",
                         "message": "Kubelet never posted node status.",
@@ -259,21 +263,21 @@ class NodeLifecycleController:
                         "lastTransitionTime": now,
                     }
                 )
-            elif current.get("status") != "Unknown":
-                changed.append(
+            elif current_condition.get("status") != "Unknown":
+                changed_conditions.append(
                     {
-                        **current,
+                        **current_condition,
                         "status": "Unknown",
                         "reason": "NodeStatusUnknown",
                         "message": "Kubelet stopped posting node status.",
                         "lastTransitionTime": now,
                     }
                 )
-        if changed:
+        if changed_conditions:
             await self._client.patch(
                 NODES,
                 name_of(node),
-                {"status": {"conditions": changed}},
+                {"status": {"conditions": changed_conditions}},
                 patch_type=STRATEGIC,
                 subresource="status",
             )
@@ -315,19 +319,19 @@ class NodeLifecycleController:
         node = self._node_informer.lister.get(name)
         if node is None:
             return None
-        desired = no_execute_taint(node)
+        desired_taint = no_execute_taint(node)
         current_keys = {taint["key"] for taint in taints_of(node) if taint["effect"] == "NoExecute"}
-        wait: float | None = None
-        if desired and self._is_fully_disrupted():
+        requeue_after: float | None = None
+        if desired_taint and self._is_fully_disrupted():
             # If no node is ready, the control plane has probably lost connectivity, so nothing is evicted.
-            desired, wait = "", self._options.node_monitor_period
-        elif desired and desired not in current_keys:
+            desired_taint, requeue_after = "", self._options.node_monitor_period
+        elif desired_taint and desired_taint not in current_keys:
             # Swapping one managed taint for the other is not a new eviction, so it is not rate-limited.
             if not MANAGED_NO_EXECUTE & current_keys:
-                wait = self._rate_limit_delay(node)
-            if wait is not None:
-                desired = ""
-        taints = reconciled_taints(node, desired, self._clock.now())
+                requeue_after = self._rate_limit_delay(node)
+            if requeue_after is not None:
+                desired_taint = ""
+        taints = reconciled_taints(node, desired_taint, self._clock.now())
         labels = _outdated_beta_labels(node)
         if labels or taints != taints_of(node):
             patch: Object = {
@@ -337,7 +341,7 @@ class NodeLifecycleController:
             if labels:
                 patch["metadata"]["labels"] = labels
             await self._client.patch(NODES, name, patch)
-        return wait
+        return requeue_after
 
     def _rate_limit_delay(self, node: v1.Node) -> float | None:
         """Returns the seconds until the zone's rate limit allows a taint, or None if it does now."""

@@ -55,12 +55,12 @@ def toleration_start(pod: v1.Pod, taints: Iterable[v1.Taint]) -> datetime | None
     A pod that is bound to an already tainted node gets the full period. The result is None if no taint has
     ``timeAdded``, as with taints that users set.
     """
-    added = [parse_time(taint["timeAdded"]) for taint in taints if taint.get("timeAdded")]
-    if not added:
+    added_times = [parse_time(taint["timeAdded"]) for taint in taints if taint.get("timeAdded")]
+    if not added_times:
         return None
-    scheduled = get_condition(pod, "PodScheduled") or {}
-    bound = scheduled.get("lastTransitionTime") or metadata(pod).get("creationTimestamp")
-    return max(min(added), parse_time(bound)) if bound else min(added)
+    scheduled_condition = get_condition(pod, "PodScheduled") or {}
+    bound_at = scheduled_condition.get("lastTransitionTime") or metadata(pod).get("creationTimestamp")
+    return max(min(added_times), parse_time(bound_at)) if bound_at else min(added_times)
 
 
 def seconds_until_eviction(
@@ -77,20 +77,20 @@ def seconds_until_eviction(
     ``limits`` keeps the length of each running period by taint key, so that editing the pod cannot extend it.
     """
     limits = {} if limits is None else limits
-    starts, lengths, remaining = {}, {}, []
+    start_times, lengths, remaining_seconds = {}, {}, []
     for taint in taints:
         if (seconds := min_toleration_seconds(pod, [taint])) is None:
             continue
         name = _toleration_period_key(taint)
-        starts[name] = first_seen.get(name, now)
+        start_times[name] = first_seen.get(name, now)
         lengths[taint["key"]] = min(seconds, limits.get(taint["key"], seconds))
-        remaining.append(lengths[taint["key"]] - (now - starts[name]).total_seconds())
+        remaining_seconds.append(lengths[taint["key"]] - (now - start_times[name]).total_seconds())
     limits.clear()
     limits.update(lengths)
-    if remaining:
+    if remaining_seconds:
         first_seen.clear()
-        first_seen.update(starts)
-    return min(remaining, default=None)
+        first_seen.update(start_times)
+    return min(remaining_seconds, default=None)
 
 
 def _toleration_period_key(taint: v1.Taint) -> str:
@@ -175,15 +175,15 @@ class TaintEvictionController:
             self._taint_first_seen_by_pod.setdefault(key, {}),
             self._toleration_seconds_by_pod.setdefault(key, {}),
         )
-        remaining = seconds_until_eviction(pod, taints, first_seen, self._clock.now(), limits)
-        if remaining is None:
+        remaining_seconds = seconds_until_eviction(pod, taints, first_seen, self._clock.now(), limits)
+        if remaining_seconds is None:
             if self._forget_toleration_periods(key):
                 self._recorder.event(
                     pod, "Normal", "TaintManagerEviction", f"Cancelling deletion of Pod {key}"
                 )
             return None
-        if remaining > 0:
-            return remaining
+        if remaining_seconds > 0:
+            return remaining_seconds
         self._recorder.event(pod, "Normal", "TaintManagerEviction", f"Marking for deletion Pod {key}")
         await self._evict_pod(pod, key)
         self._forget_toleration_periods(key)

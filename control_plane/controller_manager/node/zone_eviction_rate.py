@@ -28,8 +28,8 @@ def eviction_rate(members: int, unready: int, options: Options) -> float:
     if unready == members:
         return options.node_eviction_rate
     if unready > 2 and unready / members >= options.unhealthy_zone_threshold:
-        is_large = members > options.large_cluster_size_threshold
-        return options.secondary_node_eviction_rate if is_large else 0.0
+        is_large_cluster = members > options.large_cluster_size_threshold
+        return options.secondary_node_eviction_rate if is_large_cluster else 0.0
     return options.node_eviction_rate
 
 

@@ -58,11 +58,11 @@ class AdmissionPolicyStatusController:
 
         kinds = await resolve_policy_kinds(self._client, policy)
         warnings = policy_check.expression_warnings(policy, kinds)
-        checked: Object = {"expressionWarnings": warnings} if warnings else {}
+        type_checking: Object = {"expressionWarnings": warnings} if warnings else {}
         status = {
             **(policy.get("status") or {}),
             "observedGeneration": generation,
-            "typeChecking": checked,
+            "typeChecking": type_checking,
         }
         self._policy_informer.cache_own_write(
             await self._client.update_status(POLICIES, {**policy, "status": status})
@@ -91,9 +91,9 @@ async def resolve_policy_kinds(client: Client, policy: Object) -> policy_check.K
             documents[kind.group, kind.version] = await _fetch_openapi_document(client, kind)
 
     def cel_type_of(kind: GroupVersionKind) -> Type | None:
-        definition = schema.definition_of(kind)
-        if definition is not None:
-            return schemas.from_definition(definition)
+        definition_name = schema.definition_of(kind)
+        if definition_name is not None:
+            return schemas.from_definition(definition_name)
         return _custom_resource_cel_type(documents.get((kind.group, kind.version)) or {}, kind)
 
     return policy_check.Kinds(kinds.get, cel_type_of)
@@ -105,8 +105,8 @@ async def _fetch_json(client: Client, path: str) -> Object:
         response = await client.raw("GET", path)
     except StatusError:
         return {}
-    decoded: Any = msgspec.json.decode(response)
-    return decoded if isinstance(decoded, dict) else {}
+    decoded_body: Any = msgspec.json.decode(response)
+    return decoded_body if isinstance(decoded_body, dict) else {}
 
 
 async def _discover_kind(client: Client, rule_resource: policy_check.RuleResource) -> GroupVersionKind | None:

@@ -75,12 +75,12 @@ def expected_pod_counts(pdb: v1.PodDisruptionBudget, pods: int, scale: int) -> E
     Source: getExpectedPodCount.
     """
     spec = pdb["spec"]
-    unavailable, available = spec.get("maxUnavailable"), spec.get("minAvailable")
-    if unavailable is not None:
-        return ExpectedPodCounts(scale, max(0, scale - scale_int_or_percent(unavailable, scale, up=True)))
-    if isinstance(available, str):
-        return ExpectedPodCounts(scale, scale_int_or_percent(available, scale, up=True))
-    return ExpectedPodCounts(0, 0) if available is None else ExpectedPodCounts(pods, int(available))
+    max_unavailable, min_available = spec.get("maxUnavailable"), spec.get("minAvailable")
+    if max_unavailable is not None:
+        return ExpectedPodCounts(scale, max(0, scale - scale_int_or_percent(max_unavailable, scale, up=True)))
+    if isinstance(min_available, str):
+        return ExpectedPodCounts(scale, scale_int_or_percent(min_available, scale, up=True))
+    return ExpectedPodCounts(0, 0) if min_available is None else ExpectedPodCounts(pods, int(min_available))
 
 
 def needs_controller_scale(pdb: v1.PodDisruptionBudget) -> bool:
@@ -103,18 +103,20 @@ def classify_disrupted_pods(
 
     Source: buildDisruptedPodMap.
     """
-    granted = (pdb.get("status") or {}).get("disruptedPods") or {}
+    disrupted_pods = (pdb.get("status") or {}).get("disruptedPods") or {}
     result = GrantedEvictions({}, [])
     for pod in pods:
-        since = granted.get(name_of(pod))
-        if since is None or is_deleting(pod):
+        evicted_at = disrupted_pods.get(name_of(pod))
+        if evicted_at is None or is_deleting(pod):
             continue
-        remaining = (parse_time(str(since)) + _DELETION_TIMEOUT - now).total_seconds()
-        if remaining <= 0:
+        remaining_seconds = (parse_time(str(evicted_at)) + _DELETION_TIMEOUT - now).total_seconds()
+        if remaining_seconds <= 0:
             result.overdue.append(name_of(pod))
             continue
-        result.awaited[name_of(pod)] = since
-        result.recheck = remaining if result.recheck is None else min(result.recheck, remaining)
+        result.awaited[name_of(pod)] = evicted_at
+        result.recheck = (
+            remaining_seconds if result.recheck is None else min(result.recheck, remaining_seconds)
+        )
     return result
 
 
@@ -129,12 +131,14 @@ def compute_pdb_status(
 
     Source: countHealthyPods, updatePdbStatus.
     """
-    healthy = sum(is_pod_ready(pod) and not is_deleting(pod) and name_of(pod) not in awaited for pod in pods)
-    allowed = max(0, healthy - desired.healthy) if desired.count > 0 else 0
+    healthy_count = sum(
+        is_pod_ready(pod) and not is_deleting(pod) and name_of(pod) not in awaited for pod in pods
+    )
+    disruptions_allowed = max(0, healthy_count - desired.healthy) if desired.count > 0 else 0
     status: v1.PodDisruptionBudgetStatus = {
         "observedGeneration": metadata(pdb).get("generation", 0),
-        "disruptionsAllowed": allowed,
-        "currentHealthy": healthy,
+        "disruptionsAllowed": disruptions_allowed,
+        "currentHealthy": healthy_count,
         "desiredHealthy": desired.healthy,
         "expectedPods": desired.count,
     }
@@ -142,8 +146,8 @@ def compute_pdb_status(
         status["disruptedPods"] = awaited
     condition: v1.Condition = {
         "type": "DisruptionAllowed",
-        "status": "True" if allowed > 0 else "False",
-        "reason": "SufficientPods" if allowed > 0 else "InsufficientPods",
+        "status": "True" if disruptions_allowed > 0 else "False",
+        "reason": "SufficientPods" if disruptions_allowed > 0 else "InsufficientPods",
         "message": "",
         "observedGeneration": status["observedGeneration"],
     }
@@ -232,8 +236,8 @@ class DisruptionController:
             if isinstance(error, StatusError):
                 raise
             return None
-        evicted = classify_disrupted_pods(pdb, pods, now)
-        for name in evicted.overdue:
+        disrupted_pods = classify_disrupted_pods(pdb, pods, now)
+        for name in disrupted_pods.overdue:
             pod = next(item for item in pods if name_of(item) == name)
             self._recorder.event(
                 pod,
@@ -242,10 +246,10 @@ class DisruptionController:
                 f"Pod was expected by PDB {key} to be deleted but it wasn't",
             )
         status = compute_pdb_status(
-            pdb, pods, expected_pod_counts(pdb, len(pods), scale), evicted.awaited, now
+            pdb, pods, expected_pod_counts(pdb, len(pods), scale), disrupted_pods.awaited, now
         )
         await self._update_pdb_status(pdb, status)
-        return evicted.recheck
+        return disrupted_pods.recheck
 
     async def _expected_scale(self, pdb: v1.PodDisruptionBudget, pods: list[v1.Pod]) -> int:
         """Sums the desired replicas of the pods' controllers, counting each Deployment once.
@@ -253,12 +257,12 @@ class DisruptionController:
         Raises: NoScale if a controller is missing, since ignoring it would allow too many evictions.
         """
         replicas_by_uid: dict[str, int] = {}
-        unmanaged = 0
+        unmanaged_count = 0
         seen: set[str] = set()
         for pod in pods:
             reference = controller_of(pod)
             if reference is None:
-                unmanaged += 1
+                unmanaged_count += 1
             elif reference["uid"] not in seen:
                 seen.add(str(reference["uid"]))
                 owner_scale = await self._get_owner_scale(namespace_of(pod), reference)
@@ -266,7 +270,7 @@ class DisruptionController:
                     raise ScaleUnknown(f'found no controllers for pod "{name_of(pod)}"')
                 uid, count = owner_scale
                 replicas_by_uid[uid] = count
-        if unmanaged:
+        if unmanaged_count:
             self._recorder.event(
                 pdb,
                 "Warning",

@@ -122,13 +122,13 @@ class VolumeCache:
         return new_conflicts
 
     def _forget_pod_conflicts(self, volume: str, pod: ObjectKey) -> None:
-        remaining = [
+        remaining_conflicts = [
             conflict
             for conflict in self._conflicts_by_volume.pop(volume, ())
             if pod not in (conflict.pod, conflict.other)
         ]
-        if remaining:
-            self._conflicts_by_volume[volume] = remaining
+        if remaining_conflicts:
+            self._conflicts_by_volume[volume] = remaining_conflicts
 
     def remove(self, pod: ObjectKey) -> None:
         for volume in self._volumes_by_pod.pop(pod, ()):
@@ -146,11 +146,16 @@ class VolumeCache:
 
 
 def _conflicts_between(
-    pod: ObjectKey, use: VolumeUse, other_pod: ObjectKey, other_use: VolumeUse
+    pod: ObjectKey, volume_use: VolumeUse, other_pod: ObjectKey, other_use: VolumeUse
 ) -> Iterable[Conflict]:
     rows: tuple[tuple[str, Any, Any, bool], ...] = (
-        ("SELinuxChangePolicy", use.policy, other_use.policy, use.policy != other_use.policy),
-        ("SELinuxLabel", use.label, other_use.label, selinux_labels_conflict(use.label, other_use.label)),
+        ("SELinuxChangePolicy", volume_use.policy, other_use.policy, volume_use.policy != other_use.policy),
+        (
+            "SELinuxLabel",
+            volume_use.label,
+            other_use.label,
+            selinux_labels_conflict(volume_use.label, other_use.label),
+        ),
     )
     for name, value, other_value, is_conflict in rows:
         if is_conflict:

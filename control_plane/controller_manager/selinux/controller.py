@@ -103,8 +103,10 @@ class SELinuxWarnings:
                 message = f'Volume "{volume["name"]}" {detail}'
                 self._recorder.event(pod, "Warning", "MultipleSELinuxLabels", message)
                 continue
-            unique = volume_names.unique_volume_name(source["driver"], source["volumeHandle"])
-            for conflict in self._volumes_in_use.put(unique, key, conflicts.volume_use_from_labels(labels)):
+            unique_name = volume_names.unique_volume_name(source["driver"], source["volumeHandle"])
+            for conflict in self._volumes_in_use.put(
+                unique_name, key, conflicts.volume_use_from_labels(labels)
+            ):
                 affected_pod = self._pod_informer.lister.get_by_key(conflict.pod)
                 if affected_pod is not None:
                     self._recorder.event(affected_pod, "Normal", conflict.reason, conflict.message)

@@ -56,18 +56,18 @@ class CertificateAccess:
 
         Raises: StatusError, Unavailable.
         """
-        current = self._role_informer.lister.get(self._role_name, namespace)
+        current_role = self._role_informer.lister.get(self._role_name, namespace)
         if not secrets and not config_maps:
             self._bound_namespaces.discard(namespace)
-            if current is not None:
+            if current_role is not None:
                 await self._revoke_access(namespace)
             return
         role, binding = role_and_binding(namespace, secrets, self._role_name, config_maps)
-        if current is None:
+        if current_role is None:
             self._role_informer.cache_own_write(await self._client.create(ROLES, role))
-        elif current.get("rules") != role["rules"]:
+        elif current_role.get("rules") != role["rules"]:
             self._role_informer.cache_own_write(
-                await self._client.update(ROLES, {**current, "rules": role["rules"]})
+                await self._client.update(ROLES, {**current_role, "rules": role["rules"]})
             )
         if namespace not in self._bound_namespaces:
             try:

@@ -127,9 +127,9 @@ class ServiceCidrController:
         if is_cidr_in_use(cidr, other_cidrs, self._ip_address_informer.lister.list()):
             await self._set_ready_condition(cidr, _TERMINATING_CONDITION)
             return None
-        since = self._clock.now() - parse_time(str(metadata(cidr)["deletionTimestamp"]))
-        if since.total_seconds() < _GRACE:
-            return _GRACE - since.total_seconds()
+        deleting_for = self._clock.now() - parse_time(str(metadata(cidr)["deletionTimestamp"]))
+        if deleting_for.total_seconds() < _GRACE:
+            return _GRACE - deleting_for.total_seconds()
         await self._update_finalizers(cidr, [item for item in finalizers if item != FINALIZER])
         return None
 
@@ -138,8 +138,8 @@ class ServiceCidrController:
         return await self._client.update(SERVICE_CIDRS, body)
 
     async def _set_ready_condition(self, cidr: v1.ServiceCIDR, condition: v1.Condition) -> None:
-        current = get_condition(cidr, "Ready") or {}
-        if current.get("status") == condition["status"]:
+        current_condition = get_condition(cidr, "Ready") or {}
+        if current_condition.get("status") == condition["status"]:
             return
         conditions = set_condition(
             (cidr.get("status") or {}).get("conditions") or (), condition, self._clock.now()

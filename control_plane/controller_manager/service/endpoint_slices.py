@@ -130,7 +130,7 @@ class EndpointSliceController(ServiceController[_Member]):
         return None
 
     async def _sync_slices(self, key: ObjectKey, service: v1.Service) -> None:
-        existing = [
+        existing_slices = [
             item
             for item in self._slice_informer.lister.by_index("service", str(key))
             if labels_of(item).get(pod_endpoints.MANAGED_BY) == pod_endpoints.CONTROLLER_NAME
@@ -138,19 +138,19 @@ class EndpointSliceController(ServiceController[_Member]):
         ]
         if is_deleting(service):
             # The garbage collector may be orphaning them.
-            existing = [item for item in existing if owner_references(item)]
-        members, trigger = self._members_and_trigger_time(key, service)
+            existing_slices = [item for item in existing_slices if owner_references(item)]
+        members, trigger_time = self._members_and_trigger_time(key, service)
         for family in pod_endpoints.ip_families(service):
-            family_slices = [item for item in existing if item.get("addressType") == family]
-            planned = slice_plan.plan_slices(
+            family_slices = [item for item in existing_slices if item.get("addressType") == family]
+            planned_slots = slice_plan.plan_slices(
                 service, _desired_endpoints(members, family), family_slices, self._max_endpoints
             )
-            self._apply_topology_hints(service, family, planned.slots)
-            for slot in planned.slots:
-                await self._write_slice(service, family, slot, trigger)
-            for item in planned.gone:
+            self._apply_topology_hints(service, family, planned_slots.slots)
+            for slot in planned_slots.slots:
+                await self._write_slice(service, family, slot, trigger_time)
+            for item in planned_slots.gone:
                 await self._delete_slice(item)
-        for item in existing:
+        for item in existing_slices:
             if item.get("addressType") not in pod_endpoints.ip_families(service):
                 await self._delete_slice(item)
 
@@ -190,10 +190,10 @@ class EndpointSliceController(ServiceController[_Member]):
             message = f"{topology_hints.ENABLED}, addressType: {family}"
             self._record_event(service, "Normal", "TopologyAwareHintsEnabled", message)
 
-    def _record_event(self, service: v1.Service, kind: str, reason: str, message: str) -> None:
-        self._recorder.event({"apiVersion": "v1", "kind": "Service", **service}, kind, reason, message)
+    def _record_event(self, service: v1.Service, event_type: str, reason: str, message: str) -> None:
+        self._recorder.event({"apiVersion": "v1", "kind": "Service", **service}, event_type, reason, message)
 
-    async def _write_slice(self, service: v1.Service, family: str, slot: Slot, trigger: str) -> None:
+    async def _write_slice(self, service: v1.Service, family: str, slot: Slot, trigger_time: str) -> None:
         labels = pod_endpoints.slice_labels(service)
         content: v1.EndpointSlice = {
             "endpoints": slot.endpoints,
@@ -202,14 +202,14 @@ class EndpointSliceController(ServiceController[_Member]):
         if slot.item is not None:
             if not slice_plan.has_slice_changed(slot) and labels == dict(labels_of(slot.item)):
                 return
-            annotations = pod_endpoints.with_trigger_time(annotations_of(slot.item), trigger)
+            annotations = pod_endpoints.with_trigger_time(annotations_of(slot.item), trigger_time)
             meta: v1.ObjectMeta = {**slot.item["metadata"], "labels": labels, "annotations": annotations}
-            updated: v1.EndpointSlice = await self._client.update(
+            updated_slice: v1.EndpointSlice = await self._client.update(
                 ENDPOINT_SLICES, {**slot.item, "metadata": meta, **content}
             )
             self._is_own_update = True
             try:
-                self._slice_informer.cache_own_write(updated)
+                self._slice_informer.cache_own_write(updated_slice)
             finally:
                 self._is_own_update = False
             return
@@ -223,19 +223,19 @@ class EndpointSliceController(ServiceController[_Member]):
                 "generateName": f"{name_of(service)}-",
                 "namespace": namespace_of(service),
                 "labels": labels,
-                "annotations": pod_endpoints.with_trigger_time({}, trigger),
+                "annotations": pod_endpoints.with_trigger_time({}, trigger_time),
                 "ownerReferences": [new_controller_reference(service, KIND)],
             },
             "addressType": family,
             **content,
         }
         try:
-            created: v1.EndpointSlice = await self._client.create(ENDPOINT_SLICES, body)
+            created_slice: v1.EndpointSlice = await self._client.create(ENDPOINT_SLICES, body)
         except StatusError as error:
             if is_not_found(error) or is_namespace_terminating(error):
                 return
             raise
-        self._slice_informer.cache_own_write(created)
+        self._slice_informer.cache_own_write(created_slice)
 
     async def _delete_slice(self, item: v1.EndpointSlice) -> None:
         try:
@@ -246,11 +246,13 @@ class EndpointSliceController(ServiceController[_Member]):
 
 
 def _desired_endpoints(members: Iterable[_Member], family: str) -> slice_plan.Endpoints:
-    desired: dict[tuple[pod_endpoints.Port, ...], dict[str, v1.Endpoint]] = {}
+    desired_endpoints: dict[tuple[pod_endpoints.Port, ...], dict[str, v1.Endpoint]] = {}
     for uid, ports, endpoints in members:
         if family in endpoints:
-            desired.setdefault(ports, {})[uid] = endpoints[family].copy()  # Hints are added to the copy.
-    return desired
+            desired_endpoints.setdefault(ports, {})[uid] = endpoints[
+                family
+            ].copy()  # Hints are added to the copy.
+    return desired_endpoints
 
 
 def _index_by_service(item: v1.EndpointSlice) -> Iterable[str]:

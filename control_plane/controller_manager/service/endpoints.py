@@ -41,17 +41,17 @@ class EndpointsController(ServiceController[pod_endpoints.Address]):
 
     async def reconcile(self, key: ObjectKey) -> float | None:
         service = self._service_informer.lister.get_by_key(key)
-        current = self._endpoints_informer.lister.get_by_key(key)
+        current_endpoints = self._endpoints_informer.lister.get_by_key(key)
         if service is None:
             self._forget_service(key)
-            if current is not None:
+            if current_endpoints is not None:
                 await self._delete_endpoints(key)
             return None
         if service["spec"].get("type") == "ExternalName" or not service["spec"].get("selector"):
             self._forget_service(key)
             return None
-        addresses, trigger = self._members_and_trigger_time(key, service)
-        subsets, truncated = pod_endpoints.truncate_subsets(pod_endpoints.build_subsets(addresses))
+        addresses, trigger_time = self._members_and_trigger_time(key, service)
+        subsets, is_truncated = pod_endpoints.truncate_subsets(pod_endpoints.build_subsets(addresses))
         labels = {
             **{
                 name: value
@@ -62,7 +62,7 @@ class EndpointsController(ServiceController[pod_endpoints.Address]):
         }
         if pod_endpoints.is_headless(service):
             labels[pod_endpoints.HEADLESS_LABEL] = ""
-        if current is None:
+        if current_endpoints is None:
             body: v1.Endpoints = {
                 "apiVersion": "v1",
                 "kind": "Endpoints",
@@ -70,7 +70,9 @@ class EndpointsController(ServiceController[pod_endpoints.Address]):
                     "name": key.name,
                     "namespace": key.namespace,
                     "labels": labels,
-                    "annotations": pod_endpoints.endpoints_annotations({}, trigger, truncated=truncated),
+                    "annotations": pod_endpoints.endpoints_annotations(
+                        {}, trigger_time, truncated=is_truncated
+                    ),
                 },
             }
             if subsets:
@@ -87,30 +89,30 @@ class EndpointsController(ServiceController[pod_endpoints.Address]):
                     raise
             return None
         if (
-            is_equivalent(current.get("subsets") or [], subsets)
-            and dict(labels_of(current)) == labels
-            and pod_endpoints.is_marked_truncated(current) == truncated
+            is_equivalent(current_endpoints.get("subsets") or [], subsets)
+            and dict(labels_of(current_endpoints)) == labels
+            and pod_endpoints.is_marked_truncated(current_endpoints) == is_truncated
         ):
             return None
         annotations = pod_endpoints.endpoints_annotations(
-            annotations_of(current), trigger, truncated=truncated
+            annotations_of(current_endpoints), trigger_time, truncated=is_truncated
         )
-        meta: v1.ObjectMeta = {**metadata(current), "labels": labels, "annotations": annotations}
-        body = {**current, "metadata": meta, "subsets": subsets}
+        meta: v1.ObjectMeta = {**metadata(current_endpoints), "labels": labels, "annotations": annotations}
+        body = {**current_endpoints, "metadata": meta, "subsets": subsets}
         try:
             self._endpoints_informer.cache_own_write(await self._client.update(ENDPOINTS, body))
         except StatusError as error:
             message = f"Failed to update endpoint {key}: {error.message}"
-            typed = {"apiVersion": "v1", "kind": "Endpoints", **body}
-            self._recorder.event(typed, "Warning", "FailedToUpdateEndpoint", message)
+            typed_endpoints = {"apiVersion": "v1", "kind": "Endpoints", **body}
+            self._recorder.event(typed_endpoints, "Warning", "FailedToUpdateEndpoint", message)
             raise
         return None
 
     def _build_member(self, service: v1.Service, pod: v1.Pod) -> pod_endpoints.Address | None:
-        publish = bool(service["spec"].get("publishNotReadyAddresses"))
+        publish_not_ready = bool(service["spec"].get("publishNotReadyAddresses"))
         return (
             pod_endpoints.pod_to_endpoint_address(service, pod)
-            if pod_endpoints.should_pod_be_in_endpoints(pod, include_terminating=publish)
+            if pod_endpoints.should_pod_be_in_endpoints(pod, include_terminating=publish_not_ready)
             else None
         )
 

@@ -210,10 +210,10 @@ class GatewayApiController:
         is_balanced: bool,
     ) -> None:
         if is_balanced and not is_deleting(verdict.gateway):
-            balancer = await self._reconcile_service(verdict, nodes)
+            lb_ingress = await self._reconcile_service(verdict, nodes)
         else:
-            balancer = gateway_nodes.load_balancer_addresses(nodes)
-        addresses = gateway_objects.gateway_status_addresses(balancer)
+            lb_ingress = gateway_nodes.load_balancer_addresses(nodes)
+        addresses = gateway_objects.gateway_status_addresses(lb_ingress)
         status = gateway_objects.gateway_status(verdict, addresses, self._clock.now())
         await self._update_status(kinds.GATEWAYS, verdict.gateway, status)
         for set_verdict in verdict.sets:
@@ -230,9 +230,9 @@ class GatewayApiController:
 
     async def _reconcile_gateway_classes(self, classes: list[Object]) -> None:
         if gateway_api.CLASS not in {name_of(gateway_class) for gateway_class in classes}:
-            created = await self._client.create(kinds.CLASSES, gateway_objects.build_gateway_class())
-            self._gateway_api_informers.cache_own_write(kinds.CLASSES, created)
-            classes = [*classes, created]
+            created_class = await self._client.create(kinds.CLASSES, gateway_objects.build_gateway_class())
+            self._gateway_api_informers.cache_own_write(kinds.CLASSES, created_class)
+            classes = [*classes, created_class]
         for gateway_class in classes:
             if gateway_class["spec"]["controllerName"] == gateway_api.CONTROLLER:
                 await self._update_status(
@@ -243,17 +243,17 @@ class GatewayApiController:
 
     def _report_rejected_routes(self, verdicts: Iterable[gateway_api.RouteVerdict]) -> None:
         """Records one Event for each route with rules that are not served."""
-        rejected = {
+        rejected_routes = {
             (uid_of(verdict.route), state.message): verdict.route
             for verdict in verdicts
             for _, states in verdict.parents
             for state in states.values()
             if state.reason == "UnsupportedValue"
         }
-        for (uid, message), route in rejected.items():
+        for (uid, message), route in rejected_routes.items():
             if (uid, message) not in self._reported_rejections:
                 self._recorder.event(route, "Warning", "Refused", message)
-        self._reported_rejections = set(rejected)
+        self._reported_rejections = set(rejected_routes)
 
     async def _update_route_statuses(
         self,
@@ -278,8 +278,8 @@ class GatewayApiController:
     ) -> list[v1.LoadBalancerIngress]:
         """Reconciles the Gateway's Service and EndpointSlices, and returns its addresses."""
         key = gateway_api.gateway_service_key(key_of(verdict.gateway))
-        existing = self._service_informer.lister.get_by_key(key)
-        if existing is not None and not is_controlled_by(existing, verdict.gateway):
+        existing_service = self._service_informer.lister.get_by_key(key)
+        if existing_service is not None and not is_controlled_by(existing_service, verdict.gateway):
             return []
         families = gateway_nodes.ip_family_spec(nodes)
         listener_counts = (
@@ -287,30 +287,32 @@ class GatewayApiController:
             *(listener for set_verdict in verdict.sets for listener in set_verdict.listeners),
         )
         listeners = [listener for listener, _ in listener_counts]
-        desired = gateway_objects.build_service(verdict.gateway, listeners, existing, families)
-        if desired is None:
-            if existing is not None:
+        desired_service = gateway_objects.build_service(
+            verdict.gateway, listeners, existing_service, families
+        )
+        if desired_service is None:
+            if existing_service is not None:
                 await self._client.delete(SERVICES, key.name, key.namespace)
             return []
-        if existing is None:
-            created: v1.Service = await self._client.create(SERVICES, desired)
-            existing = created
-            self._service_informer.cache_own_write(existing)
-        elif not gateway_objects.is_service_up_to_date(existing, desired):
-            updated: v1.Service = await self._client.update(
-                SERVICES, gateway_objects.apply_desired_service(existing, desired)
+        if existing_service is None:
+            created_service: v1.Service = await self._client.create(SERVICES, desired_service)
+            existing_service = created_service
+            self._service_informer.cache_own_write(existing_service)
+        elif not gateway_objects.is_service_up_to_date(existing_service, desired_service):
+            updated_service: v1.Service = await self._client.update(
+                SERVICES, gateway_objects.apply_desired_service(existing_service, desired_service)
             )
-            existing = updated
-            self._service_informer.cache_own_write(existing)
-        ports = {port["name"]: port["nodePort"] for port in existing["spec"]["ports"]}
+            existing_service = updated_service
+            self._service_informer.cache_own_write(existing_service)
+        ports = {port["name"]: port["nodePort"] for port in existing_service["spec"]["ports"]}
         slices = gateway_nodes.build_endpoint_slices(nodes, key, ports)
         for name, item in slices.items():
-            await self._create_or_update_slice(key.namespace, name, item, existing)
-        for old in self._slice_informer.lister.by_index(OWNER_INDEX, uid_of(existing)):
+            await self._create_or_update_slice(key.namespace, name, item, existing_service)
+        for old in self._slice_informer.lister.by_index(OWNER_INDEX, uid_of(existing_service)):
             if gateway_nodes.is_slice_of_service(old, key) and name_of(old) not in slices:
                 with self._isolate_errors("/".join(key_of(old))):
                     await self._client.delete(ENDPOINT_SLICES, name_of(old), key.namespace)
-        return list(((existing.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ())
+        return list(((existing_service.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ())
 
     async def _delete_unused_services(
         self, objects: Mapping[GroupVersionResource, list[Object]], *, is_balanced: bool
@@ -319,13 +321,13 @@ class GatewayApiController:
 
         A Gateway whose class is only missing keeps its Service, so that a typo does not release its address.
         """
-        foreign = {
+        foreign_classes = {
             name_of(gateway_class)
             for gateway_class in objects[kinds.CLASSES]
             if gateway_class["spec"]["controllerName"] != gateway_api.CONTROLLER
         }
         for gateway in objects.get(kinds.GATEWAYS, ()):
-            if is_balanced and gateway["spec"]["gatewayClassName"] not in foreign:
+            if is_balanced and gateway["spec"]["gatewayClassName"] not in foreign_classes:
                 continue
             key = gateway_api.gateway_service_key(key_of(gateway))
             service = self._service_informer.lister.get_by_key(key)
@@ -341,13 +343,13 @@ class GatewayApiController:
     async def _create_or_update_slice(
         self, namespace: str, name: str, item: v1.EndpointSlice, service: v1.Service
     ) -> None:
-        old = self._slice_informer.lister.get(name, namespace)
-        if old is None:
+        old_slice = self._slice_informer.lister.get(name, namespace)
+        if old_slice is None:
             item["metadata"]["ownerReferences"] = [gateway_objects.service_owner_reference(service)]
             self._slice_informer.cache_own_write(await self._client.create(ENDPOINT_SLICES, item))
-        elif not all(is_equivalent(old.get(field), item[field]) for field in ("endpoints", "ports")):
-            changed = {**old, "endpoints": item["endpoints"], "ports": item["ports"]}
-            self._slice_informer.cache_own_write(await self._client.update(ENDPOINT_SLICES, changed))
+        elif not all(is_equivalent(old_slice.get(field), item[field]) for field in ("endpoints", "ports")):
+            updated_slice = {**old_slice, "endpoints": item["endpoints"], "ports": item["ports"]}
+            self._slice_informer.cache_own_write(await self._client.update(ENDPOINT_SLICES, updated_slice))
 
     async def _grant_certificate_access(self, secrets: set[ObjectKey], config_maps: set[ObjectKey]) -> None:
         """Grants nodes access to the certificates that Gateways and policies validly reference."""

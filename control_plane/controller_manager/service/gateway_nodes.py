@@ -25,32 +25,36 @@ class GatewayNode(msgspec.Struct, frozen=True):
 
 def select_gateway_nodes(nodes: Iterable[v1.Node]) -> list[GatewayNode]:
     """Returns the ready nodes that accept external traffic, or all ready nodes if each is excluded."""
-    ready = sorted((node for node in nodes if is_condition_true(node, "Ready")), key=name_of)
-    selected = [node for node in ready if _EXCLUDED not in labels_of(node)] or ready
+    ready_nodes = sorted((node for node in nodes if is_condition_true(node, "Ready")), key=name_of)
+    selected_nodes = [node for node in ready_nodes if _EXCLUDED not in labels_of(node)] or ready_nodes
     return [
-        GatewayNode(name_of(node), internal, _advertised_addresses(node, internal))
-        for node in selected
-        if (internal := internal_ips(node))
+        GatewayNode(name_of(node), node_ips, _advertised_addresses(node, node_ips))
+        for node in selected_nodes
+        if (node_ips := internal_ips(node))
     ]
 
 
-def _advertised_addresses(node: v1.Node, internal: tuple[str, ...]) -> tuple[str, ...]:
+def _advertised_addresses(node: v1.Node, node_ips: tuple[str, ...]) -> tuple[str, ...]:
     """Returns the advertised addresses, preferring the external address in each IP family."""
-    external = tuple(
+    external_ips = tuple(
         str(item["address"]) for item in node["status"]["addresses"] if item["type"] == "ExternalIP"
     )
-    return tuple(first_address_of_family(external, ipv6=":" in address) or address for address in internal)
+    return tuple(
+        first_address_of_family(external_ips, ipv6=":" in address) or address for address in node_ips
+    )
 
 
 def load_balancer_addresses(entrances: Iterable[GatewayNode]) -> list[v1.LoadBalancerIngress]:
     """Returns the advertised addresses in the format of ``status.loadBalancer``."""
-    return [{"ip": address} for entrance in entrances for address in entrance.told]
+    return [{"ip": address} for gateway_node in entrances for address in gateway_node.told]
 
 
 def ip_family_spec(entrances: Iterable[GatewayNode]) -> v1.ServiceSpec:
     """Returns the spec fields that make a Service dual-stack if the nodes are."""
     return (
-        {"ipFamilyPolicy": "PreferDualStack"} if any(len(entrance.own) > 1 for entrance in entrances) else {}
+        {"ipFamilyPolicy": "PreferDualStack"}
+        if any(len(gateway_node.own) > 1 for gateway_node in entrances)
+        else {}
     )
 
 
@@ -72,9 +76,9 @@ def build_endpoint_slices(
     by_name: dict[str, v1.EndpointSlice] = {}
     for family, prefix in (("IPv4", service.name), ("IPv6", f"{service.name}-ipv6")):
         endpoints: list[v1.Endpoint] = [
-            {"addresses": [address], "nodeName": entrance.node, "conditions": {"ready": True}}
-            for entrance in entrances
-            if (address := first_address_of_family(entrance.own, ipv6=family == "IPv6"))
+            {"addresses": [address], "nodeName": gateway_node.node, "conditions": {"ready": True}}
+            for gateway_node in entrances
+            if (address := first_address_of_family(gateway_node.own, ipv6=family == "IPv6"))
         ]
         for number, start in enumerate(range(0, len(endpoints), _ENDPOINTS_PER_SLICE)):
             name = f"{prefix}-{number}"

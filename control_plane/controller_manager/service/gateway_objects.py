@@ -83,28 +83,30 @@ _API = GroupVersionKind(kinds.GROUP, "v1", "Gateway")
 
 def _merge_conditions(old: Iterable[Object], states: States, generation: int, now: datetime) -> list[Object]:
     """Sets the given conditions and preserves all others."""
-    merged = list(old)
-    for kind, state in states.items():
+    merged_conditions = list(old)
+    for condition_type, state in states.items():
         condition = {
-            "type": kind,
+            "type": condition_type,
             "status": str(state.is_true),
             "reason": state.reason,
             "message": state.message,
             "observedGeneration": generation,
         }
-        merged = set_condition(merged, condition, now)
-    return merged
+        merged_conditions = set_condition(merged_conditions, condition, now)
+    return merged_conditions
 
 
 def gateway_class_status(item: Object, now: datetime) -> Object:
-    old, generation = item.get("status") or {}, item["metadata"].get("generation", 1)
+    old_status, generation = item.get("status") or {}, item["metadata"].get("generation", 1)
     if item["spec"].get("parametersRef"):
         state = ConditionState(False, "InvalidParameters", "parametersRef is not supported")
     else:
         state = ConditionState(True, "Accepted")
     return {
-        **old,
-        "conditions": _merge_conditions(old.get("conditions") or (), {"Accepted": state}, generation, now),
+        **old_status,
+        "conditions": _merge_conditions(
+            old_status.get("conditions") or (), {"Accepted": state}, generation, now
+        ),
         "supportedFeatures": [{"name": name} for name in FEATURES],
     }
 
@@ -112,28 +114,32 @@ def gateway_class_status(item: Object, now: datetime) -> Object:
 def gateway_status(verdict: gateway_api.GatewayVerdict, addresses: list[Object], now: datetime) -> Object:
     """Builds a Gateway's status. ``addresses`` must be in the format of ``status.addresses``."""
     gateway, states = verdict.gateway, dict(verdict.states)
-    old, generation = gateway.get("status") or {}, gateway["metadata"].get("generation", 1)
+    old_status, generation = gateway.get("status") or {}, gateway["metadata"].get("generation", 1)
     requested_ips = requested_addresses(gateway)
-    missing = requested_ips - {_canonical_address(address["value"]) for address in addresses}
-    if states["Accepted"].is_true and missing:
-        message = f"these addresses cannot be assigned: {', '.join(sorted(missing))}"
+    missing_ips = requested_ips - {_canonical_address(address["value"]) for address in addresses}
+    if states["Accepted"].is_true and missing_ips:
+        message = f"these addresses cannot be assigned: {', '.join(sorted(missing_ips))}"
         states["Programmed"] = ConditionState(False, "AddressNotUsable", message)
     elif states["Accepted"].is_true and not addresses:
         states["Programmed"] = ConditionState(False, "AddressNotAssigned", "it has no address yet")
-    before = [
+    old_conditions = [
         condition
-        for condition in old.get("conditions") or ()
+        for condition in old_status.get("conditions") or ()
         if condition["type"] not in _TRANSIENT_CONDITIONS or condition["type"] in states
     ]
-    attached = sum(set_verdict.states["Accepted"].is_true for set_verdict in verdict.sets)
+    attached_count = sum(set_verdict.states["Accepted"].is_true for set_verdict in verdict.sets)
     # Older Gateway API CRDs do not have this field.
-    set_count = {"attachedListenerSets": attached} if attached or "attachedListenerSets" in old else {}
+    set_count = (
+        {"attachedListenerSets": attached_count}
+        if attached_count or "attachedListenerSets" in old_status
+        else {}
+    )
     return {
-        **old,
+        **old_status,
         **set_count,
         "addresses": addresses if states["Accepted"].is_true else [],
-        "conditions": _merge_conditions(before, states, generation, now),
-        "listeners": _listener_statuses(old, verdict.listeners, generation, now),
+        "conditions": _merge_conditions(old_conditions, states, generation, now),
+        "listeners": _listener_statuses(old_status, verdict.listeners, generation, now),
     }
 
 
@@ -142,26 +148,30 @@ def listener_set_status(
 ) -> Object:
     """Builds a ListenerSet's status. ``addresses`` are those of its Gateway."""
     item, states = verdict.listener_set, dict(verdict.states)
-    old, generation = item.get("status") or {}, item["metadata"].get("generation", 1)
+    old_status, generation = item.get("status") or {}, item["metadata"].get("generation", 1)
     if states["Programmed"].is_true and not addresses:
         states["Programmed"] = ConditionState(False, "ParentNotProgrammed", "the Gateway has no address yet")
     return {
-        **old,
-        "conditions": _merge_conditions(old.get("conditions") or (), states, generation, now),
-        "listeners": _listener_statuses(old, verdict.listeners, generation, now),
+        **old_status,
+        "conditions": _merge_conditions(old_status.get("conditions") or (), states, generation, now),
+        "listeners": _listener_statuses(old_status, verdict.listeners, generation, now),
     }
 
 
 def _listener_statuses(
     old: Object, listener_counts: Iterable[tuple[Listener, int]], generation: int, now: datetime
 ) -> list[Object]:
-    before = {listener["name"]: listener.get("conditions") or () for listener in old.get("listeners") or ()}
+    old_conditions = {
+        listener["name"]: listener.get("conditions") or () for listener in old.get("listeners") or ()
+    }
     return [
         {
             "name": listener.name,
             "attachedRoutes": count,
             "supportedKinds": [{"group": kinds.GROUP, "kind": kind} for kind in listener.kinds],
-            "conditions": _merge_conditions(before.get(listener.name, ()), listener.states, generation, now),
+            "conditions": _merge_conditions(
+                old_conditions.get(listener.name, ()), listener.states, generation, now
+            ),
         }
         for listener, count in listener_counts
     ]
@@ -169,49 +179,61 @@ def _listener_statuses(
 
 def route_status(route: Object, parents: Iterable[tuple[Object, States]], now: datetime) -> Object:
     """Builds a route's status, preserving the entries of other controllers."""
-    old, generation = route.get("status") or {}, route["metadata"].get("generation", 1)
-    managed = [
-        entry for entry in old.get("parents") or () if entry["controllerName"] == gateway_api.CONTROLLER
+    old_status, generation = route.get("status") or {}, route["metadata"].get("generation", 1)
+    managed_parents = [
+        entry
+        for entry in old_status.get("parents") or ()
+        if entry["controllerName"] == gateway_api.CONTROLLER
     ]
-    foreign = [
-        entry for entry in old.get("parents") or () if entry["controllerName"] != gateway_api.CONTROLLER
+    foreign_parents = [
+        entry
+        for entry in old_status.get("parents") or ()
+        if entry["controllerName"] != gateway_api.CONTROLLER
     ]
-    updated = []
+    updated_parents = []
     for reference, states in parents:
-        before = next((entry["conditions"] for entry in managed if entry["parentRef"] == reference), ())
-        retained = [condition for condition in before if condition["type"] in states]
-        updated.append(
+        old_conditions = next(
+            (entry["conditions"] for entry in managed_parents if entry["parentRef"] == reference), ()
+        )
+        retained_conditions = [condition for condition in old_conditions if condition["type"] in states]
+        updated_parents.append(
             {
                 "parentRef": reference,
                 "controllerName": gateway_api.CONTROLLER,
-                "conditions": _merge_conditions(retained, states, generation, now),
+                "conditions": _merge_conditions(retained_conditions, states, generation, now),
             }
         )
-    return {**old, "parents": [*foreign, *updated]}
+    return {**old_status, "parents": [*foreign_parents, *updated_parents]}
 
 
 def policy_status(verdict: PolicyVerdict, now: datetime) -> Object:
     """Builds a BackendTLSPolicy's status for each Gateway, preserving other controllers' entries."""
     policy = verdict.policy
-    old, generation = policy.get("status") or {}, policy["metadata"].get("generation", 1)
-    managed = [
-        entry for entry in old.get("ancestors") or () if entry["controllerName"] == gateway_api.CONTROLLER
+    old_status, generation = policy.get("status") or {}, policy["metadata"].get("generation", 1)
+    managed_ancestors = [
+        entry
+        for entry in old_status.get("ancestors") or ()
+        if entry["controllerName"] == gateway_api.CONTROLLER
     ]
-    foreign = [
-        entry for entry in old.get("ancestors") or () if entry["controllerName"] != gateway_api.CONTROLLER
+    foreign_ancestors = [
+        entry
+        for entry in old_status.get("ancestors") or ()
+        if entry["controllerName"] != gateway_api.CONTROLLER
     ]
-    updated = []
+    updated_ancestors = []
     for gateway, states in verdict.gateways:
         reference = {"group": kinds.GROUP, "kind": "Gateway", "namespace": gateway[0], "name": gateway[1]}
-        before = next((entry["conditions"] for entry in managed if entry["ancestorRef"] == reference), ())
-        updated.append(
+        old_conditions = next(
+            (entry["conditions"] for entry in managed_ancestors if entry["ancestorRef"] == reference), ()
+        )
+        updated_ancestors.append(
             {
                 "ancestorRef": reference,
                 "controllerName": gateway_api.CONTROLLER,
-                "conditions": _merge_conditions(before, states, generation, now),
+                "conditions": _merge_conditions(old_conditions, states, generation, now),
             }
         )
-    return {**old, "ancestors": [*foreign, *updated][:_MAX_ANCESTORS]}
+    return {**old_status, "ancestors": [*foreign_ancestors, *updated_ancestors][:_MAX_ANCESTORS]}
 
 
 def requested_addresses(gateway: Object) -> set[str]:
@@ -257,7 +279,7 @@ def build_service(
         **(infrastructure.get("annotations") or {}),
         **({_IPS: ",".join(requested_ips)} if requested_ips else {}),
     }
-    copied = {_COPIED_LABELS: sorted(labels), _COPIED_ANNOTATIONS: sorted(annotations)}
+    copied_keys = {_COPIED_LABELS: sorted(labels), _COPIED_ANNOTATIONS: sorted(annotations)}
     node_ports = {
         port["port"]: port.get("nodePort") for port in ((existing or {}).get("spec") or {}).get("ports") or ()
     }
@@ -272,7 +294,7 @@ def build_service(
                 **gateway_api.LABELS,
                 gateway_api.GATEWAY_NAME: gateway_api.gateway_label_value(name_of(gateway)),
             },
-            "annotations": annotations | {name: ",".join(keys) for name, keys in copied.items() if keys},
+            "annotations": annotations | {name: ",".join(keys) for name, keys in copied_keys.items() if keys},
             "ownerReferences": [new_controller_reference(gateway, _API)],
         },
         "spec": {
@@ -294,10 +316,10 @@ def _service_port(port: int, node_port: int | None) -> v1.ServicePort:
 def is_service_up_to_date(existing: v1.Service, desired: v1.Service) -> bool:
     """Returns whether a Service already has the desired metadata, ports, type and IP families."""
     ports = [(port["name"], port["port"]) for port in existing["spec"].get("ports") or ()]
-    merged = apply_desired_service(existing, desired)
+    merged_service = apply_desired_service(existing, desired)
     return (
-        labels_of(merged) == labels_of(existing)
-        and annotations_of(merged) == annotations_of(existing)
+        labels_of(merged_service) == labels_of(existing)
+        and annotations_of(merged_service) == annotations_of(existing)
         and ports == [(port["name"], port["port"]) for port in desired["spec"]["ports"]]
         and existing["spec"].get("type") == "LoadBalancer"
         and gateway_nodes.satisfies_ip_family_policy(existing, desired["spec"])

@@ -62,12 +62,12 @@ EXCLUDE_HELM_SECRETS = "type!=helm.sh/release.v1"
 def strip_unneeded_secret_data(secret: Object) -> Object:
     """Keeps only TLS certificates, their keys and password hashes, because other values can be large."""
     data = secret.get("data") or {}
-    stripped = {
+    stripped_data = {
         name: value if name in _CERTIFICATE_KEYS or htpasswd.is_password_entry(name, value) else ""
         for name, value in data.items()
     }
     meta = {name: value for name, value in secret["metadata"].items() if name != "managedFields"}
-    return {"metadata": meta, "data": stripped}
+    return {"metadata": meta, "data": stripped_data}
 
 
 def build_ingress_class(*, is_default: bool) -> Object:
@@ -215,38 +215,48 @@ class IngressController:
             self._ingress_class_informer.cache_own_write(
                 await self._client.create(INGRESS_CLASSES, new_class)
             )
-        balanced = self._gateway_mode == "load-balancer"
-        existing = self._service_informer.lister.get(SERVICE, NAMESPACE)
+        uses_load_balancer = self._gateway_mode == "load-balancer"
+        existing_service = self._service_informer.lister.get(SERVICE, NAMESPACE)
         nodes = gateway_nodes.select_gateway_nodes(self._node_informer.lister.list())
         families = gateway_nodes.ip_family_spec(nodes)
-        if balanced and existing is None:
+        if uses_load_balancer and existing_service is None:
             self._service_informer.cache_own_write(
                 await self._client.create(SERVICES, build_service(families))
             )
-        elif not balanced and existing is not None and _is_managed(existing):
-            await self._delete_if_exists(SERVICES, key_of(existing))
+        elif not uses_load_balancer and existing_service is not None and _is_managed(existing_service):
+            await self._delete_if_exists(SERVICES, key_of(existing_service))
         elif (
-            balanced
-            and existing is not None
-            and not gateway_nodes.satisfies_ip_family_policy(existing, families)
+            uses_load_balancer
+            and existing_service is not None
+            and not gateway_nodes.satisfies_ip_family_policy(existing_service, families)
         ):
-            changed: v1.Service = {**existing, "spec": {**existing["spec"], **families}}
-            self._service_informer.cache_own_write(await self._client.update(SERVICES, changed))
+            updated_service: v1.Service = {
+                **existing_service,
+                "spec": {**existing_service["spec"], **families},
+            }
+            self._service_informer.cache_own_write(await self._client.update(SERVICES, updated_service))
         await self._reconcile_slices(
-            gateway_nodes.build_endpoint_slices(nodes, _SHARED_SERVICE_KEY, _PORTS) if balanced else {}
+            gateway_nodes.build_endpoint_slices(nodes, _SHARED_SERVICE_KEY, _PORTS)
+            if uses_load_balancer
+            else {}
         )
 
-    async def _reconcile_slices(self, desired: dict[str, v1.EndpointSlice]) -> None:
-        for name, item in desired.items():
-            old = self._slice_informer.lister.get(name, NAMESPACE)
-            if old is None:
+    async def _reconcile_slices(self, desired_slices: dict[str, v1.EndpointSlice]) -> None:
+        for name, item in desired_slices.items():
+            old_slice = self._slice_informer.lister.get(name, NAMESPACE)
+            if old_slice is None:
                 self._slice_informer.cache_own_write(await self._client.create(ENDPOINT_SLICES, item))
-            elif not is_equivalent(old.get("endpoints"), item["endpoints"]):
-                changed: v1.EndpointSlice = {**old, "endpoints": item["endpoints"]}
-                self._slice_informer.cache_own_write(await self._client.update(ENDPOINT_SLICES, changed))
-        for old in self._slice_informer.lister.list(NAMESPACE):
-            if gateway_nodes.is_slice_of_service(old, _SHARED_SERVICE_KEY) and name_of(old) not in desired:
-                await self._delete_if_exists(ENDPOINT_SLICES, key_of(old))
+            elif not is_equivalent(old_slice.get("endpoints"), item["endpoints"]):
+                updated_slice: v1.EndpointSlice = {**old_slice, "endpoints": item["endpoints"]}
+                self._slice_informer.cache_own_write(
+                    await self._client.update(ENDPOINT_SLICES, updated_slice)
+                )
+        for old_slice in self._slice_informer.lister.list(NAMESPACE):
+            if (
+                gateway_nodes.is_slice_of_service(old_slice, _SHARED_SERVICE_KEY)
+                and name_of(old_slice) not in desired_slices
+            ):
+                await self._delete_if_exists(ENDPOINT_SLICES, key_of(old_slice))
 
     async def _grant_secret_access(self, namespace: str) -> None:
         """Grants the gateways access to the Secrets that the namespace's Ingresses currently reference."""
@@ -261,10 +271,10 @@ class IngressController:
         item = self._ingress_informer.lister.get_by_key(key)
         if item is None or not ingress.managed_ingresses([item], self._ingress_class_informer.lister.list()):
             return
-        balancer = {"ingress": self._load_balancer_addresses()}
+        lb_status = {"ingress": self._load_balancer_addresses()}
         status = item.get("status") or {}
-        if not is_equivalent(status.get("loadBalancer"), balancer):
-            body = {**item, "status": {**status, "loadBalancer": balancer}}
+        if not is_equivalent(status.get("loadBalancer"), lb_status):
+            body = {**item, "status": {**status, "loadBalancer": lb_status}}
             self._ingress_informer.cache_own_write(await self._client.update_status(INGRESSES, body))
 
     def _load_balancer_addresses(self) -> Sequence[Mapping[str, Any]]:

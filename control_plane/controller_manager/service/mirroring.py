@@ -72,8 +72,8 @@ def build_mirrored_slices(
             {"name": "", "protocol": "TCP", **port} for port in subset.get("ports") or ()
         ]
         families: dict[str, list[v1.Endpoint]] = {}
-        for address, ready in _addresses_with_readiness(subset)[:max_endpoints]:
-            endpoint = _address_to_endpoint(address, ready)
+        for address, is_ready in _addresses_with_readiness(subset)[:max_endpoints]:
+            endpoint = _address_to_endpoint(address, is_ready)
             families.setdefault("IPv6" if ":" in endpoint["addresses"][0] else "IPv4", []).append(endpoint)
         slices += [
             {
@@ -92,13 +92,13 @@ def build_mirrored_slices(
 def _addresses_with_readiness(subset: v1.EndpointSubset) -> list[tuple[v1.EndpointAddress, bool]]:
     """Returns a subset's addresses with their readiness, the ready ones first."""
     groups = ((subset.get("addresses"), True), (subset.get("notReadyAddresses"), False))
-    return [(address, ready) for addresses, ready in groups for address in addresses or ()]
+    return [(address, is_ready) for addresses, is_ready in groups for address in addresses or ()]
 
 
-def _address_to_endpoint(address: v1.EndpointAddress, ready: bool) -> v1.Endpoint:
+def _address_to_endpoint(address: v1.EndpointAddress, is_ready: bool) -> v1.Endpoint:
     endpoint: v1.Endpoint = {
         "addresses": [pod_endpoints.canonical_ip(address["ip"])],
-        "conditions": {"ready": ready},
+        "conditions": {"ready": is_ready},
     }
     for key in ("hostname", "nodeName"):
         if address.get(key):
@@ -158,7 +158,7 @@ class EndpointSliceMirroringController:
 
     async def reconcile(self, key: ObjectKey) -> float | None:
         endpoints = self._endpoints_informer.lister.get_by_key(key)
-        existing = [
+        existing_slices = [
             item
             for item in self._slice_informer.lister.by_index("mirrored", str(key))
             if not is_deleting(item)
@@ -168,15 +168,15 @@ class EndpointSliceMirroringController:
         ):
             self._report_skipped_addresses(endpoints)
             slices = build_mirrored_slices(endpoints, self._max_endpoints)
-            shapes = {_family_and_ports(desired) for desired in slices}
-            for desired in slices:
-                current = _slice_to_reuse(desired, existing, shapes)
-                if current is not None:
-                    existing.remove(current)
-                    await self._update_slice(current, desired)
+            slice_shapes = {_family_and_ports(desired_slice) for desired_slice in slices}
+            for desired_slice in slices:
+                current_slice = _slice_to_reuse(desired_slice, existing_slices, slice_shapes)
+                if current_slice is not None:
+                    existing_slices.remove(current_slice)
+                    await self._update_slice(current_slice, desired_slice)
                 elif not is_deleting(endpoints):
-                    await self._create_slice(desired)
-        for item in existing:
+                    await self._create_slice(desired_slice)
+        for item in existing_slices:
             try:
                 await self._client.delete(ENDPOINT_SLICES, name_of(item), namespace_of(item))
             except StatusError as error:
@@ -184,51 +184,58 @@ class EndpointSliceMirroringController:
                     raise
         return None
 
-    async def _create_slice(self, desired: v1.EndpointSlice) -> None:
+    async def _create_slice(self, desired_slice: v1.EndpointSlice) -> None:
         try:
-            self._slice_informer.cache_own_write(await self._client.create(ENDPOINT_SLICES, desired))
+            self._slice_informer.cache_own_write(await self._client.create(ENDPOINT_SLICES, desired_slice))
         except StatusError as error:
             if not is_namespace_terminating(error):
                 raise
 
-    async def _update_slice(self, current: v1.EndpointSlice, desired: v1.EndpointSlice) -> None:
-        if _comparable_content(current) != _comparable_content(desired):
-            metadata = {**current["metadata"], **{key: desired["metadata"][key] for key in _COPIED_METADATA}}
+    async def _update_slice(self, current_slice: v1.EndpointSlice, desired_slice: v1.EndpointSlice) -> None:
+        if _comparable_content(current_slice) != _comparable_content(desired_slice):
+            metadata = {
+                **current_slice["metadata"],
+                **{key: desired_slice["metadata"][key] for key in _COPIED_METADATA},
+            }
             body = {
-                **current,
+                **current_slice,
                 "metadata": metadata,
-                "endpoints": desired["endpoints"],
-                "ports": desired["ports"],
+                "endpoints": desired_slice["endpoints"],
+                "ports": desired_slice["ports"],
             }
             self._slice_informer.cache_own_write(await self._client.update(ENDPOINT_SLICES, body))
 
     def _report_skipped_addresses(self, endpoints: v1.Endpoints) -> None:
         subsets = repack_subsets(endpoints.get("subsets") or ())
-        if skipped := sum(
+        if skipped_count := sum(
             len(_addresses_with_readiness(subset)[self._max_endpoints :]) for subset in subsets
         ):
             message = (
                 f"A max of {self._max_endpoints} addresses can be mirrored to EndpointSlices per "
-                f"Endpoints subset. {skipped} addresses were skipped"
+                f"Endpoints subset. {skipped_count} addresses were skipped"
             )
-            typed = {"apiVersion": "v1", "kind": "Endpoints", **endpoints}
-            self._recorder.event(typed, "Warning", "TooManyAddressesToMirror", message)
+            typed_endpoints = {"apiVersion": "v1", "kind": "Endpoints", **endpoints}
+            self._recorder.event(typed_endpoints, "Warning", "TooManyAddressesToMirror", message)
 
 
 _COPIED_METADATA: Final = ("labels", "annotations", "ownerReferences")
 
 
 def _slice_to_reuse(
-    desired: v1.EndpointSlice, existing: list[v1.EndpointSlice], shapes: set[tuple[object, ...]]
+    desired_slice: v1.EndpointSlice,
+    existing_slices: list[v1.EndpointSlice],
+    slice_shapes: set[tuple[object, ...]],
 ) -> v1.EndpointSlice | None:
     """Returns the slice with the same ports, or else one of the same IP family that is no longer needed."""
-    matching = [item for item in existing if _family_and_ports(item) == _family_and_ports(desired)]
-    unused = [
-        item
-        for item in existing
-        if item["addressType"] == desired["addressType"] and _family_and_ports(item) not in shapes
+    matching_slices = [
+        item for item in existing_slices if _family_and_ports(item) == _family_and_ports(desired_slice)
     ]
-    return next(iter(matching + unused), None)
+    unused_slices = [
+        item
+        for item in existing_slices
+        if item["addressType"] == desired_slice["addressType"] and _family_and_ports(item) not in slice_shapes
+    ]
+    return next(iter(matching_slices + unused_slices), None)
 
 
 def _comparable_content(item: v1.EndpointSlice) -> tuple[object, ...]:

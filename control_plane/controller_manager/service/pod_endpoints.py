@@ -39,13 +39,16 @@ Port = tuple[str, str, int, str]
 
 def with_trigger_time(annotations: Mapping[str, str], trigger: str) -> dict[str, str]:
     """Sets or removes the trigger time annotation, so that an old value is never reused."""
-    retained = {name: value for name, value in annotations.items() if name != TRIGGER_TIME}
-    return {**retained, TRIGGER_TIME: trigger} if trigger else retained
+    retained_annotations = {name: value for name, value in annotations.items() if name != TRIGGER_TIME}
+    return {**retained_annotations, TRIGGER_TIME: trigger} if trigger else retained_annotations
 
 
 def endpoints_annotations(annotations: Mapping[str, str], trigger: str, *, truncated: bool) -> dict[str, str]:
-    retained = {name: value for name, value in annotations.items() if name != _OVER_CAPACITY}
-    return {**with_trigger_time(retained, trigger), **({_OVER_CAPACITY: "truncated"} if truncated else {})}
+    retained_annotations = {name: value for name, value in annotations.items() if name != _OVER_CAPACITY}
+    return {
+        **with_trigger_time(retained_annotations, trigger),
+        **({_OVER_CAPACITY: "truncated"} if truncated else {}),
+    }
 
 
 def is_marked_truncated(endpoints: v1.Endpoints) -> bool:
@@ -81,12 +84,12 @@ def canonical_ip(text: str) -> str:
     """Rewrites the legacy notations that pods and Endpoints may contain and EndpointSlices reject."""
     if ":" not in text and ".0" not in text and not text.startswith("0"):
         return text
-    head, colon, tail = text.rpartition(":")
-    if "." in tail:
-        tail = ".".join(str(int(octet)) for octet in tail.split("."))
+    prefix, colon, last_group = text.rpartition(":")
+    if "." in last_group:
+        last_group = ".".join(str(int(octet)) for octet in last_group.split("."))
     if not colon:
-        return tail
-    address = ipaddress.IPv6Address(f"{head}:{tail}")
+        return last_group
+    address = ipaddress.IPv6Address(f"{prefix}:{last_group}")
     return str(address.ipv4_mapped or address)
 
 
@@ -124,15 +127,15 @@ def should_publish_endpoint(service: v1.Service, node: v1.Node | None) -> bool:
 
 def pod_to_endpoint(service: v1.Service, pod: v1.Pod, family: str, node: v1.Node | None) -> v1.Endpoint:
     """One endpoint of an EndpointSlice."""
-    serving = is_pod_ready(pod)
-    terminating = is_deleting(pod)
-    publish = bool(service["spec"].get("publishNotReadyAddresses"))
+    is_serving = is_pod_ready(pod)
+    is_terminating = is_deleting(pod)
+    publish_not_ready = bool(service["spec"].get("publishNotReadyAddresses"))
     endpoint: v1.Endpoint = {
         "addresses": pod_ips(pod, family)[:1],
         "conditions": {
-            "ready": publish or (serving and not terminating),
-            "serving": serving,
-            "terminating": terminating,
+            "ready": publish_not_ready or (is_serving and not is_terminating),
+            "serving": is_serving,
+            "terminating": is_terminating,
         },
         "targetRef": {
             "kind": "Pod",
@@ -154,8 +157,8 @@ def pod_to_endpoint(service: v1.Service, pod: v1.Pod, family: str, node: v1.Node
 
 def slice_ports(ports: Iterable[Port]) -> list[v1.EndpointPort]:
     result: list[v1.EndpointPort] = []
-    for name, protocol, number, app in ports:
-        entry: v1.EndpointPort = {"name": name, "protocol": protocol, "port": number}
+    for name, protocol, port_number, app in ports:
+        entry: v1.EndpointPort = {"name": name, "protocol": protocol, "port": port_number}
         if app:
             entry["appProtocol"] = app
         result.append(entry)
@@ -164,8 +167,8 @@ def slice_ports(ports: Iterable[Port]) -> list[v1.EndpointPort]:
 
 def slice_labels(service: v1.Service) -> dict[str, str]:
     """The service's labels (not the reserved ones) and the controller's own."""
-    reserved = {SERVICE_NAME, MANAGED_BY, HEADLESS_LABEL}
-    labels = {key: value for key, value in labels_of(service).items() if key not in reserved}
+    reserved_labels = {SERVICE_NAME, MANAGED_BY, HEADLESS_LABEL}
+    labels = {key: value for key, value in labels_of(service).items() if key not in reserved_labels}
     labels[SERVICE_NAME] = name_of(service)
     labels[MANAGED_BY] = CONTROLLER_NAME
     if is_headless(service):
@@ -207,13 +210,13 @@ def build_subsets(addresses: Iterable[Address]) -> list[v1.EndpointSubset]:
     """Returns the subsets of an Endpoints object: the addresses in order, grouped by their ports."""
     groups: dict[tuple[Port, ...], tuple[list[v1.EndpointAddress], list[v1.EndpointAddress]]] = {}
     for _, ports, is_ready, entry in sorted(addresses, key=attrgetter("order")):
-        ready, not_ready = groups.get(ports) or groups.setdefault(ports, ([], []))
-        (ready if is_ready else not_ready).append(entry)
+        ready_addresses, not_ready = groups.get(ports) or groups.setdefault(ports, ([], []))
+        (ready_addresses if is_ready else not_ready).append(entry)
     subsets: list[v1.EndpointSubset] = []
-    for ports, (ready, not_ready) in sorted(groups.items()):
+    for ports, (ready_addresses, not_ready) in sorted(groups.items()):
         subset: v1.EndpointSubset = {}
-        if ready:
-            subset["addresses"] = ready
+        if ready_addresses:
+            subset["addresses"] = ready_addresses
         if not_ready:
             subset["notReadyAddresses"] = not_ready
         if ports:
@@ -221,7 +224,7 @@ def build_subsets(addresses: Iterable[Address]) -> list[v1.EndpointSubset]:
             for port in subset["ports"]:
                 if not port["name"]:
                     del port["name"]
-        if ready or not_ready:
+        if ready_addresses or not_ready:
             subsets.append(subset)
     return repack_subsets(subsets) if len(subsets) > 1 else subsets
 
@@ -233,18 +236,18 @@ def truncate_subsets(subsets: list[v1.EndpointSubset]) -> tuple[list[v1.Endpoint
 
     Source: pkg/controller/endpoint (truncateEndpoints).
     """
-    capacity, truncated = _MAX_ADDRESSES, False
+    capacity, is_truncated = _MAX_ADDRESSES, False
     result = [subset.copy() for subset in subsets]
     for field in _ADDRESS_FIELDS:
         total = sum(len(subset.get(field) or ()) for subset in result)
         if total <= capacity:
             capacity -= total
             continue
-        truncated, limit = True, capacity
+        is_truncated, limit = True, capacity
         for subset in result:
             addresses = subset.pop(field, [])
             keep_count = min(capacity, math.ceil(len(addresses) * limit / total))
             capacity -= keep_count
             if keep_count:
                 subset[field] = addresses[:keep_count]
-    return [subset for subset in result if subset.keys() - {"ports"}], truncated
+    return [subset for subset in result if subset.keys() - {"ports"}], is_truncated

@@ -91,23 +91,25 @@ class ServiceController(abc.ABC, Generic[Member]):
         selector = service["spec"]["selector"].items()
         membership = self._memberships.pop(key, None)
         if membership is None or membership.service is not service:
-            membership, changed, pods = (
+            membership, changed_pods, pods = (
                 _Membership(service),
                 None,
                 self._pod_informer.lister.list(key.namespace),
             )
         else:
-            changed, membership.changed = sorted(membership.changed), set()
-            pods = [pod for name in changed if (pod := self._pod_informer.lister.get(name, key.namespace))]
-            for name in changed:
+            changed_pods, membership.changed = sorted(membership.changed), set()
+            pods = [
+                pod for name in changed_pods if (pod := self._pod_informer.lister.get(name, key.namespace))
+            ]
+            for name in changed_pods:
                 membership.members.pop(name, None)
-        selected = [pod for pod in pods if selector <= labels_of(pod).items()]
-        for pod in selected:
+        selected_pods = [pod for pod in pods if selector <= labels_of(pod).items()]
+        for pod in selected_pods:
             if (member := self._build_member(service, pod)) is not None:
                 membership.members[name_of(pod)] = member
         self._memberships[key] = membership
         return membership.members.values(), self._trigger_time_tracker.compute_trigger_time(
-            key, service, selected, changed
+            key, service, selected_pods, changed_pods
         )
 
     def _forget_service(self, key: ObjectKey) -> None:

@@ -37,7 +37,7 @@ def plan_slices(
     """Plans the slices for one IP family, with at most ``most`` endpoints in each."""
     slots: list[Slot] = []
     to_delete: list[v1.EndpointSlice] = []
-    free: list[v1.EndpointSlice] = []
+    free_slices: list[v1.EndpointSlice] = []
     by_ports: dict[tuple[pod_endpoints.Port, ...], list[v1.EndpointSlice]] = {}
     for item in existing:
         if any(owner.get("uid") == uid_of(service) for owner in owner_references(item)):
@@ -46,43 +46,51 @@ def plan_slices(
             # The slice belongs to an earlier Service with this name and is about to be garbage collected.
             to_delete.append(item)
     for ports, endpoints in desired.items():
-        slots += _fill_slices_for_ports(ports, endpoints, by_ports.pop(ports, []), free, most)
-    free += [item for items in by_ports.values() for item in items]
+        slots += _fill_slices_for_ports(ports, endpoints, by_ports.pop(ports, []), free_slices, most)
+    free_slices += [item for items in by_ports.values() for item in items]
     if not slots:
         # An empty slice lets clients distinguish "no endpoints" from "not reconciled yet".
         slots.append(Slot(None, (), []))
     for slot in slots:
-        if slot.item is None and free:
-            slot.item = free.pop(0)
-    return Plan(slots, to_delete + free)
+        if slot.item is None and free_slices:
+            slot.item = free_slices.pop(0)
+    return Plan(slots, to_delete + free_slices)
 
 
 def _fill_slices_for_ports(
     ports: tuple[pod_endpoints.Port, ...],
-    desired: Mapping[str, v1.Endpoint],
+    desired_endpoints: Mapping[str, v1.Endpoint],
     items: Iterable[v1.EndpointSlice],
-    free: list[v1.EndpointSlice],
+    free_slices: list[v1.EndpointSlice],
     max_endpoints: int,
 ) -> list[Slot]:
-    """Fills the slots for one port set, and appends slices that become empty to ``free``."""
-    remaining = dict(desired)
+    """Fills the slots for one port set, and appends slices that become empty to ``free_slices``."""
+    remaining_endpoints = dict(desired_endpoints)
     slots = []
     for item in items:
         uids = [(endpoint.get("targetRef") or {}).get("uid") for endpoint in item.get("endpoints") or ()]
-        slots.append(Slot(item, ports, [remaining.pop(uid) for uid in uids if uid in remaining]))
-    unplaced = list(remaining.values())
+        slots.append(
+            Slot(item, ports, [remaining_endpoints.pop(uid) for uid in uids if uid in remaining_endpoints])
+        )
+    unplaced_endpoints = list(remaining_endpoints.values())
     # Slices that are written anyway are filled first. Another one changes only if it takes all the rest.
-    changed = [slot for slot in slots if has_slice_changed(slot)] if unplaced else []
-    for slot in sorted(changed, key=lambda slot: -len(slot.endpoints)):
-        space = max(max_endpoints - len(slot.endpoints), 0)
-        slot.endpoints, unplaced = slot.endpoints + unplaced[:space], unplaced[space:]
-    if remainder := len(unplaced) % max_endpoints:
+    changed_slots = [slot for slot in slots if has_slice_changed(slot)] if unplaced_endpoints else []
+    for slot in sorted(changed_slots, key=lambda slot: -len(slot.endpoints)):
+        free_space = max(max_endpoints - len(slot.endpoints), 0)
+        slot.endpoints, unplaced_endpoints = (
+            slot.endpoints + unplaced_endpoints[:free_space],
+            unplaced_endpoints[free_space:],
+        )
+    if remainder := len(unplaced_endpoints) % max_endpoints:
         candidates = [slot for slot in slots if len(slot.endpoints) + remainder <= max_endpoints]
         if candidates:
-            max(candidates, key=lambda slot: len(slot.endpoints)).endpoints += unplaced[-remainder:]
-            del unplaced[-remainder:]
-    free += [slot.item for slot in slots if slot.item is not None and not slot.endpoints]
-    chunks = [unplaced[start : start + max_endpoints] for start in range(0, len(unplaced), max_endpoints)]
+            max(candidates, key=lambda slot: len(slot.endpoints)).endpoints += unplaced_endpoints[-remainder:]
+            del unplaced_endpoints[-remainder:]
+    free_slices += [slot.item for slot in slots if slot.item is not None and not slot.endpoints]
+    chunks = [
+        unplaced_endpoints[start : start + max_endpoints]
+        for start in range(0, len(unplaced_endpoints), max_endpoints)
+    ]
     return [slot for slot in slots if slot.endpoints] + [Slot(None, ports, chunk) for chunk in chunks]
 
 

@@ -37,13 +37,13 @@ def repack_subsets(subsets: Iterable[v1.EndpointSubset]) -> list[v1.EndpointSubs
                     key = address["ip"], (address.get("targetRef") or {}).get("uid", "")
                     addresses.setdefault(key, address)
                     members[key] = is_ready and members.get(key, True)
-    merged: dict[tuple[tuple[_AddressKey, bool], ...], list[v1.EndpointPort]] = {}
+    ports_by_members: dict[tuple[tuple[_AddressKey, bool], ...], list[v1.EndpointPort]] = {}
     for port_fields, members in readiness.items():
-        ports = merged.setdefault(tuple(sorted(members.items())), [])
+        ports = ports_by_members.setdefault(tuple(sorted(members.items())), [])
         if port_fields:
             ports.append(ports_by_key[port_fields].copy())
-    repacked = []
-    for group, ports in merged.items():
+    repacked_subsets = []
+    for group, ports in ports_by_members.items():
         fields: v1.EndpointSubset = {
             "addresses": [addresses[key] for key, is_ready in group if is_ready],
             "notReadyAddresses": [addresses[key] for key, is_ready in group if not is_ready],
@@ -51,5 +51,5 @@ def repack_subsets(subsets: Iterable[v1.EndpointSubset]) -> list[v1.EndpointSubs
         }
         omit_empty(fields, "addresses", "notReadyAddresses", "ports")
         if group:
-            repacked.append(fields)
-    return repacked
+            repacked_subsets.append(fields)
+    return repacked_subsets

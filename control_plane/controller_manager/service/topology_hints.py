@@ -100,19 +100,19 @@ def set_auto_hints(slots: list[Slot], shares: Mapping[str, float]) -> str:
 
     Otherwise unchanged slices keep their hints while those remain valid.
     """
-    desired = _allocate_endpoints_to_zones(len(list(_ready_endpoints(slots))), shares)
-    if isinstance(desired, str):
-        return desired
-    assigned: Counter[str] = Counter()
-    free = [slot for slot in slots if not _try_reuse_hints(slot, assigned, desired)]
-    for endpoint in _ready_endpoints(free):
+    desired_shares = _allocate_endpoints_to_zones(len(list(_ready_endpoints(slots))), shares)
+    if isinstance(desired_shares, str):
+        return desired_shares
+    assigned_by_zone: Counter[str] = Counter()
+    free_slots = [slot for slot in slots if not _try_reuse_hints(slot, assigned_by_zone, desired_shares)]
+    for endpoint in _ready_endpoints(free_slots):
         if not endpoint.get("zone"):
             _clear_hints(slots)
             return _NO_ZONE
-        assigned[endpoint["zone"]] += 1
+        assigned_by_zone[endpoint["zone"]] += 1
         endpoint["hints"] = {"forZones": [{"name": endpoint["zone"]}]}
-    _redistribute_hints(free, assigned, desired)
-    return "" if assigned else _NOTHING
+    _redistribute_hints(free_slots, assigned_by_zone, desired_shares)
+    return "" if assigned_by_zone else _NOTHING
 
 
 def _ready_endpoints(slots: Iterable[Slot]) -> Iterable[v1.Endpoint]:
@@ -124,63 +124,71 @@ def _clear_hints(slots: Iterable[Slot]) -> None:
         endpoint.pop("hints", None)
 
 
-def _allocate_endpoints_to_zones(endpoints: int, shares: Mapping[str, float]) -> dict[str, _Share] | str:
-    if not shares:
+def _allocate_endpoints_to_zones(endpoints: int, cpu_shares: Mapping[str, float]) -> dict[str, _Share] | str:
+    if not cpu_shares:
         return _NO_NODE_INFO
-    numbers = f"({endpoints} endpoints, {len(shares)} zones)"
-    if len(shares) > endpoints:
-        return f"{_TOO_FEW} {numbers}"
-    minimums = {zone: math.ceil(share * endpoints / (1 + _OVERLOAD)) for zone, share in shares.items()}
-    surplus = endpoints - sum(minimums.values())
-    if surplus < 0:
-        return f"{_OVERLOADED} {numbers}"
+    counts_text = f"({endpoints} endpoints, {len(cpu_shares)} zones)"
+    if len(cpu_shares) > endpoints:
+        return f"{_TOO_FEW} {counts_text}"
+    minimums = {
+        zone: math.ceil(cpu_share * endpoints / (1 + _OVERLOAD)) for zone, cpu_share in cpu_shares.items()
+    }
+    spare_endpoints = endpoints - sum(minimums.values())
+    if spare_endpoints < 0:
+        return f"{_OVERLOADED} {counts_text}"
     return {
-        zone: _Share(max(share * endpoints, minimums[zone]), minimums[zone] + surplus)
-        for zone, share in shares.items()
+        zone: _Share(max(cpu_share * endpoints, minimums[zone]), minimums[zone] + spare_endpoints)
+        for zone, cpu_share in cpu_shares.items()
     }
 
 
-def _try_reuse_hints(slot: Slot, assigned: Counter[str], desired: Mapping[str, _Share]) -> bool:
+def _try_reuse_hints(
+    slot: Slot, assigned_by_zone: Counter[str], desired_shares: Mapping[str, _Share]
+) -> bool:
     """Reuses a slice's existing hints if its endpoints are unchanged and the hints are still valid."""
-    before = (slot.item or {}).get("endpoints") or []
-    without_hints = [{name: value for name, value in item.items() if name != "hints"} for item in before]
-    if not before or without_hints != slot.endpoints:
+    old_endpoints = (slot.item or {}).get("endpoints") or []
+    bare_endpoints = [
+        {name: value for name, value in item.items() if name != "hints"} for item in old_endpoints
+    ]
+    if not old_endpoints or bare_endpoints != slot.endpoints:
         return False
     hint_counts = Counter(
         zone["name"]
-        for item in before
+        for item in old_endpoints
         if item["conditions"].get("ready")
         for zone in (item.get("hints") or {}).get("forZones") or [{"name": ""}]
     )
     if any(
-        zone not in desired or assigned[zone] + count > desired[zone].most
+        zone not in desired_shares or assigned_by_zone[zone] + count > desired_shares[zone].most
         for zone, count in hint_counts.items()
     ):
         return False
-    assigned.update(hint_counts)
-    slot.endpoints = [item.copy() for item in before]
+    assigned_by_zone.update(hint_counts)
+    slot.endpoints = [item.copy() for item in old_endpoints]
     return True
 
 
-def _redistribute_hints(slots: Iterable[Slot], assigned: Counter[str], desired: Mapping[str, _Share]) -> None:
+def _redistribute_hints(
+    slots: Iterable[Slot], assigned_by_zone: Counter[str], desired_shares: Mapping[str, _Share]
+) -> None:
     """Reassigns endpoints from zones that have too many to zones that have too few."""
-    excess = {zone: assigned[zone] - share.wanted for zone, share in desired.items()}
-    moves: list[tuple[str, str]] = []
+    excess_by_zone = {zone: assigned_by_zone[zone] - share.wanted for zone, share in desired_shares.items()}
+    zone_moves: list[tuple[str, str]] = []
     while True:
-        donor, receiver = (
-            max(sorted(excess), key=excess.__getitem__),
-            min(sorted(excess), key=excess.__getitem__),
+        donor_zone, receiver = (
+            max(sorted(excess_by_zone), key=excess_by_zone.__getitem__),
+            min(sorted(excess_by_zone), key=excess_by_zone.__getitem__),
         )
-        surplus, deficit = excess[donor], -excess[receiver]
+        surplus, deficit = excess_by_zone[donor_zone], -excess_by_zone[receiver]
         if min(surplus, deficit) < 0.5 or max(surplus, deficit) < 1:
             break
-        excess[donor] -= 1
-        excess[receiver] += 1
-        moves.append((donor, receiver))
+        excess_by_zone[donor_zone] -= 1
+        excess_by_zone[receiver] += 1
+        zone_moves.append((donor_zone, receiver))
     for endpoint in _ready_endpoints(slots):
-        move = next((move for move in moves if move[0] == endpoint["zone"]), None)
-        if move is not None:
-            moves.remove(move)
-            endpoint["hints"] = {"forZones": [{"name": move[1]}]}
-            assigned[move[0]] -= 1
-            assigned[move[1]] += 1
+        zone_move = next((zone_move for zone_move in zone_moves if zone_move[0] == endpoint["zone"]), None)
+        if zone_move is not None:
+            zone_moves.remove(zone_move)
+            endpoint["hints"] = {"forZones": [{"name": zone_move[1]}]}
+            assigned_by_zone[zone_move[0]] -= 1
+            assigned_by_zone[zone_move[1]] += 1

@@ -35,17 +35,18 @@ class TriggerTimes:
         """
         now = {_SERVICE: str(metadata(service).get("creationTimestamp") or "")}
         for pod in pods:
-            ready = get_condition(pod, "Ready")
-            if ready is not None:
-                now[name_of(pod)] = str(ready.get("lastTransitionTime") or "")
-        before = self._timestamps_by_service.get(key, {})
-        first = min(
-            (timestamp for name, timestamp in now.items() if timestamp > before.get(name, "")), default=""
+            ready_condition = get_condition(pod, "Ready")
+            if ready_condition is not None:
+                now[name_of(pod)] = str(ready_condition.get("lastTransitionTime") or "")
+        old_timestamps = self._timestamps_by_service.get(key, {})
+        earliest_change = min(
+            (timestamp for name, timestamp in now.items() if timestamp > old_timestamps.get(name, "")),
+            default="",
         )
         for name in changed_pods or ():
-            before.pop(name, None)
-        self._timestamps_by_service[key] = now if changed_pods is None else before | now
-        return first
+            old_timestamps.pop(name, None)
+        self._timestamps_by_service[key] = now if changed_pods is None else old_timestamps | now
+        return earliest_change
 
     def forget(self, key: ObjectKey) -> None:
         self._timestamps_by_service.pop(key, None)

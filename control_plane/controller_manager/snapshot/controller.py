@@ -84,25 +84,27 @@ class SnapshotController:
                     task = group.create_task(self._reconciler.run(), name="snapshots")
                 await self._context.clock.sleep(_POLL_SECONDS)
 
-    async def _has_group_snapshots(self, before: bool) -> bool:
+    async def _has_group_snapshots(self, had_groups: bool) -> bool:
         """Returns whether group snapshots are in use. They are not watched until the first one exists.
 
         Raises: StatusError, Unavailable.
         """
-        served = await discovery.discover_kinds(self._client, GROUP_SNAPSHOTS.group, GROUP_SNAPSHOTS.version)
+        served_kinds = await discovery.discover_kinds(
+            self._client, GROUP_SNAPSHOTS.group, GROUP_SNAPSHOTS.version
+        )
         kinds = {f"{GROUP_SNAPSHOTS.kind}{suffix}" for suffix in ("", "Content", "Class")}
-        if not kinds <= served:
+        if not kinds <= served_kinds:
             return False
-        return before or bool((await self._client.list(GROUP_SNAPSHOTS, limit=1)).items)
+        return had_groups or bool((await self._client.list(GROUP_SNAPSHOTS, limit=1)).items)
 
     async def _inactive_reason(self) -> str:
         """Returns why this controller must not manage snapshots, or an empty string.
 
         Raises: StatusError, Unavailable.
         """
-        served = await discovery.discover_kinds(self._client, SNAPSHOTS.group, SNAPSHOTS.version)
-        if missing := {SNAPSHOTS.kind, SNAPSHOT_CONTENTS.kind, SNAPSHOT_CLASSES.kind} - served:
-            return f"the cluster has no {' and '.join(sorted(missing))}"
+        served_kinds = await discovery.discover_kinds(self._client, SNAPSHOTS.group, SNAPSHOTS.version)
+        if missing_kinds := {SNAPSHOTS.kind, SNAPSHOT_CONTENTS.kind, SNAPSHOT_CLASSES.kind} - served_kinds:
+            return f"the cluster has no {' and '.join(sorted(missing_kinds))}"
         for pod in self._pod_informer.lister.by_index(_BY_IMAGE, _BY_IMAGE):
             if await self._can_create_snapshot_contents(pod):
                 return f"pod {key_of(pod)} manages them"

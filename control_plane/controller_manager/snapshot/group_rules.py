@@ -67,8 +67,8 @@ def bound_content_name(group: VolumeGroupSnapshot) -> str:
 
 def content_name(group: VolumeGroupSnapshot) -> str:
     """Returns the name of the group's pre-provisioned or generated content object."""
-    preprovisioned = group["spec"]["source"].get("volumeGroupSnapshotContentName")
-    return str(preprovisioned or f"groupsnapcontent-{uid_of(group)}")
+    preprovisioned_name = group["spec"]["source"].get("volumeGroupSnapshotContentName")
+    return str(preprovisioned_name or f"groupsnapcontent-{uid_of(group)}")
 
 
 def check_source(group: VolumeGroupSnapshot) -> None:
@@ -103,14 +103,14 @@ def check_content(group: VolumeGroupSnapshot, content: VolumeGroupSnapshotConten
 
     Raises: SnapshotError.
     """
-    name, is_noted = name_of(content), bool(content["spec"]["source"].get("groupSnapshotHandles"))
-    if is_dynamically_provisioned(group) and is_noted:
+    name, has_handle = name_of(content), bool(content["spec"]["source"].get("groupSnapshotHandles"))
+    if is_dynamically_provisioned(group) and has_handle:
         message = (
             f"VolumeGroupSnapshotContent {name} is pre-provisioned while expecting a dynamically "
             "provisioned one"
         )
         raise rules.SnapshotError("GroupSnapshotContentMismatch", message)
-    if not is_dynamically_provisioned(group) and not is_noted:
+    if not is_dynamically_provisioned(group) and not has_handle:
         message = (
             "VolumeGroupSnapshotContent is dynamically provisioned while expecting a pre-provisioned one"
         )

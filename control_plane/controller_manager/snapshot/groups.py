@@ -177,7 +177,7 @@ class GroupSnapshotReconciler(
         elif not is_new or group_rules.bound_content_name(group):
             # Never recreate the content of a bound group, because it would hold different data.
             raise rules.SnapshotError("GroupSnapshotContentMissing", "VolumeGroupSnapshotContent is missing")
-        desired: VolumeGroupSnapshotContent = (
+        desired_content: VolumeGroupSnapshotContent = (
             self._build_content(group, group_class) if content is None else {}
         )
         finalizers = rules.finalizers(group)
@@ -186,7 +186,7 @@ class GroupSnapshotReconciler(
                 GROUP_SNAPSHOTS, group, finalizers=[*finalizers, group_rules.BOUND_FINALIZER]
             )
         if content is None:
-            content = await self._store.get_or_create(GROUP_CONTENTS, desired)
+            content = await self._store.get_or_create(GROUP_CONTENTS, desired_content)
             message = f"Waiting for a group snapshot {key_of(group)} to be created by the CSI driver."
             self._recorder.event(group, "Normal", "CreatingGroupSnapshot", message)
         elif not content["spec"]["volumeGroupSnapshotRef"].get("uid"):
@@ -337,10 +337,10 @@ class GroupSnapshotReconciler(
             await self._store.delete(SNAPSHOTS, member)
         if not deletes_content:
             # With the Delete policy, the finalizer stays until the driver has deleted the content.
-            remaining = [
+            remaining_finalizers = [
                 finalizer for finalizer in rules.finalizers(group) if finalizer != group_rules.BOUND_FINALIZER
             ]
-            await self._store.patch_meta(GROUP_SNAPSHOTS, group, finalizers=remaining)
+            await self._store.patch_meta(GROUP_SNAPSHOTS, group, finalizers=remaining_finalizers)
         return None
 
 

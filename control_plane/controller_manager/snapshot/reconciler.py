@@ -61,15 +61,15 @@ class SnapshotReconciler(abc.ABC, Generic[SnapshotT, ContentT, ClassT]):
             if (content := self._content_informer.lister.get_by_key(key)) is not None:
                 await self._sync_content(content)
             return None
-        current = self._snapshot_informer.lister.get_by_key(key)
-        if current is None:
+        current_snapshot = self._snapshot_informer.lister.get_by_key(key)
+        if current_snapshot is None:
             return None
-        if is_deleting(current):
-            return await self._finalize_deletion(current)
+        if is_deleting(current_snapshot):
+            return await self._finalize_deletion(current_snapshot)
         try:
-            await self._sync_snapshot(current)
+            await self._sync_snapshot(current_snapshot)
         except rules.SnapshotError as error:
-            await self._store.report_error(self._snapshot_informer.resource, current, error)
+            await self._store.report_error(self._snapshot_informer.resource, current_snapshot, error)
             return RETRY_SECONDS
         return None
 

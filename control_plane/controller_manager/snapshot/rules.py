@@ -85,8 +85,8 @@ def source_pvc_name(snapshot: VolumeSnapshot) -> str:
 
 def content_name(snapshot: VolumeSnapshot) -> str:
     """Returns the name of the snapshot's pre-provisioned or generated content object."""
-    preprovisioned = snapshot["spec"]["source"].get("volumeSnapshotContentName")
-    return str(preprovisioned or f"snapcontent-{uid_of(snapshot)}")
+    preprovisioned_name = snapshot["spec"]["source"].get("volumeSnapshotContentName")
+    return str(preprovisioned_name or f"snapcontent-{uid_of(snapshot)}")
 
 
 def check_source(snapshot: VolumeSnapshot) -> None:
@@ -128,13 +128,13 @@ def check_content(snapshot: VolumeSnapshot, content: VolumeSnapshotContent) -> N
 
 def missing_finalizers(snapshot: VolumeSnapshot, content: VolumeSnapshotContent | None) -> list[str]:
     """Returns the finalizers to add. With the Delete policy, a snapshot must outlive its content."""
-    existing, missing = finalizers(snapshot), []
-    if data_sources.AS_SOURCE_FINALIZER not in existing:
-        missing.append(data_sources.AS_SOURCE_FINALIZER)
-    is_deleted_too = content is not None and content["spec"].get("deletionPolicy") == "Delete"
-    if is_deleted_too and bound_content_name(snapshot) and BOUND_FINALIZER not in existing:
-        missing.append(BOUND_FINALIZER)
-    return missing
+    existing_finalizers, missing_finalizers = finalizers(snapshot), []
+    if data_sources.AS_SOURCE_FINALIZER not in existing_finalizers:
+        missing_finalizers.append(data_sources.AS_SOURCE_FINALIZER)
+    deletes_content = content is not None and content["spec"].get("deletionPolicy") == "Delete"
+    if deletes_content and bound_content_name(snapshot) and BOUND_FINALIZER not in existing_finalizers:
+        missing_finalizers.append(BOUND_FINALIZER)
+    return missing_finalizers
 
 
 def default_class(classes: Iterable[VolumeSnapshotClass], driver: str) -> VolumeSnapshotClass:
@@ -158,8 +158,8 @@ def default_class(classes: Iterable[VolumeSnapshotClass], driver: str) -> Volume
 
 def node_for_volume(volume: v1.PersistentVolume, nodes: Iterable[v1.Node]) -> str:
     """Returns the node that must take the snapshot, for drivers with distributed snapshotting."""
-    required = (volume["spec"].get("nodeAffinity") or {}).get("required") or {}
-    terms = required.get("nodeSelectorTerms") or ()
+    required_affinity = (volume["spec"].get("nodeAffinity") or {}).get("required") or {}
+    terms = required_affinity.get("nodeSelectorTerms") or ()
     return min(
         (name_of(node) for node in nodes if any(node_affinity.matches_term(term, node) for term in terms)),
         default="",

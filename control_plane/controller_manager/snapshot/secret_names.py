@@ -68,18 +68,18 @@ def deletion_secret_annotations(
         )
         raise ValueError(error_prefix + detail)
     values = {f"{names.noun}content.name": content, f"{names.noun}.namespace": namespace_of(snapshot)}
-    resolved = {"namespace": _resolve_template(namespace, values)}
-    resolved["name"] = _resolve_template(name, {**values, f"{names.noun}.name": name_of(snapshot)})
-    if validation_names.is_dns1123_label(resolved["namespace"]):
-        raise ValueError(f'"{resolved["namespace"]}" is not a valid namespace name')
-    if validation_names.is_dns1123_subdomain(resolved["name"]):
-        raise ValueError(f'"{resolved["name"]}" is not a valid secret name')
-    return {f"{names.annotation}{suffix}": text for suffix, text in resolved.items()}
+    resolved_values = {"namespace": _resolve_template(namespace, values)}
+    resolved_values["name"] = _resolve_template(name, {**values, f"{names.noun}.name": name_of(snapshot)})
+    if validation_names.is_dns1123_label(resolved_values["namespace"]):
+        raise ValueError(f'"{resolved_values["namespace"]}" is not a valid namespace name')
+    if validation_names.is_dns1123_subdomain(resolved_values["name"]):
+        raise ValueError(f'"{resolved_values["name"]}" is not a valid secret name')
+    return {f"{names.annotation}{suffix}": text for suffix, text in resolved_values.items()}
 
 
 def _resolve_template(template: str, values: Mapping[str, str]) -> str:
-    tokens = [braced or bare for braced, bare in _TOKEN.findall(template)]
-    if missing := sorted({token for token in tokens if token not in values}):
-        tokens_text = " ".join(f'"{token}"' for token in missing)
+    tokens = [braced_token or bare_token for braced_token, bare_token in _TOKEN.findall(template)]
+    if missing_tokens := sorted({token for token in tokens if token not in values}):
+        tokens_text = " ".join(f'"{token}"' for token in missing_tokens)
         raise ValueError(f'error resolving value "{template}": invalid tokens: [{tokens_text}]')
     return _TOKEN.sub(lambda match: values[match[1] or match[2]], template)

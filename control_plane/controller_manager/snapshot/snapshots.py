@@ -166,8 +166,8 @@ class VolumeSnapshotReconciler(
         )
         if content is not None:
             rules.check_content(snapshot, content)
-        if missing := rules.missing_finalizers(snapshot, content):
-            finalizers = [*rules.finalizers(snapshot), *missing]
+        if missing_finalizers := rules.missing_finalizers(snapshot, content):
+            finalizers = [*rules.finalizers(snapshot), *missing_finalizers]
             snapshot = await self._store.patch_meta(SNAPSHOTS, snapshot, finalizers=finalizers)
         if content is None:
             # Never recreate the content of a bound snapshot, because it would hold different data.
@@ -194,8 +194,8 @@ class VolumeSnapshotReconciler(
             return
         if not data_sources.is_content_bound_to(content, snapshot):
             return
-        if missing := rules.missing_finalizers(snapshot, content):
-            finalizers = [*rules.finalizers(snapshot), *missing]
+        if missing_finalizers := rules.missing_finalizers(snapshot, content):
+            finalizers = [*rules.finalizers(snapshot), *missing_finalizers]
             snapshot = await self._store.patch_meta(SNAPSHOTS, snapshot, finalizers=finalizers)
         await self._write_status(snapshot, content)
         await self._remove_pvc_finalizer(snapshot)
@@ -248,7 +248,7 @@ class VolumeSnapshotReconciler(
         try:
             volume = self._source_volume(snapshot)
             node = rules.node_for_volume(volume, self._node_informer.lister.list())
-            desired = rules.build_content(snapshot, snapshot_class, volume, node)
+            desired_content = rules.build_content(snapshot, snapshot_class, volume, node)
         except ValueError as error:
             message = (
                 "Failed to create snapshot content with error failed to get input parameters to create "
@@ -256,10 +256,10 @@ class VolumeSnapshotReconciler(
             )
             raise rules.SnapshotError("SnapshotContentCreationFailed", message) from error
         await self._add_pvc_finalizer(snapshot)
-        created = await self._store.get_or_create(SNAPSHOT_CONTENTS, desired)
+        created_content = await self._store.get_or_create(SNAPSHOT_CONTENTS, desired_content)
         message = f"Waiting for a snapshot {key_of(snapshot)} to be created by the CSI driver."
         self._recorder.event(snapshot, "Normal", "CreatingSnapshot", message)
-        return created
+        return created_content
 
     async def _write_status(self, snapshot: VolumeSnapshot, content: VolumeSnapshotContent) -> None:
         """Copies the content's state to the snapshot's status and records Events.
@@ -338,14 +338,16 @@ class VolumeSnapshotReconciler(
                 await self._store.delete(SNAPSHOT_CONTENTS, content)
         await self._remove_pvc_finalizer(snapshot, ignore_self=True)
         # With the Delete policy, the bound finalizer stays until the driver has deleted the content.
-        removable = (
+        removable_finalizers = (
             {AS_SOURCE_FINALIZER, rules.IN_GROUP_FINALIZER}
             if deletes_content
             else {AS_SOURCE_FINALIZER, rules.IN_GROUP_FINALIZER, rules.BOUND_FINALIZER}
         )
-        remaining = [finalizer for finalizer in rules.finalizers(snapshot) if finalizer not in removable]
-        if remaining != rules.finalizers(snapshot):
-            await self._store.patch_meta(SNAPSHOTS, snapshot, finalizers=remaining)
+        remaining_finalizers = [
+            finalizer for finalizer in rules.finalizers(snapshot) if finalizer not in removable_finalizers
+        ]
+        if remaining_finalizers != rules.finalizers(snapshot):
+            await self._store.patch_meta(SNAPSHOTS, snapshot, finalizers=remaining_finalizers)
         return None
 
 

@@ -46,9 +46,9 @@ class Store:
 
         Returns None if the object does not exist. Callers annotate the result with the resource's type.
         """
-        cached = self._informers_by_resource[resource].lister.get(name, namespace)
-        if cached is not None:
-            return cached
+        cached_obj = self._informers_by_resource[resource].lister.get(name, namespace)
+        if cached_obj is not None:
+            return cached_obj
         try:
             return await self._client.get(resource, name, namespace)
         except StatusError as error:
@@ -59,13 +59,13 @@ class Store:
     async def get_or_create(self, resource: GroupVersionResource, obj: ObjectT) -> ObjectT:
         """Creates the object, or returns the existing one with that name."""
         try:
-            created: ObjectT = await self._client.create(resource, obj, namespace_of(obj))
+            created_obj: ObjectT = await self._client.create(resource, obj, namespace_of(obj))
         except StatusError as error:
             if not is_already_exists(error):
                 raise
-            created = await self._client.get(resource, name_of(obj), namespace_of(obj))
-        self._informers_by_resource[resource].cache_own_write(created)
-        return created
+            created_obj = await self._client.get(resource, name_of(obj), namespace_of(obj))
+        self._informers_by_resource[resource].cache_own_write(created_obj)
+        return created_obj
 
     async def delete(self, resource: GroupVersionResource, obj: v1.PartialObjectMetadata) -> None:
         """Deletes the object with this UID unless it is already terminating or gone."""
@@ -83,11 +83,11 @@ class Store:
         """Patches the object with its resourceVersion as a precondition."""
         metadata = {**patch.get("metadata", {}), "resourceVersion": resource_version_of(obj)}
         body = {**patch, "metadata": metadata}
-        changed: ObjectT = await self._client.patch(
+        updated_obj: ObjectT = await self._client.patch(
             resource, name_of(obj), body, namespace_of(obj), subresource=subresource
         )
-        self._informers_by_resource[resource].cache_own_write(changed)
-        return changed
+        self._informers_by_resource[resource].cache_own_write(updated_obj)
+        return updated_obj
 
     async def patch_meta(self, resource: GroupVersionResource, obj: ObjectT, **fields: object) -> ObjectT:
         return await self.patch(resource, obj, {"metadata": fields})
@@ -97,19 +97,21 @@ class Store:
     ) -> ObjectT:
         if is_equivalent(status, obj.get("status") or {}):
             return obj
-        changed: ObjectT = await self._client.update_status(resource, {**obj, "status": status})
-        self._informers_by_resource[resource].cache_own_write(changed)
-        return changed
+        updated_obj: ObjectT = await self._client.update_status(resource, {**obj, "status": status})
+        self._informers_by_resource[resource].cache_own_write(updated_obj)
+        return updated_obj
 
     async def report_error(
         self, resource: GroupVersionResource, obj: Mapping[str, Any], error: SnapshotError
     ) -> None:
         """Reports an error in the status and as an Event, unless it is already in the status."""
-        existing = self._informers_by_resource[resource].lister.get(name_of(obj), namespace_of(obj)) or obj
-        status = existing.get("status") or {}
+        existing_obj = (
+            self._informers_by_resource[resource].lister.get(name_of(obj), namespace_of(obj)) or obj
+        )
+        status = existing_obj.get("status") or {}
         if (status.get("error") or {}).get("message") == error.message:
             return
-        self._recorder.event(existing, "Warning", error.reason, error.message)
+        self._recorder.event(existing_obj, "Warning", error.reason, error.message)
         status_error = {"time": format_time(self._clock.now()), "message": error.message}
-        ready = {"readyToUse": False} if error.marks_not_ready else {}
-        await self.write_status(resource, existing, {**status, "error": status_error, **ready})
+        ready_status = {"readyToUse": False} if error.marks_not_ready else {}
+        await self.write_status(resource, existing_obj, {**status, "error": status_error, **ready_status})

@@ -184,32 +184,32 @@ class AttachDetachController:
     # ---- one volume
     async def reconcile(self, name: str) -> float | None:
         volume = self._pv_informer.lister.get(name)
-        existing = [
+        existing_attachments = [
             attachment
             for attachment in self._attachment_informer.lister.by_index(_BY_VOLUME, name)
             if attach_detach_rules.is_controller_created(attachment)
         ]
-        desired: dict[str, list[v1.Pod]] = {}
+        desired_nodes: dict[str, list[v1.Pod]] = {}
         if volume is not None and self._needs_attaching(volume):
             pods = self._pods_using_volume(volume)
-            desired = attach_detach_rules.pods_by_node(pods)
+            desired_nodes = attach_detach_rules.pods_by_node(pods)
         requeue = False
-        for attachment in existing:
-            if attachment["spec"]["nodeName"] not in desired:
+        for attachment in existing_attachments:
+            if attachment["spec"]["nodeName"] not in desired_nodes:
                 requeue |= not await self._detach_volume(attachment)
-        by_node = {attachment["spec"]["nodeName"]: attachment for attachment in existing}
-        for node, pods in desired.items():
+        by_node = {attachment["spec"]["nodeName"]: attachment for attachment in existing_attachments}
+        for node, pods in desired_nodes.items():
             assert volume is not None
             if node in by_node:
                 await self._publish_attach_result(volume, by_node[node], pods)
             elif attach_detach_rules.is_node_attach_managed(self._node_informer.lister.get(node)):
-                await self._attach_volume(volume, node, pods, existing)
+                await self._attach_volume(volume, node, pods, existing_attachments)
         if volume is not None and volume["spec"].get("csi"):
-            for stale in self._node_informer.lister.by_index(
+            for stale_node in self._node_informer.lister.by_index(
                 _BY_VOLUME, attach_detach_rules.unique_volume_name(volume)
             ):
-                if name_of(stale) not in by_node:
-                    await self._update_volumes_attached(name_of(stale))
+                if name_of(stale_node) not in by_node:
+                    await self._update_volumes_attached(name_of(stale_node))
         return _RECHECK_SECONDS if requeue else None
 
     def _needs_attaching(self, volume: v1.PersistentVolume) -> bool:
@@ -236,13 +236,13 @@ class AttachDetachController:
         volume: v1.PersistentVolume,
         node: str,
         pods: Sequence[v1.Pod],
-        existing: list[v1.VolumeAttachment],
+        existing_attachments: list[v1.VolumeAttachment],
     ) -> None:
-        """Creates a VolumeAttachment and appends it to ``existing``, for the next node's
+        """Creates a VolumeAttachment and appends it to ``existing_attachments``, for the next node's
         multi-attach check.
         """
-        if existing and not attach_detach_rules.allows_multi_attach(volume):
-            other_nodes = {attachment["spec"]["nodeName"] for attachment in existing}
+        if existing_attachments and not attach_detach_rules.allows_multi_attach(volume):
+            other_nodes = {attachment["spec"]["nodeName"] for attachment in existing_attachments}
             holders = [
                 pod for pod in self._pods_using_volume(volume) if pod["spec"].get("nodeName") in other_nodes
             ]
@@ -251,21 +251,21 @@ class AttachDetachController:
                 self._record_events((pod,), "Warning", "FailedAttachVolume", message)
             return
         body = attach_detach_rules.new_attachment(volume, node)
-        existing.append(body)
+        existing_attachments.append(body)
         try:
-            created: v1.VolumeAttachment = await self._client.create(VOLUME_ATTACHMENTS, body)
+            created_attachment: v1.VolumeAttachment = await self._client.create(VOLUME_ATTACHMENTS, body)
         except StatusError as error:
             if not is_already_exists(error):
                 raise
         else:
-            self._attachment_informer.cache_own_write(created)
+            self._attachment_informer.cache_own_write(created_attachment)
             log.info("attaching volume %s to node %s", name_of(volume), node)
 
     def _unnotified_pods(self, volume: v1.PersistentVolume, pods: Iterable[v1.Pod]) -> list[v1.Pod]:
         """Returns the waiting pods that have had no Event for this volume, and remembers them."""
-        notified = self._notified_pods[name_of(volume)]
-        new_pods = [pod for pod in pods if uid_of(pod) not in notified]
-        notified.update(uid_of(pod) for pod in new_pods)
+        notified_pods = self._notified_pods[name_of(volume)]
+        new_pods = [pod for pod in pods if uid_of(pod) not in notified_pods]
+        notified_pods.update(uid_of(pod) for pod in new_pods)
         return new_pods
 
     async def _publish_attach_result(
@@ -290,9 +290,9 @@ class AttachDetachController:
             message = f'AttachVolume.Attach failed for volume "{name_of(volume)}" : {problem}'
             self._record_events(pods, "Warning", "FailedAttachVolume", message)
 
-    def _record_events(self, pods: Iterable[v1.Pod], kind: str, reason: str, message: str) -> None:
+    def _record_events(self, pods: Iterable[v1.Pod], event_type: str, reason: str, message: str) -> None:
         for pod in pods:
-            self._recorder.event({"apiVersion": "v1", "kind": "Pod", **pod}, kind, reason, message)
+            self._recorder.event({"apiVersion": "v1", "kind": "Pod", **pod}, event_type, reason, message)
 
     # ---- detaching
     async def _detach_volume(self, attachment: v1.VolumeAttachment) -> bool:
@@ -301,26 +301,26 @@ class AttachDetachController:
         if is_deleting(attachment):
             return True
         now = self._clock.monotonic()
-        waited = now - self._unneeded_since.setdefault(name, now)
+        waited_seconds = now - self._unneeded_since.setdefault(name, now)
         volume = self._pv_informer.lister.get(_attachment_volume_name(attachment))
-        unique = (
+        unique_name = (
             attach_detach_rules.unique_volume_name(volume)
             if volume is not None and volume["spec"].get("csi")
             else ""
         )
         cached_node = self._node_informer.lister.get(node_name)
         in_use = attach_detach_rules.is_volume_in_use(
-            cached_node or self._deleted_nodes.get(node_name), unique
+            cached_node or self._deleted_nodes.get(node_name), unique_name
         )
         reason = attach_detach_rules.force_detach_reason(
-            cached_node, waited, after_timeout=self._force_detach_on_timeout
+            cached_node, waited_seconds, after_timeout=self._force_detach_on_timeout
         )
         if in_use and not reason:
             return False
         self._detaching_attachments.add(name)
         await self._update_volumes_attached(node_name)
         if not reason and attach_detach_rules.is_volume_in_use(
-            await self._get_uncached_node(node_name), unique
+            await self._get_uncached_node(node_name), unique_name
         ):
             # The kubelet started to use the volume again before it saw the status update.
             self._detaching_attachments.discard(name)
@@ -355,12 +355,12 @@ class AttachDetachController:
             node = self._node_informer.lister.get(node_name)
             if node is None:
                 return False
-            desired = [
+            desired_volumes = [
                 {"name": name, "devicePath": ""} for name in self._attached_volume_unique_names(node_name)
             ]
-            if sorted(_attached_volume_names(node)) == [entry["name"] for entry in desired]:
+            if sorted(_attached_volume_names(node)) == [entry["name"] for entry in desired_volumes]:
                 return False
-            patch = {"status": {"volumesAttached": desired or None}}
+            patch = {"status": {"volumesAttached": desired_volumes or None}}
             try:
                 self._node_informer.cache_own_write(
                     await self._client.patch(NODES, node_name, patch, subresource="status")

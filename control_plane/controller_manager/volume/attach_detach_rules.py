@@ -26,8 +26,8 @@ _ATTACHMENT_NAME: Final = re.compile("csi-[0-9a-f]{64}")
 
 def needs_attaching(volume: v1.PersistentVolume, driver: v1.CSIDriver | None) -> bool:
     """Returns whether a PV must be attached. Without a CSIDriver object, every CSI volume must."""
-    required = ((driver or {}).get("spec") or {}).get("attachRequired")
-    return bool(volume["spec"].get("csi")) and required is not False
+    attach_required = ((driver or {}).get("spec") or {}).get("attachRequired")
+    return bool(volume["spec"].get("csi")) and attach_required is not False
 
 
 def unique_volume_name(volume: v1.PersistentVolume) -> str:
@@ -98,8 +98,8 @@ def force_detach_reason(node: v1.Node | None, waited: float, *, after_timeout: b
     taints = ((node or {}).get("spec") or {}).get("taints") or ()
     if any(taint.get("key") == _OUT_OF_SERVICE for taint in taints):
         return "out-of-service"
-    healthy = node is not None and is_condition_true(node, "Ready")
-    return "timeout" if after_timeout and waited >= MAX_WAIT_FOR_UNMOUNT and not healthy else ""
+    is_healthy = node is not None and is_condition_true(node, "Ready")
+    return "timeout" if after_timeout and waited >= MAX_WAIT_FOR_UNMOUNT and not is_healthy else ""
 
 
 def is_volume_in_use(node: v1.Node | None, name: str) -> bool:
@@ -115,7 +115,9 @@ def multi_attach_message(volume: str, pod: v1.Pod, holders: Sequence[v1.Pod]) ->
             f"{start}exclusively attached to one node, "
             "waiting on detach before it can be attached to another node"
         )
-    local_names = [name_of(holder) for holder in holders if namespace_of(holder) == namespace_of(pod)]
+    local_names = [
+        name_of(other_pod) for other_pod in holders if namespace_of(other_pod) == namespace_of(pod)
+    ]
     other_count = len(holders) - len(local_names)
     parts = [f"pod(s) {', '.join(local_names)}"] if local_names else []
     parts += [f"{other_count} pod(s) in different namespaces"] if other_count else []

@@ -126,13 +126,13 @@ class VolumeBinder:
             if volume is None:
                 await self._set_claim_phase(claim, "Pending")
                 return _RESYNC
-            reserved = pvc_matching.is_claimed_by(volume, claim)
-            if volume["spec"].get("claimRef") and not reserved:
+            is_reserved = pvc_matching.is_claimed_by(volume, claim)
+            if volume["spec"].get("claimRef") and not is_reserved:
                 message = f'volume "{volume_name}" already bound to a different claim.'
                 self._recorder.event(claim, "Warning", "FailedBinding", message)
                 await self._set_claim_phase(claim, "Pending")
                 return _RESYNC
-            if not reserved and not pvc_matching.matches_pvc(volume, claim):
+            if not is_reserved and not pvc_matching.matches_pvc(volume, claim):
                 mismatch = pvc_matching.mismatch_reason(volume, claim)
                 message = f'Cannot bind to requested volume "{volume_name}": {mismatch}'
                 self._recorder.event(claim, "Warning", "VolumeMismatch", message)
@@ -159,10 +159,10 @@ class VolumeBinder:
             return await self._sync_unbound_claim(claim)
         if first_consumer and not annotations_of(claim).get(pvc_matching.SELECTED_NODE):
             pods = self._pod_informer.lister.by_index(CLAIM_INDEX, str(key_of(claim)))
-            unscheduled = [
+            unscheduled_pods = [
                 name_of(pod) for pod in pods if not pod["spec"].get("nodeName") and not is_pod_terminated(pod)
             ]
-            self._recorder.event(claim, "Normal", *binder_updates.wait_for_consumer_event(unscheduled))
+            self._recorder.event(claim, "Normal", *binder_updates.wait_for_consumer_event(unscheduled_pods))
         elif storage_class is not None and not storage_class["provisioner"].startswith("kubernetes.io/"):
             claim = await self._request_provisioning(claim, str(storage_class["provisioner"]))
         elif storage_class is not None:
@@ -181,8 +181,11 @@ class VolumeBinder:
         self, claim: v1.PersistentVolumeClaim, provisioner: str
     ) -> v1.PersistentVolumeClaim:
         """Annotates the PVC with the name of the external provisioner that should handle it."""
-        desired = {binder_updates.PROVISIONER: provisioner, binder_updates.BETA_PROVISIONER: provisioner}
-        annotations = {**annotations_of(claim), **desired}
+        desired_annotations = {
+            binder_updates.PROVISIONER: provisioner,
+            binder_updates.BETA_PROVISIONER: provisioner,
+        }
+        annotations = {**annotations_of(claim), **desired_annotations}
         if annotations != dict(annotations_of(claim)):
             meta = {**claim["metadata"], "annotations": annotations}
             try:
@@ -242,9 +245,9 @@ class VolumeBinder:
         """Binds a PVC and a PV in four idempotent writes, so that an interrupted binding can resume."""
         if is_deleting(claim) and not volume["spec"].get("claimRef"):
             return
-        changed = pvc_matching.volume_with_claim_ref(volume, claim)
-        if changed is not volume:
-            volume = await self._client.update(PERSISTENT_VOLUMES, changed)
+        updated_pv = pvc_matching.volume_with_claim_ref(volume, claim)
+        if updated_pv is not volume:
+            volume = await self._client.update(PERSISTENT_VOLUMES, updated_pv)
             self._pv_informer.cache_own_write(volume)
         volume = await self._set_volume_phase(volume, "Bound")
         bound_claim = binder_updates.pvc_bound_to_volume(claim, volume)
@@ -283,20 +286,20 @@ class VolumeBinder:
             # The PVC was bound to another PV, and this one was provisioned only for it.
             await self._reclaim_volume(volume)
         else:
-            changed: v1.PersistentVolume = await self._client.update(
+            updated_pv: v1.PersistentVolume = await self._client.update(
                 PERSISTENT_VOLUMES, binder_updates.unbind_volume(volume)
             )
-            self._pv_informer.cache_own_write(changed)
-            await self._set_volume_phase(changed, "Available")
+            self._pv_informer.cache_own_write(updated_pv)
+            await self._set_volume_phase(updated_pv, "Available")
 
     async def _get_uncached(self, informer: Informer[ObjectT], key: ObjectKey) -> ObjectT | None:
         try:
-            live: ObjectT = await self._client.get(informer.resource, key.name, key.namespace)
+            live_obj: ObjectT = await self._client.get(informer.resource, key.name, key.namespace)
         except StatusError as error:
             if is_not_found(error):
                 return None
             raise
-        return live
+        return live_obj
 
     async def _reclaim_volume(self, volume: v1.PersistentVolume) -> None:
         if (volume.get("status") or {}).get("phase") not in ("Released", "Failed"):
@@ -326,8 +329,8 @@ class VolumeBinder:
             status["message"] = message
         else:
             status.pop("message", None)
-        updated: v1.PersistentVolume = await self._client.update_status(
+        updated_pv: v1.PersistentVolume = await self._client.update_status(
             PERSISTENT_VOLUMES, {**volume, "status": status}
         )
-        self._pv_informer.cache_own_write(updated)
-        return updated
+        self._pv_informer.cache_own_write(updated_pv)
+        return updated_pv

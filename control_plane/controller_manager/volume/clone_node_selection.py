@@ -131,10 +131,10 @@ class PlacementController:
 
     async def _node_of_snapshot(self, key: ObjectKey) -> str:
         snapshot: VolumeSnapshot | None = await self._get_or_none(data_sources.SNAPSHOTS, key)
-        bound = ((snapshot or {}).get("status") or {}).get("boundVolumeSnapshotContentName")
+        bound_content_name = ((snapshot or {}).get("status") or {}).get("boundVolumeSnapshotContentName")
         content: VolumeSnapshotContent | None = (
-            await self._get_or_none(data_sources.SNAPSHOT_CONTENTS, ObjectKey("", str(bound)))
-            if bound
+            await self._get_or_none(data_sources.SNAPSHOT_CONTENTS, ObjectKey("", str(bound_content_name)))
+            if bound_content_name
             else None
         )
         return labels_of(content or {}).get(data_sources.MANAGED_BY, "")
@@ -150,7 +150,7 @@ class PlacementController:
 
     async def _patch_pvc_metadata(self, claim: v1.PersistentVolumeClaim, changes: v1.ObjectMeta) -> None:
         body = {"metadata": {**changes, "resourceVersion": resource_version_of(claim)}}
-        changed: v1.PersistentVolumeClaim = await self._client.patch(
+        updated_pvc: v1.PersistentVolumeClaim = await self._client.patch(
             PERSISTENT_VOLUME_CLAIMS, name_of(claim), body, str(metadata(claim).get("namespace"))
         )
-        self._pvc_informer.cache_own_write(changed)
+        self._pvc_informer.cache_own_write(updated_pvc)

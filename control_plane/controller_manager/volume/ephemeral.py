@@ -103,20 +103,22 @@ class EphemeralVolumeController:
 
         Raises: StatusError, also if a PVC with that name exists and the pod does not own it.
         """
-        existing = self._pvc_informer.lister.get_by_key(key_of(claim))
-        if existing is None:
+        existing_pvc = self._pvc_informer.lister.get_by_key(key_of(claim))
+        if existing_pvc is None:
             try:
-                created: v1.PersistentVolumeClaim = await self._client.create(PERSISTENT_VOLUME_CLAIMS, claim)
+                created_pvc: v1.PersistentVolumeClaim = await self._client.create(
+                    PERSISTENT_VOLUME_CLAIMS, claim
+                )
             except StatusError as error:
                 if not is_already_exists(error):
                     raise StatusError(
                         error.code, error.reason, f"create PVC {name_of(claim)}: {error.message}"
                     ) from error
-                created = await self._client.get(
+                created_pvc = await self._client.get(
                     PERSISTENT_VOLUME_CLAIMS, name_of(claim), namespace_of(claim)
                 )
-            self._pvc_informer.cache_own_write(created)
-            existing = created
-        if (controller_of(existing) or {}).get("uid") != uid_of(pod):
+            self._pvc_informer.cache_own_write(created_pvc)
+            existing_pvc = created_pvc
+        if (controller_of(existing_pvc) or {}).get("uid") != uid_of(pod):
             text = f"PVC {key_of(claim)} was not created for pod {key_of(pod)} (pod is not owner)"
             raise StatusError(409, "AlreadyExists", text)

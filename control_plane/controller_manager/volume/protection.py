@@ -77,8 +77,8 @@ def blocks_pvc_deletion(pod: v1.Pod, claim: v1.PersistentVolumeClaim) -> bool:
     if not (pod.get("spec") or {}).get("nodeName"):
         return False
     shut_down = is_deleting(pod) and metadata(pod).get("deletionGracePeriodSeconds") == 0
-    use = pvc_reference_type(pod, claim)
-    return use == "persistentVolumeClaim" or (use == "ephemeral" and not shut_down)
+    reference_type = pvc_reference_type(pod, claim)
+    return reference_type == "persistentVolumeClaim" or (reference_type == "ephemeral" and not shut_down)
 
 
 def references_pvc(pod: v1.Pod, claim: v1.PersistentVolumeClaim) -> bool:
@@ -158,8 +158,10 @@ class ClaimProtectionController:
         )
 
     def _on_pvc_event(self, claim: v1.PersistentVolumeClaim) -> None:
-        protected = CLAIM_FINALIZER in (metadata(claim).get("finalizers") or ())
-        if is_deleting(claim) == protected or (_is_bound(claim) and _unused_condition_value(claim) is None):
+        is_protected = CLAIM_FINALIZER in (metadata(claim).get("finalizers") or ())
+        if is_deleting(claim) == is_protected or (
+            _is_bound(claim) and _unused_condition_value(claim) is None
+        ):
             self._controller.enqueue(key_of(claim))
 
     def _on_pod_event(self, pod: v1.Pod, *, deleted: bool = False) -> None:
@@ -203,20 +205,20 @@ class ClaimProtectionController:
         status = claim["status"]
         conditions = [item for item in status.get("conditions") or () if item["type"] != "Unused"]
         conditions.append(unused_condition(is_in_use, self._clock.now()))
-        changed: v1.PersistentVolumeClaim = {**claim, "status": {**status, "conditions": conditions}}
-        return await self._client.update(PERSISTENT_VOLUME_CLAIMS, changed, subresource="status")
+        updated_pvc: v1.PersistentVolumeClaim = {**claim, "status": {**status, "conditions": conditions}}
+        return await self._client.update(PERSISTENT_VOLUME_CLAIMS, updated_pvc, subresource="status")
 
     async def _is_used_by_pod(
         self,
         key: ObjectKey,
         claim: v1.PersistentVolumeClaim,
-        uses: Callable[[v1.Pod, v1.PersistentVolumeClaim], bool],
+        uses_pvc: Callable[[v1.Pod, v1.PersistentVolumeClaim], bool],
     ) -> bool:
         """Checks the cache for a pod that uses the PVC, then the API server, since data could be lost."""
-        if any(uses(pod, claim) for pod in self._pod_informer.lister.by_index(CLAIM_INDEX, str(key))):
+        if any(uses_pvc(pod, claim) for pod in self._pod_informer.lister.by_index(CLAIM_INDEX, str(key))):
             return True
-        live = await self._client.list(PODS, key.namespace)
-        return any(uses(pod, claim) for pod in cast("list[v1.Pod]", live.items))
+        live_pods = await self._client.list(PODS, key.namespace)
+        return any(uses_pvc(pod, claim) for pod in cast("list[v1.Pod]", live_pods.items))
 
 
 class VolumeProtectionController:
@@ -242,8 +244,8 @@ class VolumeProtectionController:
         if volume is None:
             return None
         has_finalizer = VOLUME_FINALIZER in (metadata(volume).get("finalizers") or ())
-        bound = (volume.get("status") or {}).get("phase") == "Bound"
-        if is_deleting(volume) and has_finalizer and not bound:
+        is_bound = (volume.get("status") or {}).get("phase") == "Bound"
+        if is_deleting(volume) and has_finalizer and not is_bound:
             await _set_finalizer(self._client, PERSISTENT_VOLUMES, volume, VOLUME_FINALIZER, enabled=False)
         elif not is_deleting(volume) and not has_finalizer:
             await _set_finalizer(self._client, PERSISTENT_VOLUMES, volume, VOLUME_FINALIZER, enabled=True)

@@ -71,27 +71,27 @@ def normalized_revision_data(revision: v1.ControllerRevision) -> Object:
     template = (data.get("spec") or {}).get("template")
     if not isinstance(template, dict):
         return data
-    cleaned = {key: value for key, value in template.items() if key != "$patch"}
-    return _build_template_patch(codec.normalize_stored(cleaned, _TEMPLATE))
+    cleaned_template = {key: value for key, value in template.items() if key != "$patch"}
+    return _build_template_patch(codec.normalize_stored(cleaned_template, _TEMPLATE))
 
 
 def find_equal_revisions(
     owner: RevisionOwner, revisions: list[v1.ControllerRevision]
 ) -> list[v1.ControllerRevision]:
     """Returns the revisions that have the owner's current template."""
-    desired = owner_template_patch(owner)
-    equal = [item for item in revisions if item.get("data") == desired]
-    if revisions and not equal:
-        normalized = normalized_revision_data({"data": desired})
-        equal = [item for item in revisions if normalized_revision_data(item) == normalized]
-    return equal
+    desired_data = owner_template_patch(owner)
+    equal_revisions = [item for item in revisions if item.get("data") == desired_data]
+    if revisions and not equal_revisions:
+        normalized_data = normalized_revision_data({"data": desired_data})
+        equal_revisions = [item for item in revisions if normalized_revision_data(item) == normalized_data]
+    return equal_revisions
 
 
 def apply_revision(owner: v1.StatefulSet, revision: v1.ControllerRevision) -> v1.StatefulSet:
     """The owner as it was at a revision."""
     template = (((revision.get("data") or {}).get("spec") or {}).get("template")) or {}
-    cleaned: Any = {key: value for key, value in template.items() if key != "$patch"}
-    return {**owner, "spec": {**owner["spec"], "template": cleaned}}
+    cleaned_template: Any = {key: value for key, value in template.items() if key != "$patch"}
+    return {**owner, "spec": {**owner["spec"], "template": cleaned_template}}
 
 
 def revision_number(revision: v1.ControllerRevision) -> int:
@@ -144,8 +144,8 @@ def surplus_revisions(
     if limit < 0:
         return []
     live_names = set(live)
-    old = [item for item in sort_revisions(revisions) if name_of(item) not in live_names]
-    return old[: max(0, len(old) - limit)]
+    old_revisions = [item for item in sort_revisions(revisions) if name_of(item) not in live_names]
+    return old_revisions[: max(0, len(old_revisions) - limit)]
 
 
 class HashCollision(Exception):
@@ -178,42 +178,42 @@ class RevisionHistory(Generic[OwnerT]):
 
         Raises: Collision if another template has the same revision name.
         """
-        equal = find_equal_revisions(owner, revisions)
-        highest = revision_number(revisions[-1]) if revisions else 0
-        if not equal:
-            created = await self._create_revision(owner, highest + 1)
-            return created, [*revisions, created]
-        existing = equal[-1]
-        if existing is not revisions[-1]:
-            updated: v1.ControllerRevision = await self._client.update(
-                CONTROLLER_REVISIONS, {**existing, "revision": highest + 1}
+        equal_revisions = find_equal_revisions(owner, revisions)
+        highest_number = revision_number(revisions[-1]) if revisions else 0
+        if not equal_revisions:
+            created_revision = await self._create_revision(owner, highest_number + 1)
+            return created_revision, [*revisions, created_revision]
+        existing_revision = equal_revisions[-1]
+        if existing_revision is not revisions[-1]:
+            updated_revision: v1.ControllerRevision = await self._client.update(
+                CONTROLLER_REVISIONS, {**existing_revision, "revision": highest_number + 1}
             )
-            self._revision_informer.cache_own_write(updated)
-            other_revisions = [item for item in revisions if item is not existing]
-            return updated, [*other_revisions, updated]
-        return existing, revisions
+            self._revision_informer.cache_own_write(updated_revision)
+            other_revisions = [item for item in revisions if item is not existing_revision]
+            return updated_revision, [*other_revisions, updated_revision]
+        return existing_revision, revisions
 
-    async def _create_revision(self, owner: RevisionOwner, number: int) -> v1.ControllerRevision:
+    async def _create_revision(self, owner: RevisionOwner, revision_number: int) -> v1.ControllerRevision:
         status = owner.get("status")
         collisions = status.get("collisionCount") if status else None
         if self._owner_kind.kind == "StatefulSet":
             # Its status gets a count of 0 after the first revision, which must not change that one's name.
             collisions = collisions or 0
-        body = new_revision(owner, self._owner_kind, number, collisions)
+        body = new_revision(owner, self._owner_kind, revision_number, collisions)
         try:
-            created: v1.ControllerRevision = await self._client.create(CONTROLLER_REVISIONS, body)
+            created_revision: v1.ControllerRevision = await self._client.create(CONTROLLER_REVISIONS, body)
         except StatusError as error:
             if not is_already_exists(error):
                 raise
-            existing: v1.ControllerRevision = await self._client.get(
+            existing_revision: v1.ControllerRevision = await self._client.get(
                 CONTROLLER_REVISIONS, name_of(body), namespace_of(owner)
             )
-            if normalized_revision_data(existing) == normalized_revision_data(body):
-                self._revision_informer.cache_own_write(existing)
-                return existing
+            if normalized_revision_data(existing_revision) == normalized_revision_data(body):
+                self._revision_informer.cache_own_write(existing_revision)
+                return existing_revision
             raise HashCollision(name_of(body)) from error
-        self._revision_informer.cache_own_write(created)
-        return created
+        self._revision_informer.cache_own_write(created_revision)
+        return created_revision
 
     async def truncate_history(
         self,

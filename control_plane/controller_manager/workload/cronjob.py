@@ -95,14 +95,14 @@ def jobs_beyond_history_limit(jobs: list[v1.Job], limit: int | None, end: str) -
     """The oldest finished jobs beyond the history limit; None keeps all."""
     if limit is None:
         return []
-    finished = [job for job in jobs if finished_condition_type(job) == end]
-    finished.sort(key=_start_time_sort_key)
-    return finished[: max(0, len(finished) - limit)]
+    finished_jobs = [job for job in jobs if finished_condition_type(job) == end]
+    finished_jobs.sort(key=_start_time_sort_key)
+    return finished_jobs[: max(0, len(finished_jobs) - limit)]
 
 
 def _start_time_sort_key(job: v1.Job) -> tuple[bool, str, str]:
-    started = str((job.get("status") or {}).get("startTime") or "")
-    return not started, started, name_of(job)
+    start_time = str((job.get("status") or {}).get("startTime") or "")
+    return not start_time, start_time, name_of(job)
 
 
 class CronJobController:
@@ -149,41 +149,46 @@ class CronJobController:
 
     def _on_cron_job_updated(self, old: v1.CronJob, new: v1.CronJob) -> None:
         """Requeues a CronJob. A changed schedule waits for its next time instead of catching up."""
-        before, after = old["spec"], new["spec"]
-        if (before.get("schedule"), before.get("timeZone")) == (after.get("schedule"), after.get("timeZone")):
+        old_spec, new_spec = old["spec"], new["spec"]
+        if (old_spec.get("schedule"), old_spec.get("timeZone")) == (
+            new_spec.get("schedule"),
+            new_spec.get("timeZone"),
+        ):
             self._on_cron_job_event(new)
             return
         try:
-            schedule, zone = cron.parse(str(after["schedule"])), time_zone(new)
+            schedule, zone = cron.parse(str(new_spec["schedule"])), time_zone(new)
         except ValueError:
             self._on_cron_job_event(new)  # The sync reports the error.
             return
-        wait = seconds_to_next_schedule(new, schedule, zone, self._clock.now())
-        if wait is not None:
-            self._controller.queue.add_after(key_of(new), wait)
+        wait_seconds = seconds_to_next_schedule(new, schedule, zone, self._clock.now())
+        if wait_seconds is not None:
+            self._controller.queue.add_after(key_of(new), wait_seconds)
 
     async def reconcile(self, key: ObjectKey) -> float | None:
-        cached = self._cron_job_informer.lister.get_by_key(key)
-        if cached is None:
+        cached_cron_job = self._cron_job_informer.lister.get_by_key(key)
+        if cached_cron_job is None:
             return None
         jobs = self._job_informer.lister.by_index(_BY_CRON_JOB, str(key))
-        cron_job = await self._refresh_if_stale(cached, jobs)
+        cron_job = await self._refresh_if_stale(cached_cron_job, jobs)
         status = (cron_job.get("status") or {}).copy()
-        wait, failure = None, None
+        wait_seconds, failure = None, None
         try:
             await self._prune_history(cron_job, jobs, status)
             await self._prune_active_list(cron_job, jobs, status)
             if not is_deleting(cron_job):
-                wait = await self._start_job_if_due(cron_job, status)
+                wait_seconds = await self._start_job_if_due(cron_job, status)
         except StatusError as error:
             failure = error
         if not is_equivalent(status, cron_job.get("status") or {}):
             # Record partial progress even if a step has failed.
-            updated: v1.CronJob = await self._client.update_status(CRON_JOBS, {**cron_job, "status": status})
-            self._cron_job_informer.cache_own_write(updated)
+            updated_cron_job: v1.CronJob = await self._client.update_status(
+                CRON_JOBS, {**cron_job, "status": status}
+            )
+            self._cron_job_informer.cache_own_write(updated_cron_job)
         if failure is not None:
             raise failure
-        return wait
+        return wait_seconds
 
     async def _refresh_if_stale(self, cron_job: v1.CronJob, jobs: list[v1.Job]) -> v1.CronJob:
         """Rereads the CronJob from the API server if the cached one does not list a running Job."""
@@ -216,9 +221,13 @@ class CronJobController:
                     "SawCompletedJob",
                     f"Saw completed job: {name_of(job)}, condition: {end}",
                 )
-            finished = (job.get("status") or {}).get("completionTime")
-            if end == "Complete" and finished and str(finished) > str(status.get("lastSuccessfulTime") or ""):
-                status["lastSuccessfulTime"] = finished
+            completion_time = (job.get("status") or {}).get("completionTime")
+            if (
+                end == "Complete"
+                and completion_time
+                and str(completion_time) > str(status.get("lastSuccessfulTime") or "")
+            ):
+                status["lastSuccessfulTime"] = completion_time
         for item in list(status.get("active") or ()):
             if item.get("uid") not in job_uids and not await self._job_exists(item):
                 self._recorder.event(
@@ -298,7 +307,7 @@ class CronJobController:
             return None
         now = self._clock.now()
         due_run = most_recent_schedule({**cron_job, "status": status}, schedule, zone, now)
-        wait = seconds_to_next_schedule(cron_job, schedule, zone, now)
+        wait_seconds = seconds_to_next_schedule(cron_job, schedule, zone, now)
         if due_run.missed > _MAX_MISSED_SCHEDULES:
             self._recorder.event(
                 cron_job,
@@ -308,11 +317,11 @@ class CronJobController:
                 "skew",
             )
         if due_run.at is None:
-            if wait is None:  # The date does not exist, such as February 30.
+            if wait_seconds is None:  # The date does not exist, such as February 30.
                 problem = "time difference between two schedules is less than 1 second"
                 message = f"invalid schedule: {spec['schedule']} : {problem}"
                 self._recorder.event(cron_job, "Warning", "InvalidSchedule", message)
-            return wait
+            return wait_seconds
         deadline = spec.get("startingDeadlineSeconds")
         if deadline is not None and (now - due_run.at).total_seconds() > deadline:
             self._recorder.event(
@@ -321,52 +330,56 @@ class CronJobController:
                 "MissSchedule",
                 f"Missed scheduled time to start a job: {due_run.at:%a, %d %b %Y %H:%M:%S +0000}",
             )
-            return wait
-        active = list(status.get("active") or ())
+            return wait_seconds
+        active_jobs = list(status.get("active") or ())
         name = job_name(cron_job, due_run.at)
-        if any(item.get("name") == name for item in active):
-            return wait
+        if any(item.get("name") == name for item in active_jobs):
+            return wait_seconds
         policy = spec.get("concurrencyPolicy", "Allow")
-        if policy == "Forbid" and active:
+        if policy == "Forbid" and active_jobs:
             self._recorder.event(
                 cron_job,
                 "Normal",
                 "JobAlreadyActive",
                 "Not starting job because prior execution is running and concurrency policy is Forbid",
             )
-            return wait
+            return wait_seconds
         if policy == "Replace":
-            for item in active:
+            for item in active_jobs:
                 await self._delete_job(cron_job, item, status)
-        created = await self._create_job(cron_job, job_from_template(cron_job, due_run.at, zone))
-        if created is None:
-            return wait
-        status["active"] = [*(status.get("active") or ()), _job_reference(created)]
+        created_job = await self._create_job(cron_job, job_from_template(cron_job, due_run.at, zone))
+        if created_job is None:
+            return wait_seconds
+        status["active"] = [*(status.get("active") or ()), _job_reference(created_job)]
         status["lastScheduleTime"] = format_time(due_run.at)
-        return wait
+        return wait_seconds
 
     async def _create_job(self, cron_job: v1.CronJob, body: v1.Job) -> v1.Job | None:
         """Creates the Job, or returns the one from an earlier sync whose status update failed."""
         try:
-            created: v1.Job = await self._client.create(JOBS, body)
+            created_job: v1.Job = await self._client.create(JOBS, body)
         except StatusError as error:
             if is_namespace_terminating(error):
                 return None
             if is_already_exists(error):
-                existing: v1.Job = await self._client.get(JOBS, name_of(body), namespace_of(body))
-                return existing if (controller_of(existing) or {}).get("uid") == uid_of(cron_job) else None
+                existing_job: v1.Job = await self._client.get(JOBS, name_of(body), namespace_of(body))
+                return (
+                    existing_job
+                    if (controller_of(existing_job) or {}).get("uid") == uid_of(cron_job)
+                    else None
+                )
             self._recorder.event(cron_job, "Warning", "FailedCreate", f"Error creating job: {error.message}")
             raise
-        self._job_informer.cache_own_write(created)
-        self._recorder.event(cron_job, "Normal", "SuccessfulCreate", f"Created job {name_of(created)}")
-        return created
+        self._job_informer.cache_own_write(created_job)
+        self._recorder.event(cron_job, "Normal", "SuccessfulCreate", f"Created job {name_of(created_job)}")
+        return created_job
 
 
 def _remove_from_active_list(status: v1.CronJobStatus, uid: str) -> None:
     """Takes a job off the active list."""
-    active = [item for item in status.get("active") or () if item.get("uid") != uid]
-    if active:
-        status["active"] = active
+    active_jobs = [item for item in status.get("active") or () if item.get("uid") != uid]
+    if active_jobs:
+        status["active"] = active_jobs
     else:
         status.pop("active", None)
 

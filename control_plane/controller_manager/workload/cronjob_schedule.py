@@ -28,8 +28,8 @@ class DueSchedule(msgspec.Struct, frozen=True):
 
 
 def _last_schedule_time(cron_job: v1.CronJob) -> datetime:
-    last = (cron_job.get("status") or {}).get("lastScheduleTime")
-    return parse_time(str(last or metadata(cron_job)["creationTimestamp"]))
+    last_time = (cron_job.get("status") or {}).get("lastScheduleTime")
+    return parse_time(str(last_time or metadata(cron_job)["creationTimestamp"]))
 
 
 def seconds_to_next_schedule(
@@ -39,13 +39,13 @@ def seconds_to_next_schedule(
 
     Source: nextScheduleTimeDuration.
     """
-    after = now
+    search_from = now
     if schedule.every:
         # An @every interval counts from the last scheduled time, not from now.
         elapsed = (now - _last_schedule_time(cron_job)).total_seconds()
-        after -= timedelta(seconds=elapsed % schedule.every)
-    upcoming = schedule.next_run_time(after, zone)
-    return None if upcoming is None else (upcoming - now).total_seconds() + _NEXT_SCHEDULE_DELTA
+        search_from -= timedelta(seconds=elapsed % schedule.every)
+    next_run = schedule.next_run_time(search_from, zone)
+    return None if next_run is None else (next_run - now).total_seconds() + _NEXT_SCHEDULE_DELTA
 
 
 def most_recent_schedule(
@@ -55,22 +55,22 @@ def most_recent_schedule(
 
     Source: mostRecentScheduleTime.
     """
-    earliest = _last_schedule_time(cron_job)
+    earliest_time = _last_schedule_time(cron_job)
     deadline = cron_job["spec"].get("startingDeadlineSeconds")
-    if deadline is not None and deadline < (now - earliest).total_seconds():
-        earliest = now - timedelta(seconds=deadline)
-    most_recent, missed = None, 0
-    candidate = schedule.next_run_time(earliest, zone)
+    if deadline is not None and deadline < (now - earliest_time).total_seconds():
+        earliest_time = now - timedelta(seconds=deadline)
+    most_recent, missed_count = None, 0
+    candidate = schedule.next_run_time(earliest_time, zone)
     while candidate is not None and candidate <= now:
-        most_recent, missed = candidate, missed + 1
-        if missed > 10_000:
+        most_recent, missed_count = candidate, missed_count + 1
+        if missed_count > 10_000:
             # Only the latest time matters, so skip ahead instead of iterating over years of them.
             candidate = schedule.next_run_time(now - timedelta(days=8), zone)
             while candidate is not None and candidate <= now:
                 most_recent, candidate = candidate, schedule.next_run_time(candidate, zone)
             break
         candidate = schedule.next_run_time(candidate, zone)
-    return DueSchedule(most_recent, missed)
+    return DueSchedule(most_recent, missed_count)
 
 
 def time_zone(cron_job: v1.CronJob) -> tzinfo:

@@ -161,21 +161,21 @@ class DaemonSetController:
         if is_deleting(daemon_set):
             return None
         try:
-            current, revisions = await self._revision_history.ensure_current_revision(
+            current_revision, revisions = await self._revision_history.ensure_current_revision(
                 daemon_set, await self._construct_history(daemon_set)
             )
         except HashCollision:
             await self._increment_collision_count(daemon_set)
             return 0.1
-        digest = revision_hash(current)
-        observed = self._expectations.is_satisfied(key)
+        digest = revision_hash(current_revision)
+        expectations_met = self._expectations.is_satisfied(key)
         try:
-            if observed:
+            if expectations_met:
                 await self._update_daemon_set(key, daemon_set, digest)
-                await self._clean_up_history(daemon_set, current, revisions)
+                await self._clean_up_history(daemon_set, current_revision, revisions)
         finally:
             # Update the status even if creating pods has failed, so that users can see the shortfall.
-            await self._update_status(daemon_set, digest, observed=observed)
+            await self._update_status(daemon_set, digest, observed=expectations_met)
         pods = self._pod_informer.lister.by_index(OWNER_INDEX, uid_of(daemon_set))
         return seconds_until_next_available(
             pods, int(daemon_set["spec"].get("minReadySeconds") or 0), self._clock.now()
@@ -188,45 +188,48 @@ class DaemonSetController:
             if not revision_hash(revision):
                 revision = await self._set_hash_label(self._revision_informer, revision, name_of(revision))
             revisions.append(revision)
-        equal = find_equal_revisions(daemon_set, revisions)
-        for duplicate in equal[:-1]:
+        equal_revisions = find_equal_revisions(daemon_set, revisions)
+        for duplicate in equal_revisions[:-1]:
             for pod in await self._ref_manager.claim_objects(daemon_set):
                 if revision_hash(pod) == revision_hash(duplicate):
-                    await self._set_hash_label(self._pod_informer, pod, revision_hash(equal[-1]))
+                    await self._set_hash_label(self._pod_informer, pod, revision_hash(equal_revisions[-1]))
             await self._client.delete(CONTROLLER_REVISIONS, name_of(duplicate), namespace_of(duplicate))
             revisions.remove(duplicate)
         return revisions
 
     async def _set_hash_label(self, informer: Informer[ObjectT], item: ObjectT, digest: str) -> ObjectT:
         patch = {"metadata": {"labels": {HASH_LABEL: digest}}}
-        labeled: ObjectT = await self._client.patch(
+        labeled_obj: ObjectT = await self._client.patch(
             informer.resource, name_of(item), patch, namespace_of(item)
         )
-        informer.cache_own_write(labeled)
-        return labeled
+        informer.cache_own_write(labeled_obj)
+        return labeled_obj
 
     async def _update_daemon_set(self, key: ObjectKey, daemon_set: v1.DaemonSet, digest: str) -> None:
         await self._manage_pods(key, daemon_set, digest)
         strategy = (daemon_set["spec"].get("updateStrategy") or {}).get("type", "RollingUpdate")
         if strategy == "RollingUpdate" and self._expectations.is_satisfied(key):
             pods = await self._pods_by_node(daemon_set)
-            delete, create = daemonset_plan.plan_rolling_update(
+            pods_to_delete, target_nodes = daemonset_plan.plan_rolling_update(
                 daemon_set, self._node_informer.lister.list(), pods, digest, self._clock.now()
             )
-            await self._sync_nodes(daemon_set, digest, create, delete)
+            await self._sync_nodes(daemon_set, digest, target_nodes, pods_to_delete)
 
     async def _clean_up_history(
-        self, daemon_set: v1.DaemonSet, current: v1.ControllerRevision, revisions: list[v1.ControllerRevision]
+        self,
+        daemon_set: v1.DaemonSet,
+        current_revision: v1.ControllerRevision,
+        revisions: list[v1.ControllerRevision],
     ) -> None:
         """Deletes unused revisions beyond the history limit."""
         used_hashes = {
             revision_hash(pod) for pod in self._pod_informer.lister.by_index(OWNER_INDEX, uid_of(daemon_set))
         }
-        live = {name_of(item) for item in revisions if revision_hash(item) in used_hashes}
+        live_names = {name_of(item) for item in revisions if revision_hash(item) in used_hashes}
         # Unlike for a StatefulSet, old revisions that still have pods count towards the limit.
-        reserved = len(live - {name_of(current)})
+        reserved_count = len(live_names - {name_of(current_revision)})
         await self._revision_history.truncate_history(
-            daemon_set, revisions, {*live, name_of(current)}, reserved=reserved
+            daemon_set, revisions, {*live_names, name_of(current_revision)}, reserved=reserved_count
         )
 
     async def _pods_by_node(self, daemon_set: v1.DaemonSet) -> dict[str, list[v1.Pod]]:
@@ -236,40 +239,42 @@ class DaemonSetController:
         """Creates pods on eligible nodes and deletes them from all others."""
         nodes = self._node_informer.lister.list()
         pods_by_node = await self._pods_by_node(daemon_set)
-        create: list[str] = []
-        delete: list[v1.Pod] = []
+        target_nodes: list[str] = []
+        pods_to_delete: list[v1.Pod] = []
         for node in nodes:
             name = name_of(node)
             plan = daemonset_plan.plan_node_actions(
                 daemon_set, node, pods_by_node.get(name, ()), digest, self._clock.now()
             )
             if plan.create:
-                create.append(name)
-            delete.extend(plan.delete)
-            delete.extend(self._finished_pods_to_delete(key, daemon_set, name, plan))
+                target_nodes.append(name)
+            pods_to_delete.extend(plan.delete)
+            pods_to_delete.extend(self._finished_pods_to_delete(key, daemon_set, name, plan))
         node_names = {name_of(node) for node in nodes}
         # An unscheduled pod that is pinned to a deleted node would stay pending forever.
-        delete.extend(
+        pods_to_delete.extend(
             pod
             for name, pods in pods_by_node.items()
             if name not in node_names
             for pod in pods
             if not (pod.get("spec") or {}).get("nodeName") and not is_deleting(pod)
         )
-        await self._sync_nodes(daemon_set, digest, create, delete)
+        await self._sync_nodes(daemon_set, digest, target_nodes, pods_to_delete)
 
     def _finished_pods_to_delete(
         self, key: ObjectKey, daemon_set: v1.DaemonSet, node_name: str, plan: daemonset_plan.NodePlan
     ) -> list[v1.Pod]:
         """Returns the finished pods to delete now, with backoff on nodes where pods keep failing."""
-        delete: list[v1.Pod] = []
+        pods_to_delete: list[v1.Pod] = []
         # A new generation resets the backoff.
         generation = int((daemon_set.get("status") or {}).get("observedGeneration") or 0)
         backoff_key = (uid_of(daemon_set), generation, node_name)
         for pod in plan.failed:
-            remaining = self._failed_pods_backoff.remaining_since_update(backoff_key, self._clock.monotonic())
-            if remaining > 0:
-                self._controller.queue.add_after(key, remaining)
+            remaining_seconds = self._failed_pods_backoff.remaining_since_update(
+                backoff_key, self._clock.monotonic()
+            )
+            if remaining_seconds > 0:
+                self._controller.queue.add_after(key, remaining_seconds)
                 continue
             self._failed_pods_backoff.record_attempt(backoff_key, self._clock.monotonic())
             self._recorder.event(
@@ -278,7 +283,7 @@ class DaemonSetController:
                 "FailedDaemonPod",
                 f"Found failed daemon pod {key_of(pod)} on node {node_name}, will try to kill it",
             )
-            delete.append(pod)
+            pods_to_delete.append(pod)
         for pod in plan.succeeded:
             self._recorder.event(
                 daemon_set,
@@ -286,15 +291,15 @@ class DaemonSetController:
                 "SucceededDaemonPod",
                 f"Found succeeded daemon pod {key_of(pod)} on node {node_name}, will try to delete it",
             )
-            delete.append(pod)
-        return delete
+            pods_to_delete.append(pod)
+        return pods_to_delete
 
     async def _sync_nodes(
-        self, daemon_set: v1.DaemonSet, digest: str, create: list[str], delete: list[v1.Pod]
+        self, daemon_set: v1.DaemonSet, digest: str, target_nodes: list[str], pods_to_delete: list[v1.Pod]
     ) -> None:
-        templates = (daemonset_plan.pod_template(daemon_set, digest, node) for node in create[:BURST])
+        templates = (daemonset_plan.pod_template(daemon_set, digest, node) for node in target_nodes[:BURST])
         pods = [pod_from_template(template, daemon_set, KIND) for template in templates]
-        await self._pod_batches.apply(daemon_set, create=pods, delete=delete[:BURST])
+        await self._pod_batches.apply(daemon_set, create=pods, delete=pods_to_delete[:BURST])
 
     async def _increment_collision_count(self, daemon_set: v1.DaemonSet) -> None:
         status = (daemon_set.get("status") or {}).copy()

@@ -41,23 +41,23 @@ _HOST_NETWORK_TOLERATED = ("node.kubernetes.io/network-unavailable", "NoSchedule
 
 def daemon_pod_tolerations(spec: v1.PodSpec) -> list[v1.Toleration]:
     """The template's tolerations and those every daemon pod has."""
-    required = (
+    required_tolerations = (
         [*_DEFAULT_TOLERATIONS, _HOST_NETWORK_TOLERATED]
         if spec.get("hostNetwork")
         else list(_DEFAULT_TOLERATIONS)
     )
     result = list(spec.get("tolerations") or ())
-    for key, effect in required:
-        added: v1.Toleration = {"key": key, "operator": "Exists", "effect": effect}
+    for key, effect in required_tolerations:
+        added_toleration: v1.Toleration = {"key": key, "operator": "Exists", "effect": effect}
         # A time limit in the template would get the pod evicted from an unready node.
         result = [
-            added
+            added_toleration
             if (item.get("key"), item.get("operator"), item.get("effect")) == (key, "Exists", effect)
             else item
             for item in result
         ]
-        if added not in result:
-            result.append(added)
+        if added_toleration not in result:
+            result.append(added_toleration)
     return result
 
 
@@ -103,8 +103,8 @@ def target_node_name(pod: v1.Pod) -> str:
     if spec.get("nodeName"):
         return str(spec["nodeName"])
     affinity = (spec.get("affinity") or {}).get("nodeAffinity") or {}
-    required = affinity.get("requiredDuringSchedulingIgnoredDuringExecution") or {}
-    for term in required.get("nodeSelectorTerms") or ():
+    required_affinity = affinity.get("requiredDuringSchedulingIgnoredDuringExecution") or {}
+    for term in required_affinity.get("nodeSelectorTerms") or ():
         for rule in term.get("matchFields") or ():
             if rule.get("key") == _NODE_NAME_FIELD and rule.get("operator") == "In":
                 values: list[str] = list(rule.get("values") or [])
@@ -122,10 +122,12 @@ def node_should_run_daemon_pod(daemon_set: v1.DaemonSet, node: v1.Node) -> tuple
     ):
         return False, False
     tolerations = daemon_pod_tolerations(spec)
-    hard = [taint for taint in taints_of(node) if taint["effect"] in ("NoExecute", "NoSchedule")]
-    untolerated = [taint for taint in hard if not tolerations_tolerate_taint(tolerations, taint)]
-    if untolerated:
-        return False, all(taint["effect"] != "NoExecute" for taint in untolerated)
+    hard_taints = [taint for taint in taints_of(node) if taint["effect"] in ("NoExecute", "NoSchedule")]
+    untolerated_taints = [
+        taint for taint in hard_taints if not tolerations_tolerate_taint(tolerations, taint)
+    ]
+    if untolerated_taints:
+        return False, all(taint["effect"] != "NoExecute" for taint in untolerated_taints)
     return True, True
 
 
@@ -150,11 +152,11 @@ def is_pod_updated(pod: v1.Pod, digest: str, generation: str) -> bool:
 
 def rolling_update_limits(daemon_set: v1.DaemonSet, desired: int) -> tuple[int, int]:
     """(maxSurge, maxUnavailable) in pods, both rounded up. Both are zero only if no pod is desired."""
-    rolling = (daemon_set["spec"].get("updateStrategy") or {}).get("rollingUpdate") or {}
-    surge = scale_int_or_percent(rolling.get("maxSurge") or 0, desired, up=True)
-    value = rolling.get("maxUnavailable")
-    unavailable = scale_int_or_percent(1 if value is None else value, desired, up=True)
-    return surge, 1 if desired and surge == 0 and unavailable == 0 else unavailable
+    rolling_update = (daemon_set["spec"].get("updateStrategy") or {}).get("rollingUpdate") or {}
+    max_surge = scale_int_or_percent(rolling_update.get("maxSurge") or 0, desired, up=True)
+    value = rolling_update.get("maxUnavailable")
+    max_unavailable = scale_int_or_percent(1 if value is None else value, desired, up=True)
+    return max_surge, 1 if desired and max_surge == 0 and max_unavailable == 0 else max_unavailable
 
 
 def allows_surge(daemon_set: v1.DaemonSet) -> bool:
@@ -187,7 +189,7 @@ def plan_node_actions(
     if not pods:
         return NodePlan(create=start)
     plan = NodePlan()
-    running: list[v1.Pod] = []
+    running_pods: list[v1.Pod] = []
     for pod in pods:
         if is_deleting(pod):
             continue
@@ -196,21 +198,25 @@ def plan_node_actions(
         elif phase_of(pod) == "Succeeded":
             plan.succeeded.append(pod)
         else:
-            running.append(pod)
-    ordered = sort_by_age(running)
+            running_pods.append(pod)
+    sorted_pods = sort_by_age(running_pods)
     if not allows_surge(daemon_set):
-        plan.delete.extend(ordered[1:])
+        plan.delete.extend(sorted_pods[1:])
         return plan
-    if len(ordered) <= 1:
+    if len(sorted_pods) <= 1:
         # With surge, the replacement does not wait for terminating pods.
-        plan.create = start and not ordered
+        plan.create = start and not sorted_pods
         return plan
-    new = [pod for pod in ordered if labels_of(pod).get(HASH_LABEL) == digest]
-    old = [pod for pod in ordered if labels_of(pod).get(HASH_LABEL) != digest]
-    plan.delete.extend([*new[1:], *old[1:]])
-    wait = int(daemon_set["spec"].get("minReadySeconds") or 0)
-    if new and old and (not is_pod_ready(old[0]) or is_pod_available(new[0], wait, now)):
-        plan.delete.append(old[0])
+    new_pods = [pod for pod in sorted_pods if labels_of(pod).get(HASH_LABEL) == digest]
+    old_pods = [pod for pod in sorted_pods if labels_of(pod).get(HASH_LABEL) != digest]
+    plan.delete.extend([*new_pods[1:], *old_pods[1:]])
+    min_ready_seconds = int(daemon_set["spec"].get("minReadySeconds") or 0)
+    if (
+        new_pods
+        and old_pods
+        and (not is_pod_ready(old_pods[0]) or is_pod_available(new_pods[0], min_ready_seconds, now))
+    ):
+        plan.delete.append(old_pods[0])
     return plan
 
 
@@ -222,20 +228,20 @@ def _find_updated_and_old_pod(pods: Iterable[v1.Pod], digest: str, generation: s
 
     Source: findUpdatedPodsOnNode.
     """
-    new: v1.Pod | None = None
-    old: v1.Pod | None = None
+    new_pod: v1.Pod | None = None
+    old_pod: v1.Pod | None = None
     for pod in pods:
         if is_deleting(pod):
             continue
         if is_pod_updated(pod, digest, generation):
-            if new is not None:
+            if new_pod is not None:
                 return None, None, False
-            new = pod
+            new_pod = pod
         else:
-            if old is not None:
+            if old_pod is not None:
                 return None, None, False
-            old = pod
-    return new, old, True
+            old_pod = pod
+    return new_pod, old_pod, True
 
 
 def plan_rolling_update(
@@ -250,74 +256,77 @@ def plan_rolling_update(
     Source: update.go (rollingUpdate).
     """
     desired_nodes = [name_of(node) for node in nodes if node_should_run_daemon_pod(daemon_set, node)[0]]
-    surge, unavailable = rolling_update_limits(daemon_set, len(desired_nodes))
+    max_surge, max_unavailable = rolling_update_limits(daemon_set, len(desired_nodes))
     generation = template_generation(daemon_set)
     states = {
         name: _find_updated_and_old_pod(pods_by_node.get(name, ()), digest, generation)
         for name in dict.fromkeys([*pods_by_node, *desired_nodes])
     }
-    wait = int(daemon_set["spec"].get("minReadySeconds") or 0)
+    min_ready_seconds = int(daemon_set["spec"].get("minReadySeconds") or 0)
 
     def is_available(pod: v1.Pod) -> bool:
-        return is_pod_available(pod, wait, now)
+        return is_pod_available(pod, min_ready_seconds, now)
 
-    if surge == 0:
-        return _plan_update_without_surge(states.values(), unavailable, is_available), []
-    return _plan_update_with_surge(states, set(desired_nodes), surge, is_available)
+    if max_surge == 0:
+        return _plan_update_without_surge(states.values(), max_unavailable, is_available), []
+    return _plan_update_with_surge(states, set(desired_nodes), max_surge, is_available)
 
 
 def _plan_update_without_surge(
-    states: Iterable[_NodeState], limit: int, serves: Callable[[v1.Pod], bool]
+    states: Iterable[_NodeState], limit: int, is_serving: Callable[[v1.Pod], bool]
 ) -> list[v1.Pod]:
     """Returns the old pods to delete: all unavailable ones, and more up to ``maxUnavailable``."""
-    delete: list[v1.Pod] = []
+    pods_to_delete: list[v1.Pod] = []
     candidates: list[v1.Pod] = []
     unavailable_count = 0
-    for new, old, ok in states:
-        if not ok or (new is None) == (old is None):
+    for new, old, should_run in states:
+        if not should_run or (new is None) == (old is None):
             unavailable_count += 1
         elif new is not None:
-            unavailable_count += not serves(new)
+            unavailable_count += not is_serving(new)
         elif old is not None:
-            if serves(old):
+            if is_serving(old):
                 candidates.append(old)
             else:
-                delete.append(old)
+                pods_to_delete.append(old)
                 unavailable_count += 1
-    return delete + candidates[: max(0, limit - unavailable_count)]
+    return pods_to_delete + candidates[: max(0, limit - unavailable_count)]
 
 
 def _plan_update_with_surge(
-    states: Mapping[str, _NodeState], desired_nodes: Set[str], limit: int, serves: Callable[[v1.Pod], bool]
+    states: Mapping[str, _NodeState],
+    desired_nodes: Set[str],
+    limit: int,
+    is_serving: Callable[[v1.Pod], bool],
 ) -> tuple[list[v1.Pod], list[str]]:
     """Returns the old pods whose replacement is available, and the nodes to surge on.
 
     A node that no longer accepts new pods keeps its old one until enough others are available.
     """
-    delete: list[v1.Pod] = []
+    pods_to_delete: list[v1.Pod] = []
     to_delete: list[v1.Pod] = []
     replace_now: list[str] = []
-    may_surge: list[str] = []
-    surge_count = serving = 0
-    for node_name, (new, old, ok) in states.items():
-        if not ok:
+    surge_candidates: list[str] = []
+    surge_count = serving_count = 0
+    for node_name, (new, old, should_run) in states.items():
+        if not should_run:
             surge_count += 1
             continue
-        first = old or new
-        serving += first is not None and serves(first)
+        oldest_pod = old or new
+        serving_count += oldest_pod is not None and is_serving(oldest_pod)
         if old is None:
             continue
         if new is not None:
-            if serves(new):
-                delete.append(old)
+            if is_serving(new):
+                pods_to_delete.append(old)
             else:
                 surge_count += 1
         elif node_name in desired_nodes:
-            (may_surge if serves(old) else replace_now).append(node_name)
+            (surge_candidates if is_serving(old) else replace_now).append(node_name)
         else:
-            (to_delete if serves(old) else delete).append(old)
-    delete.extend(to_delete[: max(0, serving - len(desired_nodes))])
-    return delete, replace_now + may_surge[: max(0, limit - surge_count)]
+            (to_delete if is_serving(old) else pods_to_delete).append(old)
+    pods_to_delete.extend(to_delete[: max(0, serving_count - len(desired_nodes))])
+    return pods_to_delete, replace_now + surge_candidates[: max(0, limit - surge_count)]
 
 
 def daemon_set_status(
@@ -333,41 +342,41 @@ def daemon_set_status(
 
     Source: updateDaemonSetStatus.
     """
-    wait = int(daemon_set["spec"].get("minReadySeconds") or 0)
+    min_ready_seconds = int(daemon_set["spec"].get("minReadySeconds") or 0)
     generation = template_generation(daemon_set)
-    desired = current = misscheduled = ready = available = updated = 0
+    desired_count = current_count = misscheduled_count = ready_count = available_count = updated_count = 0
     for node in nodes:
         start, _ = node_should_run_daemon_pod(daemon_set, node)
         pods = pods_by_node.get(name_of(node)) or ()
         if not start:
-            misscheduled += bool(pods)
+            misscheduled_count += bool(pods)
             continue
-        desired += 1
+        desired_count += 1
         if not pods:
             continue
-        current += 1
-        first = sort_by_age(pods)[0]
-        ready += is_pod_ready(first)
-        available += is_pod_available(first, wait, now)
-        updated += is_pod_updated(first, digest, generation)
-    old = daemon_set.get("status") or {}
+        current_count += 1
+        oldest_pod = sort_by_age(pods)[0]
+        ready_count += is_pod_ready(oldest_pod)
+        available_count += is_pod_available(oldest_pod, min_ready_seconds, now)
+        updated_count += is_pod_updated(oldest_pod, digest, generation)
+    old_status = daemon_set.get("status") or {}
     status: v1.DaemonSetStatus = {
-        "desiredNumberScheduled": desired,
-        "currentNumberScheduled": current,
-        "numberMisscheduled": misscheduled,
-        "numberReady": ready,
-        "updatedNumberScheduled": updated,
-        "numberAvailable": available,
-        "numberUnavailable": desired - available,
+        "desiredNumberScheduled": desired_count,
+        "currentNumberScheduled": current_count,
+        "numberMisscheduled": misscheduled_count,
+        "numberReady": ready_count,
+        "updatedNumberScheduled": updated_count,
+        "numberAvailable": available_count,
+        "numberUnavailable": desired_count - available_count,
         "observedGeneration": metadata(daemon_set).get("generation", 0)
         if observed
-        else old.get("observedGeneration", 0),
+        else old_status.get("observedGeneration", 0),
     }
     omit_empty(status, "updatedNumberScheduled", "numberAvailable", "numberUnavailable", "observedGeneration")
-    if old.get("collisionCount") is not None:
-        status["collisionCount"] = old["collisionCount"]
-    if old.get("conditions") is not None:
-        status["conditions"] = old["conditions"]
+    if old_status.get("collisionCount") is not None:
+        status["collisionCount"] = old_status["collisionCount"]
+    if old_status.get("conditions") is not None:
+        status["conditions"] = old_status["conditions"]
     return status
 
 

@@ -137,9 +137,9 @@ class DeploymentController:
             return None
         if (revision := deployment_rollback.requested_rollback_revision(deployment)) is not None:
             await self._sync_new_replica_set(rollout, create=True)
-            restored, event = deployment_rollback.roll_back(rollout, revision)
+            restored_deployment, event = deployment_rollback.roll_back(rollout, revision)
             self._deployment_informer.cache_own_write(
-                await self._client.update(DEPLOYMENTS, self._with_type_meta(restored))
+                await self._client.update(DEPLOYMENTS, self._with_type_meta(restored_deployment))
             )
             self._recorder.event(deployment, *event)
             return None
@@ -162,16 +162,16 @@ class DeploymentController:
         revision = max((rolling.revision_of(item) for item in rollout.old_replica_sets), default=0) + 1
         if rollout.new is not None:
             annotations = rollouts.replica_set_annotations(deployment, rollout.new, revision)
-            wait = deployment["spec"].get("minReadySeconds")
-            if annotations != dict(annotations_of(rollout.new)) or (wait or 0) != (
+            min_ready_seconds = deployment["spec"].get("minReadySeconds")
+            if annotations != dict(annotations_of(rollout.new)) or (min_ready_seconds or 0) != (
                 rollout.new["spec"].get("minReadySeconds") or 0
             ):
-                updated: v1.ReplicaSet = {
+                updated_set: v1.ReplicaSet = {
                     **rollout.new,
                     "metadata": {**rollout.new["metadata"], "annotations": annotations},
-                    "spec": {**rollout.new["spec"], "minReadySeconds": wait or 0},
+                    "spec": {**rollout.new["spec"], "minReadySeconds": min_ready_seconds or 0},
                 }
-                await self._update_replica_set(rollout, updated)
+                await self._update_replica_set(rollout, updated_set)
             assert rollout.new is not None
             conditions = statuses.conditions_of(deployment)
             if statuses.find_condition(conditions, "Progressing") is None:
@@ -184,19 +184,19 @@ class DeploymentController:
             await self._create_new_replica_set(rollout, revision)
 
     async def _update_replica_set(self, rollout: Rollout, body: v1.ReplicaSet) -> None:
-        updated: v1.ReplicaSet = await self._client.update(REPLICA_SETS, body)
-        self._replica_set_informer.cache_own_write(updated)
-        rollout.replace_replica_set(updated)
+        updated_set: v1.ReplicaSet = await self._client.update(REPLICA_SETS, body)
+        self._replica_set_informer.cache_own_write(updated_set)
+        rollout.replace_replica_set(updated_set)
 
     async def _create_new_replica_set(self, rollout: Rollout, revision: int) -> None:
         deployment = rollout.deployment
         replica_set = rollouts.build_new_replica_set(rollout, revision)
         size = replica_set["spec"]["replicas"]
         try:
-            created: v1.ReplicaSet = await self._client.create(REPLICA_SETS, replica_set)
+            created_set: v1.ReplicaSet = await self._client.create(REPLICA_SETS, replica_set)
         except StatusError as error:
             if is_already_exists(error):
-                created = await self._resolve_hash_collision(deployment, replica_set, error)
+                created_set = await self._resolve_hash_collision(deployment, replica_set, error)
             else:
                 if not is_namespace_terminating(error):
                     await self._record_failed_create(rollout, replica_set, error)
@@ -207,13 +207,13 @@ class DeploymentController:
                     deployment,
                     "Normal",
                     "ScalingReplicaSet",
-                    f"Scaled up replica set {name_of(created)} from 0 to {size}",
+                    f"Scaled up replica set {name_of(created_set)} from 0 to {size}",
                 )
-        self._replica_set_informer.cache_own_write(created)
-        rollout.sets = [*rollout.sets, created]
-        rollout.new = created
+        self._replica_set_informer.cache_own_write(created_set)
+        rollout.sets = [*rollout.sets, created_set]
+        rollout.new = created_set
         conditions = self._with_progressing_condition(
-            rollout, "NewReplicaSetCreated", f'Created new replica set "{name_of(created)}"'
+            rollout, "NewReplicaSetCreated", f'Created new replica set "{name_of(created_set)}"'
         )
         await self._set_revision(rollout, revision, conditions)
 
@@ -224,25 +224,25 @@ class DeploymentController:
         conditions = statuses.conditions_of(rollout.deployment)
         if statuses.progress_deadline(rollout.deployment) is None:
             return conditions
-        new = statuses.new_condition("Progressing", status, reason, message, self._clock.now())
-        return statuses.put_condition(conditions, new)
+        new_condition = statuses.new_condition("Progressing", status, reason, message, self._clock.now())
+        return statuses.put_condition(conditions, new_condition)
 
     async def _resolve_hash_collision(
         self, deployment: v1.Deployment, replica_set: v1.ReplicaSet, error: StatusError
     ) -> v1.ReplicaSet:
         """Handles a name conflict: reuses a ReplicaSet that the cache lacks, or counts a collision."""
-        existing: v1.ReplicaSet = await self._client.get(
+        existing_set: v1.ReplicaSet = await self._client.get(
             REPLICA_SETS, name_of(replica_set), namespace_of(replica_set)
         )
-        reference = controller_of(existing)
+        reference = controller_of(existing_set)
         if (
             reference is not None
             and reference.get("uid") == uid_of(deployment)
             and pod_template_hash.equal_ignoring_hash(
-                existing["spec"]["template"], deployment["spec"]["template"]
+                existing_set["spec"]["template"], deployment["spec"]["template"]
             )
         ):
-            return existing
+            return existing_set
         status = (deployment.get("status") or {}).copy()
         status["collisionCount"] = int(status.get("collisionCount") or 0) + 1
         await self._client.update_status(DEPLOYMENTS, {**self._with_type_meta(deployment), "status": status})
@@ -269,67 +269,69 @@ class DeploymentController:
             return
         # Use the status subresource, which does not increment the generation.
         annotations = {**annotations_of(deployment), rolling.REVISION: str(revision)}
-        annotated: v1.Deployment = {
+        annotated_deployment: v1.Deployment = {
             **with_metadata(self._with_type_meta(deployment), annotations=annotations),
             "status": status,
         }
-        updated: v1.Deployment = await self._client.update_status(DEPLOYMENTS, annotated)
-        self._deployment_informer.cache_own_write(updated)
-        rollout.deployment = self._with_type_meta(updated)
+        updated_deployment: v1.Deployment = await self._client.update_status(
+            DEPLOYMENTS, annotated_deployment
+        )
+        self._deployment_informer.cache_own_write(updated_deployment)
+        rollout.deployment = self._with_type_meta(updated_deployment)
 
     # --- scaling
 
     async def _scale_deployment(self, rollout: Rollout) -> None:
         """Applies ``spec.replicas`` to the only active ReplicaSet, or proportionally during a rollout."""
         deployment = rollout.deployment
-        desired = rolling.replicas_of(deployment)
-        active = [item for item in rollout.sets if rolling.replicas_of(item) > 0]
-        if len(active) <= 1:
-            target = active[0] if active else rollout.new or _latest_replica_set(rollout.sets)
+        desired_replicas = rolling.replicas_of(deployment)
+        active_sets = [item for item in rollout.sets if rolling.replicas_of(item) > 0]
+        if len(active_sets) <= 1:
+            target = active_sets[0] if active_sets else rollout.new or _latest_replica_set(rollout.sets)
             # An outdated annotation would make every later sync a scaling event.
             is_outdated = rollouts.is_scaling_event(rollout)
-            if target is not None and (rolling.replicas_of(target) != desired or is_outdated):
-                await self._scale_replica_set(rollout, target, desired)
+            if target is not None and (rolling.replicas_of(target) != desired_replicas or is_outdated):
+                await self._scale_replica_set(rollout, target, desired_replicas)
             return
-        new = rollout.new
-        if new is not None and rolling.is_saturated(new, desired):
-            for item in active:
-                if uid_of(item) != uid_of(new):
+        new_set = rollout.new
+        if new_set is not None and rolling.is_saturated(new_set, desired_replicas):
+            for item in active_sets:
+                if uid_of(item) != uid_of(new_set):
                     await self._scale_replica_set(rollout, item, 0)
             return
         if rolling.is_rolling_update(deployment):
-            allowed = desired + rolling.max_surge(deployment) if desired > 0 else 0
-            for uid, size in rolling.proportional_sizes(deployment, active, allowed).items():
-                item = next(candidate for candidate in active if uid_of(candidate) == uid)
+            max_replicas = desired_replicas + rolling.max_surge(deployment) if desired_replicas > 0 else 0
+            for uid, size in rolling.proportional_sizes(deployment, active_sets, max_replicas).items():
+                item = next(candidate for candidate in active_sets if uid_of(candidate) == uid)
                 await self._scale_replica_set(rollout, item, size)
 
     async def _scale_replica_set(self, rollout: Rollout, item: v1.ReplicaSet, size: int) -> bool:
         """Scales a ReplicaSet and updates its replica annotations. Returns whether the size changed."""
         deployment = rollout.deployment
-        desired = rolling.replicas_of(deployment)
-        before = rolling.replicas_of(item)
+        desired_replicas = rolling.replicas_of(deployment)
+        old_size = rolling.replicas_of(item)
         sizes = {
-            rolling.DESIRED_REPLICAS: str(desired),
-            rolling.MAX_REPLICAS: str(desired + rolling.max_surge(deployment)),
+            rolling.DESIRED_REPLICAS: str(desired_replicas),
+            rolling.MAX_REPLICAS: str(desired_replicas + rolling.max_surge(deployment)),
         }
         annotations = dict(annotations_of(item))
-        if before == size and all(annotations.get(key) == value for key, value in sizes.items()):
+        if old_size == size and all(annotations.get(key) == value for key, value in sizes.items()):
             return False
-        updated: v1.ReplicaSet = {
+        updated_set: v1.ReplicaSet = {
             **item,
             "metadata": {**item["metadata"], "annotations": {**annotations, **sizes}},
             "spec": {**item["spec"], "replicas": size},
         }
-        await self._update_replica_set(rollout, updated)
-        if before != size:
-            verb = "up" if size > before else "down"
+        await self._update_replica_set(rollout, updated_set)
+        if old_size != size:
+            direction = "up" if size > old_size else "down"
             self._recorder.event(
                 deployment,
                 "Normal",
                 "ScalingReplicaSet",
-                f"Scaled {verb} replica set {name_of(item)} from {before} to {size}",
+                f"Scaled {direction} replica set {name_of(item)} from {old_size} to {size}",
             )
-        return before != size
+        return old_size != size
 
     # --- strategies
 
@@ -337,10 +339,10 @@ class DeploymentController:
         await self._sync_new_replica_set(rollout, create=True)
         assert rollout.new is not None
         size = rolling.replicas_of(rollout.new)
-        desired = rolling.replicas_of(rollout.deployment)
+        desired_replicas = rolling.replicas_of(rollout.deployment)
         target = (
-            desired
-            if size > desired
+            desired_replicas
+            if size > desired_replicas
             else rolling.new_replica_set_size(rollout.deployment, rollout.sets, rollout.new)
         )
         if size != target and await self._scale_replica_set(rollout, rollout.new, target):
@@ -364,36 +366,42 @@ class DeploymentController:
 
     async def _scale_down_old_replica_sets(self, rollout: Rollout) -> bool:
         """Scales down old ReplicaSets as far as availability allows, unhealthy replicas first."""
-        old = [item for item in rollout.old_replica_sets if rolling.replicas_of(item) > 0]
-        if not old or rollout.new is None:
+        old_sets = [item for item in rollout.old_replica_sets if rolling.replicas_of(item) > 0]
+        if not old_sets or rollout.new is None:
             return False
-        desired = rolling.replicas_of(rollout.deployment)
-        _, unavailable = rolling.resolve_surge_and_unavailable(rollout.deployment)
-        minimum = desired - unavailable
+        desired_replicas = rolling.replicas_of(rollout.deployment)
+        _, max_unavailable = rolling.resolve_surge_and_unavailable(rollout.deployment)
+        minimum = desired_replicas - max_unavailable
         new_unavailable = rolling.replicas_of(rollout.new) - rolling.status_replica_count(
             rollout.new, "availableReplicas"
         )
-        budget = rolling.total_replicas(rollout.sets) - minimum - new_unavailable
-        if budget <= 0:
+        max_scale_down = rolling.total_replicas(rollout.sets) - minimum - new_unavailable
+        if max_scale_down <= 0:
             return False
-        changed = False
+        has_changed = False
         scaled_down = 0
-        for item in rolling.sort_by_age(old):
-            unhealthy = rolling.replicas_of(item) - rolling.status_replica_count(item, "availableReplicas")
-            decrease = min(budget - scaled_down, unhealthy)
-            if decrease > 0:
-                changed |= await self._scale_replica_set(rollout, item, rolling.replicas_of(item) - decrease)
-                scaled_down += decrease
-        available = rolling.total_status_replicas(rollout.sets, "availableReplicas")
-        excess = available - minimum
+        for item in rolling.sort_by_age(old_sets):
+            unhealthy_replicas = rolling.replicas_of(item) - rolling.status_replica_count(
+                item, "availableReplicas"
+            )
+            scale_down_count = min(max_scale_down - scaled_down, unhealthy_replicas)
+            if scale_down_count > 0:
+                has_changed |= await self._scale_replica_set(
+                    rollout, item, rolling.replicas_of(item) - scale_down_count
+                )
+                scaled_down += scale_down_count
+        available_replicas = rolling.total_status_replicas(rollout.sets, "availableReplicas")
+        excess_replicas = available_replicas - minimum
         for item in rolling.sort_by_age(rollout.old_replica_sets):
-            if excess <= 0:
+            if excess_replicas <= 0:
                 break
-            decrease = min(rolling.replicas_of(item), excess)
-            if decrease > 0:
-                changed |= await self._scale_replica_set(rollout, item, rolling.replicas_of(item) - decrease)
-                excess -= decrease
-        return changed
+            scale_down_count = min(rolling.replicas_of(item), excess_replicas)
+            if scale_down_count > 0:
+                has_changed |= await self._scale_replica_set(
+                    rollout, item, rolling.replicas_of(item) - scale_down_count
+                )
+                excess_replicas -= scale_down_count
+        return has_changed
 
     async def _rollout_recreate(self, rollout: Rollout) -> None:
         await self._sync_new_replica_set(rollout, create=False)
@@ -450,15 +458,15 @@ class DeploymentController:
         await self._write_status(rollout, statuses.rollout_status(rollout, self._clock.now()))
 
     async def _write_status(self, rollout: Rollout, status: v1.DeploymentStatus) -> None:
-        current = rollout.deployment.get("status") or {}
-        if is_equivalent(status, current):
+        current_status = rollout.deployment.get("status") or {}
+        if is_equivalent(status, current_status):
             return
-        updated: v1.Deployment = await self._client.update_status(
+        updated_deployment: v1.Deployment = await self._client.update_status(
             DEPLOYMENTS, {**self._with_type_meta(rollout.deployment), "status": status}
         )
-        self._deployment_informer.cache_own_write(updated)
-        rollout.deployment = self._with_type_meta(updated)
+        self._deployment_informer.cache_own_write(updated_deployment)
+        rollout.deployment = self._with_type_meta(updated_deployment)
 
 
-def _latest_replica_set(sets: list[v1.ReplicaSet]) -> v1.ReplicaSet | None:
-    return rolling.sort_by_age(sets)[-1] if sets else None
+def _latest_replica_set(replica_sets: list[v1.ReplicaSet]) -> v1.ReplicaSet | None:
+    return rolling.sort_by_age(replica_sets)[-1] if replica_sets else None

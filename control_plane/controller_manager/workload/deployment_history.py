@@ -16,11 +16,11 @@ def surplus_replica_sets(rollout: Rollout) -> list[v1.ReplicaSet]:
     limit = rollout.deployment["spec"].get("revisionHistoryLimit")
     if limit is None:
         return []
-    old = sorted(
+    old_sets = sorted(
         rolling.sort_by_age([item for item in rollout.old_replica_sets if not is_deleting(item)]),
         key=rolling.revision_of,
     )
-    return [item for item in old[: max(0, len(old) - int(limit))] if _has_no_pods(item)]
+    return [item for item in old_sets[: max(0, len(old_sets) - int(limit))] if _has_no_pods(item)]
 
 
 def _has_no_pods(replica_set: v1.ReplicaSet) -> bool:

@@ -39,10 +39,10 @@ def roll_back(rollout: Rollout, revision: int) -> tuple[v1.Deployment, tuple[str
         message = f'The rollback revision contains the same template as current deployment "{name}"'
         return deployment, ("Warning", "DeploymentRollbackTemplateUnchanged", message)
     labels = {key: value for key, value in template["metadata"]["labels"].items() if key != HASH_LABEL}
-    restored = {
+    restored_deployment = {
         **{key: value for key, value in annotations.items() if key in rolling.NOT_COPIED},
         **{key: value for key, value in annotations_of(target).items() if key not in rolling.NOT_COPIED},
     }
     spec: v1.DeploymentSpec = {**deployment["spec"], "template": with_metadata(template, labels=labels)}
     event = "Normal", "DeploymentRollback", f'Rolled back deployment "{name}" to revision {revision}'
-    return {**with_metadata(deployment, annotations=restored), "spec": spec}, event
+    return {**with_metadata(deployment, annotations=restored_deployment), "spec": spec}, event

@@ -60,8 +60,8 @@ def total_status_replicas(sets: Iterable[v1.ReplicaSet | None], field: StatusCou
 def scale_int_or_percent(value: int | str, base: int, *, up: bool) -> int:
     """An IntOrString resolved against ``base``."""
     if isinstance(value, str) and value.endswith("%"):
-        exact = int(value[:-1]) * base / 100
-        return math.ceil(exact) if up else math.floor(exact)
+        exact_count = int(value[:-1]) * base / 100
+        return math.ceil(exact_count) if up else math.floor(exact_count)
     return int(value)
 
 
@@ -70,13 +70,13 @@ def resolve_surge_and_unavailable(deployment: v1.Deployment) -> tuple[int, int]:
     strategy = deployment["spec"].get("strategy") or {}
     if strategy.get("type") == "Recreate":
         return 0, 0
-    rolling = strategy.get("rollingUpdate") or {}
+    rolling_update = strategy.get("rollingUpdate") or {}
     count = replicas_of(deployment)
-    surge = scale_int_or_percent(rolling.get("maxSurge", "25%"), count, up=True)
-    unavailable = scale_int_or_percent(rolling.get("maxUnavailable", "25%"), count, up=False)
-    if surge == 0 and unavailable == 0:
-        unavailable = 1
-    return surge, min(unavailable, count) if count else unavailable
+    max_surge = scale_int_or_percent(rolling_update.get("maxSurge", "25%"), count, up=True)
+    max_unavailable = scale_int_or_percent(rolling_update.get("maxUnavailable", "25%"), count, up=False)
+    if max_surge == 0 and max_unavailable == 0:
+        max_unavailable = 1
+    return max_surge, min(max_unavailable, count) if count else max_unavailable
 
 
 def max_surge(deployment: v1.Deployment) -> int:
@@ -109,13 +109,13 @@ def is_saturated(item: v1.ReplicaSet, wanted: int) -> bool:
 
 def new_replica_set_size(deployment: v1.Deployment, sets: Sequence[v1.ReplicaSet], new: v1.ReplicaSet) -> int:
     """How far the new ReplicaSet may grow in this step."""
-    desired = replicas_of(deployment)
+    desired_replicas = replicas_of(deployment)
     if not is_rolling_update(deployment):
-        return desired
-    headroom = desired + max_surge(deployment) - total_replicas(sets)
+        return desired_replicas
+    headroom = desired_replicas + max_surge(deployment) - total_replicas(sets)
     if headroom <= 0:
         return replicas_of(new)
-    return replicas_of(new) + min(headroom, desired - replicas_of(new))
+    return replicas_of(new) + min(headroom, desired_replicas - replicas_of(new))
 
 
 def proportional_sizes(
@@ -127,32 +127,36 @@ def proportional_sizes(
     """
     to_add = allowed - total_replicas(active)
     # The largest comes first. Among equals, the newest grows first and the oldest shrinks first.
-    ordered = sort_by_age(active)[::-1] if to_add > 0 else sort_by_age(active)
-    ordered.sort(key=replicas_of, reverse=True)
+    sorted_sets = sort_by_age(active)[::-1] if to_add > 0 else sort_by_age(active)
+    sorted_sets.sort(key=replicas_of, reverse=True)
     sizes: dict[str, int] = {}
-    added = 0
-    for item in ordered:
+    added_replicas = 0
+    for item in sorted_sets:
         size = replicas_of(item)
-        if to_add not in (0, added):
-            share = _replica_set_fraction(deployment, item, allowed)
-            share = min(share, to_add - added) if to_add > 0 else max(share, to_add - added)
-            size += share
-            added += share
+        if to_add not in (0, added_replicas):
+            replica_delta = _replica_set_fraction(deployment, item, allowed)
+            replica_delta = (
+                min(replica_delta, to_add - added_replicas)
+                if to_add > 0
+                else max(replica_delta, to_add - added_replicas)
+            )
+            size += replica_delta
+            added_replicas += replica_delta
         sizes[uid_of(item)] = size
-    if ordered and to_add - added != 0:
-        first = uid_of(ordered[0])
-        sizes[first] = max(0, sizes[first] + to_add - added)
+    if sorted_sets and to_add - added_replicas != 0:
+        first_uid = uid_of(sorted_sets[0])
+        sizes[first_uid] = max(0, sizes[first_uid] + to_add - added_replicas)
     return sizes
 
 
-def _replica_set_fraction(deployment: v1.Deployment, item: v1.ReplicaSet, allowed: int) -> int:
+def _replica_set_fraction(deployment: v1.Deployment, item: v1.ReplicaSet, max_replicas: int) -> int:
     size = replicas_of(item)
     if replicas_of(deployment) == 0:
         return -size
-    before = parse_count(annotations_of(item).get(MAX_REPLICAS), 0) or status_replica_count(
+    old_max_replicas = parse_count(annotations_of(item).get(MAX_REPLICAS), 0) or status_replica_count(
         deployment, "replicas"
     )
-    if not before:
+    if not old_max_replicas:
         return 0
-    exact = size * allowed / before
-    return math.floor(exact + 0.5) - size
+    exact_size = size * max_replicas / old_max_replicas
+    return math.floor(exact_size + 0.5) - size

@@ -46,13 +46,13 @@ class Rollout(msgspec.Struct):
 
 def is_scaling_event(rollout: Rollout) -> bool:
     """Returns whether ``spec.replicas`` has changed since the ReplicaSets were last scaled."""
-    desired = rolling.replicas_of(rollout.deployment)
-    recorded = (
+    desired_replicas = rolling.replicas_of(rollout.deployment)
+    recorded_replicas = (
         annotations_of(item).get(rolling.DESIRED_REPLICAS, "")
         for item in rollout.sets
         if rolling.replicas_of(item) > 0
     )
-    return any(parse_count(text, desired) != desired for text in recorded)
+    return any(parse_count(text, desired_replicas) != desired_replicas for text in recorded_replicas)
 
 
 def replica_set_annotations(
@@ -75,9 +75,9 @@ def replica_set_annotations(
                 del history[0]
             annotations[rolling.REVISION_HISTORY] = ",".join(history)
     if item is None:
-        desired = rolling.replicas_of(deployment)
-        annotations[rolling.DESIRED_REPLICAS] = str(desired)
-        annotations[rolling.MAX_REPLICAS] = str(desired + rolling.max_surge(deployment))
+        desired_replicas = rolling.replicas_of(deployment)
+        annotations[rolling.DESIRED_REPLICAS] = str(desired_replicas)
+        annotations[rolling.MAX_REPLICAS] = str(desired_replicas + rolling.max_surge(deployment))
     return annotations
 
 

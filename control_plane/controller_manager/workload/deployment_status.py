@@ -25,17 +25,17 @@ def conditions_of(deployment: v1.Deployment) -> list[v1.DeploymentCondition]:
 
 def calculate_status(rollout: Rollout, now: datetime) -> v1.DeploymentStatus:
     """Counts and the Available condition. Source: calculateStatus."""
-    deployment, sets = rollout.deployment, rollout.sets
-    available = rolling.total_status_replicas(sets, "availableReplicas")
-    desired = rolling.replicas_of(deployment)
+    deployment, replica_sets = rollout.deployment, rollout.sets
+    available_replicas = rolling.total_status_replicas(replica_sets, "availableReplicas")
+    desired_replicas = rolling.replicas_of(deployment)
     status: v1.DeploymentStatus = {
         "observedGeneration": metadata(deployment).get("generation", 0),
-        "replicas": rolling.total_status_replicas(sets, "replicas"),
+        "replicas": rolling.total_status_replicas(replica_sets, "replicas"),
         "updatedReplicas": rolling.status_replica_count(rollout.new, "replicas") if rollout.new else 0,
-        "readyReplicas": rolling.total_status_replicas(sets, "readyReplicas"),
-        "availableReplicas": available,
-        "unavailableReplicas": max(0, rolling.total_replicas(sets) - available),
-        "terminatingReplicas": rolling.total_status_replicas(sets, "terminatingReplicas"),
+        "readyReplicas": rolling.total_status_replicas(replica_sets, "readyReplicas"),
+        "availableReplicas": available_replicas,
+        "unavailableReplicas": max(0, rolling.total_replicas(replica_sets) - available_replicas),
+        "terminatingReplicas": rolling.total_status_replicas(replica_sets, "terminatingReplicas"),
     }
     omit_empty(
         status, "replicas", "updatedReplicas", "readyReplicas", "availableReplicas", "unavailableReplicas"
@@ -43,8 +43,8 @@ def calculate_status(rollout: Rollout, now: datetime) -> v1.DeploymentStatus:
     collisions = (deployment.get("status") or {}).get("collisionCount")
     if collisions is not None:
         status["collisionCount"] = collisions
-    _, unavailable = rolling.resolve_surge_and_unavailable(deployment)
-    is_available = available >= desired - unavailable
+    _, max_unavailable = rolling.resolve_surge_and_unavailable(deployment)
+    is_available = available_replicas >= desired_replicas - max_unavailable
     new = new_condition(
         "Available",
         "True" if is_available else "False",
@@ -72,14 +72,14 @@ def _with_progressing_condition(
     deployment = rollout.deployment
     conditions = status["conditions"]
     old_status = deployment.get("status") or {}
-    current = find_condition(conditions, "Progressing")
+    current_condition = find_condition(conditions, "Progressing")
     subject = f'ReplicaSet "{name_of(rollout.new)}"' if rollout.new else f'Deployment "{name_of(deployment)}"'
     if progress_deadline(deployment) is None:
         return drop_condition(conditions, "Progressing")
     finished_before = (
         int(status.get("replicas") or 0) == int(status.get("updatedReplicas") or 0)
-        and current is not None
-        and current.get("reason") == "NewReplicaSetAvailable"
+        and current_condition is not None
+        and current_condition.get("reason") == "NewReplicaSetAvailable"
     )
     if finished_before:
         return conditions
@@ -96,8 +96,8 @@ def _with_progressing_condition(
         )
     elif has_progressed(old_status, status):
         new = new_condition("Progressing", "True", "ReplicaSetUpdated", f"{subject} is progressing.", now)
-        if current is not None and current.get("status") == "True":
-            new = _with_transition_time(new, current)
+        if current_condition is not None and current_condition.get("status") == "True":
+            new = _with_transition_time(new, current_condition)
         conditions = [*drop_condition(conditions, "Progressing"), new]
     elif has_timed_out(deployment, conditions, now):
         conditions = put_condition(
@@ -116,8 +116,12 @@ def _with_progressing_condition(
 def _with_replica_failure_condition(
     rollout: Rollout, conditions: list[v1.DeploymentCondition], now: datetime
 ) -> list[v1.DeploymentCondition]:
-    sets = [rollout.new, *rollout.old_replica_sets] if rollout.new is not None else rollout.old_replica_sets
-    failure = next((cond for item in sets if (cond := get_condition(item, "ReplicaFailure"))), None)
+    replica_sets = (
+        [rollout.new, *rollout.old_replica_sets] if rollout.new is not None else rollout.old_replica_sets
+    )
+    failure = next(
+        (condition for item in replica_sets if (condition := get_condition(item, "ReplicaFailure"))), None
+    )
     if failure is None:
         return drop_condition(conditions, "ReplicaFailure")
     return put_condition(
@@ -139,16 +143,16 @@ def paused_conditions(deployment: v1.Deployment, now: datetime) -> list[v1.Deplo
     """
     if progress_deadline(deployment) is None:
         return None
-    current = get_condition(deployment, "Progressing")
-    if current is not None and current.get("reason") == "ProgressDeadlineExceeded":
+    current_condition = get_condition(deployment, "Progressing")
+    if current_condition is not None and current_condition.get("reason") == "ProgressDeadlineExceeded":
         return None
-    paused = bool(deployment["spec"].get("paused"))
-    was_paused = current is not None and current.get("reason") == "DeploymentPaused"
-    if paused == was_paused:
+    is_paused = bool(deployment["spec"].get("paused"))
+    was_paused = current_condition is not None and current_condition.get("reason") == "DeploymentPaused"
+    if is_paused == was_paused:
         return None
     reason, message = (
         ("DeploymentPaused", "Deployment is paused")
-        if paused
+        if is_paused
         else ("DeploymentResumed", "Deployment is resumed")
     )
     return put_condition(
@@ -163,12 +167,12 @@ def seconds_until_progress_check(rollout: Rollout, now: datetime) -> float | Non
     Source: requeueStuckDeployment.
     """
     deadline = progress_deadline(rollout.deployment)
-    current = get_condition(rollout.deployment, "Progressing")
-    if deadline is None or current is None:
+    current_condition = get_condition(rollout.deployment, "Progressing")
+    if deadline is None or current_condition is None:
         return None
-    if current.get("reason") in ("NewReplicaSetAvailable", "ProgressDeadlineExceeded"):
+    if current_condition.get("reason") in ("NewReplicaSetAvailable", "ProgressDeadlineExceeded"):
         return None
-    idle_seconds = (now - parse_time(str(current.get("lastUpdateTime")))).total_seconds()
+    idle_seconds = (now - parse_time(str(current_condition.get("lastUpdateTime")))).total_seconds()
     return max(0.0, deadline - idle_seconds) + 1.0
 
 
@@ -187,24 +191,27 @@ def put_condition(
     conditions: list[v1.DeploymentCondition], new: v1.DeploymentCondition
 ) -> list[v1.DeploymentCondition]:
     """Replaces a condition and moves it to the end, unless its status and reason are unchanged."""
-    for current in conditions:
-        if current["type"] == new["type"]:
-            if current.get("status") == new["status"] and current.get("reason") == new["reason"]:
+    for current_condition in conditions:
+        if current_condition["type"] == new["type"]:
+            if (
+                current_condition.get("status") == new["status"]
+                and current_condition.get("reason") == new["reason"]
+            ):
                 return conditions
-            if current.get("status") == new["status"]:
-                new = _with_transition_time(new, current)
+            if current_condition.get("status") == new["status"]:
+                new = _with_transition_time(new, current_condition)
     return [item for item in conditions if item["type"] != new["type"]] + [new]
 
 
 def _with_transition_time(
-    new: v1.DeploymentCondition, current: v1.DeploymentCondition
+    new: v1.DeploymentCondition, current_condition: v1.DeploymentCondition
 ) -> v1.DeploymentCondition:
-    """Returns ``new`` with the transition time of ``current``, which may have none."""
-    merged = new.copy()
-    merged.pop("lastTransitionTime", None)
-    if since := current.get("lastTransitionTime"):
-        merged["lastTransitionTime"] = since
-    return merged
+    """Returns ``new`` with the transition time of ``current_condition``, which may have none."""
+    merged_condition = new.copy()
+    merged_condition.pop("lastTransitionTime", None)
+    if transition_time := current_condition.get("lastTransitionTime"):
+        merged_condition["lastTransitionTime"] = transition_time
+    return merged_condition
 
 
 def drop_condition(conditions: list[v1.DeploymentCondition], kind: str) -> list[v1.DeploymentCondition]:
@@ -225,23 +232,23 @@ def has_timed_out(
     deployment: v1.Deployment, conditions: Iterable[v1.DeploymentCondition], now: datetime
 ) -> bool:
     """Returns whether the rollout has made no progress for ``progressDeadlineSeconds``."""
-    deadline, progressing = progress_deadline(deployment), find_condition(conditions, "Progressing")
-    if deadline is None or progressing is None:
+    deadline, progressing_condition = progress_deadline(deployment), find_condition(conditions, "Progressing")
+    if deadline is None or progressing_condition is None:
         return False
-    if progressing.get("reason") == "NewReplicaSetAvailable":
+    if progressing_condition.get("reason") == "NewReplicaSetAvailable":
         return False
-    if progressing.get("reason") == "ProgressDeadlineExceeded":
+    if progressing_condition.get("reason") == "ProgressDeadlineExceeded":
         return True
-    since = parse_time(str(progressing.get("lastUpdateTime")))
-    return (now - since).total_seconds() > deadline
+    updated_at = parse_time(str(progressing_condition.get("lastUpdateTime")))
+    return (now - updated_at).total_seconds() > deadline
 
 
 def is_deployment_complete(deployment: v1.Deployment, status: v1.DeploymentStatus) -> bool:
-    desired = rolling.replicas_of(deployment)
+    desired_replicas = rolling.replicas_of(deployment)
     return (
-        int(status.get("updatedReplicas") or 0) == desired
-        and int(status.get("replicas") or 0) == desired
-        and int(status.get("availableReplicas") or 0) == desired
+        int(status.get("updatedReplicas") or 0) == desired_replicas
+        and int(status.get("replicas") or 0) == desired_replicas
+        and int(status.get("availableReplicas") or 0) == desired_replicas
         and int(status.get("observedGeneration") or 0) >= int(metadata(deployment).get("generation") or 0)
     )
 

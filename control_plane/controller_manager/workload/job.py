@@ -131,62 +131,64 @@ class JobController:
     async def _sync_job(self, key: ObjectKey, job: v1.Job, pods: list[v1.Pod]) -> float | None:
         now = self._clock.now()
         self._failures_by_job.setdefault(key, job_backoff.Failures()).record_finished_pods(job, pods)
-        suspended = bool(job["spec"].get("suspend"))
+        is_suspended = bool(job["spec"].get("suspend"))
         status = job_progress.flush_uncounted_pods(job, pods)
-        if not suspended and (not status.get("startTime") or is_condition_true(job, "Suspended")):
+        if not is_suspended and (not status.get("startTime") or is_condition_true(job, "Suspended")):
             status["startTime"] = format_time(now)
         job = {**job, "status": status}
         counts = job_progress.count_terminated_pods(job, status, pods, ended="")
         end = job_completion.terminal_condition(job, counts, pods, now)
-        wait: float | None = None
+        wait_seconds: float | None = None
         failure: BaseException | None = None
         if end is not None:
             counts = job_progress.count_terminated_pods(job, status, pods, ended=end.kind)
             await self._pod_batches.apply(job, delete=[pod for pod in pods if job_pods.is_pod_active(pod)])
         elif self._expectations.is_satisfied(key) and not is_deleting(job):
             try:
-                wait = await self._manage_pods(key, job, counts, pods)
+                wait_seconds = await self._manage_pods(key, job, counts, pods)
             except Exception as error:
                 failure = error
-            if suspended and failure is None:
+            if is_suspended and failure is None:
                 # No pod is active any more, so a work queue Job that had a success is complete.
                 end = job_completion.complete_condition_if_reached(job, counts, active=0)
         pods = [self._pod_informer.lister.get_by_key(key_of(pod)) or pod for pod in pods]
         await self._write_status_and_remove_finalizers(key, job, counts, pods, end)
         if failure is not None:
             raise failure
-        overdue = job_completion.seconds_past_deadline(job, now)
-        if overdue is not None and overdue < 0:
-            wait = min(-overdue, wait if wait is not None else -overdue)
-        return wait
+        overdue_seconds = job_completion.seconds_past_deadline(job, now)
+        if overdue_seconds is not None and overdue_seconds < 0:
+            wait_seconds = min(
+                -overdue_seconds, wait_seconds if wait_seconds is not None else -overdue_seconds
+            )
+        return wait_seconds
 
     async def _manage_pods(
         self, key: ObjectKey, job: v1.Job, counts: job_progress.JobCounts, pods: list[v1.Pod]
     ) -> float | None:
         """Creates and deletes pods. Returns the remaining backoff in seconds, if any."""
-        active = [pod for pod in pods if job_pods.is_pod_active(pod)]
+        active_pods = [pod for pod in pods if job_pods.is_pod_active(pod)]
         if job["spec"].get("suspend"):
-            await self._delete_excess_pods(job, active)
+            await self._delete_excess_pods(job, active_pods)
             return None
-        indexed = job_pods.is_indexed(job)
-        victims = job_indexes.pods_with_duplicate_or_invalid_index(job, active) if indexed else []
-        active = [pod for pod in active if not any(pod is item for item in victims)]
-        desired = job_progress.desired_active_pods(job, counts, len(active))
-        if len(active) > desired:
-            active.sort(key=job_deletion_rank)
-            victims.extend(active[: len(active) - desired])
+        is_indexed = job_pods.is_indexed(job)
+        victims = job_indexes.pods_with_duplicate_or_invalid_index(job, active_pods) if is_indexed else []
+        active_pods = [pod for pod in active_pods if not any(pod is item for item in victims)]
+        desired_count = job_progress.desired_active_pods(job, counts, len(active_pods))
+        if len(active_pods) > desired_count:
+            active_pods.sort(key=job_deletion_rank)
+            victims.extend(active_pods[: len(active_pods) - desired_count])
         if victims:
             await self._delete_excess_pods(job, victims[:MAX_PODS_PER_SYNC])
             return None
-        missing = desired - len(active)
+        missing_count = desired_count - len(active_pods)
         only_failed = job_pods.only_replaces_failed_pods(job)
         if only_failed:
-            missing -= job_pods.count_pods(pods)[2]
-        if missing <= 0:
+            missing_count -= job_pods.count_pods(pods)[2]
+        if missing_count <= 0:
             return None
-        if indexed:
+        if is_indexed:
             return await self._create_indexed_pods(
-                key, job, counts, pods, min(missing, MAX_PODS_PER_SYNC), only_failed
+                key, job, counts, pods, min(missing_count, MAX_PODS_PER_SYNC), only_failed
             )
         backoff = self._failures_by_job[key].remaining_backoff(self._clock.now())
         if backoff > 0:
@@ -194,7 +196,9 @@ class JobController:
         template = job_pods.pod_template(job)
         await self._pod_batches.apply(
             job,
-            create=[pod_from_template(template, job, KIND) for _ in range(min(missing, MAX_PODS_PER_SYNC))],
+            create=[
+                pod_from_template(template, job, KIND) for _ in range(min(missing_count, MAX_PODS_PER_SYNC))
+            ],
         )
         return None
 
@@ -204,33 +208,41 @@ class JobController:
         job: v1.Job,
         counts: job_progress.JobCounts,
         pods: list[v1.Pod],
-        missing: int,
+        missing_count: int,
         only_failed: bool,
     ) -> float | None:
         now = self._clock.now()
-        per_index = job["spec"].get("backoffLimitPerIndex") is not None
-        if not per_index:
+        has_index_limit = job["spec"].get("backoffLimitPerIndex") is not None
+        if not has_index_limit:
             backoff = self._failures_by_job[key].remaining_backoff(now)
             if backoff > 0:
                 return backoff
-        wait: float | None = None
+        wait_seconds: float | None = None
         template = job_pods.pod_template(job)
-        failed = counts.failed + len(counts.uncounted_failed)
+        failed_count = counts.failed + len(counts.uncounted_failed)
         new_pods: list[v1.Pod] = []
-        for index in job_indexes.first_pending_indexes(job, counts, pods, missing, terminating=only_failed):
-            last = counts.waiting.get(index)
-            backoff = job_backoff.remaining_index_backoff(last, now) if last is not None else 0.0
+        for index in job_indexes.first_pending_indexes(
+            job, counts, pods, missing_count, terminating=only_failed
+        ):
+            last_failed_pod = counts.waiting.get(index)
+            backoff = (
+                job_backoff.remaining_index_backoff(last_failed_pod, now)
+                if last_failed_pod is not None
+                else 0.0
+            )
             if backoff > 0:
-                wait = backoff if wait is None else min(wait, backoff)
+                wait_seconds = backoff if wait_seconds is None else min(wait_seconds, backoff)
                 continue
-            failures = job_progress.inherited_failure_counts(job, last) if per_index else None
-            indexed = job_pods.with_completion_index(template, name_of(job), index, failures)
-            new_pods.append(self._build_indexed_pod(job, indexed, index, failed))
+            failures = (
+                job_progress.inherited_failure_counts(job, last_failed_pod) if has_index_limit else None
+            )
+            indexed_template = job_pods.with_completion_index(template, name_of(job), index, failures)
+            new_pods.append(self._build_indexed_pod(job, indexed_template, index, failed_count))
         await self._pod_batches.apply(job, create=new_pods)
-        return wait
+        return wait_seconds
 
     def _build_indexed_pod(
-        self, job: v1.Job, template: v1.PodTemplateSpec, index: int, failed: int
+        self, job: v1.Job, template: v1.PodTemplateSpec, index: int, failed_count: int
     ) -> v1.Pod:
         def exists(name: str) -> bool:
             return self._pod_informer.lister.get_by_key(ObjectKey(namespace_of(job), name)) is not None
@@ -238,7 +250,7 @@ class JobController:
         pod = pod_from_template(
             template, job, KIND, generate_name=job_pods.indexed_name_prefix(name_of(job), index)
         )
-        pod["metadata"]["name"] = job_pods.indexed_pod_name(job, index, failed, exists)
+        pod["metadata"]["name"] = job_pods.indexed_pod_name(job, index, failed_count, exists)
         return pod
 
     async def _delete_excess_pods(self, job: v1.Job, pods: list[v1.Pod]) -> None:
@@ -260,20 +272,22 @@ class JobController:
         end: job_completion.TerminalCondition | None,
     ) -> None:
         """Writes the status and then removes finalizers. This order keeps the counts exact."""
-        original = self._job_informer.lister.get_by_key(key)
+        original_job = self._job_informer.lister.get_by_key(key)
         status = self._compute_status(job, counts, pods, end)
-        if original is None:
+        if original_job is None:
             return
-        if not is_equivalent(status, original.get("status") or {}):
-            before = original.get("status") or {}
+        if not is_equivalent(status, original_job.get("status") or {}):
+            old_status = original_job.get("status") or {}
             try:
-                updated: v1.Job = await self._client.update_status(JOBS, {**original, "status": status})
+                updated_job: v1.Job = await self._client.update_status(
+                    JOBS, {**original_job, "status": status}
+                )
             except StatusError as error:
                 if is_not_found(error):
                     return
                 raise
-            self._job_informer.cache_own_write(updated)
-            self._record_events(original, before, status)
+            self._job_informer.cache_own_write(updated_job)
+            self._record_events(original_job, old_status, status)
         await self._remove_finalizers_and_requeue(job, counts.release)
 
     def _compute_status(
@@ -284,23 +298,23 @@ class JobController:
         end: job_completion.TerminalCondition | None,
     ) -> v1.JobStatus:
         now = self._clock.now()
-        active, ready, terminating = job_pods.count_pods(pods)
+        active_count, ready_count, terminating_count = job_pods.count_pods(pods)
         status = (job.get("status") or {}).copy()
-        uncounted: v1.UncountedTerminatedPods = {}
+        uncounted_pods: v1.UncountedTerminatedPods = {}
         if counts.uncounted_succeeded:
-            uncounted["succeeded"] = counts.uncounted_succeeded
+            uncounted_pods["succeeded"] = counts.uncounted_succeeded
         if counts.uncounted_failed:
-            uncounted["failed"] = counts.uncounted_failed
+            uncounted_pods["failed"] = counts.uncounted_failed
         conditions = list(status.get("conditions") or ())
         is_managed = end is None and not is_deleting(job)
         if is_managed and job["spec"].get("suspend"):
-            new = job_pods.new_condition("Suspended", "True", "JobSuspended", "Job suspended", now)
-            conditions = job_pods.with_condition(conditions, new)
-            if not active:
+            new_condition = job_pods.new_condition("Suspended", "True", "JobSuspended", "Job suspended", now)
+            conditions = job_pods.with_condition(conditions, new_condition)
+            if not active_count:
                 status.pop("startTime", None)
         elif not job["spec"].get("suspend") and get_condition(job, "Suspended") is not None:
-            new = job_pods.new_condition("Suspended", "False", "JobResumed", "Job resumed", now)
-            conditions = job_pods.with_condition(conditions, new)
+            new_condition = job_pods.new_condition("Suspended", "False", "JobResumed", "Job resumed", now)
+            conditions = job_pods.with_condition(conditions, new_condition)
         if end is not None:
             if job_pods.completions_of(job) != 0:
                 # A Job can finish while it is suspended, and the API server then requires a start time.
@@ -309,21 +323,23 @@ class JobController:
             conditions = job_pods.with_condition(
                 conditions, job_pods.new_condition(kind, "True", end.reason, end.message, now)
             )
-            settled = not uncounted and not counts.release and not active and not terminating
-            if settled:
-                final = job_pods.new_condition(end.kind, "True", end.reason, end.message, now)
-                conditions = job_pods.with_condition(conditions, final)
+            is_fully_counted = (
+                not uncounted_pods and not counts.release and not active_count and not terminating_count
+            )
+            if is_fully_counted:
+                final_condition = job_pods.new_condition(end.kind, "True", end.reason, end.message, now)
+                conditions = job_pods.with_condition(conditions, final_condition)
                 if end.kind == "Complete":
                     status["completionTime"] = format_time(now)
         status.update(
             {
                 "conditions": conditions,
-                "active": active,
-                "ready": ready,
-                "terminating": terminating,
+                "active": active_count,
+                "ready": ready_count,
+                "terminating": terminating_count,
                 "succeeded": counts.succeeded,
                 "failed": counts.failed,
-                "uncountedTerminatedPods": uncounted,
+                "uncountedTerminatedPods": uncounted_pods,
             }
         )
         if job_pods.is_indexed(job):
@@ -334,16 +350,16 @@ class JobController:
         omit_empty(status, "conditions", "active", "succeeded", "failed", "completedIndexes")
         return status
 
-    def _record_events(self, job: v1.Job, before: v1.JobStatus, after: v1.JobStatus) -> None:
+    def _record_events(self, job: v1.Job, old_status: v1.JobStatus, new_status: v1.JobStatus) -> None:
         """Records Events for the conditions that have changed."""
-        old_conditions = {(item["type"], item.get("status")) for item in before.get("conditions") or ()}
-        for item in after.get("conditions") or ():
+        old_conditions = {(item["type"], item.get("status")) for item in old_status.get("conditions") or ()}
+        for item in new_status.get("conditions") or ():
             if (item["type"], item.get("status")) in old_conditions:
                 continue
             match item["type"], item.get("status"):
                 case "Complete", "True":
                     completions = job_pods.completions_of(job)
-                    if completions is not None and after.get("succeeded", 0) > completions:
+                    if completions is not None and new_status.get("succeeded", 0) > completions:
                         message = "Too many succeeded pods running after completion count reached"
                         self._recorder.event(job, "Warning", "TooManySucceededPods", message)
                     self._recorder.event(job, "Normal", "Completed", "Job completed")
@@ -370,15 +386,15 @@ class JobController:
         # A strategic merge patch preserves finalizers that others have added since.
         meta = {"uid": uid_of(pod), "$deleteFromPrimitiveList/finalizers": [job_pods.FINALIZER]}
         try:
-            updated: v1.Pod = await self._client.patch(
+            updated_pod: v1.Pod = await self._client.patch(
                 PODS, name_of(pod), {"metadata": meta}, namespace_of(pod), patch_type=STRATEGIC
             )
         except StatusError as error:
             if not is_not_found(error) and error.code != 409:
                 raise
             return
-        if not is_deleting(updated):
-            self._pod_informer.cache_own_write(updated)
+        if not is_deleting(updated_pod):
+            self._pod_informer.cache_own_write(updated_pod)
 
     async def _remove_orphan_finalizer(self, key: ObjectKey) -> None:
         pod = self._pod_informer.lister.get_by_key(key)
@@ -394,11 +410,11 @@ class JobController:
         if reference is not None:
             # The cache of jobs may lag behind that of pods.
             try:
-                live: v1.Job = await self._client.get(JOBS, str(reference["name"]), key.namespace)
+                live_job: v1.Job = await self._client.get(JOBS, str(reference["name"]), key.namespace)
             except StatusError as error:
                 if not is_not_found(error):
                     raise
             else:
-                if uid_of(live) == reference.get("uid"):
+                if uid_of(live_job) == reference.get("uid"):
                     return
         await self._remove_finalizer(pod)

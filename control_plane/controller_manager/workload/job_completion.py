@@ -36,16 +36,16 @@ def match_success_policy(job: v1.Job, completed: job_pods.Indexes) -> TerminalCo
     rules = (job["spec"].get("successPolicy") or {}).get("rules") or ()
     for number, rule in enumerate(rules):
         rule_indexes = rule.get("succeededIndexes")
-        succeeded = (
+        succeeded_indexes = (
             completed & job_pods.parse_indexes(rule_indexes) if rule_indexes is not None else completed
         )
         count = rule.get("succeededCount")
-        satisfied = (
-            len(succeeded) >= int(count)
+        is_satisfied = (
+            len(succeeded_indexes) >= int(count)
             if count is not None
             else rule_indexes is not None and job_pods.parse_indexes(rule_indexes) <= completed
         )
-        if satisfied:
+        if is_satisfied:
             return TerminalCondition("Complete", "SuccessPolicy", f"Matched rules at index {number}")
     return None
 
@@ -74,7 +74,7 @@ def terminal_condition(
     job: v1.Job, counted: JobCounts, pods: Sequence[v1.Pod], now: datetime
 ) -> TerminalCondition | None:
     """Returns the Job's terminal condition, if any. As in upstream, failure takes precedence."""
-    interim = next(
+    interim_condition = next(
         (
             item
             for item in (job.get("status") or {}).get("conditions") or ()
@@ -82,32 +82,34 @@ def terminal_condition(
         ),
         None,
     )
-    if interim is not None:
-        condition_type = "Failed" if interim["type"] == "FailureTarget" else "Complete"
+    if interim_condition is not None:
+        condition_type = "Failed" if interim_condition["type"] == "FailureTarget" else "Complete"
         return TerminalCondition(
-            condition_type, str(interim.get("reason") or ""), str(interim.get("message") or "")
+            condition_type,
+            str(interim_condition.get("reason") or ""),
+            str(interim_condition.get("message") or ""),
         )
     for pod in pods:
         if phase_of(pod) == "Failed" and job["spec"].get("podFailurePolicy"):
-            verdict = match_failure_policy(job, pod)
-            if verdict.action == "FailJob":
-                return TerminalCondition("Failed", "PodFailurePolicy", verdict.message)
-    uncounted = {*counted.uncounted_failed}
+            policy_match = match_failure_policy(job, pod)
+            if policy_match.action == "FailJob":
+                return TerminalCondition("Failed", "PodFailurePolicy", policy_match.message)
+    uncounted_uids = {*counted.uncounted_failed}
     unreplaced_failures = sum(
-        uid_of(pod) not in uncounted and match_failure_policy(job, pod).action != "Ignore"
+        uid_of(pod) not in uncounted_uids and match_failure_policy(job, pod).action != "Ignore"
         for pod in counted.waiting.values()
     )
-    failed = counted.failed + len(uncounted) + unreplaced_failures
+    failed_count = counted.failed + len(uncounted_uids) + unreplaced_failures
     limit = job["spec"].get("backoffLimit")
     limit = 6 if limit is None else int(limit)
     on_failure = (job["spec"]["template"].get("spec") or {}).get("restartPolicy") == "OnFailure"
     restarts = total_restarts(pods) if on_failure else 0
-    if failed > limit or (on_failure and restarts > 0 and (restarts >= limit if limit else True)):
+    if failed_count > limit or (on_failure and restarts > 0 and (restarts >= limit if limit else True)):
         return TerminalCondition(
             "Failed", "BackoffLimitExceeded", "Job has reached the specified backoff limit"
         )
-    overdue = seconds_past_deadline(job, now)
-    if overdue is not None and overdue >= 0:
+    overdue_seconds = seconds_past_deadline(job, now)
+    if overdue_seconds is not None and overdue_seconds >= 0:
         return TerminalCondition(
             "Failed", "DeadlineExceeded", "Job was active longer than specified deadline"
         )
@@ -129,11 +131,11 @@ def terminal_condition(
 
 def complete_condition_if_reached(job: v1.Job, counts: JobCounts, active: int) -> TerminalCondition | None:
     """Returns a Complete condition if enough pods have succeeded and no other is active."""
-    succeeded = (
+    succeeded_count = (
         counts.succeeded if job_pods.is_indexed(job) else counts.succeeded + len(counts.uncounted_succeeded)
     )
-    desired = job_pods.completions_of(job)
-    if active == 0 and succeeded >= (1 if desired is None else desired):
+    completions = job_pods.completions_of(job)
+    if active == 0 and succeeded_count >= (1 if completions is None else completions):
         return TerminalCondition(
             "Complete", "CompletionsReached", "Reached expected number of succeeded pods"
         )

@@ -61,14 +61,14 @@ def _container_matching_exit_codes(
     container_name = requirement.get("containerName")
     values = requirement.get("values") or ()
     for item in (*(status.get("containerStatuses") or ()), *(status.get("initContainerStatuses") or ())):
-        terminated = (item.get("state") or {}).get("terminated")
+        terminated_state = (item.get("state") or {}).get("terminated")
         if (
-            terminated is None
+            terminated_state is None
             or (container_name and container_name != item.get("name"))
-            or not terminated.get("exitCode")
+            or not terminated_state.get("exitCode")
         ):
             continue
-        code = int(terminated["exitCode"])
+        code = int(terminated_state["exitCode"])
         if (code in values) == (requirement.get("operator") == "In"):
             return str(item.get("name")), code
     return None

@@ -19,7 +19,7 @@ def first_pending_indexes(
     job: v1.Job, counts: JobCounts, pods: Iterable[v1.Pod], count: int, *, terminating: bool
 ) -> list[int]:
     """Returns the lowest indexes that have no pod and have neither completed nor failed."""
-    busy = {
+    busy_indexes = {
         job_pods.completion_index(pod)
         for pod in pods
         if job_pods.is_pod_active(pod) or (terminating and is_deleting(pod) and not is_pod_terminated(pod))
@@ -28,7 +28,7 @@ def first_pending_indexes(
     for index in range(job_pods.completions_of(job) or 0):
         if len(indexes) >= count:
             break
-        if index not in busy and index not in counts.completed and index not in counts.failed_indexes:
+        if index not in busy_indexes and index not in counts.completed and index not in counts.failed_indexes:
             indexes.append(index)
     return indexes
 
@@ -36,10 +36,10 @@ def first_pending_indexes(
 def pods_with_duplicate_or_invalid_index(job: v1.Job, active: Iterable[v1.Pod]) -> list[v1.Pod]:
     """Returns the active pods whose index is out of range or has another pod that is further along."""
     seen: set[int] = set()
-    extra: list[v1.Pod] = []
+    extra_pods: list[v1.Pod] = []
     for pod in sorted(active, key=job_deletion_rank, reverse=True):
         index = job_pods.completion_index(pod)
         if index in seen or not 0 <= index < (job_pods.completions_of(job) or 0):
-            extra.append(pod)
+            extra_pods.append(pod)
         seen.add(index)
-    return extra
+    return extra_pods

@@ -42,8 +42,8 @@ def parse_indexes(text: str) -> Indexes:
     """Parses an index list such as ``"1,3-5"`` into {1, 3, 4, 5}."""
     indexes: set[int] = set()
     for index_range in filter(None, (text or "").split(",")):
-        first, _, last = index_range.partition("-")
-        indexes.update(range(int(first), int(last or first) + 1))
+        first_index, _, last_index = index_range.partition("-")
+        indexes.update(range(int(first_index), int(last_index or first_index) + 1))
     return frozenset(indexes)
 
 
@@ -129,13 +129,13 @@ def finish_time(pod: v1.Pod) -> datetime | None:
     """
     status, meta = pod.get("status") or {}, metadata(pod)
     containers = (*(status.get("containerStatuses") or ()), *sidecar_statuses(pod))
-    stopped = [(item.get("state") or {}).get("terminated") for item in containers]
-    finish_times = [str(item["finishedAt"]) for item in stopped if item and item.get("finishedAt")]
-    if finish_times and len(finish_times) == len(stopped):
+    terminated_states = [(item.get("state") or {}).get("terminated") for item in containers]
+    finish_times = [str(item["finishedAt"]) for item in terminated_states if item and item.get("finishedAt")]
+    if finish_times and len(finish_times) == len(terminated_states):
         return parse_time(max(finish_times))
-    ready = get_condition(pod, "Ready") or {}
-    if ready.get("status") == "False" and ready.get("lastTransitionTime"):
-        return parse_time(str(ready["lastTransitionTime"]))
+    ready_condition = get_condition(pod, "Ready") or {}
+    if ready_condition.get("status") == "False" and ready_condition.get("lastTransitionTime"):
+        return parse_time(str(ready_condition["lastTransitionTime"]))
     if meta.get("deletionTimestamp"):
         grace = timedelta(seconds=int(meta.get("deletionGracePeriodSeconds") or 0))
         return parse_time(str(meta["deletionTimestamp"])) - grace
@@ -146,8 +146,8 @@ def finish_time(pod: v1.Pod) -> datetime | None:
 def index_failure_counts(pod: v1.Pod) -> tuple[int, int]:
     """Returns the counted and ignored failures of the earlier pods with this index."""
     values = (annotations_of(pod).get(name, "") for name in (FAILURE_COUNT_ANNOTATION, IGNORED_ANNOTATION))
-    counted, ignored = (parse_count(text, 0) for text in values)
-    return counted, ignored
+    failure_count, ignored_count = (parse_count(text, 0) for text in values)
+    return failure_count, ignored_count
 
 
 # --- pods and status
@@ -210,21 +210,21 @@ def with_completion_index(
             return container
         return {**container, "env": [*env, variable]}
 
-    changed: v1.PodSpec = {**spec, "hostname": f"{job_name}-{index}"}
+    new_spec: v1.PodSpec = {**spec, "hostname": f"{job_name}-{index}"}
     for field in ("initContainers", "containers"):
         if spec.get(field):
-            changed[field] = [with_index_env_var(item) for item in spec[field]]
+            new_spec[field] = [with_index_env_var(item) for item in spec[field]]
     labels = {**(meta.get("labels") or {}), INDEX_ANNOTATION: str(index)}
-    return {**template, "metadata": {**meta, "annotations": annotations, "labels": labels}, "spec": changed}
+    return {**template, "metadata": {**meta, "annotations": annotations, "labels": labels}, "spec": new_spec}
 
 
 def new_condition(kind: str, status: str, reason: str, message: str, now: datetime) -> v1.JobCondition:
-    stamp = format_time(now)
+    timestamp = format_time(now)
     return {
         "type": kind,
         "status": status,
-        "lastProbeTime": stamp,
-        "lastTransitionTime": stamp,
+        "lastProbeTime": timestamp,
+        "lastTransitionTime": timestamp,
         "reason": reason,
         "message": message,
     }
@@ -243,11 +243,11 @@ def with_condition(conditions: Iterable[v1.JobCondition], new: v1.JobCondition) 
 
 def count_pods(pods: Iterable[v1.Pod]) -> tuple[int, int, int]:
     """Returns the numbers of active, ready and terminating pods."""
-    active = ready = terminating = 0
+    active_count = ready_count = terminating_count = 0
     for pod in pods:
         if is_pod_active(pod):
-            active += 1
-            ready += is_pod_ready(pod)
+            active_count += 1
+            ready_count += is_pod_ready(pod)
         elif is_deleting(pod) and not is_pod_terminated(pod):
-            terminating += 1
-    return active, ready, terminating
+            terminating_count += 1
+    return active_count, ready_count, terminating_count

@@ -47,15 +47,15 @@ def flush_uncounted_pods(job: v1.Job, pods: Iterable[v1.Pod]) -> v1.JobStatus:
     Source: trackJobStatusAndRemoveFinalizers, cleanUncountedPodsWithoutFinalizers.
     """
     status = (job.get("status") or {}).copy()
-    with_finalizer = {uid_of(pod) for pod in pods if job_pods.has_tracking_finalizer(pod)}
-    uncounted = status.get("uncountedTerminatedPods") or {}
+    finalizer_uids = {uid_of(pod) for pod in pods if job_pods.has_tracking_finalizer(pod)}
+    uncounted_pods = status.get("uncountedTerminatedPods") or {}
     still_uncounted: v1.UncountedTerminatedPods = {}
-    for kind in _OUTCOMES:
-        uids = list(uncounted.get(kind) or ())
-        remaining = [uid for uid in uids if uid in with_finalizer]
-        status[kind] = int(status.get(kind) or 0) + len(uids) - len(remaining)
-        if remaining:
-            still_uncounted[kind] = remaining
+    for outcome in _OUTCOMES:
+        uids = list(uncounted_pods.get(outcome) or ())
+        remaining_uids = [uid for uid in uids if uid in finalizer_uids]
+        status[outcome] = int(status.get(outcome) or 0) + len(uids) - len(remaining_uids)
+        if remaining_uids:
+            still_uncounted[outcome] = remaining_uids
     status["uncountedTerminatedPods"] = still_uncounted
     return status
 
@@ -69,22 +69,22 @@ def count_terminated_pods(
     failed if the Job has failed. Successful indexes need no uncounted list, because an index can count only
     once.
     """
-    uncounted = status.get("uncountedTerminatedPods") or {}
-    before = job_pods.parse_indexes(status.get("failedIndexes") or "")
-    indexed, completions = job_pods.is_indexed(job), job_pods.completions_of(job) or 0
+    uncounted_pods = status.get("uncountedTerminatedPods") or {}
+    old_failed_indexes = job_pods.parse_indexes(status.get("failedIndexes") or "")
+    is_indexed, completions = job_pods.is_indexed(job), job_pods.completions_of(job) or 0
     # An elastic Job may have been scaled down below an index that has succeeded.
-    completed = job_pods.parse_indexes(status.get("completedIndexes") or "")
+    completed_indexes = job_pods.parse_indexes(status.get("completedIndexes") or "")
     result = JobCounts(
         int(status.get("succeeded") or 0),
         int(status.get("failed") or 0),
-        list(uncounted.get("succeeded") or ()),
-        list(uncounted.get("failed") or ()),
-        frozenset(index for index in completed if index < completions),
-        failed_indexes(job, before, pods),
+        list(uncounted_pods.get("succeeded") or ()),
+        list(uncounted_pods.get("failed") or ()),
+        frozenset(index for index in completed_indexes if index < completions),
+        failed_indexes(job, old_failed_indexes, pods),
         [],
         {},
     )
-    recorded = {*result.uncounted_succeeded, *result.uncounted_failed}
+    recorded_uids = {*result.uncounted_succeeded, *result.uncounted_failed}
     newly_completed: set[int] = set()
     if not ended and not is_deleting(job):
         result.waiting = _failed_pods_awaiting_replacement(job, result, pods)
@@ -97,34 +97,34 @@ def count_terminated_pods(
         ):
             continue
         uid, index = uid_of(pod), job_pods.completion_index(pod)
-        in_range = not indexed or 0 <= index < completions
+        in_range = not is_indexed or 0 <= index < completions
         if phase_of(pod) == "Succeeded" and uid not in result.uncounted_failed:
-            if indexed:
+            if is_indexed:
                 if in_range:
                     newly_completed.add(index)
-            elif uid not in recorded:
+            elif uid not in recorded_uids:
                 result.uncounted_succeeded.append(uid)
                 result.changed = True
             result.release.append(pod)
-        elif (failed := job_pods.counts_as_failed(job, pod)) or (ended and not is_pod_terminated(pod)):
+        elif (is_failed := job_pods.counts_as_failed(job, pod)) or (ended and not is_pod_terminated(pod)):
             # Pods that a successful Job stops do not count as failed.
-            failed = ended == "Failed" or (failed and not (ended and is_deleting(pod)))
+            is_failed = ended == "Failed" or (is_failed and not (ended and is_deleting(pod)))
             if (
-                failed
-                and uid not in recorded
+                is_failed
+                and uid not in recorded_uids
                 and in_range
                 and match_failure_policy(job, pod).action != "Ignore"
             ):
                 result.uncounted_failed.append(uid)
                 result.changed = True
             result.release.append(pod)
-        elif uid in recorded or is_deleting(job):
+        elif uid in recorded_uids or is_deleting(job):
             # The pod was counted while it ran, or its Job is terminating and no longer tracks it.
             result.release.append(pod)
     if newly_completed - result.completed:
         result.completed |= newly_completed
         result.changed = True
-    if indexed:
+    if is_indexed:
         result.succeeded = len(result.completed)
     return result
 
@@ -158,7 +158,7 @@ def _failed_pods_awaiting_replacement(
     """
     if job["spec"].get("backoffLimitPerIndex") is None:
         return {}
-    settled = {
+    settled_indexes = {
         *counts.completed,
         *counts.failed_indexes,
         *(
@@ -174,14 +174,14 @@ def _failed_pods_awaiting_replacement(
     )
     completions = job_pods.completions_of(job) or 0
     unreplaced_pods = [
-        (index, pod) for index, pod in candidates if 0 <= index < completions and index not in settled
+        (index, pod) for index, pod in candidates if 0 <= index < completions and index not in settled_indexes
     ]
     return dict(sorted(unreplaced_pods, key=lambda entry: _failed_pod_sort_key(entry[1])))
 
 
 def _failed_pod_sort_key(pod: v1.Pod) -> tuple[int, float]:
-    finished = job_pods.finish_time(pod)
-    return sum(job_pods.index_failure_counts(pod)), finished.timestamp() if finished else 0.0
+    finished_at = job_pods.finish_time(pod)
+    return sum(job_pods.index_failure_counts(pod)), finished_at.timestamp() if finished_at else 0.0
 
 
 def inherited_failure_counts(job: v1.Job, last: v1.Pod | None) -> tuple[int, int]:
@@ -191,11 +191,11 @@ def inherited_failure_counts(job: v1.Job, last: v1.Pod | None) -> tuple[int, int
     """
     if last is None:
         return 0, 0
-    counted, ignored = job_pods.index_failure_counts(last)
+    failure_count, ignored_count = job_pods.index_failure_counts(last)
     return (
-        (counted, ignored + 1)
+        (failure_count, ignored_count + 1)
         if match_failure_policy(job, last).action == "Ignore"
-        else (counted + 1, ignored)
+        else (failure_count + 1, ignored_count)
     )
 
 
@@ -204,14 +204,14 @@ def inherited_failure_counts(job: v1.Job, last: v1.Pod | None) -> tuple[int, int
 
 def desired_active_pods(job: v1.Job, counts: JobCounts, active: int) -> int:
     """How many pods should run now. Source: manageJob."""
-    desired = job_pods.completions_of(job)
-    if desired is None:
-        succeeded = counts.succeeded + len(counts.uncounted_succeeded)
-        return active if succeeded > 0 else job_pods.parallelism_of(job)
-    succeeded = (
+    completions = job_pods.completions_of(job)
+    if completions is None:
+        succeeded_count = counts.succeeded + len(counts.uncounted_succeeded)
+        return active if succeeded_count > 0 else job_pods.parallelism_of(job)
+    succeeded_count = (
         counts.succeeded if job_pods.is_indexed(job) else counts.succeeded + len(counts.uncounted_succeeded)
     )
-    remaining = desired - succeeded
+    remaining_count = completions - succeeded_count
     if job_pods.is_indexed(job) and job["spec"].get("backoffLimitPerIndex") is not None:
-        remaining -= len(counts.failed_indexes - counts.completed)
-    return max(0, min(remaining, job_pods.parallelism_of(job)))
+        remaining_count -= len(counts.failed_indexes - counts.completed)
+    return max(0, min(remaining_count, job_pods.parallelism_of(job)))

@@ -58,25 +58,25 @@ class PodBatches:
         self, owner: v1.PartialObjectMetadata, pods: Sequence[v1.Pod], on_created: Callable[[v1.Pod], None]
     ) -> None:
         key = key_of(owner)
-        attempted = 0
+        attempted_count = 0
 
         async def create_pod(index: int) -> None:
-            nonlocal attempted
-            attempted += 1
+            nonlocal attempted_count
+            attempted_count += 1
             try:
-                created = await self._pod_control.create(pods[index], owner)
+                created_pod = await self._pod_control.create(pods[index], owner)
             except BaseException as error:
                 self._expectations.creation_observed(key)
                 if not (isinstance(error, StatusError) and is_namespace_terminating(error)):
                     raise
             else:
-                self._pod_informer.cache_own_write(created)
-                on_created(created)
+                self._pod_informer.cache_own_write(created_pod)
+                on_created(created_pod)
 
         try:
             await slow_start_batch(len(pods), create_pod)
         finally:
-            for _ in range(len(pods) - attempted):
+            for _ in range(len(pods) - attempted_count):
                 self._expectations.creation_observed(key)
 
     async def _delete_pod(self, owner: v1.PartialObjectMetadata, pod: v1.Pod) -> None:

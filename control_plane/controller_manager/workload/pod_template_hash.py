@@ -25,8 +25,8 @@ def template_hash(template: v1.PodTemplateSpec, collisions: int | None = None) -
     data = msgspec.json.encode(template, order="sorted")
     if collisions is not None:
         data += b"/%d" % collisions
-    number = int.from_bytes(hashlib.sha256(data).digest()[:4], "big")
-    return "".join(_SAFE_ALPHABET[ord(char) % len(_SAFE_ALPHABET)] for char in str(number))
+    hash_value = int.from_bytes(hashlib.sha256(data).digest()[:4], "big")
+    return "".join(_SAFE_ALPHABET[ord(char) % len(_SAFE_ALPHABET)] for char in str(hash_value))
 
 
 def equal_ignoring_hash(first: v1.PodTemplateSpec, second: v1.PodTemplateSpec) -> bool:

@@ -108,8 +108,8 @@ class ReplicaSetController:
         waits.
         """
         status = (self._replica_set_informer.lister.get_by_key(key) or {}).get("status") or {}
-        starting = (status.get("replicas") or 0) - (status.get("readyReplicas") or 0)
-        self._controller.queue.add_after(key, STATUS_BATCH_PERIOD if starting > 1 else 0)
+        starting_count = (status.get("replicas") or 0) - (status.get("readyReplicas") or 0)
+        self._controller.queue.add_after(key, STATUS_BATCH_PERIOD if starting_count > 1 else 0)
 
     def _on_replica_set_deleted(self, obj: v1.ReplicaSet) -> None:
         self._expectations.forget(key_of(obj))
@@ -122,45 +122,45 @@ class ReplicaSetController:
         return selectors.from_label_selector(selector)
 
     async def reconcile(self, key: ObjectKey) -> float | None:
-        current = self._replica_set_informer.lister.get_by_key(key)
-        if current is None:
+        current_set = self._replica_set_informer.lister.get_by_key(key)
+        if current_set is None:
             self._expectations.forget(key)
             return None
-        may_act = self._expectations.is_satisfied(key)
-        active = await self._ref_manager.claim_objects(current, only=is_pod_active)
+        expectations_met = self._expectations.is_satisfied(key)
+        active_pods = await self._ref_manager.claim_objects(current_set, only=is_pod_active)
         failure: Exception | None = None
-        if may_act and not is_deleting(current):
+        if expectations_met and not is_deleting(current_set):
             try:
-                await self._manage_replicas(current, active)
+                await self._manage_replicas(current_set, active_pods)
             except (StatusError, Unavailable, TimeoutError) as error:
                 failure = error
-        selector = self._pod_selector(current)
-        terminating = sum(
+        selector = self._pod_selector(current_set)
+        terminating_count = sum(
             is_deleting(pod) and not is_pod_terminated(pod) and selector.matches(labels_of(pod))
-            for pod in self._pod_informer.lister.by_index(OWNER_INDEX, uid_of(current))
+            for pod in self._pod_informer.lister.by_index(OWNER_INDEX, uid_of(current_set))
         )
-        await self._update_status(current, active, terminating, failure)
+        await self._update_status(current_set, active_pods, terminating_count, failure)
         if failure is not None:
             raise failure
         return seconds_until_next_available(
-            active, int(current["spec"].get("minReadySeconds") or 0), self._clock.now()
+            active_pods, int(current_set["spec"].get("minReadySeconds") or 0), self._clock.now()
         )
 
-    async def _manage_replicas(self, owner: v1.ReplicaSet, active: list[v1.Pod]) -> None:
+    async def _manage_replicas(self, owner: v1.ReplicaSet, active_pods: list[v1.Pod]) -> None:
         """Creates or deletes pods to reach ``spec.replicas``.
 
-        New pods are added to ``active``, which saves a status update that would be outdated at once.
+        New pods are added to ``active_pods``, which saves a status update that would be outdated at once.
         """
-        desired = owner["spec"].get("replicas")
-        difference = len(active) - int(1 if desired is None else desired)
+        desired_replicas = owner["spec"].get("replicas")
+        difference = len(active_pods) - int(1 if desired_replicas is None else desired_replicas)
         if difference < 0:
-            await self._create_pods(owner, active, min(-difference, MAX_PODS_PER_SYNC))
+            await self._create_pods(owner, active_pods, min(-difference, MAX_PODS_PER_SYNC))
         elif difference > 0:
-            await self._delete_pods(owner, active, min(difference, MAX_PODS_PER_SYNC))
+            await self._delete_pods(owner, active_pods, min(difference, MAX_PODS_PER_SYNC))
 
-    async def _create_pods(self, owner: v1.ReplicaSet, active: list[v1.Pod], count: int) -> None:
+    async def _create_pods(self, owner: v1.ReplicaSet, active_pods: list[v1.Pod], count: int) -> None:
         pod = pod_from_template(owner["spec"].get("template", {}), owner, self._kind)
-        await self._pod_batches.apply(owner, create=[pod] * count, on_created=active.append)
+        await self._pod_batches.apply(owner, create=[pod] * count, on_created=active_pods.append)
 
     def _related_pods(self, owner: v1.ReplicaSet) -> Iterable[v1.Pod]:
         """Returns the active pods of all ReplicaSets that have the same controller.
@@ -179,25 +179,29 @@ class ReplicaSetController:
             if is_pod_active(pod)
         )
 
-    async def _delete_pods(self, owner: v1.ReplicaSet, active: list[v1.Pod], count: int) -> None:
+    async def _delete_pods(self, owner: v1.ReplicaSet, active_pods: list[v1.Pod], count: int) -> None:
         now = self._clock.now()
-        related = Counter(str(pod["spec"].get("nodeName") or "") for pod in self._related_pods(owner))
-        victims = sorted(active, key=lambda pod: deletion_rank(pod, now, related))[:count]
+        pods_per_node = Counter(str(pod["spec"].get("nodeName") or "") for pod in self._related_pods(owner))
+        victims = sorted(active_pods, key=lambda pod: deletion_rank(pod, now, pods_per_node))[:count]
         await self._pod_batches.apply(owner, delete=victims)
 
     async def _update_status(
-        self, current: v1.ReplicaSet, active: list[v1.Pod], terminating: int, failure: Exception | None
+        self,
+        current_set: v1.ReplicaSet,
+        active_pods: list[v1.Pod],
+        terminating_count: int,
+        failure: Exception | None,
     ) -> None:
-        status = replica_set_status(current, active, terminating, failure, self._clock.now())
+        status = replica_set_status(current_set, active_pods, terminating_count, failure, self._clock.now())
         if self._resource.kind == "ReplicationController":
             status.pop("terminatingReplicas", None)
-        if is_equivalent(status, current.get("status") or {}):
+        if is_equivalent(status, current_set.get("status") or {}):
             return
-        updated: v1.ReplicaSet = await self._client.update_status(
+        updated_set: v1.ReplicaSet = await self._client.update_status(
             self._resource,
-            {**current, "apiVersion": self._kind.api_version, "kind": self._kind.kind, "status": status},
+            {**current_set, "apiVersion": self._kind.api_version, "kind": self._kind.kind, "status": status},
         )
-        self._replica_set_informer.cache_own_write(updated)
+        self._replica_set_informer.cache_own_write(updated_set)
 
 
 def replica_set_status(
@@ -223,11 +227,11 @@ def replica_set_status(
     old_conditions = (current.get("status") or {}).get("conditions") or []
     conditions = [item for item in old_conditions if item["type"] != "ReplicaFailure"]
     if failure is not None:
-        desired = int(spec.get("replicas", 1))
-        reason = "FailedCreate" if len(active) < desired else "FailedDelete"
-        previous = next((item for item in old_conditions if item["type"] == "ReplicaFailure"), None)
-        if previous is not None:
-            conditions.append(previous)
+        desired_replicas = int(spec.get("replicas", 1))
+        reason = "FailedCreate" if len(active) < desired_replicas else "FailedDelete"
+        previous_condition = next((item for item in old_conditions if item["type"] == "ReplicaFailure"), None)
+        if previous_condition is not None:
+            conditions.append(previous_condition)
         else:
             conditions.append(
                 {

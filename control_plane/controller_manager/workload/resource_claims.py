@@ -65,16 +65,16 @@ def _index_by_owner(claim: v1.ResourceClaim) -> Iterable[str]:
 
 def is_pod_done(pod: v1.Pod) -> bool:
     """Returns whether none of the pod's containers is running or ever will."""
-    unplaced = not (pod.get("spec") or {}).get("nodeName")
-    return is_pod_terminated(pod) or (is_deleting(pod) and unplaced)
+    is_unscheduled = not (pod.get("spec") or {}).get("nodeName")
+    return is_pod_terminated(pod) or (is_deleting(pod) and is_unscheduled)
 
 
 def claim_name_prefix(pod: str, entry: str) -> str:
     """Returns a claim's name prefix, shortening the pod and entry names proportionally if needed."""
-    base = f"{pod}-{entry}-"
-    if len(base) <= _MAX_BASE_LENGTH:
-        return base
-    parts = (name_part[: len(name_part) * _MAX_BASE_LENGTH // len(base)] for name_part in (pod, entry))
+    name_prefix = f"{pod}-{entry}-"
+    if len(name_prefix) <= _MAX_BASE_LENGTH:
+        return name_prefix
+    parts = (name_part[: len(name_part) * _MAX_BASE_LENGTH // len(name_prefix)] for name_part in (pod, entry))
     return "-".join(parts)
 
 
@@ -201,9 +201,11 @@ class ResourceClaimController:
                 return claim
         template = self._claim_template_informer.lister.get(template_name, namespace_of(pod))
         if template is None:
-            missing = not_found("resourceclaimtemplate", template_name, RESOURCE_CLAIM_TEMPLATES.group)
-            text = f'resource claim template "{template_name}": {missing.message}'
-            raise StatusError(missing.code, missing.reason, text)
+            not_found_error = not_found(
+                "resourceclaimtemplate", template_name, RESOURCE_CLAIM_TEMPLATES.group
+            )
+            text = f'resource claim template "{template_name}": {not_found_error.message}'
+            raise StatusError(not_found_error.code, not_found_error.reason, text)
         claim = await self._client.create(RESOURCE_CLAIMS, claim_from_template(pod, entry, template))
         # Update the cache now, so that the next sync does not create a duplicate.
         self._resource_claim_informer.cache_own_write(claim)
@@ -214,12 +216,14 @@ class ResourceClaimController:
         claim = self._resource_claim_informer.lister.get(name, namespace_of(pod))
         if claim is None:
             try:
-                live: v1.ResourceClaim = await self._client.get(RESOURCE_CLAIMS, name, namespace_of(pod))
+                live_claim: v1.ResourceClaim = await self._client.get(
+                    RESOURCE_CLAIMS, name, namespace_of(pod)
+                )
             except StatusError as error:
                 if is_not_found(error):
                     return False
                 raise
-            claim = live
+            claim = live_claim
         return is_controlled_by(claim, pod)
 
     async def _reserve_claims(self, pod: v1.Pod) -> None:
@@ -235,33 +239,35 @@ class ResourceClaimController:
             ):
                 continue
             users = [*resource_claims.claim_consumers(claim), resource_claims.consumer_reference(pod)]
-            changed = {**claim, "status": {**claim["status"], "reservedFor": users}}
+            updated_claim = {**claim, "status": {**claim["status"], "reservedFor": users}}
             self._resource_claim_informer.cache_own_write(
-                await self._client.update_status(RESOURCE_CLAIMS, changed)
+                await self._client.update_status(RESOURCE_CLAIMS, updated_claim)
             )
 
     # --- releasing claims
 
     async def _release_claim(self, claim: v1.ResourceClaim) -> None:
         users = (claim.get("status") or {}).get("reservedFor") or []
-        remaining = [user for user in users if await self._is_claim_in_use_by(claim, user)]
+        remaining_consumers = [user for user in users if await self._is_claim_in_use_by(claim, user)]
         # Without the finalizer, something other than the scheduler has allocated the claim.
         has_finalizer = FINALIZER in (metadata(claim).get("finalizers") or ())
-        unwanted = has_finalizer and not remaining and (bool(users) or is_deleting(claim))
-        if len(remaining) < len(users) or (unwanted and resource_claims.allocation_of(claim)):
-            status: v1.ResourceClaimStatus = {**claim["status"], "reservedFor": remaining}
-            if unwanted:
+        should_deallocate = has_finalizer and not remaining_consumers and (bool(users) or is_deleting(claim))
+        if len(remaining_consumers) < len(users) or (
+            should_deallocate and resource_claims.allocation_of(claim)
+        ):
+            status: v1.ResourceClaimStatus = {**claim["status"], "reservedFor": remaining_consumers}
+            if should_deallocate:
                 # Deallocating frees the devices, and lets the claim's next pod run on another node.
                 status.pop("allocation", None)
                 status.pop("devices", None)
             claim = await self._client.update_status(RESOURCE_CLAIMS, {**claim, "status": status})
         finalizers = metadata(claim).get("finalizers") or []
-        if unwanted and FINALIZER in finalizers:
+        if should_deallocate and FINALIZER in finalizers:
             other_finalizers = [item for item in finalizers if item != FINALIZER]
             claim = await self._client.update(
                 RESOURCE_CLAIMS, with_metadata(claim, finalizers=other_finalizers)
             )
-        if not remaining and not is_deleting(claim) and self._has_finished_owner(claim):
+        if not remaining_consumers and not is_deleting(claim) and self._has_finished_owner(claim):
             await self._client.delete(RESOURCE_CLAIMS, name_of(claim), namespace_of(claim), uid=uid_of(claim))
 
     async def _is_claim_in_use_by(
@@ -274,12 +280,12 @@ class ResourceClaimController:
         if pod is None:
             # The scheduler may have reserved it for a pod that is not in the cache yet.
             try:
-                live: v1.Pod = await self._client.get(PODS, user["name"], namespace_of(claim))
+                live_pod: v1.Pod = await self._client.get(PODS, user["name"], namespace_of(claim))
             except StatusError as error:
                 if is_not_found(error):
                     return False
                 raise
-            pod = live
+            pod = live_pod
         return uid_of(pod) == user["uid"] and not is_pod_done(pod)
 
     def _has_finished_owner(self, claim: v1.ResourceClaim) -> bool:

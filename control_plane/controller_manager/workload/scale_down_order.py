@@ -37,14 +37,14 @@ def deletion_rank(pod: v1.Pod, now: datetime, related: Mapping[str, int]) -> tup
     """
     node = str((pod.get("spec") or {}).get("nodeName") or "")
     phase = _PHASE_RANKS.get(phase_of(pod), 0)
-    ready = get_condition(pod, "Ready")
-    is_ready = ready is not None and ready.get("status") == "True"
+    ready_condition = get_condition(pod, "Ready")
+    is_ready = ready_condition is not None and ready_condition.get("status") == "True"
     try:
         cost = go_numbers.parse(annotations_of(pod).get(DELETION_COST) or "0", 32)
     except ValueError:
         cost = 0
-    ready_since = str(ready.get("lastTransitionTime") or "") if is_ready and ready else ""
-    created = str(metadata(pod).get("creationTimestamp") or "")
+    ready_since = str(ready_condition.get("lastTransitionTime") or "") if is_ready and ready_condition else ""
+    created_at = str(metadata(pod).get("creationTimestamp") or "")
     return (
         bool(node),
         phase,
@@ -54,7 +54,7 @@ def deletion_rank(pod: v1.Pod, now: datetime, related: Mapping[str, int]) -> tup
         _logarithmic_age_rank(ready_since, now),
         -restart_count(pod),
         -_sidecar_restart_count(pod),
-        _logarithmic_age_rank(created, now),
+        _logarithmic_age_rank(created_at, now),
     )
 
 
@@ -65,12 +65,12 @@ def job_deletion_rank(pod: v1.Pod) -> tuple[object, ...]:
 
     Source: ActivePods.
     """
-    ready = is_pod_ready(pod)
-    ready_since = (get_condition(pod, "Ready") or {}).get("lastTransitionTime") if ready else None
+    is_ready = is_pod_ready(pod)
+    ready_since = (get_condition(pod, "Ready") or {}).get("lastTransitionTime") if is_ready else None
     return (
         bool((pod.get("spec") or {}).get("nodeName")),
         _PHASE_RANKS.get(phase_of(pod), 0),
-        ready,
+        is_ready,
         _timestamp_rank(ready_since),
         -restart_count(pod),
         -_sidecar_restart_count(pod),

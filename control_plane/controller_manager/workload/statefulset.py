@@ -126,55 +126,67 @@ class StatefulSetController:
         )
         if is_deleting(owner):
             # Skip the revisions, which are being garbage collected or orphaned for a future StatefulSet.
-            before = owner.get("status") or {}
+            old_status = owner.get("status") or {}
             await self._update_status(
-                owner, pods, before.get("currentRevision"), before.get("updateRevision")
+                owner, pods, old_status.get("currentRevision"), old_status.get("updateRevision")
             )
             return None
         revisions = await self._revision_history.list_revisions(owner)
         try:
-            update, revisions = await self._revision_history.ensure_current_revision(owner, revisions)
+            update_revision, revisions = await self._revision_history.ensure_current_revision(
+                owner, revisions
+            )
         except HashCollision:
             status = (owner.get("status") or {}).copy()
             status["collisionCount"] = int(status.get("collisionCount") or 0) + 1
             await self._write_status(owner, status)
             return 0.1
         current_name = (owner.get("status") or {}).get("currentRevision")
-        current = next((item for item in revisions if name_of(item) == current_name), update)
-        sync = _SyncState(owner, current, update, pods)
+        current_revision = next(
+            (item for item in revisions if name_of(item) == current_name), update_revision
+        )
+        sync_state = _SyncState(owner, current_revision, update_revision, pods)
         try:
-            await self._sync_replicas(sync)
+            await self._sync_replicas(sync_state)
         finally:
-            await self._update_status(owner, sync.pods, name_of(current), name_of(update))
-        live = {
-            name_of(current),
-            name_of(update),
-            *(statefulset_plan.revision_name(pod) for pod in sync.pods),
+            await self._update_status(
+                owner, sync_state.pods, name_of(current_revision), name_of(update_revision)
+            )
+        live_revisions = {
+            name_of(current_revision),
+            name_of(update_revision),
+            *(statefulset_plan.revision_name(pod) for pod in sync_state.pods),
         }
-        await self._revision_history.truncate_history(owner, revisions, live)
+        await self._revision_history.truncate_history(owner, revisions, live_revisions)
         return seconds_until_next_available(
-            sync.pods, statefulset_plan.min_ready_seconds(owner), self._clock.now()
+            sync_state.pods, statefulset_plan.min_ready_seconds(owner), self._clock.now()
         )
 
-    async def _sync_replicas(self, sync: _SyncState) -> None:
-        owner = sync.owner
-        members, condemned = statefulset_plan.split_replicas_and_condemned(owner, sync.pods)
+    async def _sync_replicas(self, sync_state: _SyncState) -> None:
+        owner = sync_state.owner
+        members, condemned_pods = statefulset_plan.split_replicas_and_condemned(owner, sync_state.pods)
         # Determined up front: an unhealthy condemned pod is deleted only if it is the first unhealthy pod.
-        first_unhealthy = self._first_unhealthy_pod(owner, members, condemned)
-        desired = statefulset_plan.desired_ordinals(owner)
+        first_unhealthy = self._first_unhealthy_pod(owner, members, condemned_pods)
+        desired_ordinals = statefulset_plan.desired_ordinals(owner)
         if not await self._run_for_each_replica(
-            owner, len(desired), lambda i: self._reconcile_replica(sync, desired[i], members.get(desired[i]))
+            owner,
+            len(desired_ordinals),
+            lambda i: self._reconcile_replica(
+                sync_state, desired_ordinals[i], members.get(desired_ordinals[i])
+            ),
         ):
             return
-        for pod in condemned:
+        for pod in condemned_pods:
             await self._update_pvc_owners(owner, pod, condemned=True)
         if not await self._run_for_each_replica(
-            owner, len(condemned), lambda i: self._delete_condemned_pod(owner, condemned[i], first_unhealthy)
+            owner,
+            len(condemned_pods),
+            lambda i: self._delete_condemned_pod(owner, condemned_pods[i], first_unhealthy),
         ):
             return
-        members, _ = statefulset_plan.split_replicas_and_condemned(owner, sync.pods)
+        members, _ = statefulset_plan.split_replicas_and_condemned(owner, sync_state.pods)
         for pod in statefulset_plan.pods_to_delete_for_update(
-            owner, members, name_of(sync.update), self._clock.now()
+            owner, members, name_of(sync_state.update), self._clock.now()
         ):
             await self._delete_pod(owner, pod)
 
@@ -195,32 +207,37 @@ class StatefulSetController:
         return True
 
     def _first_unhealthy_pod(
-        self, owner: v1.StatefulSet, members: dict[int, v1.Pod], condemned: list[v1.Pod]
+        self, owner: v1.StatefulSet, members: dict[int, v1.Pod], condemned_pods: list[v1.Pod]
     ) -> str | None:
-        now, wait = self._clock.now(), statefulset_plan.min_ready_seconds(owner)
+        now, min_ready_seconds = self._clock.now(), statefulset_plan.min_ready_seconds(owner)
         for ordinal in statefulset_plan.desired_ordinals(owner):
             pod = members.get(ordinal)
             if pod is None:
                 return f"{name_of(owner)}-{ordinal}"
-            if not statefulset_plan.is_healthy(pod, wait, now):
+            if not statefulset_plan.is_healthy(pod, min_ready_seconds, now):
                 return name_of(pod)
         return next(
-            (name_of(pod) for pod in condemned[::-1] if not statefulset_plan.is_healthy(pod, wait, now)), None
+            (
+                name_of(pod)
+                for pod in condemned_pods[::-1]
+                if not statefulset_plan.is_healthy(pod, min_ready_seconds, now)
+            ),
+            None,
         )
 
-    async def _reconcile_replica(self, sync: _SyncState, ordinal: int, pod: v1.Pod | None) -> bool:
+    async def _reconcile_replica(self, sync_state: _SyncState, ordinal: int, pod: v1.Pod | None) -> bool:
         """Creates or repairs one replica, and returns whether the next may be processed."""
-        owner = sync.owner
-        monotonic = statefulset_plan.is_ordered_ready(owner)
+        owner = sync_state.owner
+        is_ordered_ready = statefulset_plan.is_ordered_ready(owner)
         if pod is None:
             status = owner.get("status") or {}
             revision = statefulset_plan.revision_for_ordinal(
-                owner, sync.current, sync.update, ordinal, int(status.get("currentReplicas") or 0)
+                owner, sync_state.current, sync_state.update, ordinal, int(status.get("currentReplicas") or 0)
             )
-            created = await self._create_pod(owner, statefulset_plan.new_pod(owner, revision, ordinal))
-            if created is not None:
-                sync.add(created)
-            return created is not None and not monotonic
+            created_pod = await self._create_pod(owner, statefulset_plan.new_pod(owner, revision, ordinal))
+            if created_pod is not None:
+                sync_state.add(created_pod)
+            return created_pod is not None and not is_ordered_ready
         if is_pod_terminated(pod):
             if not is_deleting(pod):
                 await self._delete_pod(owner, pod)
@@ -229,7 +246,7 @@ class StatefulSetController:
         if phase_of(pod) in ("", "Pending"):
             await self._create_pvcs(owner, pod)
             await self._update_pvc_owners(owner, pod, condemned=False)
-        if monotonic and (
+        if is_ordered_ready and (
             is_deleting(pod)
             or not statefulset_plan.is_healthy(
                 pod, statefulset_plan.min_ready_seconds(owner), self._clock.now()
@@ -248,10 +265,10 @@ class StatefulSetController:
         """Deletes an excess pod if allowed. Returns False, so that the next one waits until it is gone."""
         if is_deleting(pod):
             return False
-        healthy = statefulset_plan.is_healthy(
+        is_healthy = statefulset_plan.is_healthy(
             pod, statefulset_plan.min_ready_seconds(owner), self._clock.now()
         )
-        if healthy or name_of(pod) == first_unhealthy or not statefulset_plan.is_ordered_ready(owner):
+        if is_healthy or name_of(pod) == first_unhealthy or not statefulset_plan.is_ordered_ready(owner):
             await self._delete_pod(owner, pod)
         return False
 
@@ -265,7 +282,7 @@ class StatefulSetController:
         if not await self._create_pvcs(owner, pod):
             return None
         try:
-            created: v1.Pod = await self._client.create(PODS, pod)
+            created_pod: v1.Pod = await self._client.create(PODS, pod)
         except StatusError as error:
             if is_namespace_terminating(error):
                 return None
@@ -273,8 +290,8 @@ class StatefulSetController:
                 self._record_pod_event(owner, pod, "create", error)
             raise
         self._record_pod_event(owner, pod, "create", None)
-        self._pod_informer.cache_own_write(created)
-        return created
+        self._pod_informer.cache_own_write(created_pod)
+        return created_pod
 
     async def _delete_pod(self, owner: v1.StatefulSet, pod: v1.Pod) -> None:
         try:
@@ -290,14 +307,14 @@ class StatefulSetController:
 
     async def _update_pod(self, owner: v1.StatefulSet, pod: v1.Pod) -> None:
         try:
-            updated: v1.Pod = await self._client.update(
+            updated_pod: v1.Pod = await self._client.update(
                 PODS, statefulset_plan.with_pod_identity(owner, pod, name_of(pod))
             )
         except StatusError as error:
             if not is_conflict(error):
                 self._record_pod_event(owner, pod, "update", error)
             raise
-        self._pod_informer.cache_own_write(updated)
+        self._pod_informer.cache_own_write(updated_pod)
         self._record_pod_event(owner, pod, "update", None)
 
     def _record_pod_event(
@@ -312,23 +329,25 @@ class StatefulSetController:
             )
 
     def _has_stale_pvc(self, owner: v1.StatefulSet, pod: v1.Pod) -> bool:
-        existing = (
+        existing_pvcs = (
             self._pvc_informer.lister.get_by_key(key_of(claim))
             for claim in statefulset_plan.pvcs_for_pod(owner, name_of(pod))
         )
         return any(
             claim is not None and statefulset_pvc_retention.is_pvc_stale(owner, claim, name_of(pod))
-            for claim in existing
+            for claim in existing_pvcs
         )
 
     async def _create_pvcs(self, owner: v1.StatefulSet, pod: v1.Pod) -> bool:
         """Creates the pod's missing PVCs. Returns False while one of them is terminating."""
         for claim in statefulset_plan.pvcs_for_pod(owner, name_of(pod)):
-            existing = self._pvc_informer.lister.get_by_key(key_of(claim))
-            if existing is not None:
-                if is_deleting(existing):
+            existing_pvc = self._pvc_informer.lister.get_by_key(key_of(claim))
+            if existing_pvc is not None:
+                if is_deleting(existing_pvc):
                     if not uid_of(pod):  # The pod is waiting to be created.
-                        problem = StatusError(409, "Conflict", f"pvc {name_of(existing)} is being deleted")
+                        problem = StatusError(
+                            409, "Conflict", f"pvc {name_of(existing_pvc)} is being deleted"
+                        )
                         self._record_pod_event(owner, pod, "create", problem)
                     self._controller.queue.add_after(key_of(owner), 1.0)
                     return False
@@ -341,7 +360,9 @@ class StatefulSetController:
                 f"Pod {name_of(pod)} in StatefulSet {name_of(owner)}",
             )
             try:
-                created: v1.PersistentVolumeClaim = await self._client.create(PERSISTENT_VOLUME_CLAIMS, claim)
+                created_pvc: v1.PersistentVolumeClaim = await self._client.create(
+                    PERSISTENT_VOLUME_CLAIMS, claim
+                )
             except StatusError as error:
                 if is_already_exists(error):
                     continue
@@ -349,59 +370,68 @@ class StatefulSetController:
                     owner, "Warning", "FailedCreate", f"{action} for {subject} failed error: {error.message}"
                 )
                 raise
-            self._pvc_informer.cache_own_write(created)
+            self._pvc_informer.cache_own_write(created_pvc)
             self._recorder.event(owner, "Normal", "SuccessfulCreate", f"{action} {subject} success")
         return True
 
     async def _update_pvc_owners(self, owner: v1.StatefulSet, pod: v1.Pod, *, condemned: bool) -> bool:
         """Makes the owners of the pod's PVCs match the retention policy. Returns whether any changed."""
-        changed = False
+        has_changed = False
         for claim in statefulset_plan.pvcs_for_pod(owner, name_of(pod)):
-            existing = self._pvc_informer.lister.get_by_key(key_of(claim))
-            if existing is None:
+            existing_pvc = self._pvc_informer.lister.get_by_key(key_of(claim))
+            if existing_pvc is None:
                 continue
             if phase_of(pod) == "Pending" and statefulset_pvc_retention.has_other_controller(
-                owner, existing, pod
+                owner, existing_pvc, pod
             ):
                 self._recorder.event(
                     owner,
                     "Warning",
                     "ConflictingController",
-                    f"PersistentVolumeClaim {name_of(existing)} has a conflicting OwnerReference that "
+                    f"PersistentVolumeClaim {name_of(existing_pvc)} has a conflicting OwnerReference that "
                     "acts as a manging controller, "  # codespell:ignore
                     "the retention policy is ignored for this claim",
                 )
-            owners = statefulset_pvc_retention.desired_pvc_owners(owner, existing, pod, condemned=condemned)
-            if _comparable_owner_refs(owners) == _comparable_owner_refs(owner_references(existing)):
-                continue
-            meta = {**metadata(existing), "ownerReferences": owners}
-            self._pvc_informer.cache_own_write(
-                await self._client.update(PERSISTENT_VOLUME_CLAIMS, {**existing, "metadata": meta})
+            owners = statefulset_pvc_retention.desired_pvc_owners(
+                owner, existing_pvc, pod, condemned=condemned
             )
-            changed = True
-        return changed
+            if _comparable_owner_refs(owners) == _comparable_owner_refs(owner_references(existing_pvc)):
+                continue
+            meta = {**metadata(existing_pvc), "ownerReferences": owners}
+            self._pvc_informer.cache_own_write(
+                await self._client.update(PERSISTENT_VOLUME_CLAIMS, {**existing_pvc, "metadata": meta})
+            )
+            has_changed = True
+        return has_changed
 
     async def _update_status(
-        self, owner: v1.StatefulSet, pods: list[v1.Pod], current: str | None, update: str | None
+        self,
+        owner: v1.StatefulSet,
+        pods: list[v1.Pod],
+        current_revision: str | None,
+        update_revision: str | None,
     ) -> None:
-        """Computes and writes the status. ``current`` and ``update`` are revision names."""
+        """Computes and writes the status. ``current_revision`` and ``update_revision`` are revision names."""
         now = self._clock.now()
         await self._write_status(
-            owner, statefulset_plan.stateful_set_status(owner, pods, current or "", update or "", now)
+            owner,
+            statefulset_plan.stateful_set_status(
+                owner, pods, current_revision or "", update_revision or "", now
+            ),
         )
 
     async def _write_status(self, owner: v1.StatefulSet, status: v1.StatefulSetStatus) -> None:
         if is_equivalent(status, owner.get("status") or {}):
             return
         try:
-            updated: v1.StatefulSet = await self._client.update_status(
+            updated_set: v1.StatefulSet = await self._client.update_status(
                 STATEFUL_SETS, {**owner, "status": status}
             )
         except StatusError as error:
             if is_not_found(error):
                 return
             raise
-        self._stateful_set_informer.cache_own_write(updated)
+        self._stateful_set_informer.cache_own_write(updated_set)
 
 
 def _comparable_owner_refs(owners: list[v1.OwnerReference]) -> set[tuple[str, bool]]:

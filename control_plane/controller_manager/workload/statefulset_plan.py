@@ -40,8 +40,8 @@ def ordinal_of(owner: v1.StatefulSet, name: str) -> int:
 def desired_ordinals(owner: v1.StatefulSet) -> range:
     """Returns the desired ordinals."""
     start = int((owner["spec"].get("ordinals") or {}).get("start") or 0)
-    desired = owner["spec"].get("replicas")
-    return range(start, start + (1 if desired is None else int(desired)))
+    desired_replicas = owner["spec"].get("replicas")
+    return range(start, start + (1 if desired_replicas is None else int(desired_replicas)))
 
 
 def is_ordered_ready(owner: v1.StatefulSet) -> bool:
@@ -62,8 +62,8 @@ def partition_of(owner: v1.StatefulSet) -> int:
 
 
 def max_unavailable(owner: v1.StatefulSet) -> int:
-    rolling = (owner["spec"].get("updateStrategy") or {}).get("rollingUpdate") or {}
-    value = rolling.get("maxUnavailable")
+    rolling_update = (owner["spec"].get("updateStrategy") or {}).get("rollingUpdate") or {}
+    value = rolling_update.get("maxUnavailable")
     return 1 if value is None else max(1, scale_int_or_percent(value, len(desired_ordinals(owner)), up=False))
 
 
@@ -113,16 +113,18 @@ def with_pod_identity(owner: v1.StatefulSet, pod: v1.Pod, name: str) -> v1.Pod:
         POD_INDEX_LABEL: str(ordinal_of(owner, name)),
     }
     spec = (pod.get("spec") or {}).copy()
-    claimed: dict[str, v1.Volume] = {
+    pvc_volumes: dict[str, v1.Volume] = {
         name_of(template): {
             "name": name_of(template),
             "persistentVolumeClaim": {"claimName": pvc_name(template, name)},
         }
         for template in owner["spec"].get("volumeClaimTemplates") or ()
     }
-    if claimed:
-        other_volumes = [volume for volume in spec.get("volumes") or () if volume.get("name") not in claimed]
-        spec["volumes"] = [*claimed.values(), *other_volumes]
+    if pvc_volumes:
+        other_volumes = [
+            volume for volume in spec.get("volumes") or () if volume.get("name") not in pvc_volumes
+        ]
+        spec["volumes"] = [*pvc_volumes.values(), *other_volumes]
     return {**pod, "metadata": {**metadata(pod), "name": name, "labels": labels}, "spec": spec}
 
 
@@ -131,15 +133,15 @@ def identity_matches(owner: v1.StatefulSet, pod: v1.Pod) -> bool:
 
     Source: identityMatches, storageMatches.
     """
-    desired = with_pod_identity(owner, pod, name_of(pod))
-    if dict(labels_of(pod)) != desired["metadata"]["labels"]:
+    desired_pod = with_pod_identity(owner, pod, name_of(pod))
+    if dict(labels_of(pod)) != desired_pod["metadata"]["labels"]:
         return False
-    existing = {
+    existing_claims = {
         volume["name"]: (volume.get("persistentVolumeClaim") or {}).get("claimName")
         for volume in (pod.get("spec") or {}).get("volumes") or ()
     }
     return all(
-        existing.get(name_of(template)) == pvc_name(template, name_of(pod))
+        existing_claims.get(name_of(template)) == pvc_name(template, name_of(pod))
         for template in owner["spec"].get("volumeClaimTemplates") or ()
     )
 
@@ -185,8 +187,8 @@ def revision_for_ordinal(
     if update_strategy_type(owner) != "RollingUpdate":
         return update
     start = desired_ordinals(owner).start
-    rolling = (owner["spec"].get("updateStrategy") or {}).get("rollingUpdate")
-    limit = current_replicas if rolling is None else partition_of(owner)
+    rolling_update = (owner["spec"].get("updateStrategy") or {}).get("rollingUpdate")
+    limit = current_replicas if rolling_update is None else partition_of(owner)
     return current if ordinal < start + limit else update
 
 
@@ -198,17 +200,17 @@ def split_replicas_and_condemned(
     owner: v1.StatefulSet, pods: Iterable[v1.Pod]
 ) -> tuple[dict[int, v1.Pod], list[v1.Pod]]:
     """Returns the desired replicas by ordinal, and the condemned pods in descending order."""
-    desired = desired_ordinals(owner)
+    ordinals = desired_ordinals(owner)
     members: dict[int, v1.Pod] = {}
-    condemned: list[v1.Pod] = []
+    condemned_pods: list[v1.Pod] = []
     for pod in pods:
         ordinal = ordinal_of(owner, name_of(pod))
-        if ordinal in desired:
+        if ordinal in ordinals:
             members[ordinal] = pod
         elif ordinal >= 0:
-            condemned.append(pod)
-    condemned.sort(key=lambda pod: -ordinal_of(owner, name_of(pod)))
-    return members, condemned
+            condemned_pods.append(pod)
+    condemned_pods.sort(key=lambda pod: -ordinal_of(owner, name_of(pod)))
+    return members, condemned_pods
 
 
 def pods_to_delete_for_update(
@@ -223,18 +225,22 @@ def pods_to_delete_for_update(
     """
     if update_strategy_type(owner) != "RollingUpdate":
         return []
-    wait, desired = min_ready_seconds(owner), desired_ordinals(owner)
-    healthy = {ordinal for ordinal, pod in members.items() if is_healthy(pod, wait, now)}
-    allowed = max(0, max_unavailable(owner) - len(desired) + len(healthy))
+    min_ready, ordinals = min_ready_seconds(owner), desired_ordinals(owner)
+    healthy_ordinals = {ordinal for ordinal, pod in members.items() if is_healthy(pod, min_ready, now)}
+    allowed_count = max(0, max_unavailable(owner) - len(ordinals) + len(healthy_ordinals))
     old = [
         ordinal
-        for ordinal in reversed(desired[partition_of(owner) :])
+        for ordinal in reversed(ordinals[partition_of(owner) :])
         if ordinal in members
         and revision_name(members[ordinal]) != update_name
         and not is_deleting(members[ordinal])
     ]
-    unhealthy = [] if is_ordered_ready(owner) else [ordinal for ordinal in old if ordinal not in healthy]
-    victims = unhealthy + [ordinal for ordinal in old if ordinal not in unhealthy][:allowed]
+    unhealthy_ordinals = (
+        [] if is_ordered_ready(owner) else [ordinal for ordinal in old if ordinal not in healthy_ordinals]
+    )
+    victims = (
+        unhealthy_ordinals + [ordinal for ordinal in old if ordinal not in unhealthy_ordinals][:allowed_count]
+    )
     return [members[ordinal] for ordinal in victims]
 
 
@@ -245,24 +251,24 @@ def stateful_set_status(
 
     Source: updateStatus, completeUpdate.
     """
-    wait = min_ready_seconds(owner)
+    min_ready = min_ready_seconds(owner)
     pod_list = list(pods)
-    standing = [pod for pod in pod_list if not is_deleting(pod)]
-    ready = sum(is_running_and_ready(pod) for pod in pod_list)
+    active_pods = [pod for pod in pod_list if not is_deleting(pod)]
+    ready_count = sum(is_running_and_ready(pod) for pod in pod_list)
     status: v1.StatefulSetStatus = {
         "observedGeneration": metadata(owner).get("generation", 0),
         "replicas": len(pod_list),
-        "readyReplicas": ready,
+        "readyReplicas": ready_count,
         "availableReplicas": sum(
-            is_running_and_ready(pod) and is_pod_available(pod, wait, now) for pod in pod_list
+            is_running_and_ready(pod) and is_pod_available(pod, min_ready, now) for pod in pod_list
         ),
-        "currentReplicas": sum(revision_name(pod) == current_name for pod in standing),
-        "updatedReplicas": sum(revision_name(pod) == update_name for pod in standing),
+        "currentReplicas": sum(revision_name(pod) == current_name for pod in active_pods),
+        "updatedReplicas": sum(revision_name(pod) == update_name for pod in active_pods),
         "currentRevision": current_name,
         "updateRevision": update_name,
         "collisionCount": int((owner.get("status") or {}).get("collisionCount") or 0),
     }
-    if status["updatedReplicas"] == status["replicas"] == ready == len(desired_ordinals(owner)):
+    if status["updatedReplicas"] == status["replicas"] == ready_count == len(desired_ordinals(owner)):
         status["currentReplicas"] = status["updatedReplicas"]
         status["currentRevision"] = update_name
     omit_empty(status, "readyReplicas", "currentReplicas", "updatedReplicas")

@@ -76,25 +76,25 @@ def desired_pvc_owners(
 
     Source: isClaimOwnerUpToDate, updateClaimOwnerRefForSetAndPod.
     """
-    existing = owner_references(claim)
+    existing_owners = owner_references(claim)
     candidates = ((owner, KIND), (pod, _POD_KIND))
     if any(
         reference.get("uid") != uid_of(item) and matches_owner_kind_and_name(reference, item, kind)
-        for reference in existing
+        for reference in existing_owners
         for item, kind in candidates
     ):
         # The PVC will be deleted with an earlier StatefulSet or pod of the same name.
-        return existing
-    unrelated = [
+        return existing_owners
+    unrelated_owners = [
         item
-        for item in existing
+        for item in existing_owners
         if not any(matches_owner_kind_and_name(item, *candidate) for candidate in candidates)
     ]
     if has_other_controller(owner, claim, pod):
-        return unrelated
+        return unrelated_owners
     when_deleted, when_scaled = pvc_retention_policy(owner)
     if when_scaled and condemned:
-        unrelated.append(new_controller_reference(pod, _POD_KIND))
+        unrelated_owners.append(new_controller_reference(pod, _POD_KIND))
     elif when_deleted:
-        unrelated.append(new_controller_reference(owner, KIND))
-    return unrelated
+        unrelated_owners.append(new_controller_reference(owner, KIND))
+    return unrelated_owners

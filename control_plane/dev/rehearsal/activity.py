@@ -75,12 +75,12 @@ class Activity(logging.Handler):
         """Waits until no request is made, nothing is written and the event loop is idle."""
         idle_periods = 0
         while idle_periods < _QUIET_PERIODS:
-            before, idle_count = (self.finished_request_count, revision()), selector.idle_count
+            initial_state, idle_count = (self.finished_request_count, revision()), selector.idle_count
             await asyncio.sleep(_QUIET_SECONDS)
-            unchanged = (
-                before == (self.started_request_count, revision()) and selector.idle_count > idle_count
+            is_unchanged = (
+                initial_state == (self.started_request_count, revision()) and selector.idle_count > idle_count
             )
-            idle_periods = idle_periods + 1 if unchanged else 0
+            idle_periods = idle_periods + 1 if is_unchanged else 0
 
 
 class _Identity(msgspec.Struct):
@@ -103,7 +103,7 @@ class RecordingClient(rest.Client):
 
     async def raw(self, method: str, path: str, **options: Any) -> bytes:
         activity, request = self._activity_log, (self._component_name, method, path)
-        recorded = bool(self._component_name) and method != "GET"
+        should_record = bool(self._component_name) and method != "GET"
         activity.started_request_count += 1
         try:
             body = await super().raw(method, path, **options | {"timeout": REQUEST_SECONDS})
@@ -111,12 +111,12 @@ class RecordingClient(rest.Client):
             if error.code == 404 and tuple(path.split("/")[-2:]) in activity.omitted_objects:
                 # Otherwise the garbage collector would delete the dependents of an owner that exists.
                 raise rest.Unavailable(f"{path} is not in the copy") from error
-            if recorded and error.code not in _TRANSIENT_CODES:
+            if should_record and error.code not in _TRANSIENT_CODES:
                 activity.rejected_writes[request] = findings.describe_error(error)
             raise
         finally:
             activity.finished_request_count += 1
-        if recorded:
+        if should_record:
             activity.rejected_writes.pop(request, None)
             response = msgspec.json.decode(body, type=_Response)
             for identity in filter(None, (response.metadata, response.details)):

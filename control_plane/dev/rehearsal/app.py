@@ -58,10 +58,10 @@ def _send_progress(text: str) -> None:
 
 def _with_progress(items: Sequence[Item], text: str) -> Iterator[Item]:
     _send_progress(text)
-    reported = time.monotonic()
+    reported_at = time.monotonic()
     for number, item in enumerate(items):
-        if time.monotonic() - reported > _PROGRESS_SECONDS:
-            reported = time.monotonic()
+        if time.monotonic() - reported_at > _PROGRESS_SECONDS:
+            reported_at = time.monotonic()
             _send_progress(f"{text}: {number:,} of {len(items):,}")
         yield item
 
@@ -91,43 +91,43 @@ class _Rehearsal:
         async with asyncio.TaskGroup() as group:
             group.create_task(api.run(asyncio.Event()), name="kube-apiserver")
             await api.serving_event.wait()
-            before = self._stored_entries()
-            await self._report_unserved_objects(before)
+            old_entries = self._stored_entries()
+            await self._report_unserved_objects(old_entries)
             try:
                 await asyncio.wait_for(api.post_start_hooks.all_finished_event.wait(), _STARTUP_SECONDS)
             except TimeoutError:
                 self._findings.add("destructive", "the API server would not become ready with these objects")
             self._report_external_servers()
-            await self._check_object_updates(before)
+            await self._check_object_updates(old_entries)
             self._check_kubelets()
             pods = self._store.count("pods")
             await self._run_controllers(group, selector, now)
             changes.report_differences(
-                before,
+                old_entries,
                 self._stored_entries(),
                 self._cluster_copy.activity_tracker.writes_by_uid,
                 self._findings,
             )
-            report = protocol.Report(objects=len(before), pods=pods, findings=self._findings.to_tuple())
+            report = protocol.Report(objects=len(old_entries), pods=pods, findings=self._findings.to_tuple())
             _send_and_exit(protocol.Message(report=report))
 
     def _stored_resources(self) -> list[scheme.Resource]:
         """Returns one version of each stored resource, preferably its storage version."""
-        served = sorted(
+        served_resources = sorted(
             self._cluster_copy.api_server.registries.catalog.served_resources(),
             key=lambda item: not item.needs_conversion,
         )
-        return list({item.storage_prefix: item for item in served if item.is_stored}.values())
+        return list({item.storage_prefix: item for item in served_resources if item.is_stored}.values())
 
     def _stored_entries(self) -> dict[str, Entry]:
         prefixes = (resource.storage_prefix for resource in self._stored_resources())
         return {entry.key: entry for prefix in prefixes for entry in self._store.scan(prefix)}
 
-    async def _report_unserved_objects(self, served: dict[str, Entry]) -> None:
+    async def _report_unserved_objects(self, served_entries: dict[str, Entry]) -> None:
         """Reports the loaded objects that the server does not serve, and removes the unreadable ones."""
         served_resources = {(resource.group, resource.resource) for resource in self._stored_resources()}
         for key in self._snapshot_contents.keys:
-            if key in served:
+            if key in served_entries:
                 continue
             name = self._snapshot_contents.record_omitted(key)
             if transformer.group_resource_of(key) not in served_resources:
@@ -135,9 +135,9 @@ class _Rehearsal:
                 continue
             self._findings.add("destructive", "cannot be read", name)
             # It would make every list of its resource fail.
-            stored, _ = await self._cluster_copy.backend.get(key)
-            if stored is not None:
-                await self._cluster_copy.backend.delete(key, stored.revision)
+            stored_value, _ = await self._cluster_copy.backend.get(key)
+            if stored_value is not None:
+                await self._cluster_copy.backend.delete(key, stored_value.revision)
 
     def _report_external_servers(self) -> None:
         """Reports the objects whose effect depends on a server that the copy cannot reach."""
@@ -154,15 +154,15 @@ class _Rehearsal:
         for name in self._snapshot_contents.webhook_conversion_crds:
             self._findings.add("not-rehearsed", "conversion webhooks", f"CustomResourceDefinition {name}")
 
-    async def _check_object_updates(self, before: dict[str, Entry]) -> None:
+    async def _check_object_updates(self, old_entries: dict[str, Entry]) -> None:
         client = self._cluster_copy.admin_client()
-        stored = [
+        stored_entries = [
             (resource, entry)
             for resource in self._stored_resources()
             for entry in self._store.scan(resource.storage_prefix)
-            if entry.key in before
+            if entry.key in old_entries
         ]
-        for resource, entry in _with_progress(stored, "checking that objects can be updated"):
+        for resource, entry in _with_progress(stored_entries, "checking that objects can be updated"):
             await updates.check(client, resource, entry, self._snapshot_contents, self._findings)
 
     def _check_kubelets(self) -> None:
@@ -176,10 +176,15 @@ class _Rehearsal:
     async def _run_controllers(
         self, group: asyncio.TaskGroup, selector: activity.IdleSelector, now: datetime
     ) -> None:
-        recorded = self._cluster_copy.activity_tracker
-        recorded.omitted_objects = self._snapshot_contents.omitted_objects
-        if missing := _NEEDED_BY_CONTROLLERS & {resource for resource, _ in recorded.omitted_objects}:
-            text = f"the controllers and the scheduler, because the copy lacks {', '.join(sorted(missing))}"
+        tracker = self._cluster_copy.activity_tracker
+        tracker.omitted_objects = self._snapshot_contents.omitted_objects
+        if missing_resources := _NEEDED_BY_CONTROLLERS & {
+            resource for resource, _ in tracker.omitted_objects
+        }:
+            text = (
+                "the controllers and the scheduler, because the "
+                f"copy lacks {', '.join(sorted(missing_resources))}"
+            )
             self._findings.add("not-rehearsed", text)
             return
         clock = activity.StoppedClock(now)
@@ -195,32 +200,30 @@ class _Rehearsal:
                 for seconds in _with_progress(_CLOCK_STEPS, "running the controllers and the scheduler"):
                     await informers.wait_for_sync()
                     await clock.advance(seconds)
-                    await recorded.wait_until_idle(
-                        selector, lambda: self._cluster_copy.backend.table.revision
-                    )
+                    await tracker.wait_until_idle(selector, lambda: self._cluster_copy.backend.table.revision)
         except TimeoutError:
             minutes = protocol.MAX_CONTROLLER_SECONDS / 60
             text = f"the controllers were still busy after {minutes:.0f} minutes, so they may do more"
             self._findings.add("destructive", text)
-        for (writer, method, path), error in recorded.rejected_writes.items():
+        for (writer, method, path), error in tracker.rejected_writes.items():
             self._findings.add("change", f"requests of {writer} would fail ({error})", f"{method} {path}")
-        for controller, error, key in recorded.reconciler_crashes:
+        for controller, error, key in tracker.reconciler_crashes:
             self._findings.add("destructive", f"{controller} would fail to reconcile this ({error})", key)
 
 
 async def _run_rehearsal(directory: Path, selector: activity.IdleSelector) -> NoReturn:
     stdin = sys.stdin.buffer
     request = msgspec.json.decode(stdin.readline(), type=protocol.Request)
-    copy = components.ClusterCopy(request, directory)
-    logging.getLogger().addHandler(copy.activity_tracker)
+    cluster_copy = components.ClusterCopy(request, directory)
+    logging.getLogger().addHandler(cluster_copy.activity_tracker)
     isolation.isolate()
     _send_progress("waiting for the snapshot")
     header = msgspec.json.decode(stdin.readline(), type=protocol.SnapshotHeader)
     findings = Findings()
     with datastore.read_snapshot(header, stdin) as entries:
         _send_progress("loading the snapshot")
-        contents = datastore.load(entries, request, copy.backend, findings)
-    await _Rehearsal(request, copy, contents, findings).run(
+        contents = datastore.load(entries, request, cluster_copy.backend, findings)
+    await _Rehearsal(request, cluster_copy, contents, findings).run(
         selector, datetime.fromtimestamp(header.time, UTC)
     )
 
@@ -241,8 +244,8 @@ def _describe_failure(error: BaseException) -> str:
     if isinstance(error, MemoryError):
         return "this computer has too little memory"
     frames = traceback.extract_tb(error.__traceback__)[-3:]
-    locations = " < ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in reversed(frames))
-    return f"unexpected {type(error).__name__} at {locations}"
+    stack_text = " < ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in reversed(frames))
+    return f"unexpected {type(error).__name__} at {stack_text}"
 
 
 def main(directory: Path) -> NoReturn:

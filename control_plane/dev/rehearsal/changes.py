@@ -58,8 +58,8 @@ def report_differences(
         object_writes = writes.get(meta.uid_of(obj)) or [("", _API_SERVER)]
         writer = object_writes[0][1]
         if old and (not new or (meta.is_deleting(new) and not meta.is_deleting(old))):
-            deleter = next((actor for method, actor in object_writes if method == "DELETE"), writer)
-            _report_deletion(old, deleter, before, findings)
+            deleted_by = next((actor for method, actor in object_writes if method == "DELETE"), writer)
+            _report_deletion(old, deleted_by, before, findings)
         elif old and not (fields := _changed_fields(old, new)):
             continue
         elif writer == _API_SERVER and obj["apiVersion"].startswith(_BOOTSTRAPPED_GROUPS):
@@ -80,10 +80,10 @@ def report_differences(
         findings.add("change", f"would be updated by {writer} ({format_field_list(all_fields)})", *names)
 
 
-def _changed_objects(before: Entries, after: Entries) -> Iterator[tuple[meta.Object, meta.Object]]:
+def _changed_objects(old_entries: Entries, new_entries: Entries) -> Iterator[tuple[meta.Object, meta.Object]]:
     """Yields the old and new form of each written object. One is empty for a creation or a deletion."""
-    for key in sorted(before.keys() | after.keys()):
-        old_entry, new_entry = before.get(key), after.get(key)
+    for key in sorted(old_entries.keys() | new_entries.keys()):
+        old_entry, new_entry = old_entries.get(key), new_entries.get(key)
         if old_entry and new_entry and old_entry.revision == new_entry.revision:
             continue
         if any(
@@ -92,24 +92,24 @@ def _changed_objects(before: Entries, after: Entries) -> Iterator[tuple[meta.Obj
         ):
             continue
         old, new = old_entry.decode() if old_entry else {}, new_entry.decode() if new_entry else {}
-        recreated = old and new and meta.uid_of(old) != meta.uid_of(new)
-        yield old, {} if recreated else new
+        was_recreated = old and new and meta.uid_of(old) != meta.uid_of(new)
+        yield old, {} if was_recreated else new
 
 
-def _report_deletion(obj: meta.Object, writer: str, before: Entries, findings: Findings) -> None:
-    namespace = before.get(f"/registry/namespaces/{meta.namespace_of(obj)}")
+def _report_deletion(obj: meta.Object, writer: str, old_entries: Entries, findings: Findings) -> None:
+    namespace = old_entries.get(f"/registry/namespaces/{meta.namespace_of(obj)}")
     if meta.is_deleting(obj) or (namespace and meta.is_deleting(namespace.decode())):
         return
     if _is_disposable(obj, writer):
         findings.add("change", f"would be cleaned up by {writer}", object_display_name(obj))
-    elif _is_owner_rollout_in_progress(obj, writer, before):
+    elif _is_owner_rollout_in_progress(obj, writer, old_entries):
         text = "would be deleted by a rollout or scale-down that is already in progress"
         findings.add("change", text, object_display_name(obj))
     else:
-        evicted = writer.endswith("eviction-controller") or writer == "kube-scheduler"
+        was_evicted = writer.endswith("eviction-controller") or writer == "kube-scheduler"
         findings.add(
             "destructive",
-            f"would be {'evicted' if evicted else 'deleted'} by {writer}",
+            f"would be {'evicted' if was_evicted else 'deleted'} by {writer}",
             object_display_name(obj),
         )
 
@@ -129,7 +129,7 @@ def _is_disposable(obj: meta.Object, writer: str) -> bool:
     return writer == _API_SERVER and obj["apiVersion"].startswith("flowcontrol.")
 
 
-def _is_owner_rollout_in_progress(obj: meta.Object, writer: str, before: Entries) -> bool:
+def _is_owner_rollout_in_progress(obj: meta.Object, writer: str, old_entries: Entries) -> bool:
     """Whether a workload controller merely continues what the cluster's own had begun."""
     if not writer.startswith(tuple(kind.lower() for kind in _WORKLOAD_PREFIXES)):
         return False
@@ -138,7 +138,7 @@ def _is_owner_rollout_in_progress(obj: meta.Object, writer: str, before: Entries
         owner = next((reference for reference in references if reference.get("controller")), None)
         if owner is None or owner["kind"] not in _WORKLOAD_PREFIXES:
             return False
-        entry = before.get(
+        entry = old_entries.get(
             f"/registry/{_WORKLOAD_PREFIXES[owner['kind']]}/{meta.namespace_of(obj)}/{owner['name']}"
         )
         if entry is None:
@@ -155,14 +155,17 @@ def _is_generation_observed(workload: meta.Object) -> bool:
 
 
 def _is_rollout_in_progress(workload: meta.Object) -> bool:
-    status, desired = workload.get("status") or {}, workload["spec"].get("replicas", 0)
+    status, desired_replicas = workload.get("status") or {}, workload["spec"].get("replicas", 0)
     if not _is_generation_observed(workload):
         return True
     if workload["kind"] == "DaemonSet":
         return bool(status.get("updatedNumberScheduled", 0) < status.get("desiredNumberScheduled", 0))
-    if workload["kind"] in ("Deployment", "StatefulSet") and status.get("updatedReplicas", 0) < desired:
+    if (
+        workload["kind"] in ("Deployment", "StatefulSet")
+        and status.get("updatedReplicas", 0) < desired_replicas
+    ):
         return True
-    return bool(status.get("replicas", 0) > desired)
+    return bool(status.get("replicas", 0) > desired_replicas)
 
 
 def _starts_rollout(old: meta.Object, new: meta.Object) -> bool:
@@ -178,13 +181,15 @@ def _starts_rollout(old: meta.Object, new: meta.Object) -> bool:
         return False
     if (old["spec"].get("updateStrategy") or {}).get("type") == "OnDelete":
         return False
-    previous, now = old.get("status") or {}, new.get("status") or {}
+    old_status, new_status = old.get("status") or {}, new.get("status") or {}
     if old["kind"] == "Deployment":
-        changed = meta.annotations_of(old).get(_REVISION) != meta.annotations_of(new).get(_REVISION)
-        return changed and bool(previous.get("replicas"))
+        revision_changed = meta.annotations_of(old).get(_REVISION) != meta.annotations_of(new).get(_REVISION)
+        return revision_changed and bool(old_status.get("replicas"))
     if old["kind"] == "StatefulSet":
-        return previous.get("updateRevision") != now.get("updateRevision") and bool(previous.get("replicas"))
-    return _outdated_daemon_pods(now) > _outdated_daemon_pods(previous)
+        return old_status.get("updateRevision") != new_status.get("updateRevision") and bool(
+            old_status.get("replicas")
+        )
+    return _outdated_daemon_pods(new_status) > _outdated_daemon_pods(old_status)
 
 
 def _outdated_daemon_pods(status: meta.Object) -> int:
@@ -201,9 +206,9 @@ def _changed_fields(old: meta.Object, new: meta.Object) -> set[str]:
                 fields |= {f"{parent}.{name}": child for name, child in fields.pop(parent).items()}
         return fields
 
-    previous, now = flatten_fields(old), flatten_fields(new)
+    old_fields, new_fields = flatten_fields(old), flatten_fields(new)
     return {
         name
-        for name in (previous.keys() | now.keys()) - _BOOKKEEPING_FIELDS
-        if (previous.get(name) or None) != (now.get(name) or None)
+        for name in (old_fields.keys() | new_fields.keys()) - _BOOKKEEPING_FIELDS
+        if (old_fields.get(name) or None) != (new_fields.get(name) or None)
     }

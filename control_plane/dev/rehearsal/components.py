@@ -85,14 +85,19 @@ class ClusterCopy:
 
     def _api_server_flags(self) -> Values:
         cluster_flags = self._rehearsal_request.flags.get("kube-apiserver", {})
-        serving = self._ca.write_key_pair("apiserver", server=())
-        enabled = cluster_flags.get("enable-admission-plugins", "").split(",")
-        disabled = [*cluster_flags.get("disable-admission-plugins", "").split(","), *_EXTERNAL_ADMISSION]
+        serving_key_pair = self._ca.write_key_pair("apiserver", server=())
+        enabled_plugins = cluster_flags.get("enable-admission-plugins", "").split(",")
+        disabled_plugins = [
+            *cluster_flags.get("disable-admission-plugins", "").split(","),
+            *_EXTERNAL_ADMISSION,
+        ]
         flags: dict[str, object] = {
             "allow-privileged": "true",
             **{name: cluster_flags[name] for name in _API_SERVER_FLAGS if name in cluster_flags},
-            "enable-admission-plugins": ",".join(name for name in enabled if name and name not in disabled),
-            "disable-admission-plugins": ",".join(filter(None, disabled)),
+            "enable-admission-plugins": ",".join(
+                name for name in enabled_plugins if name and name not in disabled_plugins
+            ),
+            "disable-admission-plugins": ",".join(filter(None, disabled_plugins)),
             "advertise-address": "127.0.0.1",
             "authorization-mode": "Node,RBAC",
             "bind-address": "127.0.0.1",
@@ -106,8 +111,8 @@ class ClusterCopy:
             "service-account-issuer": "https://kubernetes.default.svc",
             "service-account-key-file": self._token_key,
             "service-account-signing-key-file": self._token_key,
-            "tls-cert-file": serving.certificate,
-            "tls-private-key-file": serving.key,
+            "tls-cert-file": serving_key_pair.certificate,
+            "tls-private-key-file": serving_key_pair.key,
         }
         return _parse_flags(apiserver_options.FLAG_SET, flags)
 

@@ -88,8 +88,8 @@ def read_snapshot(
     _check_available_memory(header.size)
     with mmap.mmap(-1, header.size) as data:
         digest = hashlib.sha256()
-        while remaining := header.size - data.tell():
-            chunk = _read_exactly(stream, min(remaining, _CHUNK))
+        while remaining_bytes := header.size - data.tell():
+            chunk = _read_exactly(stream, min(remaining_bytes, _CHUNK))
             digest.update(chunk)
             data.write(chunk)
         if _read_exactly(stream, digest.digest_size) != digest.digest():
@@ -116,11 +116,11 @@ def _read_exactly(stream: IO[bytes], size: int) -> bytes:
 
 
 def _check_available_memory(required_bytes: int) -> None:
-    installed = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    if required_bytes > installed * 0.8:
+    installed_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    if required_bytes > installed_bytes * 0.8:
         raise RehearsalError(
             f"this cluster needs at least {required_bytes >> 20:,} MiB of free memory, and this computer has "
-            f"{installed >> 20:,} MiB in total"
+            f"{installed_bytes >> 20:,} MiB in total"
         )
 
 
@@ -149,10 +149,10 @@ def load(
     """
     rules, contents = build_encryption_rules(request.encryption_config), Contents()
     total: Counter[str] = Counter()
-    for key, stored in entries:
+    for key, stored_value in entries:
         if not key.startswith("/registry/") or key.startswith(_TRANSIENT_PREFIXES):
             continue
-        total.update(objects=1, bytes=len(stored))
+        total.update(objects=1, bytes=len(stored_value))
         if total["objects"] > protocol.MAX_OBJECTS or total["bytes"] > protocol.MAX_OBJECT_BYTES:
             raise RehearsalError(
                 f"the cluster exceeds the limit of {protocol.MAX_OBJECTS:,} objects or "
@@ -161,16 +161,16 @@ def load(
         group_resource = transformer.group_resource_of(key)
         if group_resource is None:
             # The allocated node ports, a beta resource, or the remains of a removed API.
-            backend.table.create(key, stored, 0.0)
+            backend.table.create(key, stored_value, 0.0)
             contents.keys += [] if key.startswith("/registry/ranges/") else [key]
             continue
-        if stored.startswith(_KMS_PREFIX):
+        if stored_value.startswith(_KMS_PREFIX):
             findings.add(
                 "not-rehearsed", "objects that are encrypted with a KMS plugin", contents.record_omitted(key)
             )
             continue
         try:
-            plaintext = _decrypt(rules, group_resource, key, stored)
+            plaintext = _decrypt(rules, group_resource, key, stored_value)
         except ValueError:
             text = "cannot be decrypted with the configured keys"
             findings.add("destructive", text, contents.record_omitted(key))
@@ -194,15 +194,17 @@ def load(
 
 
 def _decrypt(
-    rules: providers.Rules, group_resource: configuration.GroupResource, key: str, stored: bytes
+    rules: providers.Rules, group_resource: configuration.GroupResource, key: str, stored_value: bytes
 ) -> bytes:
     """Decrypts as the API server would. Raises: ValueError."""
     chain = rules.chain_for_resource(*group_resource)
     if chain is not None:
-        return chain.decrypt(configuration.format_group_resource(group_resource), key.encode(), stored).value
-    if stored.startswith(encryption_at_rest.ENCRYPTED_PREFIX):
+        return chain.decrypt(
+            configuration.format_group_resource(group_resource), key.encode(), stored_value
+        ).value
+    if stored_value.startswith(encryption_at_rest.ENCRYPTED_PREFIX):
         raise ValueError("no provider is configured")
-    return stored
+    return stored_value
 
 
 def _has_outdated_api_version(

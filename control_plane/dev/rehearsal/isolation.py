@@ -63,10 +63,10 @@ def _forbid_socket_syscall(architecture: int, number: int) -> None:
         (_RETURN, 0, 0, _ALLOW),
     )
     code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *fields) for fields in instructions))
-    program = ctypes.create_string_buffer(struct.pack("HP", len(instructions), ctypes.addressof(code)))
+    bpf_program = ctypes.create_string_buffer(struct.pack("HP", len(instructions), ctypes.addressof(code)))
     _prctl(_PR_SET_NO_NEW_PRIVS, 1)
-    _prctl(_PR_SET_SECCOMP, _SECCOMP_MODE_FILTER, ctypes.addressof(program))
+    _prctl(_PR_SET_SECCOMP, _SECCOMP_MODE_FILTER, ctypes.addressof(bpf_program))
 
 
-def _prctl(option: int, first: int, second: int = 0) -> None:
-    ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (first, second, 0, 0)))
+def _prctl(option: int, arg2: int, arg3: int = 0) -> None:
+    ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (arg2, arg3, 0, 0)))

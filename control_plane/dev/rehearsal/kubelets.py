@@ -33,27 +33,27 @@ def check(node: v1.Node, pods: Sequence[v1.Pod], request: protocol.Request, find
         for name, amount in ((node.get("status") or {}).get("allocatable") or {}).items()
         if not validation_names.is_extended_resource(name)
     }
-    crowded = not _all_pods_fit(pods, allocatable)
+    is_overcommitted = not _all_pods_fit(pods, allocatable)
     sysctls = request.unsafe_sysctls.get(meta.name_of(node), ())
-    admitted: list[v1.Pod] = []
+    admitted_pods: list[v1.Pod] = []
     for pod in pods:
         if pod_util.is_mirror(pod):
             if request.adoption:
                 findings.add("change", "static pods restart once", _pod_display_name(pod))
-            admitted.append(pod)
+            admitted_pods.append(pod)
             continue
         # Comparing each pod with all others is slow, and matters only for capacity and host ports.
-        other_pods = admitted if crowded or _has_host_port(pod) else ()
+        other_pods = admitted_pods if is_overcommitted or _has_host_port(pod) else ()
         if rejection := admission.check(pod, node, other_pods, allocatable, {}, sysctls):
             findings.add(
                 "destructive", f"would be stopped by the kubelet ({rejection[0]})", _pod_display_name(pod)
             )
             continue
-        if crowded and pod_util.is_critical(pod):
-            for victim in _preemption_victims(pod, admitted, allocatable):
+        if is_overcommitted and pod_util.is_critical(pod):
+            for victim in _preemption_victims(pod, admitted_pods, allocatable):
                 findings.add("destructive", "would be preempted by the kubelet", _pod_display_name(victim))
-                admitted.remove(victim)
-        admitted.append(pod)
+                admitted_pods.remove(victim)
+        admitted_pods.append(pod)
 
 
 def _preemption_victims(
@@ -74,8 +74,8 @@ def _pod_display_name(pod: v1.Pod) -> str:
 def _is_running(pod: v1.Pod) -> bool:
     """Whether the previous kubelet has admitted the pod, and it is neither finished nor being deleted."""
     status = pod.get("status") or {}
-    started = status.get("phase") == "Running" or bool(status.get("startTime"))
-    return started and not pod_util.is_terminal(pod) and not meta.is_deleting(pod)
+    has_started = status.get("phase") == "Running" or bool(status.get("startTime"))
+    return has_started and not pod_util.is_terminal(pod) and not meta.is_deleting(pod)
 
 
 def _is_control_plane(pod: v1.Pod) -> bool:
@@ -88,7 +88,9 @@ def _has_host_port(pod: v1.Pod) -> bool:
 
 
 def _all_pods_fit(pods: Sequence[v1.Pod], allocatable: dict[str, str]) -> bool:
-    requested: Counter[str] = Counter(pods=len(pods))
+    requested_totals: Counter[str] = Counter(pods=len(pods))
     for pod in pods:
-        requested.update(cast(dict[str, int], admission.held_requests(pod)))
-    return all(Fraction(requested[name]) <= quantity.parse(amount) for name, amount in allocatable.items())
+        requested_totals.update(cast(dict[str, int], admission.held_requests(pod)))
+    return all(
+        Fraction(requested_totals[name]) <= quantity.parse(amount) for name, amount in allocatable.items()
+    )

@@ -41,13 +41,13 @@ async def check(
         resource.group, resource.version, resource.resource, resource.kind, resource.namespaced
     ).path(entry.namespace, entry.name)
     try:
-        stored = await client.raw("GET", path) if resource.needs_conversion else entry.data
-        obj = msgspec.json.decode(stored)
+        stored_body = await client.raw("GET", path) if resource.needs_conversion else entry.data
+        obj = msgspec.json.decode(stored_body)
         # The server does not validate an update that changes nothing.
         obj["metadata"]["annotations"] = {**meta.annotations_of(obj), "rehearsal": ""}
         obj["metadata"].pop("managedFields", None)
         body = msgspec.json.encode(obj)
-        returned = await client.raw(
+        returned_body = await client.raw(
             "PUT", path, params={"dryRun": "All"}, body=body, content_type="application/json"
         )
     except errors.StatusError as error:
@@ -58,7 +58,7 @@ async def check(
                 object_display_name(entry.decode()),
             )
         return
-    if lost_fields := set(_lost_fields(obj, msgspec.json.decode(returned), "")):
+    if lost_fields := set(_lost_fields(obj, msgspec.json.decode(returned_body), "")):
         findings.add(
             "destructive",
             f"would lose {format_field_list(lost_fields)} at the next update",
@@ -73,15 +73,15 @@ def _is_compatibility_failure(error: errors.StatusError) -> bool:
     return error.code not in (403, 404, 409)
 
 
-def _lost_fields(before: Any, after: Any, path: str) -> Iterator[str]:
-    if before == after:
+def _lost_fields(old_value: Any, new_value: Any, path: str) -> Iterator[str]:
+    if old_value == new_value:
         return
-    if isinstance(before, dict) and isinstance(after, dict):
-        for name, child in before.items():
-            if name in after:
-                yield from _lost_fields(child, after[name], f"{path}{name}.")
+    if isinstance(old_value, dict) and isinstance(new_value, dict):
+        for name, child in old_value.items():
+            if name in new_value:
+                yield from _lost_fields(child, new_value[name], f"{path}{name}.")
             elif child:
                 yield f"{path}{name}"
-    elif isinstance(before, list) and isinstance(after, list) and len(before) == len(after):
-        for old, new in zip(before, after, strict=True):
+    elif isinstance(old_value, list) and isinstance(new_value, list) and len(old_value) == len(new_value):
+        for old, new in zip(old_value, new_value, strict=True):
             yield from _lost_fields(old, new, path)

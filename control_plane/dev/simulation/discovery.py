@@ -21,7 +21,7 @@ async def wait_for_resource(client: rest.Client, api_version: str, kind: str) ->
     """Waits until the kind is served and returns its resource."""
     group, _, version = api_version.rpartition("/")
     path = f"/apis/{api_version}" if group else f"/api/{version}"
-    waited = False
+    has_waited = False
     while True:
         try:
             resource_list = msgspec.json.decode(await client.raw("GET", path))
@@ -31,7 +31,7 @@ async def wait_for_resource(client: rest.Client, api_version: str, kind: str) ->
         for item in resource_list.get("resources") or ():
             if item["kind"] == kind and "/" not in item["name"]:
                 return GroupVersionResource(group, version, item["name"], kind, item["namespaced"])
-        if not waited:
+        if not has_waited:
             log.info("waiting for %s %s to be served", api_version, kind)
-        waited = True
+        has_waited = True
         await asyncio.sleep(_POLL_SECONDS)

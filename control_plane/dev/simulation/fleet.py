@@ -174,15 +174,15 @@ class Fleet:
         return not meta.is_condition_true(node, "Ready") or endpoint.get("Port", 0) != self._kubelet_port
 
     async def _report_node_status(self, node: members.Node) -> None:
-        reported = node.object.get("status") or {}
+        reported_status = node.object.get("status") or {}
         address = node.internal_ip or nodes.node_address(-len(self._nodes))
         status_input = nodes.node_status_input(
             meta.name_of(node.object),
             address,
-            reported.get("capacity") or {},
+            reported_status.get("capacity") or {},
             self._kubelet_port,
             self._clock.now(),
-            reported.get("conditions") or (),
+            reported_status.get("conditions") or (),
         )
         status: meta.Object = dict(nodes.build_node_status(status_input))
         status["addresses"] = [*status["addresses"], {"$patch": "replace"}]
@@ -280,9 +280,9 @@ class Fleet:
         problem = admission.check(api_pod, node.object, other_pods, allocatable, _PRESSURE)
         if problem is None or meta.is_deleting(api_pod):
             return False
-        old = api_pod.get("status") or {}
+        old_status = api_pod.get("status") or {}
         self._status_manager.set_pod_status(
-            api_pod, generate.rejected_status(api_pod, *problem, old, self._clock.now())
+            api_pod, generate.rejected_status(api_pod, *problem, old_status, self._clock.now())
         )
         self._record_event(api_pod, pod.Event("Warning", *problem, ""), meta.name_of(node.object))
         return True
@@ -310,7 +310,7 @@ class Fleet:
             return
         pod_behaviour = self.behaviour_of(api_pod)
         now = self._clock.now()
-        wake = machine.advance_to_time(api_pod, pod_behaviour, now.timestamp())
+        next_wakeup = machine.advance_to_time(api_pod, pod_behaviour, now.timestamp())
         events, machine.events = machine.events, []
         for event in events:
             self._record_event(api_pod, event, meta.name_of(sim_pod.node.object))
@@ -321,11 +321,11 @@ class Fleet:
             )
             if meta.is_deleting(api_pod):
                 self._status_manager.delete_pod_after_final_status(api_pod)
-        if wake and wake != sim_pod.wake:
-            heapq.heappush(self._wakeup_heap, (wake, machine.runtime_status.uid))
-            if self._wakeup_heap[0][0] == wake:
+        if next_wakeup and next_wakeup != sim_pod.wake:
+            heapq.heappush(self._wakeup_heap, (next_wakeup, machine.runtime_status.uid))
+            if self._wakeup_heap[0][0] == next_wakeup:
                 self._wakeup_changed_event.set()
-        sim_pod.wake = wake
+        sim_pod.wake = next_wakeup
 
     def _pod_status(self, sim_pod: members.Pod, pod_behaviour: behaviour.Behaviour) -> v1.PodStatus:
         api_pod, machine = sim_pod.object, sim_pod.machine
@@ -348,9 +348,9 @@ class Fleet:
         )
 
     def _record_event(self, api_pod: v1.Pod, event: pod.Event, node: str) -> None:
-        involved = {"apiVersion": "v1", "kind": "Pod", "metadata": api_pod["metadata"]}
+        involved_object = {"apiVersion": "v1", "kind": "Pod", "metadata": api_pod["metadata"]}
         self._event_recorder.event(
-            involved, event.kind, event.reason, event.message, field_path=event.field, host=node
+            involved_object, event.kind, event.reason, event.message, field_path=event.field, host=node
         )
 
     async def _advance_due_pods(self) -> None:
@@ -369,20 +369,20 @@ class Fleet:
         if seconds is None:
             await self._wakeup_changed_event.wait()
             return
-        sleep = asyncio.ensure_future(self._clock.sleep(seconds))
-        sooner = asyncio.ensure_future(self._wakeup_changed_event.wait())
+        sleep_task = asyncio.ensure_future(self._clock.sleep(seconds))
+        wakeup_changed = asyncio.ensure_future(self._wakeup_changed_event.wait())
         try:
-            await asyncio.wait((sleep, sooner), return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait((sleep_task, wakeup_changed), return_when=asyncio.FIRST_COMPLETED)
         finally:
-            sleep.cancel()
-            sooner.cancel()
+            sleep_task.cancel()
+            wakeup_changed.cancel()
 
 
 def _has_non_status_change(old: v1.Pod, new: v1.Pod) -> bool:
     """Whether more than the status differs."""
-    before, after = meta.metadata(old), meta.metadata(new)
+    old_metadata, new_metadata = meta.metadata(old), meta.metadata(new)
     return any(
-        before.get(field) != after.get(field)
+        old_metadata.get(field) != new_metadata.get(field)
         for field in ("generation", "deletionTimestamp", "annotations", "labels", "ownerReferences")
     )
 

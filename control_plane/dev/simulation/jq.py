@@ -44,20 +44,20 @@ def _split_pipeline(text: str) -> list[str]:
 def _parse_pipeline_stage(text: str) -> list[Step]:
     select_match = _SELECT.match(text)
     if select_match is not None and len(operands := re.split("(==|!=)", select_match[1], maxsplit=1)) == 3:
-        find_values, expected = parse(operands[0].strip()), json.loads(operands[2].strip())
+        find_values, expected_value = parse(operands[0].strip()), json.loads(operands[2].strip())
         is_equality = operands[1] == "=="
-        return [lambda value: [value] if (expected in find_values(value)) is is_equality else []]
+        return [lambda value: [value] if (expected_value in find_values(value)) is is_equality else []]
     steps: list[Step] = []
     position = 0
     while position < len(text):
         match = _STEP.match(text, position)
         if match is None:
             raise ValueError(f"{text[position:]!r} is not supported; use paths, [] and select(PATH == VALUE)")
-        bracket, name, quoted = match.groups()
-        if name or quoted:
-            steps.append(_build_key_lookup_step(name or json.loads(f'"{quoted}"')))
-        elif bracket:
-            steps.append(_build_key_lookup_step(json.loads(bracket)))
+        bracket_text, name, quoted_name = match.groups()
+        if name or quoted_name:
+            steps.append(_build_key_lookup_step(name or json.loads(f'"{quoted_name}"')))
+        elif bracket_text:
+            steps.append(_build_key_lookup_step(json.loads(bracket_text)))
         elif "[" in match[0]:
             steps.append(_iterate_elements)
         position = match.end()

@@ -109,15 +109,15 @@ def node_status_input(
     old_conditions: Sequence[v1.NodeCondition] = (),
 ) -> node_status.NodeStatusInput:
     """Builds the input from which the kubelet's code computes the node status."""
-    full = {**_DEFAULT_CAPACITY, **capacity}
+    full_capacity = {**_DEFAULT_CAPACITY, **capacity}
     identity = uuid.uuid5(uuid.NAMESPACE_DNS, name)
     return node_status.NodeStatusInput(
         name=name,
         addresses=(address,) if address else (),
         hostname=name,
         machine=machines.Machine(
-            cpus=max(1, int(quantity.parse(full["cpu"]))),
-            memory=int(quantity.parse(full["memory"])),
+            cpus=max(1, int(quantity.parse(full_capacity["cpu"]))),
+            memory=int(quantity.parse(full_capacity["memory"])),
             swap=0,
             architecture=machines.architecture(),
             kernel=platform.release(),
@@ -126,8 +126,8 @@ def node_status_input(
             system_uuid=str(identity),
             boot_id=str(identity),
         ),
-        max_pods=int(quantity.parse(full["pods"])),
-        ephemeral_storage=int(quantity.parse(full["ephemeral-storage"])),
+        max_pods=int(quantity.parse(full_capacity["pods"])),
+        ephemeral_storage=int(quantity.parse(full_capacity["ephemeral-storage"])),
         reserved={},
         runtime_version=RUNTIME_VERSION,
         kubelet_version=KUBERNETES_VERSION,
@@ -137,7 +137,7 @@ def node_status_input(
         ready_problems=(),
         now=now,
         old_conditions=old_conditions,
-        extended={key: amount for key, amount in full.items() if key not in _STANDARD_RESOURCES},
+        extended={key: amount for key, amount in full_capacity.items() if key not in _STANDARD_RESOURCES},
     )
 
 
@@ -168,7 +168,7 @@ def node_address(number: int) -> str:
 def pod_cidr_for_node(number: int, cluster: str, mask: int = 24) -> str:
     """Returns subnet ``number`` of the cluster CIDR, or an empty string if it is out of range."""
     network = ipaddress.ip_network(cluster)
-    base = int(network.network_address) + number * (1 << (network.max_prefixlen - mask))
-    if base > int(network.broadcast_address):
+    base_address = int(network.network_address) + number * (1 << (network.max_prefixlen - mask))
+    if base_address > int(network.broadcast_address):
         return ""
-    return f"{ipaddress.ip_address(base)}/{mask}"
+    return f"{ipaddress.ip_address(base_address)}/{mask}"

@@ -63,9 +63,11 @@ class SimulatedPod:
         while not self.is_terminal:
             self._terminate_finished_containers(pod, behaviour, now)
             self._update_probe_results(behaviour, now)
-            started = {identity: True for identity, ready in self.ready_by_container_id.items() if ready}
+            started_by_id = {
+                identity: True for identity, is_ready in self.ready_by_container_id.items() if is_ready
+            }
             plan = pod_actions.compute_pod_actions(
-                pod, self.runtime_status, pod_actions.ProbeResults({}, started)
+                pod, self.runtime_status, pod_actions.ProbeResults({}, started_by_id)
             )
             if plan.restart_all:
                 self._update_runtime_status(containers=())
@@ -79,10 +81,10 @@ class SimulatedPod:
 
     def _is_past_deadline(self, pod: v1.Pod, now: float) -> bool:
         deadline = pod_util.spec_of(pod).get("activeDeadlineSeconds")
-        started = (pod.get("status") or {}).get("startTime")
-        if self.is_terminal or not deadline or not started:
+        start_time = (pod.get("status") or {}).get("startTime")
+        if self.is_terminal or not deadline or not start_time:
             return False
-        end = meta.parse_time(started).timestamp() + deadline
+        end = meta.parse_time(start_time).timestamp() + deadline
         if now < end:
             self._schedule_wakeup(end)
             return False
@@ -93,28 +95,28 @@ class SimulatedPod:
         self, pod: v1.Pod, plan: pod_actions.PodActions, behaviour: Behaviour, now: float
     ) -> bool:
         """Executes the planned actions and returns whether anything changed."""
-        changed = plan.create_sandbox
+        has_changed = plan.create_sandbox
         if plan.create_sandbox:
             self._create_sandbox(pod, plan.attempt, now)
         for name in (*plan.ephemeral_to_start, *plan.init_to_start, *plan.to_start):
-            changed = self._start_container(pod, name, behaviour, now) or changed
-        return changed
+            has_changed = self._start_container(pod, name, behaviour, now) or has_changed
+        return has_changed
 
     def _update_runtime_status(self, **changes: object) -> None:
         self.runtime_status = msgspec.structs.replace(self.runtime_status, **changes)
 
-    def _schedule_wakeup(self, when: float) -> None:
-        self._next_transition_time = min(self._next_transition_time or when, when)
+    def _schedule_wakeup(self, wakeup_time: float) -> None:
+        self._next_transition_time = min(self._next_transition_time or wakeup_time, wakeup_time)
 
     def _create_sandbox(self, pod: v1.Pod, attempt: int, now: float) -> None:
-        on_host = pod_util.is_host_network(pod)
+        is_host_network = pod_util.is_host_network(pod)
         sandbox = SandboxStatus(
             id=self._new_container_id(),
             ready=True,
             attempt=attempt,
             created_at=int(now * _NANO),
-            host_network=on_host,
-            ips=() if on_host else (self._allocate_pod_ip(),),
+            host_network=is_host_network,
+            ips=() if is_host_network else (self._allocate_pod_ip(),),
         )
         self._update_runtime_status(sandboxes=(sandbox,))
 
@@ -125,24 +127,24 @@ class SimulatedPod:
 
     def _start_container(self, pod: v1.Pod, name: str, behaviour: Behaviour, now: float) -> bool:
         container = pod_util.find_container(pod, name)
-        before = self.runtime_status.find(name)
+        previous_status = self.runtime_status.find(name)
         if container is None:
             return False
-        if before is not None and before.state is State.EXITED:
-            finished = before.finished_at / _NANO
-            wait = self._backoff.remaining_seconds(name, finished, now)
-            if wait > 0:
+        if previous_status is not None and previous_status.state is State.EXITED:
+            finished_at = previous_status.finished_at / _NANO
+            wait_seconds = self._backoff.remaining_seconds(name, finished_at, now)
+            if wait_seconds > 0:
                 text = pod_util.back_off_message(pod, name, self._backoff.current_delay(name))
                 self.waiting_reasons[name] = ("CrashLoopBackOff", text)
-                self._schedule_wakeup(now + wait)
+                self._schedule_wakeup(now + wait_seconds)
                 return False
-            self._backoff.record_attempt(name, finished, now)
+            self._backoff.record_attempt(name, finished_at, now)
         elif not self._advance_image_pull(pod, container, behaviour, now):
             return False
         field = pod_util.container_field_path(pod, name)
         self.events.append(Event("Normal", "Created", "Container created", field))
         self.events.append(Event("Normal", "Started", "Container started", field))
-        started = ContainerStatus(
+        started_status = ContainerStatus(
             id=self._new_container_id(),
             name=name,
             sandbox_id=self.runtime_status.sandboxes[0].id,
@@ -151,7 +153,7 @@ class SimulatedPod:
             started_at=int(now * _NANO),
             image=str(container.get("image") or ""),
             image_ref=str(container.get("image") or ""),
-            restart_count=before.restart_count + 1 if before is not None else 0,
+            restart_count=previous_status.restart_count + 1 if previous_status is not None else 0,
             runtime=RUNTIME,
         )
         # Newest first. Only the latest previous instance is ever needed.
@@ -159,7 +161,11 @@ class SimulatedPod:
             container for container in self.runtime_status.containers if container.name != name
         ]
         self._update_runtime_status(
-            containers=(started, *((before,) if before is not None else ()), *other_containers)
+            containers=(
+                started_status,
+                *((previous_status,) if previous_status is not None else ()),
+                *other_containers,
+            )
         )
         return True
 
@@ -168,18 +174,18 @@ class SimulatedPod:
     ) -> bool:
         name, image = container["name"], container.get("image", "")
         field = pod_util.container_field_path(pod, name)
-        first = name not in self._pull_started_at
+        is_first_attempt = name not in self._pull_started_at
         pull_start = self._pull_started_at.setdefault(name, now)
         if behaviour.image == "missing":
             text = f'Back-off pulling image "{image}": not found'
             self.waiting_reasons[name] = ("ImagePullBackOff", text)
-            if first:
+            if is_first_attempt:
                 self.events.append(Event("Normal", "Pulling", f'Pulling image "{image}"', field))
-                failed = f'Failed to pull image "{image}": not found'
-                self.events.append(Event("Warning", "Failed", failed, field))
+                failure_message = f'Failed to pull image "{image}": not found'
+                self.events.append(Event("Warning", "Failed", failure_message, field))
             return False
         if now < pull_start + behaviour.pull:
-            if first:
+            if is_first_attempt:
                 self.events.append(Event("Normal", "Pulling", f'Pulling image "{image}"', field))
             self._schedule_wakeup(pull_start + behaviour.pull)
             return False
@@ -191,25 +197,32 @@ class SimulatedPod:
 
     def _terminate_finished_containers(self, pod: v1.Pod, behaviour: Behaviour, now: float) -> None:
         """Terminates the containers whose run time has elapsed."""
-        mains = {container["name"] for container in pod_util.containers(pod)}
-        brief = {c["name"] for c in pod_util.init_containers(pod) if not pod_util.is_sidecar(c)}
+        main_names = {container["name"] for container in pod_util.containers(pod)}
+        init_names = {
+            container["name"]
+            for container in pod_util.init_containers(pod)
+            if not pod_util.is_sidecar(container)
+        }
         for status in self.runtime_status.running_containers:
-            duration = behaviour.run if status.name in mains else 0.0 if status.name in brief else None
+            duration = (
+                behaviour.run if status.name in main_names else 0.0 if status.name in init_names else None
+            )
             if duration is None:
                 continue
             end = status.started_at / _NANO + duration
             if now + 1e-6 < end:
                 self._schedule_wakeup(end)
             else:
-                self._terminate_container(status, end, behaviour.exit if status.name in mains else 0)
+                self._terminate_container(status, end, behaviour.exit if status.name in main_names else 0)
 
-    def _terminate_container(self, status: ContainerStatus, when: float, code: int) -> None:
-        exited = msgspec.structs.replace(
-            status, state=State.EXITED, finished_at=int(when * _NANO), exit_code=code
+    def _terminate_container(self, status: ContainerStatus, exit_time: float, code: int) -> None:
+        exited_status = msgspec.structs.replace(
+            status, state=State.EXITED, finished_at=int(exit_time * _NANO), exit_code=code
         )
         self._update_runtime_status(
             containers=tuple(
-                exited if container is status else container for container in self.runtime_status.containers
+                exited_status if container is status else container
+                for container in self.runtime_status.containers
             )
         )
 
@@ -217,10 +230,10 @@ class SimulatedPod:
         """Updates the probe results. Startup and readiness probes succeed at the same time."""
         self.ready_by_container_id = {}
         for status in self.runtime_status.running_containers:
-            when = status.started_at / _NANO + behaviour.ready
-            self.ready_by_container_id[status.id] = now + 1e-6 >= when
+            ready_at = status.started_at / _NANO + behaviour.ready
+            self.ready_by_container_id[status.id] = now + 1e-6 >= ready_at
             if not self.ready_by_container_id[status.id]:
-                self._schedule_wakeup(when)
+                self._schedule_wakeup(ready_at)
 
     def _stop_containers(self, pod: v1.Pod, behaviour: Behaviour, now: float) -> None:
         """Gracefully stops the containers of a pod that was deleted or exceeded its deadline."""
@@ -256,7 +269,9 @@ def _runtime_status_from_pod(pod: v1.Pod) -> PodRuntimeStatus:
     uid = meta.uid_of(pod)
     statuses = [*(status.get("containerStatuses") or ()), *(status.get("initContainerStatuses") or ())]
     containers = tuple(
-        converted for entry in statuses if (converted := _from_api_container_status(uid, entry)) is not None
+        converted_status
+        for entry in statuses
+        if (converted_status := _from_api_container_status(uid, entry)) is not None
     )
     runtime = PodRuntimeStatus(uid=uid, name=meta.name_of(pod), namespace=meta.namespace_of(pod))
     if not containers:
@@ -275,17 +290,17 @@ def _from_api_container_status(sandbox: str, api_status: v1.ContainerStatus) -> 
         return None
     identity = str(api_status.get("containerID") or f"{RUNTIME}://{sandbox}-{api_status['name']}")
     runtime, _, name = identity.partition("://")
-    terminated = state.get("terminated") or {}
-    started_at = (state.get("running") or terminated).get("startedAt")
+    terminated_state = state.get("terminated") or {}
+    started_at = (state.get("running") or terminated_state).get("startedAt")
     return ContainerStatus(
         id=name,
         name=api_status["name"],
         sandbox_id=sandbox,
-        state=State.EXITED if terminated else State.RUNNING,
+        state=State.EXITED if terminated_state else State.RUNNING,
         started_at=_to_unix_nanos(started_at),
-        finished_at=_to_unix_nanos(terminated.get("finishedAt")),
-        exit_code=int(terminated.get("exitCode") or 0),
-        reason=str(terminated.get("reason") or ""),
+        finished_at=_to_unix_nanos(terminated_state.get("finishedAt")),
+        exit_code=int(terminated_state.get("exitCode") or 0),
+        reason=str(terminated_state.get("reason") or ""),
         image=str(api_status.get("image") or ""),
         image_ref=str(api_status.get("imageID") or ""),
         restart_count=int(api_status.get("restartCount") or 0),
@@ -293,5 +308,5 @@ def _from_api_container_status(sandbox: str, api_status: v1.ContainerStatus) -> 
     )
 
 
-def _to_unix_nanos(when: str | None) -> int:
-    return int(meta.parse_time(when).timestamp() * _NANO) if when else 0
+def _to_unix_nanos(timestamp: str | None) -> int:
+    return int(meta.parse_time(timestamp).timestamp() * _NANO) if timestamp else 0

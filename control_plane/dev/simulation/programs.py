@@ -67,9 +67,9 @@ def _container_env_vars(container: Container) -> Mapping[str, str]:
 
 def simulated_log_output(container: v1.Container, image: str) -> str:
     """Returns a container's log: the arguments of ``echo``, or a placeholder for other commands."""
-    words = [*(container.get("command") or ()), *(container.get("args") or ())]
-    if words and words[0].rpartition("/")[2] == "echo":
-        return " ".join(words[1:])
+    command_line = [*(container.get("command") or ()), *(container.get("args") or ())]
+    if command_line and command_line[0].rpartition("/")[2] == "echo":
+        return " ".join(command_line[1:])
     return f"simulated container of {image}"
 
 
@@ -99,21 +99,21 @@ async def serve_exec_session(
     streams: dict[str, int] = {}
     expected_streams = 1 + sum(name in query for name in ("input", "output", "error"))
     result = run(container, command) if command else None
-    echoes = command is not None and result is None
+    echoes_stdin = command is not None and result is None
     while data := await reader.read(_CHUNK):
         for event in session.receive(data):
             match event:
                 case spdy.Opened(stream, headers, _):
                     streams[headers.get("streamtype", "")] = stream
                     writer.write(session.reply_frame(stream))
-                case spdy.Data(stream, payload, fin) if echoes and stream == streams.get("stdin"):
+                case spdy.Data(stream, payload, fin) if echoes_stdin and stream == streams.get("stdin"):
                     if payload and "stdout" in streams:
                         writer.write(session.data(streams["stdout"], payload))
                     if fin:
                         result = Result()
                 case spdy.Pinged(reply):
                     writer.write(reply)
-        if echoes and "input" not in query:
+        if echoes_stdin and "input" not in query:
             result = Result()
         if result is not None and len(streams) >= expected_streams:
             _send_result_and_close_streams(session, writer, streams, result)

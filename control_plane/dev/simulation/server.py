@@ -113,12 +113,12 @@ class KubeletServer:
         except ValueError as error:
             raise bad_request(str(error)) from error
         pod, status = self._find_container(request.path, previous=options.previous)
-        rendered = [
+        rendered_lines = [
             text for line in _log_lines(pod, status) if (text := logs.render(line, options)) is not None
         ]
         if options.tail is not None:
-            rendered = rendered[len(rendered) - min(options.tail, len(rendered)) :]
-        body = b"".join(rendered)[: options.limit]
+            rendered_lines = rendered_lines[len(rendered_lines) - min(options.tail, len(rendered_lines)) :]
+        body = b"".join(rendered_lines)[: options.limit]
         if not options.follow:
             return http.Response(body)
         return http.Response(self._follow_logs(body, pod, status))
@@ -139,14 +139,14 @@ class KubeletServer:
     # -- upgraded connections
 
     def _upgrade_exec_or_attach(self, request: http.Request) -> http.Response:
-        kind = request.path.strip("/").partition("/")[0]
-        if kind not in ("exec", "attach"):
+        stream_type = request.path.strip("/").partition("/")[0]
+        if stream_type not in ("exec", "attach"):
             raise StatusError(500, "InternalError", "nothing listens on the ports of simulated pods")
         pod, status = self._find_container(request.path)
         if status.state is not State.RUNNING:
             raise StatusError(500, "InternalError", f'container not found ("{status.name}")')
         tunnel.parse_exec_options(request.query)
-        command = request.query.get("command", []) if kind == "exec" else None
+        command = request.query.get("command", []) if stream_type == "exec" else None
         container = programs.Container(pod, status.name)
 
         async def serve_upgraded_stream(client: http.RawStream) -> None:
@@ -188,6 +188,6 @@ def _log_lines(pod: v1.Pod, status: ContainerStatus) -> Sequence[bytes]:
     annotation = meta.annotations_of(pod).get(LOGS)
     container = pod_util.find_container(pod, status.name) or {}
     text = annotation if annotation is not None else programs.simulated_log_output(container, status.image)
-    when = datetime.fromtimestamp(status.started_at / _NANO, UTC).isoformat(timespec="microseconds")
-    stamp = f"{when[:26]}000Z".encode()
-    return [stamp + b" stdout F " + line.encode() + b"\n" for line in text.splitlines()]
+    timestamp = datetime.fromtimestamp(status.started_at / _NANO, UTC).isoformat(timespec="microseconds")
+    line_prefix = f"{timestamp[:26]}000Z".encode()
+    return [line_prefix + b" stdout F " + line.encode() + b"\n" for line in text.splitlines()]

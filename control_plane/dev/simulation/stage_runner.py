@@ -66,9 +66,9 @@ class StageRunner:
             await asyncio.Event().wait()
 
     def _cancel_pending_stage(self, obj: meta.Object) -> None:
-        before = self._pending_stage_tasks.pop(meta.uid_of(obj), None)
-        if before is not None:
-            before.cancel()
+        previous_task = self._pending_stage_tasks.pop(meta.uid_of(obj), None)
+        if previous_task is not None:
+            previous_task.cancel()
 
     async def _run_stage_after_delay(self, stage: stages.Stage, obj: meta.Object) -> None:
         delay = stage.choose_delay_seconds(obj, self._clock.now(), self._rng)
@@ -89,13 +89,13 @@ class StageRunner:
         for step, nodes in stage.steps:
             if step.event is not None:
                 resource = self._informer.resource
-                typed = {**obj, "apiVersion": resource.api_version, "kind": resource.kind}
-                self._event_recorder.event(typed, step.event.type, step.event.reason, step.event.message)
+                typed_obj = {**obj, "apiVersion": resource.api_version, "kind": resource.kind}
+                self._event_recorder.event(typed_obj, step.event.type, step.event.reason, step.event.message)
             if step.finalizers is not None:
-                before = meta.metadata(obj).get("finalizers") or []
-                after = stages.apply_finalizer_changes(before, step.finalizers)
-                if after != before:
-                    change = {"metadata": {"finalizers": after}}
+                old_finalizers = meta.metadata(obj).get("finalizers") or []
+                new_finalizers = stages.apply_finalizer_changes(old_finalizers, step.finalizers)
+                if new_finalizers != old_finalizers:
+                    change = {"metadata": {"finalizers": new_finalizers}}
                     await self._client.patch(self._informer.resource, name, change, namespace)
             if step.delete:
                 await self._client.delete(
@@ -109,35 +109,35 @@ class StageRunner:
                 await self._send_apply_step(step.apply, yamltext.load(template.render(nodes, obj).encode()))
 
     async def _send_patch_step(self, patch: stages.Patch, body: Any, obj: meta.Object) -> None:
-        kind = _TYPES.get(patch.type)
-        if kind is None:  # Built-in kinds use a strategic merge patch.
-            kind = rest.STRATEGIC if self._informer.resource.kind in ("Pod", "Node") else rest.MERGE
+        patch_type = _TYPES.get(patch.type)
+        if patch_type is None:  # Built-in kinds use a strategic merge patch.
+            patch_type = rest.STRATEGIC if self._informer.resource.kind in ("Pod", "Node") else rest.MERGE
         await self._client.patch(
             self._informer.resource,
             meta.name_of(obj),
-            _nest_under_patch_root(body, patch, kind),
+            _nest_under_patch_root(body, patch, patch_type),
             meta.namespace_of(obj),
-            patch_type=kind,
+            patch_type=patch_type,
             subresource=patch.subresource,
         )
 
-    async def _send_apply_step(self, apply: stages.Apply, body: meta.Object) -> None:
+    async def _send_apply_step(self, apply_step: stages.Apply, body: meta.Object) -> None:
         resource = await discovery.wait_for_resource(self._client, str(body["apiVersion"]), str(body["kind"]))
         await self._client.patch(
             resource,
             meta.name_of(body),
             body,
             meta.namespace_of(body),
-            patch_type=_TYPES.get(apply.type, "application/apply-patch+yaml"),
-            subresource=apply.subresource,
+            patch_type=_TYPES.get(apply_step.type, "application/apply-patch+yaml"),
+            subresource=apply_step.subresource,
             field_manager="kwok",
-            force=apply.type in ("apply", ""),
+            force=apply_step.type in ("apply", ""),
         )
 
 
-def _nest_under_patch_root(body: Any, patch: stages.Patch, kind: rest.PatchType) -> Any:
+def _nest_under_patch_root(body: Any, patch: stages.Patch, patch_type: rest.PatchType) -> Any:
     if not patch.root:
         return body
-    if kind == rest.JSON:
+    if patch_type == rest.JSON:
         return [{**step, "path": f"/{patch.root}{step['path']}"} for step in body]
     return {patch.root: body}

@@ -266,23 +266,23 @@ def _compile_cel_expression(source: str) -> Finder:
 
 def _compile_requirement(requirement: Requirement) -> Callable[[Any], bool]:
     if requirement.cel is not None:
-        find = _compile_cel_expression(requirement.cel.expression)
-        return lambda obj: list(find(obj)) == [True]
+        find_values = _compile_cel_expression(requirement.cel.expression)
+        return lambda obj: list(find_values(obj)) == [True]
     condition = requirement.jq or requirement
     values = simulation_jq.parse(condition.key)
     return lambda obj: _matches_jq_requirement(values(obj), condition)
 
 
 def _matches_jq_requirement(values: Sequence[Any], requirement: JQ) -> bool:
-    actual = {template.format_value(value) for value in values}
+    actual_values = {template.format_value(value) for value in values}
     match requirement.operator:
         case "In":
-            return bool(actual & set(requirement.values))
+            return bool(actual_values & set(requirement.values))
         case "NotIn":
-            return not actual & set(requirement.values)
+            return not actual_values & set(requirement.values)
         case "Exists":
-            return bool(actual)
-    return not actual
+            return bool(actual_values)
+    return not actual_values
 
 
 def _to_delay_seconds(values: Sequence[Any], now: datetime, default: float) -> float:
@@ -300,11 +300,11 @@ def _to_delay_seconds(values: Sequence[Any], now: datetime, default: float) -> f
 
 def choose_stage(stages: Iterable[Stage], obj: meta.Object, chances: random.Random) -> Stage | None:
     """Picks one of the matching Stages at random, by weight."""
-    matching = [stage for stage in stages if stage.matches(obj)]
-    if len(matching) < 2:
-        return matching[0] if matching else None
-    weights = [stage.weight_for(obj) for stage in matching]
-    return chances.choices(matching, weights if any(weights) else None)[0]
+    matching_stages = [stage for stage in stages if stage.matches(obj)]
+    if len(matching_stages) < 2:
+        return matching_stages[0] if matching_stages else None
+    weights = [stage.weight_for(obj) for stage in matching_stages]
+    return chances.choices(matching_stages, weights if any(weights) else None)[0]
 
 
 def load(path: str, data: bytes, functions: template.Functions) -> list[Stage]:
@@ -327,6 +327,8 @@ def load(path: str, data: bytes, functions: template.Functions) -> list[Stage]:
 
 def apply_finalizer_changes(finalizers: Sequence[str], change: Finalizers) -> list[str]:
     """Returns the finalizers after the change."""
-    removed = {item.value for item in change.remove}
-    remaining = [] if change.empty else [name for name in finalizers if name not in removed]
-    return list(dict.fromkeys((*remaining, *(item.value for item in change.add))))
+    removed_finalizers = {item.value for item in change.remove}
+    remaining_finalizers = (
+        [] if change.empty else [name for name in finalizers if name not in removed_finalizers]
+    )
+    return list(dict.fromkeys((*remaining_finalizers, *(item.value for item in change.add))))

@@ -41,8 +41,10 @@ class _Tokens:
             match = _TOKEN.match(text, position)
             if match is None:
                 raise TemplateError(f"line {line}: unexpected {text[position:].strip()[:20]!r}")
-            kind = str(match.lastgroup)
-            self._tokens.append((kind, match[kind], match.start(kind) == position and position > 0))
+            token_type = str(match.lastgroup)
+            self._tokens.append(
+                (token_type, match[token_type], match.start(token_type) == position and position > 0)
+            )
             position = match.end()
         self._next_index = 0
 
@@ -80,24 +82,24 @@ def parse(text: str, functions: Functions) -> Sequence[Node]:
     Raises: TemplateError.
     """
     parts = list(_split_text_and_actions(text))
-    nodes, remaining = _parse_block(parts, functions, ())
-    if remaining:
-        raise TemplateError(f"line {remaining[0][2]}: unexpected {{{{{remaining[0][1]}}}}}")
+    nodes, remaining_parts = _parse_block(parts, functions, ())
+    if remaining_parts:
+        raise TemplateError(f"line {remaining_parts[0][2]}: unexpected {{{{{remaining_parts[0][1]}}}}}")
     return nodes
 
 
 def _split_text_and_actions(text: str) -> Iterator[tuple[str, str, int]]:
     """Splits a template into (kind, content, line) tuples, where the kind is text or action."""
     position = 0
-    trim = False
+    trim_left = False
     for match in _ACTION.finditer(text, 0, text.rfind("}}") + 2):
-        before = text[position : match.start()]
-        before = before.lstrip() if trim else before
-        yield "text", before.rstrip() if match[1] else before, 0
+        leading_text = text[position : match.start()]
+        leading_text = leading_text.lstrip() if trim_left else leading_text
+        yield "text", leading_text.rstrip() if match[1] else leading_text, 0
         if not match[2].strip().startswith("/*"):
             yield "action", match[2].strip(), text.count("\n", 0, match.start()) + 1
-        position, trim = match.end(), bool(match[3])
-    yield "text", text[position:].lstrip() if trim else text[position:], 0
+        position, trim_left = match.end(), bool(match[3])
+    yield "text", text[position:].lstrip() if trim_left else text[position:], 0
 
 
 _Parts = list[tuple[str, str, int]]
@@ -109,19 +111,19 @@ def _parse_block(
     """Nodes up to an action that begins with one of ``terminators``, and the parts from there on."""
     nodes: list[Node] = []
     while parts:
-        kind, content, line = parts[0]
-        if kind == "text":
+        part_type, content, line = parts[0]
+        if part_type == "text":
             nodes.append(Node("text", content))
             parts = parts[1:]
             continue
-        word = content.partition(" ")[0]
-        if word in terminators:
+        keyword = content.partition(" ")[0]
+        if keyword in terminators:
             return nodes, parts
-        if word in ("if", "with", "range"):
-            node, parts = _parse_control_action(word, parts, functions)
+        if keyword in ("if", "with", "range"):
+            node, parts = _parse_control_action(keyword, parts, functions)
             nodes.append(node)
             continue
-        if word in ("end", "else", "define", "template", "block", "break", "continue"):
+        if keyword in ("end", "else", "define", "template", "block", "break", "continue"):
             raise TemplateError(f"line {line}: {{{{{content}}}}} is not supported here")
         nodes.append(_parse_simple_action(_Tokens(content, line), functions))
         parts = parts[1:]
@@ -130,24 +132,24 @@ def _parse_block(
     return nodes, parts
 
 
-def _parse_control_action(word: str, parts: _Parts, functions: Functions) -> tuple[Node, _Parts]:
+def _parse_control_action(keyword: str, parts: _Parts, functions: Functions) -> tuple[Node, _Parts]:
     _, content, line = parts[0]
     tokens = _Tokens(content.partition(" ")[2], line)
     names, _ = _parse_assigned_variables(tokens)
     value = _parse_pipeline(tokens, functions)
-    body, remaining = _parse_block(parts[1:], functions, ("end", "else"))
-    otherwise: list[Node] = []
-    if remaining[0][1].startswith("else"):
-        else_clause = remaining[0][1].removeprefix("else").strip()
+    body, remaining_parts = _parse_block(parts[1:], functions, ("end", "else"))
+    else_body: list[Node] = []
+    if remaining_parts[0][1].startswith("else"):
+        else_clause = remaining_parts[0][1].removeprefix("else").strip()
         if else_clause:  # else if: one more block with the same end
-            node, remaining = _parse_control_action(
+            node, remaining_parts = _parse_control_action(
                 else_clause.partition(" ")[0],
-                [("action", else_clause, remaining[0][2]), *remaining[1:]],
+                [("action", else_clause, remaining_parts[0][2]), *remaining_parts[1:]],
                 functions,
             )
-            return Node(word, value=value, names=names, body=body, otherwise=[node]), remaining
-        otherwise, remaining = _parse_block(remaining[1:], functions, ("end",))
-    return Node(word, value=value, names=names, body=body, otherwise=otherwise), remaining[1:]
+            return Node(keyword, value=value, names=names, body=body, otherwise=[node]), remaining_parts
+        else_body, remaining_parts = _parse_block(remaining_parts[1:], functions, ("end",))
+    return Node(keyword, value=value, names=names, body=body, otherwise=else_body), remaining_parts[1:]
 
 
 def _parse_assigned_variables(tokens: _Tokens) -> tuple[tuple[str, ...], str]:
@@ -155,11 +157,11 @@ def _parse_assigned_variables(tokens: _Tokens) -> tuple[tuple[str, ...], str]:
     count = 0
     while tokens.peek(count)[0] == "variable" and tokens.peek(count + 1)[1] == ",":
         count += 2
-    sign = tokens.peek(count + 1)[1]
-    if tokens.peek(count)[0] != "variable" or sign not in (":=", "="):
+    assign_operator = tokens.peek(count + 1)[1]
+    if tokens.peek(count)[0] != "variable" or assign_operator not in (":=", "="):
         return (), ""
     names = [tokens.pop_token()[1] for _ in range(count + 2)]
-    return tuple(name for name in names if name.startswith("$")), sign
+    return tuple(name for name in names if name.startswith("$")), assign_operator
 
 
 def _parse_simple_action(tokens: _Tokens, functions: Functions) -> Node:
@@ -177,10 +179,10 @@ def _parse_pipeline(tokens: _Tokens, functions: Functions) -> Expression:
     return value
 
 
-def _parse_command(tokens: _Tokens, functions: Functions, piped: Expression | None) -> Expression:
-    kind, name = tokens.peek()
-    if kind != "name" or name in _CONSTANTS:
-        if piped is not None:
+def _parse_command(tokens: _Tokens, functions: Functions, piped_argument: Expression | None) -> Expression:
+    token_type, name = tokens.peek()
+    if token_type != "name" or name in _CONSTANTS:
+        if piped_argument is not None:
             raise tokens.syntax_error(f"{name!r} is not a function")
         return _parse_operand(tokens, functions)
     tokens.pop_token()
@@ -189,8 +191,8 @@ def _parse_command(tokens: _Tokens, functions: Functions, piped: Expression | No
     arguments: list[Expression] = []
     while tokens.peek()[0] != "end" and tokens.peek()[1] not in ("|", ")"):
         arguments.append(_parse_operand(tokens, functions))
-    if piped is not None:
-        arguments.append(piped)
+    if piped_argument is not None:
+        arguments.append(piped_argument)
     if name in ("and", "or"):
         return _short_circuit_expression(arguments, stop_on=name == "or")
     function = functions[name]
@@ -212,19 +214,19 @@ def _short_circuit_expression(arguments: Sequence[Expression], *, stop_on: bool)
 
 
 def _parse_operand(tokens: _Tokens, functions: Functions) -> Expression:
-    kind, text = tokens.pop_token()
+    token_type, text = tokens.pop_token()
     value: Expression
-    if kind == "string":
+    if token_type == "string":
         constant = text[1:-1] if text.startswith("`") else json.loads(text)
         return lambda scope, dot: constant
-    if kind == "number":
+    if token_type == "number":
         number = float(text) if "." in text else int(text)
         return lambda scope, dot: number
-    if kind == "variable":
+    if token_type == "variable":
         value = lambda scope, dot: scope.get(text)  # noqa: E731 - beside its likes
-    elif kind == "dot":
+    elif token_type == "dot":
         return lambda scope, dot: dot
-    elif kind == "field":
+    elif token_type == "field":
         value = _field_access_expression(lambda scope, dot: dot, text[1:])
     elif text == "(":
         value = _parse_pipeline(tokens, functions)
@@ -242,9 +244,9 @@ def _parse_operand(tokens: _Tokens, functions: Functions) -> Expression:
     return value
 
 
-def _field_access_expression(inner: Expression, name: str) -> Expression:
+def _field_access_expression(operand: Expression, name: str) -> Expression:
     def evaluate(scope: Scope, dot: Any) -> Any:
-        parent = inner(scope, dot)
+        parent = operand(scope, dot)
         return parent.get(name) if isinstance(parent, Mapping) else None
 
     return evaluate

@@ -18,8 +18,8 @@ from control_plane.dev.simulation.template import Functions, format_value
 from control_plane.lib.clock import Clock
 
 
-def _equals_any(first: Any, *candidates: Any) -> bool:
-    return any(first == candidate and type(first) is type(candidate) for candidate in candidates)
+def _equals_any(first_value: Any, *candidates: Any) -> bool:
+    return any(first_value == candidate and type(first_value) is type(candidate) for candidate in candidates)
 
 
 def _index(value: Any, *keys: Any) -> Any:
@@ -104,8 +104,8 @@ _GENERAL_FUNCTIONS: Final[Functions] = {
 }
 
 _CONDITIONS: Final[Sequence[Mapping[str, str]]] = [
-    {"type": kind, "status": status, "reason": reason, "message": message}
-    for kind, status, reason, message in (
+    {"type": condition_type, "status": status, "reason": reason, "message": message}
+    for condition_type, status, reason, message in (
         ("Ready", "True", "KubeletReady", "kubelet is posting ready status"),
         ("MemoryPressure", "False", "KubeletHasSufficientMemory", "kubelet has sufficient memory available"),
         ("DiskPressure", "False", "KubeletHasNoDiskPressure", "kubelet has no disk pressure"),

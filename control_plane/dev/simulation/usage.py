@@ -25,7 +25,9 @@ class SimulatedUsageStore:
         """Returns the usage by container, or None if the pod is not running."""
         entry = self._fleet.find_pod(key.namespace, key.name)
         return (
-            self._container_usages(entry[0], {c.name for c in entry[1].runtime_status.running_containers})
+            self._container_usages(
+                entry[0], {container.name for container in entry[1].runtime_status.running_containers}
+            )
             if entry
             else None
         )
@@ -38,18 +40,18 @@ class SimulatedUsageStore:
             usage
             for pod, machine in pods
             for usage in self._container_usages(
-                pod, {c.name for c in machine.runtime_status.running_containers}
+                pod, {container.name for container in machine.runtime_status.running_containers}
             ).values()
         ]
         return self._build_usage_sample(
             sum(item.cpu for item in container_usages), sum(item.memory for item in container_usages)
         )
 
-    def _container_usages(self, pod: v1.Pod, running: set[str]) -> dict[str, Usage]:
+    def _container_usages(self, pod: v1.Pod, running_names: set[str]) -> dict[str, Usage]:
         behaviour = self._fleet.behaviour_of(pod)
         usages = {}
         for container in pod_util.long_running_containers(pod):
-            if container["name"] not in running:
+            if container["name"] not in running_names:
                 continue
             requests = resource_conversion.container_requests(container)
             cpu, memory = behaviour.cpu, behaviour.memory

@@ -81,9 +81,9 @@ class Provisioner:
         volume = self._pv_informer.lister.get(name)
         if volume is None or meta.is_deleting(volume):
             return
-        released = (volume.get("status") or {}).get("phase") == "Released"
+        is_released = (volume.get("status") or {}).get("phase") == "Released"
         is_managed = meta.annotations_of(volume).get(_PROVISIONED_BY) == PROVISIONER
-        if is_managed and released and volume["spec"].get("persistentVolumeReclaimPolicy") == "Delete":
+        if is_managed and is_released and volume["spec"].get("persistentVolumeReclaimPolicy") == "Delete":
             await self._client.delete(PERSISTENT_VOLUMES, name)
 
 

@@ -109,19 +109,19 @@ def namespace_type() -> Type:
 @cache
 def build_admission_environment(params: bool, authorizer: bool, mutation: bool) -> Environment:
     """Returns the environment for untyped objects. ``mutation`` adds the types that mutations build."""
-    declared: dict[str, Type] = {
+    declared_types: dict[str, Type] = {
         "object": DYN,
         "oldObject": DYN,
         "request": request_type(),
         "namespaceObject": namespace_type(),
     }
     if params:
-        declared["params"] = DYN
+        declared_types["params"] = DYN
     if authorizer:
-        declared[AUTHORIZER] = authz.AUTHORIZER
-        declared[REQUEST_RESOURCE] = authz.RESOURCE_CHECK
+        declared_types[AUTHORIZER] = authz.AUTHORIZER
+        declared_types[REQUEST_RESOURCE] = authz.RESOURCE_CHECK
     structs = jsonpatch.resolve_struct_type if mutation else None
-    return Environment.kubernetes_base_environment().extend(declared, structs)
+    return Environment.kubernetes_base_environment().extend(declared_types, structs)
 
 
 Environments = Callable[[bool], Environment]
@@ -168,11 +168,11 @@ class Compiler:
         """
         self._environment_with_variables(True).check(source)
 
-    def _environment_with_variables(self, authorizer: bool) -> Environment:
-        base = self._environments(authorizer)
+    def _environment_with_variables(self, with_authorizer: bool) -> Environment:
+        base_environment = self._environments(with_authorizer)
         if not self._has_variable_composition and not self._variable_types:
-            return base
-        return base.extend({"variables": types.object_type(VARIABLES_TYPE, self._variable_types)})
+            return base_environment
+        return base_environment.extend({"variables": types.object_type(VARIABLES_TYPE, self._variable_types)})
 
 
 def create_compiler(*, params: bool, mutation: bool = False, composed: bool = False) -> Compiler:

@@ -76,9 +76,9 @@ class _Checker:
             for scope in reversed(self.scopes):
                 if name in scope:
                     return scope[name]
-        resolved = self.variable_types.get(name)
-        if resolved is not None:
-            return resolved
+        resolved_type = self.variable_types.get(name)
+        if resolved_type is not None:
+            return resolved_type
         named_type = self.function_registry.types_by_name.get(name) or self.resolve_struct(name)
         return None if named_type is None else types.type_of(named_type)
 
@@ -118,10 +118,10 @@ class _Checker:
     def check_select(self, node: syntax.Select) -> Type:
         if not node.test_only:
             name = syntax.qualified_name(node)
-            resolved = self.lookup_identifier(name) if name is not None else None
-            if resolved is not None:
+            resolved_type = self.lookup_identifier(name) if name is not None else None
+            if resolved_type is not None:
                 node.resolved_name = name
-                return resolved
+                return resolved_type
         result = self.check_field_selection(node.offset, node.operand, node.field, False)
         node.key = _json_key_for_field(self.substitute_type_parameters(node.operand.type), node.field)
         return types.BOOL if node.test_only else self.substitute_type_parameters(result)
@@ -146,11 +146,11 @@ class _Checker:
         return types.optional_of(result) if is_optional or optional else result
 
     def field_type(self, offset: int, target: Type, field: str) -> Type:
-        declared = None if target.fields is None else target.fields.get(field)
-        if declared is None:
+        declared_type = None if target.fields is None else target.fields.get(field)
+        if declared_type is None:
             self.report_error(offset, f"undefined field '{field}'")
             return types.ERROR
-        return declared
+        return declared_type
 
     def check_call(self, node: syntax.Call) -> Type:
         if node.function == "_?._":
@@ -195,23 +195,24 @@ class _Checker:
                 arg_types
             ):
                 continue
-            args, declared = list(overload.args), overload.result_type
+            args, declared_type = list(overload.args), overload.result_type
             if overload.is_generic:
-                args, declared = self.instantiate_overload(overload)
+                args, declared_type = self.instantiate_overload(overload)
             mapping = unification.unify(self.type_substitutions, arg_types, args)
             if mapping is None:
                 continue
             self.type_substitutions = mapping
             node.overloads.append(overload.id)
-            declared = self.substitute_type_parameters(declared)
+            declared_type = self.substitute_type_parameters(declared_type)
             if result is None:
-                result = declared
-            elif not result.is_dyn and declared != result:
+                result = declared_type
+            elif not result.is_dyn and declared_type != result:
                 result = types.DYN
         if result is not None:
             return result
         type_names = [
-            str(unification.substitute(self.type_substitutions, t, free_to_dyn=True)) for t in arg_types
+            str(unification.substitute(self.type_substitutions, arg_type, free_to_dyn=True))
+            for arg_type in arg_types
         ]
         if node.target is not None:
             signature = f"{type_names[0]}.({', '.join(type_names[1:])})"
@@ -228,8 +229,8 @@ class _Checker:
         def collect_type_parameters(type_: Type) -> None:
             if type_.kind == "param":
                 names.setdefault(type_.name, self.new_type_parameter())
-            for inner in type_.parameters:
-                collect_type_parameters(inner)
+            for inner_type in type_.parameters:
+                collect_type_parameters(inner_type)
 
         for arg in (*overload.args, overload.result_type):
             collect_type_parameters(arg)
@@ -289,39 +290,41 @@ class _Checker:
 
     def check_struct(self, node: syntax.Struct) -> Type:
         name = node.name.removeprefix(".")
-        resolved = self.lookup_identifier(name)
-        if resolved is None:
+        resolved_type = self.lookup_identifier(name)
+        if resolved_type is None:
             return self.report_undeclared(node.offset, name)
-        if resolved.kind != "type":
-            self.report_error(node.offset, f"'{resolved}' is not a type")
+        if resolved_type.kind != "type":
+            self.report_error(node.offset, f"'{resolved_type}' is not a type")
             return types.ERROR
-        result = resolved.parameters[0] if resolved.parameters else types.DYN
+        result = resolved_type.parameters[0] if resolved_type.parameters else types.DYN
         if result.kind != "struct":
             self.report_error(node.offset, f"'{result}' is not a message type")
             result = types.ERROR
         for field in node.fields:
             value = self.check_optional_element(field.value, field.optional)
-            declared = self.field_type(field.offset, result, field.name)
-            if not self.is_assignable(declared, value):
+            field_type = self.field_type(field.offset, result, field.name)
+            if not self.is_assignable(field_type, value):
                 self.report_error(
                     field.offset,
-                    f"expected type of field '{field.name}' is '{declared}' but provided type is '{value}'",
+                    f"expected type of field '{field.name}' is '{field_type}' but provided type is '{value}'",
                 )
         return result
 
     def check_comprehension(self, node: syntax.Comprehension) -> Type:
         self.check(node.iter_range)
-        accu = self.check(node.accu_init)
-        range_ = self.substitute_type_parameters(node.iter_range.type)
-        first, second = self.loop_variable_types(node, range_)
-        self.scopes.append({node.accu_var: accu})
+        accumulator_type = self.check(node.accu_init)
+        range_type = self.substitute_type_parameters(node.iter_range.type)
+        first_type, second_type = self.loop_variable_types(node, range_type)
+        self.scopes.append({node.accu_var: accumulator_type})
         self.scopes.append(
-            {node.iter_var: first, node.iter_var2: second} if node.iter_var2 else {node.iter_var: first}
+            {node.iter_var: first_type, node.iter_var2: second_type}
+            if node.iter_var2
+            else {node.iter_var: first_type}
         )
         self.check(node.loop_condition)
         self.expect_type(node.loop_condition, types.BOOL)
         self.check(node.loop_step)
-        self.expect_type(node.loop_step, accu)
+        self.expect_type(node.loop_step, accumulator_type)
         self.scopes.pop()
         result = self.check(node.result)
         self.scopes.pop()
@@ -368,7 +371,7 @@ class _Checker:
         elif not formatted:
             if isinstance(node, syntax.ListNode):
                 self.validate_homogeneous_literal(
-                    [(p, i in node.optional_indices) for i, p in enumerate(node.elements)], True
+                    [(element, i in node.optional_indices) for i, element in enumerate(node.elements)], True
                 )
             elif isinstance(node, syntax.MapNode):
                 self.validate_homogeneous_literal([(entry.key, False) for entry in node.entries], False)
@@ -382,10 +385,11 @@ class _Checker:
             return
         from control_plane.lib.cel.library import formatting
 
-        types_ = [
-            unification.substitute(self.type_substitutions, e.type, free_to_dyn=True) for e in values.elements
+        element_types = [
+            unification.substitute(self.type_substitutions, element.type, free_to_dyn=True)
+            for element in values.elements
         ]
-        problem = formatting.check_format_string(node.target.value, types_)
+        problem = formatting.check_format_string(node.target.value, element_types)
         if problem is not None:
             message, index = problem
             self.report_error(node.offset if index is None else values.elements[index].offset, message)
@@ -405,27 +409,29 @@ class _Checker:
                 return
 
     def validate_homogeneous_literal(self, parts: list[tuple[syntax.Node, bool]], first_only: bool) -> None:
-        expected: Type | None = None
-        for node, optional in parts:
-            actual = unification.substitute(self.type_substitutions, node.type, free_to_dyn=True)
-            if optional and actual.parameters:
-                actual = actual.parameters[0]
-            if expected is None:
-                expected = actual
-            elif not _are_types_equivalent(expected, actual):
-                self.report_type_mismatch(node.offset, expected, actual)
+        expected_type: Type | None = None
+        for node, is_optional in parts:
+            actual_type = unification.substitute(self.type_substitutions, node.type, free_to_dyn=True)
+            if is_optional and actual_type.parameters:
+                actual_type = actual_type.parameters[0]
+            if expected_type is None:
+                expected_type = actual_type
+            elif not _are_types_equivalent(expected_type, actual_type):
+                self.report_type_mismatch(node.offset, expected_type, actual_type)
                 if first_only:
                     return
 
 
-def _are_types_equivalent(first: Type, second: Type) -> bool:
-    if first.kind != second.kind:
+def _are_types_equivalent(first_type: Type, second_type: Type) -> bool:
+    if first_type.kind != second_type.kind:
         return False
-    if first.kind == "struct":
-        return first.name == second.name
-    if len(first.parameters) != len(second.parameters):
-        return first.kind == "type"
-    return first.name == second.name and all(map(_are_types_equivalent, first.parameters, second.parameters))
+    if first_type.kind == "struct":
+        return first_type.name == second_type.name
+    if len(first_type.parameters) != len(second_type.parameters):
+        return first_type.kind == "type"
+    return first_type.name == second_type.name and all(
+        map(_are_types_equivalent, first_type.parameters, second_type.parameters)
+    )
 
 
 def _json_key_for_field(type_: Type, field: str) -> str:

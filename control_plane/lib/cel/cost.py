@@ -66,16 +66,18 @@ class CostEstimator:
         self.costs_by_node: dict[int, Range] = {}
 
     def cached_cost(self, node: syntax.Node) -> Range:
-        cached = self.costs_by_node.get(id(node))
-        if cached is None:
-            cached = self.costs_by_node[id(node)] = self.compute_cost(node)
-        return cached
+        cached_cost = self.costs_by_node.get(id(node))
+        if cached_cost is None:
+            cached_cost = self.costs_by_node[id(node)] = self.compute_cost(node)
+        return cached_cost
 
     def compute_cost(self, node: syntax.Node) -> Range:
         match node:
             case syntax.Ident():
-                local = self.lookup_local(node)
-                self.paths_by_node[id(node)] = paths.variable_path(node.name) if local is None else local.path
+                local_variable = self.lookup_local(node)
+                self.paths_by_node[id(node)] = (
+                    paths.variable_path(node.name) if local_variable is None else local_variable.path
+                )
                 return ONE
             case syntax.Select():
                 return self.select_cost(node)
@@ -128,10 +130,10 @@ class CostEstimator:
         overload_cost = Range(MAX_VALUE, 0)
         size: Range | None = None
         for overload in node.overloads:
-            estimated = self.estimate_function(node, overload, target, args, arg_costs)
-            overload_cost = overload_cost.union(estimated.cost)
-            if estimated.size is not None:
-                size = estimated.size if size is None else size.union(estimated.size)
+            estimated_cost = self.estimate_function(node, overload, target, args, arg_costs)
+            overload_cost = overload_cost.union(estimated_cost.cost)
+            if estimated_cost.size is not None:
+                size = estimated_cost.size if size is None else size.union(estimated_cost.size)
             if overload in ("index_list", "index_map"):
                 entries = self.entry_sizes_of(node.args[0])
                 size = None if entries is None else entries.value
@@ -174,22 +176,22 @@ class CostEstimator:
         result = self.cached_cost(node.iter_range).plus(self.cached_cost(node.accu_init))
         self.push_local(node.accu_var, self.local_from_node(node.accu_init))
         variables = self.loop_variables(node)
-        for name, local in variables:
-            self.push_local(name, local)
+        for name, local_variable in variables:
+            self.push_local(name, local_variable)
         loop = self.cached_cost(node.loop_condition).plus(self.cached_cost(node.loop_step))
         for name, _ in variables:
             self.local_variables[name].pop()
         result = result.plus(self.cached_cost(node.result))
         self.local_variables[node.accu_var].pop()
-        rounds = self.size_or_unbounded(node.iter_range)
+        iterations = self.size_or_unbounded(node.iter_range)
         if isinstance(node.accu_init, syntax.Literal):
             self.sizes_by_node[id(node)] = self.size_or_unbounded(node.accu_init)
         else:
-            self.sizes_by_node[id(node)] = rounds
+            self.sizes_by_node[id(node)] = iterations
             entries = self.entry_sizes_of(node.loop_step)
             if entries is not None:
                 self.entry_sizes_by_node[id(node)] = entries
-        return result.plus(rounds.times(loop))
+        return result.plus(iterations.times(loop))
 
     def loop_variables(self, node: syntax.Comprehension) -> list[tuple[str, _Local]]:
         entries, path = self.entry_sizes_of(node.iter_range), self.path_of(node.iter_range)
@@ -218,13 +220,13 @@ class CostEstimator:
         return None
 
     def path_of(self, node: syntax.Node) -> Path:
-        local = self.lookup_local(node)
-        return self.paths_by_node.get(id(node), EMPTY_PATH) if local is None else local.path
+        local_variable = self.lookup_local(node)
+        return self.paths_by_node.get(id(node), EMPTY_PATH) if local_variable is None else local_variable.path
 
     def size_of(self, node: syntax.Node) -> Range | None:
-        cached = self.sizes_by_node.get(id(node))
-        if cached is not None:
-            return cached
+        cached_size = self.sizes_by_node.get(id(node))
+        if cached_size is not None:
+            return cached_size
         match node:
             case syntax.Literal():
                 length = len(node.value) if isinstance(node.value, str | bytes) else 1
@@ -233,24 +235,24 @@ class CostEstimator:
                 return Range(len(node.elements), len(node.elements))
             case syntax.MapNode():
                 return Range(len(node.entries), len(node.entries))
-        declared = paths.size_at(self.size_schema_type, self.path_of(node))
-        if declared is not None:
-            self.sizes_by_node[id(node)] = declared
-            return declared
+        declared_size = paths.size_at(self.size_schema_type, self.path_of(node))
+        if declared_size is not None:
+            self.sizes_by_node[id(node)] = declared_size
+            return declared_size
         if _is_scalar(node.type):
             return ONE
-        local = self.lookup_local(node)
-        return None if local is None else local.size
+        local_variable = self.lookup_local(node)
+        return None if local_variable is None else local_variable.size
 
     def size_or_unbounded(self, node: syntax.Node) -> Range:
         return self.size_of(node) or UNBOUNDED
 
     def entry_sizes_of(self, node: syntax.Node) -> _Entries | None:
-        cached = self.entry_sizes_by_node.get(id(node))
-        if cached is None:
-            local = self.lookup_local(node)
-            cached = None if local is None else local.entries
-        return cached
+        cached_sizes = self.entry_sizes_by_node.get(id(node))
+        if cached_sizes is None:
+            local_variable = self.lookup_local(node)
+            cached_sizes = None if local_variable is None else local_variable.entries
+        return cached_sizes
 
     def local_from_node(self, node: syntax.Node) -> _Local:
         return _Local(self.path_of(node), self.size_of(node), self.entry_sizes_of(node))
@@ -288,9 +290,9 @@ class CostEstimator:
             total = total.plus(arg_cost)
         library = library_cost.RULES.get(node.function)
         if library is not None:
-            estimated = library(overload, target, args)
-            if estimated is not None:
-                return Estimate(estimated.cost.plus(total), estimated.size)
+            estimated_cost = library(overload, target, args)
+            if estimated_cost is not None:
+                return Estimate(estimated_cost.cost.plus(total), estimated_cost.size)
         if overload in ("logical_or", "logical_and"):
             return Estimate(Range(arg_costs[0].min, total.max))
         if overload == "conditional":
@@ -299,8 +301,8 @@ class CostEstimator:
             return Estimate(cost, args[1].size.union(args[2].size))
         if overload in ("add_string", "add_bytes", "add_list"):
             self.merge_entry_sizes(node)
-        base = _estimate_standard_function(overload, target, args)
-        return Estimate(base.cost.plus(total), base.size)
+        base_estimate = _estimate_standard_function(overload, target, args)
+        return Estimate(base_estimate.cost.plus(total), base_estimate.size)
 
     def merge_entry_sizes(self, node: syntax.Call) -> None:
         left, right = (self.entry_sizes_of(arg) for arg in node.args[-2:])
@@ -311,7 +313,7 @@ class CostEstimator:
 def _union_of_ranges(sizes: Sequence[Range]) -> Range:
     if not sizes:
         return ZERO
-    return Range(min(s.min for s in sizes), max(s.max for s in sizes))
+    return Range(min(size.min for size in sizes), max(size.max for size in sizes))
 
 
 def _is_scalar(type_: Type) -> bool:

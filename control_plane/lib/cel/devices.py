@@ -46,8 +46,8 @@ def selector_environment() -> Environment:
     domain, identifier = (Type("string", max_elements=length) for length in (63, 32))
 
     def map_type_by_domain(value: Type) -> Type:
-        inner = Type("map", "map", (identifier, value), max_elements=_ENTRIES)
-        return Type("map", "map", (domain, inner), max_elements=_ENTRIES)
+        value_map_type = Type("map", "map", (identifier, value), max_elements=_ENTRIES)
+        return Type("map", "map", (domain, value_map_type), max_elements=_ENTRIES)
 
     device = types.object_type(
         "kubernetes.DRADevice",
@@ -102,5 +102,5 @@ def build_device_variable(driver: str, device: Object) -> Object:
 def _attribute_value(attribute: Object) -> Any:
     if not attribute:
         raise errors.EvaluationError("unsupported attribute value")
-    ((kind, value),) = attribute.items()
-    return semver.parse(value) if kind == "version" else value
+    ((value_type, value),) = attribute.items()
+    return semver.parse(value) if value_type == "version" else value

@@ -68,9 +68,9 @@ class Environment:
         bindings: bool = False,
     ) -> Environment:
         """Returns a copy with additional variables."""
-        merged = {**self.variable_types, **variables}
+        merged_variables = {**self.variable_types, **variables}
         return Environment(
-            merged,
+            merged_variables,
             structs or self.resolve_struct,
             sized_by or self.size_schema_type,
             bindings or self.allows_cel_bind,
@@ -82,24 +82,24 @@ class Environment:
         Raises: CompileError.
         """
         root = self.check(source)
-        functions_ = registry.kubernetes_registry()
+        function_registry = registry.kubernetes_registry()
         if result is not None:
-            expected = (result,) if isinstance(result, types.Type) else result
-            if types.DYN not in expected and root.type not in expected:
-                raise _result_type_error(expected, root.type)
+            expected_types = (result,) if isinstance(result, types.Type) else result
+            if types.DYN not in expected_types and root.type not in expected_types:
+                raise _result_type_error(expected_types, root.type)
         try:
-            planned = planner.plan(root, functions_, self.variable_types, self.resolve_struct)
+            evaluation_plan = planner.plan(root, function_registry, self.variable_types, self.resolve_struct)
         except RecursionError:
             text = f"expression recursion limit exceeded: {limits.RECURSION_LIMIT}"
             raise errors.CompileError(text, (), "internal") from None
         except errors.EvaluationError as error:
             raise errors.CompileError(f"program instantiation failed: {error}", (), "internal") from error
         converters = {}
-        for name in planned.variables:
+        for name in evaluation_plan.variables:
             converter = schemas.json_converter(self.variable_types[name])
             if converter is not None:
                 converters[name] = converter
-        return Program(source, root.type, planned, converters, lambda: self.estimate_cost(root))
+        return Program(source, root.type, evaluation_plan, converters, lambda: self.estimate_cost(root))
 
     def check(self, source: str) -> syntax.Node:
         """Parses and type-checks an expression.
@@ -114,9 +114,11 @@ class Environment:
         return CostEstimate(*cost.estimate_cost(root, self.size_schema_type))
 
 
-def _result_type_error(expected: tuple[types.Type, ...], actual: types.Type) -> errors.CompileError:
+def _result_type_error(
+    expected_types: tuple[types.Type, ...], actual_type: types.Type
+) -> errors.CompileError:
     *names, actual_name = (
-        str(type_) if type_.kind != "null" else type_.runtime_name for type_ in (*expected, actual)
+        str(type_) if type_.kind != "null" else type_.runtime_name for type_ in (*expected_types, actual_type)
     )
     choices = names[0] if len(names) == 1 else f"one of [{' '.join(names)}]"
     return errors.CompileError(f"must evaluate to {choices} but got {actual_name}", (), "result")

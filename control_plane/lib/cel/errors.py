@@ -27,9 +27,9 @@ class Issue(msgspec.Struct, frozen=True):
         if not 1 <= self.line <= len(lines) or len(lines[self.line - 1]) > 16384:
             return text
         snippet = lines[self.line - 1].replace("\t", " ")
-        before = "".join("\uff0e" if ord(c) > 127 else "." for c in snippet[: max(self.column, 0)])
+        padding = "".join("\uff0e" if ord(char) > 127 else "." for char in snippet[: max(self.column, 0)])
         char = snippet[self.column : self.column + 1] if self.column >= 0 else ""
-        return f"{text}\n | {snippet}\n | {before}" + ("\uff3e" if char and ord(char) > 127 else "^")
+        return f"{text}\n | {snippet}\n | {padding}" + ("\uff3e" if char and ord(char) > 127 else "^")
 
 
 Problem = Literal["syntax", "type", "result", "internal"]
@@ -50,8 +50,10 @@ class CompileError(Exception):
 
 
 def compile_error(source: str, issues: Sequence[Issue], kind: Problem) -> CompileError:
-    ordered = sorted(issues, key=lambda issue: (issue.line, issue.column))
-    return CompileError("compilation failed: " + "\n".join(i.render(source) for i in ordered), ordered, kind)
+    sorted_issues = sorted(issues, key=lambda issue: (issue.line, issue.column))
+    return CompileError(
+        "compilation failed: " + "\n".join(i.render(source) for i in sorted_issues), sorted_issues, kind
+    )
 
 
 class EvaluationError(Exception):

@@ -95,9 +95,9 @@ PYTHON_TYPES: Final[dict[str, type]] = {"optional_type": values.Optional}
 
 def python_types(type_: types.Type) -> frozenset[type]:
     """The Python types that hold values of a type; empty for any."""
-    builtin = _PYTHON.get(type_.kind)
-    if builtin is not None:
-        return builtin
+    builtin_types = _PYTHON.get(type_.kind)
+    if builtin_types is not None:
+        return builtin_types
     library = PYTHON_TYPES.get(type_.name)
     return MAPS if library is None else frozenset((library,))
 
@@ -124,9 +124,9 @@ _TYPES: Final[dict[type, types.Type]] = {
 
 def type_of(value: Any) -> types.Type:
     """Returns the result of CEL's type(value)."""
-    builtin = _TYPES.get(type(value))
-    if builtin is not None:
-        return builtin
+    builtin_type = _TYPES.get(type(value))
+    if builtin_type is not None:
+        return builtin_type
     if isinstance(value, values.ObjectValue):
         return value.type
     if isinstance(value, values.Opaque):

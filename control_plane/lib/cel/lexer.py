@@ -59,22 +59,22 @@ def tokenize(source: str) -> tuple[list[Token], list[tuple[int, str]]]:
             text = source[position]
             if text in "'\"":
                 # Like upstream's lexer, consume input until it can no longer be a string.
-                unfinished = _UNFINISHED.match(source, position)
-                assert unfinished is not None
-                extra = 2 if source[unfinished.end() : unfinished.end() + 1] == "\\" else 1
-                text = source[position : unfinished.end() + extra]
+                unfinished_match = _UNFINISHED.match(source, position)
+                assert unfinished_match is not None
+                extra_length = 2 if source[unfinished_match.end() : unfinished_match.end() + 1] == "\\" else 1
+                text = source[position : unfinished_match.end() + extra_length]
                 position += len(text)
             else:
                 position += 1
             problems.append((position - len(text), f"token recognition error at: '{text}'"))
             continue
-        kind = match.lastgroup
-        assert kind is not None
+        token_type = match.lastgroup
+        assert token_type is not None
         text = match[0]
-        if kind == "OPERATOR" or (kind == "IDENTIFIER" and text in _KEYWORDS):
+        if token_type == "OPERATOR" or (token_type == "IDENTIFIER" and text in _KEYWORDS):
             tokens.append(Token(text, text, position))
-        elif kind != "SPACE":
-            tokens.append(Token(kind, text, position))
+        elif token_type != "SPACE":
+            tokens.append(Token(token_type, text, position))
         position = match.end()
     tokens.append(Token(EOF, EOF, len(source)))
     return tokens, problems
@@ -83,12 +83,12 @@ def tokenize(source: str) -> tuple[list[Token], list[tuple[int, str]]]:
 def unescape(text: str, *, is_bytes: bool = False) -> str | bytes:
     """A literal's value. Raises: ValueError."""
     text = text.replace("\r\n", "\n").replace("\r", "\n")
-    raw = text[0] in "rR"
-    if raw:
+    is_raw = text[0] in "rR"
+    if is_raw:
         text = text[1:]
-    quotes = 3 if len(text) >= 6 and text[:3] in ("'''", '"""') else 1
-    text = text[quotes:-quotes]
-    if raw or "\\" not in text:
+    quote_length = 3 if len(text) >= 6 and text[:3] in ("'''", '"""') else 1
+    text = text[quote_length:-quote_length]
+    if is_raw or "\\" not in text:
         return text.encode() if is_bytes else text
     output: list[bytes] = []
     position = 0
@@ -99,10 +99,10 @@ def unescape(text: str, *, is_bytes: bool = False) -> str | bytes:
         output.append(text[position:end].encode("utf-8", "surrogatepass"))
         if end == len(text):
             break
-        decoded, position = _decode_escape(text, end + 1, is_bytes)
-        output.append(decoded)
-    joined = b"".join(output)
-    return joined if is_bytes else joined.decode("utf-8", "surrogatepass")
+        decoded_char, position = _decode_escape(text, end + 1, is_bytes)
+        output.append(decoded_char)
+    joined_bytes = b"".join(output)
+    return joined_bytes if is_bytes else joined_bytes.decode("utf-8", "surrogatepass")
 
 
 def _decode_escape(text: str, position: int, is_bytes: bool) -> tuple[bytes, int]:
@@ -146,9 +146,9 @@ class LineIndex:
         line = 0
         low, high = 0, len(self._line_start_offsets)
         while low < high:
-            middle = (low + high) // 2
-            if self._line_start_offsets[middle] <= offset:
-                line, low = middle, middle + 1
+            midpoint = (low + high) // 2
+            if self._line_start_offsets[midpoint] <= offset:
+                line, low = midpoint, midpoint + 1
             else:
-                high = middle
+                high = midpoint
         return errors.Issue(message, line + 1, offset - self._line_start_offsets[line])

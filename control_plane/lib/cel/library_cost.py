@@ -39,8 +39,8 @@ def _fixed_cost_rule(cost: Range) -> Rule:
 
 def _estimate_selector(overload: str, target: Operand | None, args: Sequence[Operand]) -> Estimate | None:
     length = args[0].size
-    per_requirement = float(limits.LIST_CREATE_BASE_COST + limits.STRUCT_CREATE_BASE_COST)
-    requirements = length.scaled(0.5).scaled(per_requirement)
+    per_requirement_cost = float(limits.LIST_CREATE_BASE_COST + limits.STRUCT_CREATE_BASE_COST)
+    requirements = length.scaled(0.5).scaled(per_requirement_cost)
     return Estimate(_LIST_COST.plus(length.scaled(_STRING_COST_FACTOR)).plus(requirements))
 
 
@@ -78,18 +78,18 @@ def _estimate_replace(overload: str, target: Operand | None, args: Sequence[Oper
         return None
     size, old, new = target.size, args[0].size, args[1].size
     if old.min == 0:
-        max_count, kept_most = min(size.max + 1, MAX_VALUE), size.max
+        max_count, max_retained = min(size.max + 1, MAX_VALUE), size.max
     elif new.max <= old.min:
-        max_count, kept_most = 0, size.max
+        max_count, max_retained = 0, size.max
     else:
-        max_count, kept_most = -(-size.max // old.min), 0
+        max_count, max_retained = -(-size.max // old.min), 0
     if old.max == 0:
-        min_count, kept_least = size.min + 1, size.min
+        min_count, min_retained = size.min + 1, size.min
     elif old.max <= new.min:
-        min_count, kept_least = 0, size.min
+        min_count, min_retained = 0, size.min
     else:
-        min_count, kept_least = -(-size.min // old.max), 0
-    result_size = Range(min_count, max_count).times(new).plus(Range(kept_least, kept_most))
+        min_count, min_retained = -(-size.min // old.max), 0
+    result_size = Range(min_count, max_count).times(new).plus(Range(min_retained, max_retained))
     return Estimate(size.scaled(2 * _STRING_COST_FACTOR), result_size)
 
 
@@ -127,14 +127,14 @@ def _estimate_ip(overload: str, target: Operand | None, args: Sequence[Operand])
     return _argument_size_rule(_STRING_COST_FACTOR)(overload, target, args)
 
 
-def _cidr_contains_rule(nested: bool) -> Rule:
+def _cidr_contains_rule(takes_cidr: bool) -> Rule:
     address = Range(4, 16)
 
     def estimate_cidr_contains(
         overload: str, target: Operand | None, args: Sequence[Operand]
     ) -> Estimate | None:
         result = address.plus(address).scaled(_STRING_COST_FACTOR)
-        if nested:
+        if takes_cidr:
             result = result.plus(address.scaled(_STRING_COST_FACTOR)).plus(ONE)
         if overload.endswith("_string"):
             result = result.plus(args[0].size.scaled(_STRING_COST_FACTOR))

@@ -27,10 +27,10 @@ def build_iteration_step(range_: Step, pairs: bool) -> Step:
 
     def iterate_loop_variables(frame: Frame) -> Iterable[tuple[Any, ...]]:
         value = range_(frame)
-        kind = type(value)
-        if kind in LISTS:
+        value_type = type(value)
+        if value_type in LISTS:
             return enumerate(value) if pairs else zip(value, strict=False)
-        if kind in MAPS:
+        if value_type in MAPS:
             return value.items() if pairs else zip(value, strict=False)
         raise EvaluationError(f"got '{_go_type_name(value)}', expected iterable type")
 
@@ -44,13 +44,13 @@ def _go_type_name(value: Any) -> str:
 
 def build_quantifier_step(items: Step, slots: tuple[int, ...], predicate: Step, decides: bool) -> Step:
     """all() is decided by the first False, exists() by the first True."""
-    test, step_cost = (3, 4) if decides else (2, 3)
+    test_cost, step_cost = (3, 4) if decides else (2, 3)
 
     def evaluate_quantifier(frame: Frame) -> bool:
         error: EvaluationError | None = None
         variables = frame.locals
-        rounds = iter(items(frame))
-        for values in rounds:
+        iterations = iter(items(frame))
+        for values in iterations:
             frame.cost += step_cost
             for slot, value in zip(slots, values, strict=True):
                 variables[slot] = value
@@ -58,8 +58,8 @@ def build_quantifier_step(items: Step, slots: tuple[int, ...], predicate: Step, 
                 outcome = predicate(frame)
                 if outcome is decides:
                     frame.cost += 1
-                    if next(rounds, None) is not None:
-                        frame.cost += test
+                    if next(iterations, None) is not None:
+                        frame.cost += test_cost
                     return bool(decides)
                 if not isinstance(outcome, bool):
                     error = error or no_such_overload()
@@ -160,8 +160,8 @@ def build_map_comprehension(
                         continue
                 frame.cost += 2
                 parts = [step(frame) for step in entry]
-                new = {parts[0]: parts[1]} if len(parts) == 2 else parts[0]
-                for key, value in new.items():
+                new_entries = {parts[0]: parts[1]} if len(parts) == 2 else parts[0]
+                for key, value in new_entries.items():
                     if key in result:
                         raise EvaluationError(
                             f"insert failed: key {operators.format_value(key)} already exists"

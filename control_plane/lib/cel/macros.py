@@ -64,11 +64,11 @@ def _variable_name(arg: Node, message: str) -> str:
 
 
 def _two_variable_names(args: list[Node]) -> tuple[str, str]:
-    first = _variable_name(args[0], "argument must be a simple name")
-    second = _variable_name(args[1], "argument must be a simple name")
-    if first == second:
-        raise MacroError(args[1].offset, f"duplicate variable name: {second}")
-    return first, second
+    first_name = _variable_name(args[0], "argument must be a simple name")
+    second_name = _variable_name(args[1], "argument must be a simple name")
+    if first_name == second_name:
+        raise MacroError(args[1].offset, f"duplicate variable name: {second_name}")
+    return first_name, second_name
 
 
 def _build_bind(offset: int, variable: str, init: Node, result: Node) -> Node:
@@ -165,8 +165,8 @@ def _expand_filter(offset: int, target: Node, args: list[Node]) -> Node:
 
 def _expand_opt_map(offset: int, target: Node, args: list[Node]) -> Node:
     variable = _variable_name(args[0], "optMap() variable name must be a simple identifier")
-    bound = _build_bind(offset, variable, Call(offset, "value", target, []), args[1])
-    return _build_if_has_value(offset, target, Call(offset, "optional.of", None, [bound]))
+    bind_expr = _build_bind(offset, variable, Call(offset, "value", target, []), args[1])
+    return _build_if_has_value(offset, target, Call(offset, "optional.of", None, [bind_expr]))
 
 
 def _expand_opt_flat_map(offset: int, target: Node, args: list[Node]) -> Node:
@@ -186,8 +186,8 @@ def _expand_sort_by(offset: int, target: Node, args: list[Node]) -> Node:
     # Names with an "@" cannot clash with user variables.
     name = "@__sortBy_input__"
     keys = _ComprehensionBuilder(offset, Ident(offset, name), variable).build_list_transform(None, args[1])
-    sort = Call(offset, "@sortByAssociatedKeys", Ident(offset, name), [keys])
-    return _build_bind(offset, name, target, sort)
+    sort_call = Call(offset, "@sortByAssociatedKeys", Ident(offset, name), [keys])
+    return _build_bind(offset, name, target, sort_call)
 
 
 _exists_one = _one_variable_macro(lambda loop, args: loop.build_exists_one_macro(args[0]), _NOT_SIMPLE)

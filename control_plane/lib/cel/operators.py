@@ -47,21 +47,21 @@ def _checked_uint(value: int) -> Uint:
 
 
 def add(left: Any, right: Any) -> Any:
-    kind, right_kind = type(left), type(right)
-    if kind is right_kind:
-        if kind is int:
+    left_type, right_kind = type(left), type(right)
+    if left_type is right_kind:
+        if left_type is int:
             return _checked_int(left + right)
-        if kind in (str, float, bytes):
+        if left_type in (str, float, bytes):
             return left + right
-        if kind is Uint:
+        if left_type is Uint:
             return _checked_uint(int(left) + int(right))
-        if kind is Duration:
+        if left_type is Duration:
             return Duration(_checked_int(left.nanoseconds + right.nanoseconds))
-    if kind in LISTS and right_kind in LISTS:
+    if left_type in LISTS and right_kind in LISTS:
         return _add_lists(left, right)
-    if kind is Timestamp and right_kind is Duration:
+    if left_type is Timestamp and right_kind is Duration:
         return Timestamp(left.nanoseconds + right.nanoseconds, left.offset)
-    if kind is Duration and right_kind is Timestamp:
+    if left_type is Duration and right_kind is Timestamp:
         return Timestamp(left.nanoseconds + right.nanoseconds, right.offset)
     raise no_such_overload()
 
@@ -74,9 +74,9 @@ def _add_lists(left: list[Any], right: list[Any]) -> list[Any]:
         seen = set(map(to_hashable, left))
         return SetList([*left, *(item for item in right if to_hashable(item) not in seen)])
     if type(left) is MapList:
-        merged = {_map_list_key(item, left.keys): item for item in left}
-        merged.update((_map_list_key(item, left.keys), item) for item in right)
-        result = MapList(merged.values())
+        merged_by_key = {_map_list_key(item, left.keys): item for item in left}
+        merged_by_key.update((_map_list_key(item, left.keys), item) for item in right)
+        result = MapList(merged_by_key.values())
         result.keys = left.keys
         return result
     return [*left, *right]
@@ -90,82 +90,82 @@ def _map_list_key(item: Any, keys: tuple[str, ...]) -> Any:
 
 def to_hashable(value: Any) -> Any:
     """Something hashable that is equal for equal values, and for them only."""
-    kind = type(value)
-    if kind is str:
+    value_type = type(value)
+    if value_type is str:
         return value
-    if kind is bool or kind is bytes:
-        return (kind, value)
-    if kind in _NUMBERS:
+    if value_type is bool or value_type is bytes:
+        return (value_type, value)
+    if value_type in _NUMBERS:
         # Numbers of all types are equal by value, and not-a-number is equal to nothing.
-        return ("number", int(value) if kind is Uint else value) if value == value else object()
-    if kind in LISTS:
+        return ("number", int(value) if value_type is Uint else value) if value == value else object()
+    if value_type in LISTS:
         items = [to_hashable(item) for item in value]
-        return ("list", tuple(items) if kind is list else frozenset(Counter(items).items()))
-    if kind in MAPS:
+        return ("list", tuple(items) if value_type is list else frozenset(Counter(items).items()))
+    if value_type in MAPS:
         return ("map", frozenset((to_hashable(key), to_hashable(item)) for key, item in value.items()))
-    if kind is Optional:
+    if value_type is Optional:
         return ("optional", value.present, to_hashable(value.value) if value.present else None)
-    if kind is Type:
+    if value_type is Type:
         return ("type", value.runtime_name)
-    return (kind, value)
+    return (value_type, value)
 
 
 def subtract(left: Any, right: Any) -> Any:
-    kind, right_kind = type(left), type(right)
-    if kind is right_kind:
-        if kind is int:
+    left_type, right_kind = type(left), type(right)
+    if left_type is right_kind:
+        if left_type is int:
             return _checked_int(left - right)
-        if kind is float:
+        if left_type is float:
             return left - right
-        if kind is Uint:
+        if left_type is Uint:
             return _checked_uint(int(left) - int(right))
-        if kind is Duration or kind is Timestamp:
+        if left_type is Duration or left_type is Timestamp:
             return Duration(_checked_int(left.nanoseconds - right.nanoseconds))
-    if kind is Timestamp and right_kind is Duration:
+    if left_type is Timestamp and right_kind is Duration:
         return Timestamp(left.nanoseconds - right.nanoseconds, left.offset)
     raise no_such_overload()
 
 
 def multiply(left: Any, right: Any) -> Any:
-    kind = type(left)
-    if kind is type(right):
-        if kind is int:
+    left_type = type(left)
+    if left_type is type(right):
+        if left_type is int:
             return _checked_int(left * right)
-        if kind is float:
+        if left_type is float:
             return left * right
-        if kind is Uint:
+        if left_type is Uint:
             return _checked_uint(int(left) * int(right))
     raise no_such_overload()
 
 
 def divide(left: Any, right: Any) -> Any:
-    kind = type(left)
-    if kind is type(right):
-        if kind is float:
+    left_type = type(left)
+    if left_type is type(right):
+        if left_type is float:
             if right == 0:
                 if left == 0 or left != left:
                     return math.nan
                 return math.copysign(math.inf, left) * math.copysign(1.0, right)
             return left / right
-        if kind is int or kind is Uint:
+        if left_type is int or left_type is Uint:
             if right == 0:
                 raise EvaluationError("division by zero")
             quotient = abs(int(left)) // abs(int(right))
-            if kind is Uint:
+            if left_type is Uint:
                 return Uint(quotient)
             return _checked_int(-quotient if (left < 0) != (right < 0) else quotient)
     raise no_such_overload()
 
 
 def modulo(left: Any, right: Any) -> Any:
-    kind = type(left)
-    if kind is type(right) and (kind is int or kind is Uint):
+    left_type = type(left)
+    if left_type is type(right) and (left_type is int or left_type is Uint):
         if right == 0:
             raise EvaluationError("modulus by zero")
-        if kind is int and left == _MIN_INT and right == -1:
+        if left_type is int and left == _MIN_INT and right == -1:
             raise EvaluationError("integer overflow")
         remainder = abs(int(left)) % abs(int(right))
-        if kind is Uint:
+        if left_type is Uint:
             return Uint(remainder)
         return -remainder if left < 0 else remainder
     raise no_such_overload()
@@ -189,17 +189,17 @@ def logical_not(value: Any) -> Any:
 
 def compare(left: Any, right: Any) -> int:
     """Orders two values, returning -1, 0 or 1."""
-    kind, right_kind = type(left), type(right)
-    if kind is right_kind and kind in _ORDERED:
+    left_type, right_kind = type(left), type(right)
+    if left_type is right_kind and left_type in _ORDERED:
         return -1 if left < right else int(left != right)
-    if kind in _NUMBERS and right_kind in _NUMBERS:
+    if left_type in _NUMBERS and right_kind in _NUMBERS:
         if left != left or right != right:
             raise EvaluationError("NaN values cannot be ordered")
         return -1 if left < right else int(left != right)
-    if kind is right_kind and (kind is Timestamp or kind is Duration):
-        first, second = left.nanoseconds, right.nanoseconds
-        return -1 if first < second else int(first != second)
-    if kind is right_kind and isinstance(left, Opaque) and hasattr(left, "compare"):
+    if left_type is right_kind and (left_type is Timestamp or left_type is Duration):
+        left_value, right_value = left.nanoseconds, right.nanoseconds
+        return -1 if left_value < right_value else int(left_value != right_value)
+    if left_type is right_kind and isinstance(left, Opaque) and hasattr(left, "compare"):
         result: int = left.compare(right)
         return result
     raise no_such_overload()
@@ -231,21 +231,21 @@ def greater_equals(left: Any, right: Any) -> bool:
 
 def equal(left: Any, right: Any) -> bool:
     """Numbers of any type are equal by value; values of different types are not."""
-    kind, right_kind = type(left), type(right)
-    if kind is right_kind and kind in _SCALAR_TYPES:
+    left_type, right_kind = type(left), type(right)
+    if left_type is right_kind and left_type in _SCALAR_TYPES:
         return bool(left == right)
-    if kind in _NUMBERS:
+    if left_type in _NUMBERS:
         return right_kind in _NUMBERS and left == right
-    if kind in LISTS:
+    if left_type in LISTS:
         return right_kind in LISTS and _equal_lists(left, right)
-    if kind in MAPS:
+    if left_type in MAPS:
         return right_kind in MAPS and _equal_maps(left, right)
-    if kind is Optional:
+    if left_type is Optional:
         if right_kind is not Optional or left.present != right.present:
             return False
         return not left.present or equal(left.value, right.value)
-    if kind is right_kind:
-        if kind is Type:
+    if left_type is right_kind:
+        if left_type is Type:
             return bool(left.runtime_name == right.runtime_name)
         return isinstance(left, Opaque) and left == right
     return False

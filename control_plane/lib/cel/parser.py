@@ -40,11 +40,13 @@ def parse(source: str, *, bindings: bool = False) -> syntax.Node:
     """
     lines = lexer.LineIndex(source)
     if len(source) > limits.EXPRESSION_SIZE_LIMIT:
-        allowed = limits.EXPRESSION_SIZE_LIMIT
-        message = f"expression code point size exceeds limit: size: {len(source)}, limit {allowed}"
+        size_limit = limits.EXPRESSION_SIZE_LIMIT
+        message = f"expression code point size exceeds limit: size: {len(source)}, limit {size_limit}"
         raise errors.compile_error(source, [lines.issue_at(-1, message)], "syntax")
-    tokens, unreadable = lexer.tokenize(source)
-    problems = [(offset, f"Syntax error: {message}") for offset, message in unreadable[: limits.ERROR_LIMIT]]
+    tokens, lexer_issues = lexer.tokenize(source)
+    problems = [
+        (offset, f"Syntax error: {message}") for offset, message in lexer_issues[: limits.ERROR_LIMIT]
+    ]
     parser = _Parser(tokens, bindings)
     node: syntax.Node | None = None
     try:
@@ -91,8 +93,8 @@ class _Parser:
     def expect(self, kind: str, expecting: str) -> lexer.Token:
         token = self.accept(kind)
         if token is None:
-            after = _START_TOKENS if kind == ":" else _FOLLOW_TOKENS
-            if self.current_token.kind in after and kind in ")]}:":
+            follow_tokens = _START_TOKENS if kind == ":" else _FOLLOW_TOKENS
+            if self.current_token.kind in follow_tokens and kind in ")]}:":
                 text = f"Syntax error: missing '{kind}' at '{self.current_token.text}'"
                 raise _SyntaxError(self.current_token.offset, text)
             raise self.unexpected_token_error(expecting)
@@ -100,10 +102,14 @@ class _Parser:
 
     def invalid_start_error(self, expecting: str) -> _SyntaxError:
         """Returns the error for a token that cannot start an expression."""
-        kind = self.current_token.kind
-        extraneous = kind not in _START_TOKENS and kind != lexer.EOF and self.is_next_token_in(_START_TOKENS)
+        token_type = self.current_token.kind
+        is_extraneous = (
+            token_type not in _START_TOKENS
+            and token_type != lexer.EOF
+            and self.is_next_token_in(_START_TOKENS)
+        )
         return self.unexpected_token_error(
-            expecting, "extraneous input" if extraneous else "mismatched input"
+            expecting, "extraneous input" if is_extraneous else "mismatched input"
         )
 
     def unexpected_token_error(self, expecting: str, problem: str = "mismatched input") -> _SyntaxError:
@@ -137,31 +143,31 @@ class _Parser:
     def parse_expression(self) -> syntax.Node:
         self.increase_depth()
         condition = self.parse_logical_chain()
-        question = self.accept("?")
-        if question is None:
+        question_token = self.accept("?")
+        if question_token is None:
             self.depth -= 1
             return condition
-        truthy = self.parse_logical_chain()
+        if_true = self.parse_logical_chain()
         self.expect(":", "':'")
-        falsy = self.parse_expression()
+        if_false = self.parse_expression()
         self.depth -= 1
-        return syntax.Call(question.offset, "_?_:_", None, [condition, truthy, falsy])
+        return syntax.Call(question_token.offset, "_?_:_", None, [condition, if_true, if_false])
 
     def parse_logical_chain(self, operator: str = "||") -> syntax.Node:
         """Terms as a balanced tree, so that long chains do not nest deeply."""
-        lower = operator == "||"
-        terms = [self.parse_logical_chain("&&") if lower else self.parse_binary_operation(0)]
+        is_or = operator == "||"
+        terms = [self.parse_logical_chain("&&") if is_or else self.parse_binary_operation(0)]
         offsets: list[int] = []
         while token := self.accept(operator):
             offsets.append(token.offset)
-            terms.append(self.parse_logical_chain("&&") if lower else self.parse_binary_operation(0))
+            terms.append(self.parse_logical_chain("&&") if is_or else self.parse_binary_operation(0))
         name = f"_{operator}_"
 
         def build_balanced_tree(low: int, high: int) -> syntax.Node:
-            middle = (low + high + 1) // 2
-            left = terms[middle] if middle == low else build_balanced_tree(low, middle - 1)
-            right = terms[middle + 1] if middle == high else build_balanced_tree(middle + 1, high)
-            return syntax.Call(offsets[middle], name, None, [left, right])
+            midpoint = (low + high + 1) // 2
+            left = terms[midpoint] if midpoint == low else build_balanced_tree(low, midpoint - 1)
+            right = terms[midpoint + 1] if midpoint == high else build_balanced_tree(midpoint + 1, high)
+            return syntax.Call(offsets[midpoint], name, None, [left, right])
 
         return build_balanced_tree(0, len(offsets) - 1) if offsets else terms[0]
 
@@ -169,28 +175,28 @@ class _Parser:
         """Operators that bind at least as strongly as `weakest`, from left to right."""
         node = self.parse_unary()
         count = 0
-        while (strength := _PRECEDENCE.get(self.current_token.kind, -1)) >= weakest:
+        while (precedence := _PRECEDENCE.get(self.current_token.kind, -1)) >= weakest:
             token = self.current_token
             self.position += 1
             count += 1
             self.check_chain_length(count)
             name = "@in" if token.kind == "in" else f"_{token.kind}_"
-            node = syntax.Call(token.offset, name, None, [node, self.parse_binary_operation(strength + 1)])
+            node = syntax.Call(token.offset, name, None, [node, self.parse_binary_operation(precedence + 1)])
         return node
 
     def parse_unary(self) -> syntax.Node:
         token = self.current_token
-        begin = self.position
+        start = self.position
         if token.kind == "!":
             while self.accept("!"):
                 pass
-            count = self.position - begin
+            count = self.position - start
             node = self.parse_member()
             return syntax.Call(token.offset, "!_", None, [node]) if count % 2 else node
         if token.kind == "-" and self.tokens[self.position + 1].kind not in ("NUM_INT", "NUM_FLOAT"):
             while self.accept("-"):
                 pass
-            count = self.position - begin
+            count = self.position - start
             if count == 1 and self.current_token.kind == lexer.EOF:
                 # The minus could also be a number's sign, and upstream reports that error first.
                 text = "Syntax error: no viable alternative at input '-'"
@@ -212,10 +218,10 @@ class _Parser:
                 node = self.parse_selection(node)
             elif token.kind == "[":
                 self.position += 1
-                optional = self.accept("?") is not None
+                is_optional = self.accept("?") is not None
                 index = self.parse_expression()
                 self.expect("]", "']'")
-                node = syntax.Call(token.offset, "_[?_]" if optional else "_[_]", None, [node, index])
+                node = syntax.Call(token.offset, "_[?_]" if is_optional else "_[_]", None, [node, index])
             else:
                 name = syntax.qualified_name(node)
                 if name is None:
@@ -223,9 +229,9 @@ class _Parser:
                 node = self.parse_struct(name)
 
     def parse_selection(self, operand: syntax.Node) -> syntax.Node:
-        dot = self.current_token
+        dot_token = self.current_token
         self.position += 1
-        optional = self.accept("?") is not None
+        is_optional = self.accept("?") is not None
         token = self.current_token
         if token.kind == "ESC_IDENTIFIER":
             self.position += 1
@@ -236,26 +242,26 @@ class _Parser:
         else:
             token_text = "" if token.kind == lexer.EOF else token.text
             text = f"no viable alternative at input '.{token_text}'"
-            if optional:
+            if is_optional:
                 text = f"mismatched input '{token.text}' expecting IDENTIFIER"
             raise _SyntaxError(token.offset, f"Syntax error: {text}")
-        if optional:
-            return syntax.Call(dot.offset, "_?._", None, [operand, syntax.Literal(token.offset, field)])
-        parenthesis = self.accept("(") if token.kind == "IDENTIFIER" else None
-        if parenthesis is None:
-            return syntax.Select(dot.offset, operand, field)
-        return self.parse_call(parenthesis, field, operand)
+        if is_optional:
+            return syntax.Call(dot_token.offset, "_?._", None, [operand, syntax.Literal(token.offset, field)])
+        parenthesis_token = self.accept("(") if token.kind == "IDENTIFIER" else None
+        if parenthesis_token is None:
+            return syntax.Select(dot_token.offset, operand, field)
+        return self.parse_call(parenthesis_token, field, operand)
 
     def parse_call(self, parenthesis: lexer.Token, name: str, target: syntax.Node | None) -> syntax.Node:
         args = self.parse_arguments()
         try:
-            expanded = macros.expand_macro(
+            expanded_macro = macros.expand_macro(
                 parenthesis.offset, name, target, args, bindings=self.allow_bind_macro
             )
         except macros.MacroError as error:
             self.syntax_errors.append((error.offset, str(error)))
-            expanded = None
-        return expanded or syntax.Call(parenthesis.offset, name, target, args)
+            expanded_macro = None
+        return expanded_macro or syntax.Call(parenthesis.offset, name, target, args)
 
     def parse_arguments(self) -> list[syntax.Node]:
         args: list[syntax.Node] = []
@@ -297,65 +303,65 @@ class _Parser:
         if token.text in _RESERVED:
             self.syntax_errors.append((token.offset, f"reserved identifier: {token.text}"))
         name = dot + token.text
-        parenthesis = self.accept("(")
-        if parenthesis is not None:
-            return self.parse_call(parenthesis, name, None)
+        parenthesis_token = self.accept("(")
+        if parenthesis_token is not None:
+            return self.parse_call(parenthesis_token, name, None)
         return syntax.Ident(token.offset, name)
 
     def parse_list(self) -> syntax.Node:
-        bracket = self.current_token
+        bracket_token = self.current_token
         self.position += 1
         elements: list[syntax.Node] = []
-        optionals: set[int] = set()
+        optional_indexes: set[int] = set()
         while not self.accept("]"):
             if self.accept(","):
                 self.expect("]", "']'")
                 break
             if self.accept("?"):
-                optionals.add(len(elements))
+                optional_indexes.add(len(elements))
             elements.append(self.parse_expression())
             if self.current_token.kind not in (",", "]"):
                 raise self.unexpected_token_error("{']', ','}")
             if self.current_token.kind == ",":
                 self.position += 1
-        return syntax.ListNode(bracket.offset, elements, frozenset(optionals))
+        return syntax.ListNode(bracket_token.offset, elements, frozenset(optional_indexes))
 
     def parse_map(self) -> syntax.Node:
-        brace = self.current_token
+        brace_token = self.current_token
         self.position += 1
         entries: list[syntax.Entry] = []
         while not self.accept("}"):
             if self.accept(","):
                 self.expect("}", "'}'")
                 break
-            optional = self.accept("?") is not None
+            is_optional = self.accept("?") is not None
             key = self.parse_expression()
-            colon = self.expect(":", "':'")
-            entries.append(syntax.Entry(colon.offset, key, self.parse_expression(), optional))
+            colon_token = self.expect(":", "':'")
+            entries.append(syntax.Entry(colon_token.offset, key, self.parse_expression(), is_optional))
             if self.current_token.kind not in (",", "}"):
                 raise self.unexpected_token_error("{'}', ','}")
             if self.current_token.kind == ",":
                 self.position += 1
-        return syntax.MapNode(brace.offset, entries)
+        return syntax.MapNode(brace_token.offset, entries)
 
     def parse_struct(self, name: str) -> syntax.Node:
-        brace = self.current_token
+        brace_token = self.current_token
         self.position += 1
         fields: list[syntax.FieldInit] = []
         while not self.accept("}"):
             if self.accept(","):
                 self.expect("}", "'}'")
                 break
-            optional = self.accept("?") is not None
+            is_optional = self.accept("?") is not None
             token = self.accept("ESC_IDENTIFIER") or self.expect("IDENTIFIER", "{'}', ',', '?', IDENTIFIER}")
             field = token.text.strip("`")
-            colon = self.expect(":", "':'")
-            fields.append(syntax.FieldInit(colon.offset, field, self.parse_expression(), optional))
+            colon_token = self.expect(":", "':'")
+            fields.append(syntax.FieldInit(colon_token.offset, field, self.parse_expression(), is_optional))
             if self.current_token.kind not in (",", "}"):
                 raise self.unexpected_token_error("{'}', ','}")
             if self.current_token.kind == ",":
                 self.position += 1
-        return syntax.Struct(brace.offset, name, fields)
+        return syntax.Struct(brace_token.offset, name, fields)
 
     def parse_literal(self) -> syntax.Node:
         token = self.current_token
@@ -363,35 +369,35 @@ class _Parser:
         if token.kind == "-":
             sign = "-"
             self.position += 1
-        number = self.current_token
+        number_token = self.current_token
         self.position += 1
-        match number.kind:
+        match number_token.kind:
             case "NUM_INT":
-                value = _parse_integer(sign + number.text)
+                value = _parse_integer(sign + number_token.text)
                 if not -(2**63) <= value < 2**63:
                     self.syntax_errors.append((token.offset, "invalid int literal"))
                 return syntax.Literal(token.offset, value)
             case "NUM_UINT":
-                value = _parse_integer(number.text[:-1])
+                value = _parse_integer(number_token.text[:-1])
                 if value >= 2**64:
                     self.syntax_errors.append((token.offset, "invalid uint literal"))
                 return syntax.Literal(token.offset, Uint(value))
             case "NUM_FLOAT":
-                double = float(sign + number.text)
-                if double in (float("inf"), float("-inf")):
+                double_value = float(sign + number_token.text)
+                if double_value in (float("inf"), float("-inf")):
                     self.syntax_errors.append((token.offset, "invalid double literal"))
-                return syntax.Literal(token.offset, double)
+                return syntax.Literal(token.offset, double_value)
             case "STRING" | "BYTES":
-                is_bytes = number.kind == "BYTES"
+                is_bytes = number_token.kind == "BYTES"
                 try:
                     return syntax.Literal(
-                        token.offset, lexer.unescape(number.text[is_bytes:], is_bytes=is_bytes)
+                        token.offset, lexer.unescape(number_token.text[is_bytes:], is_bytes=is_bytes)
                     )
                 except ValueError as error:
                     self.syntax_errors.append((token.offset, str(error)))
                     return syntax.Literal(token.offset, "")
             case "true" | "false":
-                return syntax.Literal(token.offset, number.kind == "true")
+                return syntax.Literal(token.offset, number_token.kind == "true")
             case "null":
                 return syntax.Literal(token.offset, None)
         self.position -= 1
@@ -400,9 +406,9 @@ class _Parser:
 
 def _parse_integer(text: str) -> int:
     """Parses an integer literal. One with too many digits returns an out-of-range value unparsed."""
-    hexadecimal = "0x" in text
+    is_hex = "0x" in text
     digits = text.replace("0x", "").lstrip("-").lstrip("0") or "0"
     if len(digits) > 20:
         return 2**64
-    value = int(digits, 16 if hexadecimal else 10)
+    value = int(digits, 16 if is_hex else 10)
     return -value if text.startswith("-") else value

@@ -58,22 +58,22 @@ def size_at(root: Type | None, path: Path) -> Range | None:
     parts = path.parts
     if root is None or not parts:
         return None
-    declared = root
+    declared_type = root
     for name in parts[1:]:
         if name in (ITEMS, VALUES):
-            if declared.kind not in ("list", "map"):
+            if declared_type.kind not in ("list", "map"):
                 return None
-            declared = declared.parameters[-1]
+            declared_type = declared_type.parameters[-1]
         elif name == KEYS:
-            if declared.kind != "map":
+            if declared_type.kind != "map":
                 return None
-            declared = declared.parameters[0]
-        elif declared.kind == "map" and declared.parameters[1] is ATTRIBUTE:
+            declared_type = declared_type.parameters[0]
+        elif declared_type.kind == "map" and declared_type.parameters[1] is ATTRIBUTE:
             # All attributes have the same maximum size.
-            declared = ATTRIBUTE
+            declared_type = ATTRIBUTE
         else:
-            field = None if declared.fields is None else declared.fields.get(name)
+            field = None if declared_type.fields is None else declared_type.fields.get(name)
             if field is None:
                 return None
-            declared = field
-    return Range(0, declared.max_elements or 0)
+            declared_type = field
+    return Range(0, declared_type.max_elements or 0)

@@ -109,14 +109,14 @@ class _Planner:
             return self.plan_ident(node.resolved_name)
         operand = self.plan(node.operand)
         key = node.key
-        extra = 0 if _is_attribute(node.operand) else 1
+        extra_cost = 0 if _is_attribute(node.operand) else 1
         if node.test_only:
-            return steps.make_has(operand, key, extra)
+            return steps.make_has(operand, key, extra_cost)
         path = self.paths_by_step.get(operand)
         if path is not None:
-            slow = steps.make_select(path.slow, key, 1)
-            return self.plan_path(steps.Path(slow, path.root, (*path.keys, key)))
-        return steps.make_select(operand, key, 1 + extra)
+            slow_step = steps.make_select(path.slow, key, 1)
+            return self.plan_path(steps.Path(slow_step, path.root, (*path.keys, key)))
+        return steps.make_select(operand, key, 1 + extra_cost)
 
     # --- calls ---
 
@@ -126,9 +126,9 @@ class _Planner:
             terms = [self.plan(term) for term in _flatten_operands(node, name)]
             return steps.make_and(terms) if name == "_&&_" else steps.make_or(terms)
         if name == "_?_:_":
-            condition, truthy, falsy = map(self.plan, node.args)
-            refunds = [1 if _starts_at_variable(arg) else 0 for arg in node.args[1:]]
-            return steps.make_conditional(condition, truthy, falsy, refunds[0], refunds[1])
+            condition, if_true, if_false = map(self.plan, node.args)
+            cost_refunds = [1 if _starts_at_variable(arg) else 0 for arg in node.args[1:]]
+            return steps.make_conditional(condition, if_true, if_false, cost_refunds[0], cost_refunds[1])
         if name in ("_[_]", "_[?_]", "_?._"):
             return self.plan_index(node)
         parts = node.args if node.target is None else [node.target, *node.args]
@@ -138,11 +138,11 @@ class _Planner:
         if name == "@in" and node.overloads == ["in_list"] and isinstance(args[1], Constant):
             return steps.make_member_of(args[0], args[1].value)
         cost = runtime_cost.cost_rule_for(name, node.overloads)
-        operator = operators.OPERATORS.get(name)
-        if operator is not None:
+        operation = operators.OPERATORS.get(name)
+        if operation is not None:
             if name in ("_==_", "_!=_"):
                 cost = runtime_cost.cost_rule_for(name, ["equals" if name == "_==_" else "not_equals"])
-            return steps.make_operation(operator, args, cost)
+            return steps.make_operation(operation, args, cost)
         implementation = self.overload_dispatcher(node, parts)
         if name == "matches" and isinstance(args[1], Constant) and isinstance(args[1].value, str):
             implementation = steps.make_compiled_match(args[1].value)
@@ -155,17 +155,25 @@ class _Planner:
         self, node: syntax.Call, parts: Sequence[syntax.Node]
     ) -> functions.Implementation:
         """Chooses among the overloads that fit by the Python types of the arguments."""
-        matching = [
-            o for o in self.function_registry.overloads_by_name[node.function] if o.id in node.overloads
+        matching_overloads = [
+            overload
+            for overload in self.function_registry.overloads_by_name[node.function]
+            if overload.id in node.overloads
         ]
-        candidates = [([functions.python_types(arg) for arg in o.args], o.implementation) for o in matching]
+        candidates = [
+            ([functions.python_types(arg) for arg in overload.args], overload.implementation)
+            for overload in matching_overloads
+        ]
         if len(candidates) == 1:
-            accepted, implementation = candidates[0]
-            return steps.make_type_guarded(accepted, implementation)
+            accepted_types, implementation = candidates[0]
+            return steps.make_type_guarded(accepted_types, implementation)
 
         def dispatch(*args: Any) -> Any:
-            for accepted, implementation in candidates:
-                if all(not a or type(v) in a for a, v in zip(accepted, args, strict=True)):
+            for accepted_types, implementation in candidates:
+                if all(
+                    not allowed_types or type(value) in allowed_types
+                    for allowed_types, value in zip(accepted_types, args, strict=True)
+                ):
                     return implementation(*args)
             raise no_such_overload()
 
@@ -200,9 +208,12 @@ class _Planner:
         )
 
     def plan_map(self, node: syntax.MapNode) -> Step:
-        entries = [(self.plan(e.key), self.plan(e.value), e.optional) for e in node.entries]
+        entries = [(self.plan(entry.key), self.plan(entry.value), entry.optional) for entry in node.entries]
         step = steps.make_map(entries)
-        if all(isinstance(k, Constant) and isinstance(v, Constant) and not o for k, v, o in entries):
+        if all(
+            isinstance(key, Constant) and isinstance(value, Constant) and not is_optional
+            for key, value, is_optional in entries
+        ):
             try:
                 return Constant(step(Frame({}, 0, limits.PER_CALL_LIMIT)))
             except EvaluationError:
@@ -211,16 +222,16 @@ class _Planner:
 
     def plan_struct(self, node: syntax.Struct) -> Step:
         fields = [
-            (node.type.json_field_names.get(f.name, f.name), self.plan(f.value), f.optional)
-            for f in node.fields
+            (node.type.json_field_names.get(field.name, field.name), self.plan(field.value), field.optional)
+            for field in node.fields
         ]
         type_ = node.type
 
         def make(frame: Frame) -> Any:
             field_values: dict[str, Any] = {}
-            for name, step, optional in fields:
+            for name, step, is_optional in fields:
                 value = step(frame)
-                if optional:
+                if is_optional:
                     value = steps.require_optional_entry(name, value)
                     if not value.present:
                         continue
@@ -260,9 +271,9 @@ class _Planner:
         predicate = None
         if step.function == "_?_:_":
             predicate = self.plan(step.args[0])
-            inner = step.args[1]
-            assert isinstance(inner, syntax.Call)
-            step = inner
+            inner_call = step.args[1]
+            assert isinstance(inner_call, syntax.Call)
+            step = inner_call
         if node.macro_shape == "exists_one":
             assert predicate is not None
             return loops.build_exists_one_step(items, slots, predicate)

@@ -37,7 +37,7 @@ class Kinds(NamedTuple):
 def rule_resources(policy: Object) -> list[RuleResource]:
     """Returns the resources that the rules name without wildcards, sorted within each rule."""
     constraints = (policy.get("spec") or {}).get("matchConstraints") or {}
-    unique: dict[RuleResource, None] = {}
+    unique_resources: dict[RuleResource, None] = {}
     for rule in constraints.get("resourceRules") or ():
         groups, versions = sorted(rule.get("apiGroups") or ()), sorted(rule.get("apiVersions") or ())
         if any("*" in name for name in (*groups, *versions)):
@@ -46,24 +46,24 @@ def rule_resources(policy: Object) -> list[RuleResource]:
         for group in groups:
             for version in versions:
                 for name in names:
-                    unique[RuleResource(group, version, name)] = None
-    return list(unique)
+                    unique_resources[RuleResource(group, version, name)] = None
+    return list(unique_resources)
 
 
 def param_kind(policy: Object) -> GroupVersionKind | None:
-    kind = (policy.get("spec") or {}).get("paramKind")
-    if kind is None:
+    param_kind = (policy.get("spec") or {}).get("paramKind")
+    if param_kind is None:
         return None
-    group, _, version = (kind.get("apiVersion") or "").rpartition("/")
-    return GroupVersionKind(group, version, kind.get("kind") or "")
+    group, _, version = (param_kind.get("apiVersion") or "").rpartition("/")
+    return GroupVersionKind(group, version, param_kind.get("kind") or "")
 
 
 def expression_warnings(policy: Object, kinds: Kinds) -> list[Object]:
     """The `expressionWarnings` of a policy's status."""
-    declared = _matched_kind_types(policy, kinds)
+    declared_types = _matched_kind_types(policy, kinds)
     spec: Object = policy.get("spec") or {}
     result: list[Object] = []
-    if not declared:
+    if not declared_types:
         return result
     param = param_kind(policy)
     params = None if param is None else kinds.type_of(param)
@@ -72,32 +72,32 @@ def expression_warnings(policy: Object, kinds: Kinds) -> list[Object]:
             source = validation.get(field) or ""
             if not source:
                 continue
-            warning = _type_check_warning(source, spec.get("variables") or (), declared, params)
+            warning = _type_check_warning(source, spec.get("variables") or (), declared_types, params)
             if warning:
                 result.append({"fieldRef": f"spec.validations[{index}].{field}", "warning": warning})
     return result
 
 
 def _matched_kind_types(policy: Object, kinds: Kinds) -> list[tuple[GroupVersionKind, Type]]:
-    matched: dict[GroupVersionKind, None] = {}
+    matched_kinds: dict[GroupVersionKind, None] = {}
     for resource in rule_resources(policy):
         kind = kinds.of_resource(resource)
         if kind is not None:
-            matched[kind] = None
-        if len(matched) == MAX_TYPES:
+            matched_kinds[kind] = None
+        if len(matched_kinds) == MAX_TYPES:
             break
-    pairs = ((kind, kinds.type_of(kind)) for kind in sorted(matched))
+    pairs = ((kind, kinds.type_of(kind)) for kind in sorted(matched_kinds))
     return [(kind, type_) for kind, type_ in pairs if type_ is not None]
 
 
 def _type_check_warning(
     source: str,
     variables: Iterable[Mapping[str, Any]],
-    declared: list[tuple[GroupVersionKind, Type]],
+    declared_types: list[tuple[GroupVersionKind, Type]],
     params: Type | None,
 ) -> str:
     messages = []
-    for kind, type_ in declared:
+    for kind, type_ in declared_types:
         problem = _compile_error_text(source, variables, type_, params)
         if problem:
             messages.append(f"{kind.api_version}, Kind={kind.kind}: {problem}\n")
@@ -105,14 +105,14 @@ def _type_check_warning(
 
 
 def _compile_error_text(
-    source: str, variables: Iterable[Mapping[str, Any]], object_: Type, params: Type | None
+    source: str, variables: Iterable[Mapping[str, Any]], object_type: Type, params: Type | None
 ) -> str:
-    typed = {"object": object_, "oldObject": object_}
+    variable_types = {"object": object_type, "oldObject": object_type}
     if params is not None:
-        typed["params"] = params
+        variable_types["params"] = params
 
-    def build_environment(authorizer: bool) -> Environment:
-        return admission.build_admission_environment(params is not None, True, False).extend(typed)
+    def build_environment(with_authorizer: bool) -> Environment:
+        return admission.build_admission_environment(params is not None, True, False).extend(variable_types)
 
     compiler = admission.Compiler(build_environment)
     for variable in variables:

@@ -82,8 +82,8 @@ class Program:
     @property
     def cost_estimate(self) -> CostEstimate:
         """The static estimate, made when first asked for."""
-        if estimate := self._estimate_cost:  # Read once, because another thread may clear it.
-            self.cached_cost = estimate()
+        if estimate_cost := self._estimate_cost:  # Read once, because another thread may clear it.
+            self.cached_cost = estimate_cost()
             self._estimate_cost = None
         assert self.cached_cost is not None
         return self.cached_cost
@@ -147,9 +147,9 @@ class Program:
         return value, None, frame.cost
 
     def _convert_bindings(self, bindings: Mapping[str, Any]) -> dict[str, Any]:
-        converted = dict(bindings)
+        converted_bindings = dict(bindings)
         for name, convert in self._converters.items():
-            if name in converted:
-                value = converted[name]
-                converted[name] = convert(value.get() if type(value) is values.Lazy else value)
-        return converted
+            if name in converted_bindings:
+                value = converted_bindings[name]
+                converted_bindings[name] = convert(value.get() if type(value) is values.Lazy else value)
+        return converted_bindings

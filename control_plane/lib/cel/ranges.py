@@ -35,8 +35,8 @@ def _scale_rounding_up(value: int, factor: float) -> int:
     product = float(value) * factor
     if product >= 2.0**64:
         return MAX_VALUE
-    truncated = int(product)
-    return min(truncated if truncated == product else truncated + 1, MAX_VALUE)
+    truncated_product = int(product)
+    return min(truncated_product if truncated_product == product else truncated_product + 1, MAX_VALUE)
 
 
 ZERO: Final = Range(0, 0)

@@ -29,14 +29,14 @@ def size(value: Any) -> int:
 
 def traversal_cost(value: Any) -> int:
     """Returns the cost of traversing a value recursively."""
-    kind = type(value)
-    if kind is str:
+    value_type = type(value)
+    if value_type is str:
         return int(len(value.encode("utf-8", "surrogatepass")) * _STRING_COST_FACTOR)
-    if kind is bytes:
+    if value_type is bytes:
         return int(len(value) * _STRING_COST_FACTOR)
-    if kind in LISTS:
+    if value_type in LISTS:
         return sum(map(traversal_cost, value))
-    if kind in MAPS:
+    if value_type in MAPS:
         return sum(traversal_cost(key) + traversal_cost(item) for key, item in value.items())
     return 1
 
@@ -65,8 +65,10 @@ def _regex_match_cost(args: Sequence[Any], result: Any) -> int:
 
 def _selector_cost(args: Sequence[Any], result: Any) -> int:
     length = size(args[1])
-    per_requirement = limits.LIST_CREATE_BASE_COST + limits.STRUCT_CREATE_BASE_COST
-    return limits.LIST_CREATE_BASE_COST + scaled_cost(length) + scaled_cost(length, 0.5) * per_requirement
+    per_requirement_cost = limits.LIST_CREATE_BASE_COST + limits.STRUCT_CREATE_BASE_COST
+    return (
+        limits.LIST_CREATE_BASE_COST + scaled_cost(length) + scaled_cost(length, 0.5) * per_requirement_cost
+    )
 
 
 def _contains_ip_cost(args: Sequence[Any], result: Any) -> int:
@@ -161,9 +163,9 @@ _BY_OVERLOAD: Final[dict[str, Rule]] = {
     "in_list": lambda args, result: size(args[1]),
     **dict.fromkeys(
         (
-            f"{order}_{kind}"
-            for order in ("less", "less_equals", "greater", "greater_equals")
-            for kind in ("string", "bytes")
+            f"{comparison}_{type_name}"
+            for comparison in ("less", "less_equals", "greater", "greater_equals")
+            for type_name in ("string", "bytes")
         ),
         smaller_operand_cost,
     ),

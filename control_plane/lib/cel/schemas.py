@@ -66,15 +66,15 @@ def escape_property_name(name: str) -> str | None:
 
 
 def object_type(name: str, fields: Mapping[str, Type], *, min_size: int = 2) -> Type:
-    escaped: dict[str, Type] = {}
+    escaped_fields: dict[str, Type] = {}
     names: dict[str, str] = {}
     for field, type_ in fields.items():
         identifier = escape_property_name(field)
         if identifier is not None:
-            escaped[identifier] = type_
+            escaped_fields[identifier] = type_
             if identifier != field:
                 names[identifier] = field
-    return Type("struct", name, fields=escaped, names=names, min_size=min_size)
+    return Type("struct", name, fields=escaped_fields, names=names, min_size=min_size)
 
 
 def from_schema(
@@ -146,8 +146,8 @@ def _capped_string_schema(schema: Any, max_length: int) -> Mapping[str, Any]:
 
 
 def _nested_schema_type(schema: Mapping[str, Any], name: str) -> Type | None:
-    embedded = bool(schema.get("x-kubernetes-embedded-resource"))
-    return from_schema(schema, is_resource_root=embedded, name=name)
+    is_embedded = bool(schema.get("x-kubernetes-embedded-resource"))
+    return from_schema(schema, is_resource_root=is_embedded, name=name)
 
 
 def _list_schema_type(schema: Mapping[str, Any], name: str) -> Type | None:
@@ -162,9 +162,9 @@ def _list_schema_type(schema: Mapping[str, Any], name: str) -> Type | None:
 
 
 def _object_schema_type(schema: Mapping[str, Any], name: str) -> Type | None:
-    additional = schema.get("additionalProperties")
-    if isinstance(additional, Mapping):
-        value = _nested_schema_type(additional, f"{name}.@elem")
+    additional_schema = schema.get("additionalProperties")
+    if isinstance(additional_schema, Mapping):
+        value = _nested_schema_type(additional_schema, f"{name}.@elem")
         if value is None:
             return None
         max_properties = schema.get("maxProperties")
@@ -172,14 +172,14 @@ def _object_schema_type(schema: Mapping[str, Any], name: str) -> Type | None:
             max_properties = (limits.MAX_REQUEST_SIZE_BYTES - 2) // (value.min_size + 6)
         # Upstream gives keys no size, so reading one is free in an estimate.
         return Type("map", "map", (types.STRING, value), max_elements=max(max_properties, 0), min_size=2)
-    required = set(schema.get("required") or ())
+    required_fields = set(schema.get("required") or ())
     fields: dict[str, Type] = {}
     min_size = 2
     for field, property_ in (schema.get("properties") or {}).items():
         type_ = _nested_schema_type(property_, f"{name}.{escape_property_name(field) or field}")
         if type_ is not None:
             fields[field] = type_
-            if field in required and property_.get("default") is None:
+            if field in required_fields and property_.get("default") is None:
                 min_size += len(field) + type_.min_size + 4
     return object_type(name, fields, min_size=min_size)
 
@@ -223,8 +223,8 @@ class _LazyFields(Mapping[str, Type]):
 
     def __init__(self, definition: str) -> None:
         self._fields = {
-            escape_property_name(name) or name: f
-            for name, f in definitions.fields_of_definition(definition).items()
+            escape_property_name(name) or name: field
+            for name, field in definitions.fields_of_definition(definition).items()
         }
 
     def __getitem__(self, name: str) -> Type:
@@ -260,13 +260,13 @@ def from_definition(definition: str) -> Type | None:
 
 
 @cache
-def _definition_type(definition: str) -> Type:
+def _definition_type(definition_name: str) -> Type:
     names = {
-        escaped: name
-        for name in definitions.fields_of_definition(definition)
-        if (escaped := escape_property_name(name) or name) != name
+        escaped_name: name
+        for name in definitions.fields_of_definition(definition_name)
+        if (escaped_name := escape_property_name(name) or name) != name
     }
-    return Type("struct", definition, fields=_LazyFields(definition), names=names)
+    return Type("struct", definition_name, fields=_LazyFields(definition_name), names=names)
 
 
 def _field_type(type_: definitions.Type) -> Type:
@@ -309,21 +309,21 @@ def json_converter(type_: Type) -> Converter | None:
 def _list_converter(type_: Type) -> Converter | None:
     convert_item = json_converter(type_.parameters[0])
     schema = type_.schema or {}
-    kind = schema.get("x-kubernetes-list-type")
+    list_type = schema.get("x-kubernetes-list-type")
     keys = tuple(schema.get("x-kubernetes-list-map-keys") or ())
-    if convert_item is None and kind not in ("set", "map"):
+    if convert_item is None and list_type not in ("set", "map"):
         return None
 
     def convert(value: Any) -> Any:
         if not isinstance(value, list):
             return value
         items = value if convert_item is None else [convert_item(item) for item in value]
-        if kind == "set":
+        if list_type == "set":
             return values.SetList(items)
-        if kind == "map":
-            keyed = values.MapList(items)
-            keyed.keys = keys
-            return keyed
+        if list_type == "map":
+            map_list = values.MapList(items)
+            map_list.keys = keys
+            return map_list
         return items
 
     return convert
@@ -351,8 +351,8 @@ def _object_converter(type_: Type) -> Converter | None:
     def convert_fields(value: Any) -> Any:
         if not isinstance(value, dict):
             return value
-        changed = {name: fields[name](value[name]) for name in fields if name in value}
-        return {**value, **changed} if changed else value
+        converted_fields = {name: fields[name](value[name]) for name in fields if name in value}
+        return {**value, **converted_fields} if converted_fields else value
 
     return convert_fields
 

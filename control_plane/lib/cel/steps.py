@@ -62,24 +62,24 @@ class Path(NamedTuple):
 
 def make_path(path: Path) -> Step:
     """Returns a fast path for plain objects. Missing, lazy and optional values use the slow one."""
-    slow, root, keys = path
+    slow_step, root, keys = path
     if not keys:
-        return slow
+        return slow_step
     cost = 1 + len(keys)
 
     def evaluate_path(frame: Frame) -> Any:
         try:
-            value = frame.locals[root] if local else frame.bindings[root]  # type: ignore[index]
+            value = frame.locals[root] if is_local else frame.bindings[root]  # type: ignore[index]
             for key in keys:
                 value = value[key]
         except (KeyError, TypeError):
-            return slow(frame)
+            return slow_step(frame)
         if type(value) is Lazy:
-            return slow(frame)
+            return slow_step(frame)
         frame.cost += cost
         return value
 
-    local = isinstance(root, int)
+    is_local = isinstance(root, int)
     return evaluate_path
 
 
@@ -167,9 +167,9 @@ def make_optional_index(operand: Step, key: Step, cost: int) -> Step:
     def evaluate_optional_index(frame: Frame) -> Optional:
         value = operand(frame)
         key_value = key(frame)
-        optional = value if type(value) is Optional else Optional(True, value)
+        optional_value = value if type(value) is Optional else Optional(True, value)
         frame.cost += cost - 1
-        return select_optional_field(optional, key_value, frame)
+        return select_optional_field(optional_value, key_value, frame)
 
     return evaluate_optional_index
 
@@ -223,18 +223,18 @@ def make_binary(
     if cost is None:
 
         def apply_operation(frame: Frame) -> Any:
-            first = left(frame)
-            second = right(frame)
+            left_value = left(frame)
+            right_value = right(frame)
             frame.cost += 1
-            return implementation(first, second)
+            return implementation(left_value, right_value)
 
     else:
 
         def apply_operation(frame: Frame) -> Any:
-            first = left(frame)
-            second = right(frame)
-            result = implementation(first, second)
-            frame.cost += cost((first, second), result)
+            left_value = left(frame)
+            right_value = right(frame)
+            result = implementation(left_value, right_value)
+            frame.cost += cost((left_value, right_value), result)
             if frame.cost > frame.cost_limit:
                 raise Cancelled
             return result
@@ -246,10 +246,10 @@ def make_type_guarded(
     accepted: list[frozenset[type]], implementation: functions.Implementation
 ) -> functions.Implementation:
     if len(accepted) == 1:
-        allowed = accepted[0]
+        allowed_types = accepted[0]
 
         def call_unary_guarded(value: Any) -> Any:
-            if allowed and type(value) not in allowed:
+            if allowed_types and type(value) not in allowed_types:
                 raise no_such_overload()
             return implementation(value)
 
@@ -277,7 +277,7 @@ def make_member_of(element: Step, members: list[Any]) -> Step:
     """Returns a membership test for a constant list, which has no runtime cost."""
     if not members:
         return Constant(False)
-    string_members = frozenset(members) if all(type(m) is str for m in members) else None
+    string_members = frozenset(members) if all(type(member) is str for member in members) else None
 
     def is_member(frame: Frame) -> bool:
         value = element(frame)
@@ -298,7 +298,7 @@ def make_or(terms: list[Step]) -> Step:
 
 def _make_logical(terms: list[Step], *, decisive: bool) -> Step:
     """A term that evaluates to ``decisive`` decides the result, even if another term fails."""
-    neutral = not decisive
+    neutral_value = not decisive
 
     def evaluate_logical(frame: Frame) -> bool:
         error: EvaluationError | None = None
@@ -309,12 +309,12 @@ def _make_logical(terms: list[Step], *, decisive: bool) -> Step:
                 error = error or failure
                 continue
             if value is decisive:
-                return not neutral
-            if value is not neutral:
+                return not neutral_value
+            if value is not neutral_value:
                 error = error or no_such_overload()
         if error is not None:
             raise error
-        return neutral
+        return neutral_value
 
     return evaluate_logical
 
@@ -363,9 +363,9 @@ def make_list(steps: list[Step]) -> Step:
 def make_optional_list(steps: list[tuple[Step, bool]]) -> Step:
     def build_list(frame: Frame) -> list[Any]:
         result: list[Any] = []
-        for step, optional in steps:
+        for step, is_optional in steps:
             value = step(frame)
-            if not optional:
+            if not is_optional:
                 result.append(value)
             elif type(value) is not Optional:
                 raise EvaluationError(
@@ -392,12 +392,12 @@ def require_optional_entry(name: Any, value: Any) -> Optional:
 def make_map(entries: list[tuple[Step, Step, bool]]) -> Step:
     def build_map(frame: Frame) -> dict[Any, Any]:
         result: dict[Any, Any] = {}
-        for key_step, step, optional in entries:
+        for key_step, step, is_optional in entries:
             key = key_step(frame)
             value = step(frame)
             if type(key) not in (str, int, bool, Uint):
                 raise EvaluationError(f"unsupported key type: {functions.type_of(key).runtime_name}")
-            if optional:
+            if is_optional:
                 value = require_optional_entry(key, value)
                 if not value.present:
                     result.pop(key, None)

@@ -17,20 +17,22 @@ _STRUCTURED = frozenset(("list", "map", "opaque"))
 
 def unify(mapping: Mapping, first: list[Type], second: list[Type]) -> Mapping | None:
     """Returns a mapping under which the types are pairwise assignable, or None."""
-    copy = dict(mapping)
-    return copy if _are_all_assignable(copy, first, second) else None
+    mapping_copy = dict(mapping)
+    return mapping_copy if _are_all_assignable(mapping_copy, first, second) else None
 
 
 def substitute(mapping: Mapping, type_: Type, *, free_to_dyn: bool = False) -> Type:
     """Replaces type parameters with their inferred types."""
     while type_.kind == "param":
-        inferred = mapping.get(type_.name)
-        if inferred is None:
+        inferred_type = mapping.get(type_.name)
+        if inferred_type is None:
             return types.DYN if free_to_dyn else type_
-        type_ = inferred
+        type_ = inferred_type
     if not type_.parameters:
         return type_
-    parameters = tuple(substitute(mapping, p, free_to_dyn=free_to_dyn) for p in type_.parameters)
+    parameters = tuple(
+        substitute(mapping, parameter, free_to_dyn=free_to_dyn) for parameter in type_.parameters
+    )
     if all(new is old for new, old in zip(parameters, type_.parameters, strict=True)):
         return type_
     return Type(type_.kind, type_.name, parameters)
@@ -45,69 +47,71 @@ def most_general(first: Type, second: Type) -> Type:
     return first if _is_equal_or_less_specific(first, second) else second
 
 
-def _is_equal_or_less_specific(first: Type, second: Type) -> bool:
-    if first.kind in ("dyn", "param"):
+def _is_equal_or_less_specific(first_type: Type, second_type: Type) -> bool:
+    if first_type.kind in ("dyn", "param"):
         return True
-    if second.kind in ("dyn", "param") or first.kind != second.kind:
+    if second_type.kind in ("dyn", "param") or first_type.kind != second_type.kind:
         return False
-    if first.kind in _STRUCTURED:
+    if first_type.kind in _STRUCTURED:
         return (
-            first.name == second.name
-            and len(first.parameters) == len(second.parameters)
-            and all(map(_is_equal_or_less_specific, first.parameters, second.parameters))
+            first_type.name == second_type.name
+            and len(first_type.parameters) == len(second_type.parameters)
+            and all(map(_is_equal_or_less_specific, first_type.parameters, second_type.parameters))
         )
-    return first.kind == "type" or first == second
+    return first_type.kind == "type" or first_type == second_type
 
 
 def _are_all_assignable(
-    mapping: Mapping, first: list[Type] | tuple[Type, ...], second: list[Type] | tuple[Type, ...]
+    mapping: Mapping, first_types: list[Type] | tuple[Type, ...], second_types: list[Type] | tuple[Type, ...]
 ) -> bool:
-    if len(first) != len(second):
+    if len(first_types) != len(second_types):
         return False
-    return all(_is_assignable(mapping, a, b) for a, b in zip(first, second, strict=True))
+    return all(
+        _is_assignable(mapping, left, right) for left, right in zip(first_types, second_types, strict=True)
+    )
 
 
-def _is_assignable(mapping: Mapping, first: Type, second: Type) -> bool:
-    if second.kind == "param":
-        valid, has_substitution = _check_substitution(mapping, first, second)
-        if valid:
+def _is_assignable(mapping: Mapping, first_type: Type, second_type: Type) -> bool:
+    if second_type.kind == "param":
+        is_valid, has_substitution = _check_substitution(mapping, first_type, second_type)
+        if is_valid:
             return True
         if has_substitution:
             return False
-    if first.kind == "param":
-        return _check_substitution(mapping, second, first)[0]
-    if first.kind in _WILDCARD_KINDS or second.kind in _WILDCARD_KINDS:
+    if first_type.kind == "param":
+        return _check_substitution(mapping, second_type, first_type)[0]
+    if first_type.kind in _WILDCARD_KINDS or second_type.kind in _WILDCARD_KINDS:
         return True
-    if first.kind == "null":
-        return second.kind in _NULLABLE or second.kind == "null"
-    if second.kind == "null":
-        return first.kind in _NULLABLE
-    if first.kind == "type":
-        return second.kind == "type"
-    if first.kind in _STRUCTURED:
+    if first_type.kind == "null":
+        return second_type.kind in _NULLABLE or second_type.kind == "null"
+    if second_type.kind == "null":
+        return first_type.kind in _NULLABLE
+    if first_type.kind == "type":
+        return second_type.kind == "type"
+    if first_type.kind in _STRUCTURED:
         return (
-            first.kind == second.kind
-            and first.name == second.name
-            and _are_all_assignable(mapping, first.parameters, second.parameters)
+            first_type.kind == second_type.kind
+            and first_type.name == second_type.name
+            and _are_all_assignable(mapping, first_type.parameters, second_type.parameters)
         )
-    return first == second
+    return first_type == second_type
 
 
-def _check_substitution(mapping: Mapping, first: Type, param: Type) -> tuple[bool, bool]:
-    if first == param:
+def _check_substitution(mapping: Mapping, first_type: Type, param: Type) -> tuple[bool, bool]:
+    if first_type == param:
         return True, True
-    inferred = mapping.get(param.name)
-    if inferred is not None:
-        if first == inferred:
+    inferred_type = mapping.get(param.name)
+    if inferred_type is not None:
+        if first_type == inferred_type:
             return True, True
-        if _is_assignable(mapping, first, inferred):
-            general = most_general(first, inferred)
-            if _is_not_referenced_in(mapping, param, general):
-                mapping[param.name] = general
+        if _is_assignable(mapping, first_type, inferred_type):
+            general_type = most_general(first_type, inferred_type)
+            if _is_not_referenced_in(mapping, param, general_type):
+                mapping[param.name] = general_type
             return True, True
         return False, True
-    if _is_not_referenced_in(mapping, param, first):
-        mapping[param.name] = first
+    if _is_not_referenced_in(mapping, param, first_type):
+        mapping[param.name] = first_type
         return True, False
     return False, False
 
@@ -116,6 +120,6 @@ def _is_not_referenced_in(mapping: Mapping, param: Type, container: Type) -> boo
     if param == container:
         return False
     if container.kind == "param":
-        inferred = mapping.get(container.name)
-        return inferred is None or _is_not_referenced_in(mapping, param, inferred)
+        inferred_type = mapping.get(container.name)
+        return inferred_type is None or _is_not_referenced_in(mapping, param, inferred_type)
     return all(_is_not_referenced_in(mapping, param, parameter) for parameter in container.parameters)

@@ -203,14 +203,14 @@ class Duration:
     @classmethod
     def parse(cls, text: str) -> Duration:
         """Go's format: `1h30m`, `-1.5s`. Raises: ValueError."""
-        rest = text[1:] if text[:1] in ("-", "+") else text
-        if rest == "0":
+        remaining_text = text[1:] if text[:1] in ("-", "+") else text
+        if remaining_text == "0":
             return cls(0)
-        if not rest:
+        if not remaining_text:
             raise ValueError(f'time: invalid duration "{text}"')
         total, position = 0, 0
-        while position < len(rest):
-            match = _DURATION_PART.match(rest, position)
+        while position < len(remaining_text):
+            match = _DURATION_PART.match(remaining_text, position)
             if match is None or not (match[1] or match[2]):
                 raise ValueError(f'time: invalid duration "{text}"')
             unit = _UNITS[match[3]]
@@ -232,31 +232,31 @@ def format_double(value: float) -> str:
     if value == 0:
         return "-0" if str(value).startswith("-") else "0"
     digits, _, exponent = f"{value!r}".partition("e")
-    negative = digits.startswith("-")
+    is_negative = digits.startswith("-")
     integer, _, fraction = digits.lstrip("-").partition(".")
     if fraction == "0":
         fraction = ""
     power = int(exponent or "0") + len(integer) - 1
-    number = integer + fraction
-    stripped = number.lstrip("0")
-    power -= len(number) - len(stripped)
-    stripped = stripped.rstrip("0") or "0"
+    all_digits = integer + fraction
+    stripped_digits = all_digits.lstrip("0")
+    power -= len(all_digits) - len(stripped_digits)
+    stripped_digits = stripped_digits.rstrip("0") or "0"
     if power < -4 or power >= 6:
-        mantissa = stripped[0] + ("." + stripped[1:] if len(stripped) > 1 else "")
+        mantissa = stripped_digits[0] + ("." + stripped_digits[1:] if len(stripped_digits) > 1 else "")
         text = f"{mantissa}e{'-' if power < 0 else '+'}{abs(power):02d}"
     elif power < 0:
-        text = "0." + "0" * (-power - 1) + stripped
-    elif len(stripped) <= power + 1:
-        text = stripped + "0" * (power + 1 - len(stripped))
+        text = "0." + "0" * (-power - 1) + stripped_digits
+    elif len(stripped_digits) <= power + 1:
+        text = stripped_digits + "0" * (power + 1 - len(stripped_digits))
     else:
-        text = stripped[: power + 1] + "." + stripped[power + 1 :]
-    return ("-" if negative else "") + text
+        text = stripped_digits[: power + 1] + "." + stripped_digits[power + 1 :]
+    return ("-" if is_negative else "") + text
 
 
 def to_json(value: Any) -> Any:
     """A value as JSON: bytes in base64, times and durations as texts, unsigned numbers as numbers."""
-    kind = type(value)
-    if kind in (str, bool, int, float) or value is None:
+    value_type = type(value)
+    if value_type in (str, bool, int, float) or value is None:
         return value
     if isinstance(value, dict):
         return {
@@ -265,13 +265,13 @@ def to_json(value: Any) -> Any:
         }
     if isinstance(value, list):
         return [to_json(item) for item in value]
-    if kind is Uint:
+    if value_type is Uint:
         return int(value)
-    if kind is bytes:
+    if value_type is bytes:
         return base64.b64encode(value).decode()
-    if kind is Optional:
+    if value_type is Optional:
         return to_json(value.value) if value.present else None
-    if kind is types.Type:
+    if value_type is types.Type:
         return value.runtime_name
     return str(value)
 

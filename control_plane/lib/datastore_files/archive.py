@@ -110,10 +110,10 @@ def _unpack_backup(file: BinaryIO, data: Path) -> Backup:
 def _copy_and_hash(part: IO[bytes], target: Path) -> str:
     """Copies a stream to a file and returns its SHA-256."""
     total = hashlib.sha256()
-    with target.open("wb") as out:
+    with target.open("wb") as output_file:
         while chunk := part.read(_CHUNK):
             total.update(chunk)
-            out.write(chunk)
+            output_file.write(chunk)
     return total.hexdigest()
 
 
@@ -124,20 +124,20 @@ def write(target: Path, manifest: Manifest, data: Path, keys: bytes) -> None:
         while chunk := file.read(_CHUNK):
             total.update(chunk)
     manifest = msgspec.structs.replace(manifest, store=entries.datastore_kind(data), sha256=total.hexdigest())
-    partial = target.with_name(f".{target.name}.partial")
+    partial_path = target.with_name(f".{target.name}.partial")
     try:
-        partial.unlink(missing_ok=True)
-        descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with os.fdopen(descriptor, "wb") as out, tarfile.open(fileobj=out, mode="w") as tar:
+        partial_path.unlink(missing_ok=True)
+        descriptor = os.open(partial_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        with os.fdopen(descriptor, "wb") as output_file, tarfile.open(fileobj=output_file, mode="w") as tar:
             _add_tar_member(tar, _MANIFEST, msgspec.json.format(msgspec.json.encode(manifest)) + b"\n")
             entry = _tar_info(_DATA, data.stat().st_size)
             with data.open("rb") as file:
                 tar.addfile(entry, file)
             if keys:
                 _add_tar_member(tar, _KEYS, keys)
-        atomic_write.replace(partial, target)
+        atomic_write.replace(partial_path, target)
     finally:
-        partial.unlink(missing_ok=True)
+        partial_path.unlink(missing_ok=True)
 
 
 def _tar_info(name: str, size: int) -> tarfile.TarInfo:

@@ -81,7 +81,7 @@ def open_snapshot(file: Path) -> Iterator[Snapshot]:
 
 def _newest_meta(data: mmap.mmap) -> tuple[int, int]:
     """Page size, and the page of the root bucket."""
-    metas: list[tuple[int, int, int]] = []
+    meta_pages: list[tuple[int, int, int]] = []
     size = struct.unpack_from("<I", data, _HEADER + 8)[0]
     if struct.unpack_from("<I", data, _HEADER)[0] != _MAGIC or not 512 <= size <= 1 << 16:
         raise NotSnapshot("it is neither an etcd snapshot nor a SQLite datastore")
@@ -90,8 +90,8 @@ def _newest_meta(data: mmap.mmap) -> tuple[int, int]:
             "<IIIIQQQQQ", data, page * size + _HEADER
         )
         if magic == _MAGIC:
-            metas.append((transaction, size, root))
-    return max(metas)[1:]
+            meta_pages.append((transaction, size, root))
+    return max(meta_pages)[1:]
 
 
 def _walk_leaf_elements(data: mmap.mmap, size: int, start: int) -> Iterator[int]:
@@ -110,11 +110,11 @@ def _walk_leaf_elements(data: mmap.mmap, size: int, start: int) -> Iterator[int]
 def _key_value_bounds(data: mmap.mmap, element: int) -> tuple[tuple[int, int], tuple[int, int]]:
     """Where an element's key and value begin and end."""
     _, position, key_size, value_size = struct.unpack_from("<IIII", data, element)
-    begin = element + position
-    middle, end = begin + key_size, begin + key_size + value_size
+    start = element + position
+    key_end, end = start + key_size, start + key_size + value_size
     if end > len(data):
         raise NotSnapshot(_DAMAGED)
-    return (begin, middle), (middle, end)
+    return (start, key_end), (key_end, end)
 
 
 def _parse_key_value(entry: bytes) -> tuple[bytes, bytes]:

@@ -76,11 +76,11 @@ class AesCbc:
         self._algorithm = algorithms.AES(key)
 
     def encrypt(self, context: bytes, value: bytes) -> bytes:
-        vector = os.urandom(_BLOCK)
+        iv = os.urandom(_BLOCK)
         padder = padding.PKCS7(_BLOCK * 8).padder()
-        padded = padder.update(value) + padder.finalize()
-        encryptor = BlockCipher(self._algorithm, modes.CBC(vector)).encryptor()
-        return vector + encryptor.update(padded) + encryptor.finalize()
+        padded_value = padder.update(value) + padder.finalize()
+        encryptor = BlockCipher(self._algorithm, modes.CBC(iv)).encryptor()
+        return iv + encryptor.update(padded_value) + encryptor.finalize()
 
     def decrypt(self, context: bytes, value: bytes) -> bytes:
         if len(value) < _BLOCK:
@@ -88,10 +88,10 @@ class AesCbc:
         if len(value) % _BLOCK:
             raise CipherError("the stored data is not a multiple of the block size")
         decryptor = BlockCipher(self._algorithm, modes.CBC(value[:_BLOCK])).decryptor()
-        padded = decryptor.update(value[_BLOCK:]) + decryptor.finalize()
+        padded_value = decryptor.update(value[_BLOCK:]) + decryptor.finalize()
         unpadder = padding.PKCS7(_BLOCK * 8).unpadder()
         try:
-            return unpadder.update(padded) + unpadder.finalize()
+            return unpadder.update(padded_value) + unpadder.finalize()
         except ValueError as error:
             raise CipherError("invalid padding on input") from error
 

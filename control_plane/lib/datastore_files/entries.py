@@ -60,9 +60,9 @@ def _open_sqlite_rows(file: Path) -> Iterator[Entries]:
     # Open it as immutable, because the header may refer to a WAL that a standalone copy lacks.
     address = f"{file.absolute().as_uri()}?mode=ro&immutable=1"
     with contextlib.closing(sqlite3.connect(address, uri=True)) as database:
-        (verdict,) = database.execute("PRAGMA quick_check(1)").fetchone()
-        if verdict != "ok":
-            raise Damaged(verdict)
+        (check_result,) = database.execute("PRAGMA quick_check(1)").fetchone()
+        if check_result != "ok":
+            raise Damaged(check_result)
         yield _Rows(database)
 
 

@@ -41,24 +41,24 @@ class Keys:
             raise ValueError("it is not an EncryptionConfiguration") from error
 
     def _add_resource_rule(self, rule: dict[str, Any]) -> None:
-        first: int | None = None
+        first_index: int | None = None
         for position, provider in enumerate(rule["providers"]):
             ((name, settings),) = provider.items()
             if name in _CIPHERS:
                 if position == 0:
-                    first = len(self._prefixed_ciphers)
+                    first_index = len(self._prefixed_ciphers)
                 for key in settings["keys"]:
                     cipher = _CIPHERS[name](base64.b64decode(key["secret"]))
                     self._prefixed_ciphers.append((f"k8s:enc:{name}:v1:{key['name']}:".encode(), cipher))
         for resource in rule["resources"]:
-            self._write_cipher_index.setdefault(resource, first)
+            self._write_cipher_index.setdefault(resource, first_index)
 
     def decrypt(self, key: str, value: bytes) -> bytes | None:
         """Decrypts a value, or returns None. All matching keys are tried, as clusters reuse key names."""
         if not value.startswith(encryption_at_rest.ENCRYPTED_PREFIX):
             return value
-        decrypted = self._try_ciphers(key, value)
-        return decrypted[1] if decrypted else None
+        cipher_and_text = self._try_ciphers(key, value)
+        return cipher_and_text[1] if cipher_and_text else None
 
     def _try_ciphers(self, key: str, value: bytes) -> tuple[int, bytes] | None:
         """Returns the index of the key that decrypts a value, and the plaintext."""
@@ -81,8 +81,8 @@ class Keys:
         """Encrypts a value in the same way as the entry ``example``, or returns None without that key."""
         if not example[1].startswith(encryption_at_rest.ENCRYPTED_PREFIX):
             return plaintext
-        decrypted = self._try_ciphers(*example)
-        return self._encrypt_with_cipher(decrypted[0], key, plaintext) if decrypted else None
+        cipher_and_text = self._try_ciphers(*example)
+        return self._encrypt_with_cipher(cipher_and_text[0], key, plaintext) if cipher_and_text else None
 
     def _encrypt_with_cipher(self, link: int, key: str, plaintext: bytes) -> bytes:
         prefix, cipher = self._prefixed_ciphers[link]

@@ -40,7 +40,7 @@ def open_for_writing(
     directory, name = os.path.split(os.fspath(path))
     prefix = f".{name[:_NAME_PREFIX_LENGTH]}."
     try:
-        descriptor, temporary = tempfile.mkstemp(_SUFFIX, prefix, directory or ".")
+        descriptor, temp_path = tempfile.mkstemp(_SUFFIX, prefix, directory or ".")
     except OSError as error:
         raise OSError(error.errno, error.strerror, os.fspath(path)) from error
     try:
@@ -51,10 +51,10 @@ def open_for_writing(
                 os.fchown(descriptor, *owner)
             os.fchmod(descriptor, mode)
             os.fsync(descriptor)
-        os.replace(temporary, path)
+        os.replace(temp_path, path)
     except BaseException:
         with contextlib.suppress(FileNotFoundError):
-            os.unlink(temporary)
+            os.unlink(temp_path)
         raise
     sync(directory or ".")
 
@@ -69,12 +69,12 @@ def replace(source: StrPath, path: StrPath) -> None:
 def symlink(target: StrPath, path: StrPath) -> None:
     """Durably points the symlink ``path`` at ``target``, which the caller has already synced."""
     directory, name = os.path.split(os.fspath(path))
-    temporary = os.path.join(directory, f".{name[:_NAME_PREFIX_LENGTH]}.{os.urandom(4).hex()}{_SUFFIX}")
-    os.symlink(target, temporary)
+    temp_path = os.path.join(directory, f".{name[:_NAME_PREFIX_LENGTH]}.{os.urandom(4).hex()}{_SUFFIX}")
+    os.symlink(target, temp_path)
     try:
-        os.replace(temporary, path)
+        os.replace(temp_path, path)
     except BaseException:
-        os.unlink(temporary)
+        os.unlink(temp_path)
         raise
     sync(directory or ".")
 

@@ -78,11 +78,11 @@ def remove_tree(path: str | os.PathLike[str]) -> None:
     except (FileNotFoundError, NotADirectoryError):
         return
     try:
-        kind, directory = _open_child(parent, name, _mount_id(parent), unlock=True)
+        entry_kind, directory = _open_child(parent, name, _mount_id(parent), unlock=True)
         if directory is not None:
             _remove_all(_walk_from_descriptor(directory, os.path.join(parent_path, name), unlock=True))
-        if kind is not None:
-            _remove_all(iter([Entry(parent, name, kind, [parent_path])]))
+        if entry_kind is not None:
+            _remove_all(iter([Entry(parent, name, entry_kind, [parent_path])]))
     finally:
         os.close(parent)
 
@@ -111,47 +111,49 @@ def _open_root_directory(path: str | os.PathLike[str]) -> int:
 
 
 def _remove_all(entries: Iterator[Entry]) -> None:
-    first: OSError | None = None
+    first_error: OSError | None = None
     for entry in entries:
         if entry.kind is Kind.MOUNT_POINT:
-            first = first or MountPointError(entry.path)
+            first_error = first_error or MountPointError(entry.path)
             continue
         try:
             (os.rmdir if entry.kind is Kind.DIRECTORY else os.unlink)(entry.name, dir_fd=entry.parent)
         except FileNotFoundError:
             continue
         except OSError as error:
-            if first is None and error.errno == errno.EBUSY:  # a bind-mounted file
-                first = MountPointError(entry.path)
-            first = first or OSError(error.errno, error.strerror, entry.path)
-    if first is not None:
-        raise first
+            if first_error is None and error.errno == errno.EBUSY:  # a bind-mounted file
+                first_error = MountPointError(entry.path)
+            first_error = first_error or OSError(error.errno, error.strerror, entry.path)
+    if first_error is not None:
+        raise first_error
 
 
-def _walk_from_descriptor(current: int, path: str, *, unlock: bool) -> Iterator[Entry]:
-    """Takes ownership of the descriptor ``current``."""
+def _walk_from_descriptor(current_fd: int, path: str, *, unlock: bool) -> Iterator[Entry]:
+    """Takes ownership of the descriptor ``current_fd``."""
     try:
-        mount, ancestors, levels = _mount_id(current), [path], [_scan_directory(current)]
+        mount, ancestors, levels = _mount_id(current_fd), [path], [_scan_directory(current_fd)]
         while levels[-1].pending or len(levels) > 1:
             if not levels[-1].pending:
                 levels.pop()
-                current = _swap_descriptor(
-                    current, os.open("..", os.O_RDONLY | os.O_DIRECTORY, dir_fd=current)
+                current_fd = _swap_descriptor(
+                    current_fd, os.open("..", os.O_RDONLY | os.O_DIRECTORY, dir_fd=current_fd)
                 )
-                if _device_and_inode(current) != levels[-1].identity or _mount_id(current) != mount:
+                if _device_and_inode(current_fd) != levels[-1].identity or _mount_id(current_fd) != mount:
                     raise OSError(errno.EAGAIN, "the directory was moved meanwhile", os.path.join(*ancestors))
-                yield Entry(current, ancestors.pop(), Kind.DIRECTORY, ancestors)
+                yield Entry(current_fd, ancestors.pop(), Kind.DIRECTORY, ancestors)
                 continue
             name, is_directory = levels[-1].pending.pop()
-            kind, child = _open_child(current, name, mount, unlock) if is_directory else (Kind.OTHER, None)
+            entry_kind, child = (
+                _open_child(current_fd, name, mount, unlock) if is_directory else (Kind.OTHER, None)
+            )
             if child is not None:
-                current = _swap_descriptor(current, child)
+                current_fd = _swap_descriptor(current_fd, child)
                 ancestors.append(name)
-                levels.append(_scan_directory(current))
-            elif kind is not None:
-                yield Entry(current, name, kind, ancestors)
+                levels.append(_scan_directory(current_fd))
+            elif entry_kind is not None:
+                yield Entry(current_fd, name, entry_kind, ancestors)
     finally:
-        os.close(current)
+        os.close(current_fd)
 
 
 def _swap_descriptor(old: int, new: int) -> int:
@@ -161,8 +163,8 @@ def _swap_descriptor(old: int, new: int) -> int:
 
 def _scan_directory(directory: int) -> _Level:
     with os.scandir(directory) as entries:
-        pending = [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in entries]
-    return _Level(_device_and_inode(directory), pending)
+        pending_entries = [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in entries]
+    return _Level(_device_and_inode(directory), pending_entries)
 
 
 def _device_and_inode(descriptor: int) -> tuple[int, int]:

@@ -145,7 +145,7 @@ def _find_rule(key: str) -> Rule | None:
     prefix, _, name = key.lower().replace("_", "-").rpartition("/")
     is_controller = any(f".{prefix}".endswith(f".{domain}") for domain in CONTROLLERS)
     for rule in RULES:
-        applies = fnmatch.fnmatchcase(prefix, rule.prefix) if rule.prefix else is_controller
-        if applies and any(fnmatch.fnmatchcase(name, pattern) for pattern in rule.names.split()):
+        rule_applies = fnmatch.fnmatchcase(prefix, rule.prefix) if rule.prefix else is_controller
+        if rule_applies and any(fnmatch.fnmatchcase(name, pattern) for pattern in rule.names.split()):
             return rule
     return None

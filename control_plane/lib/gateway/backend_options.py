@@ -65,8 +65,8 @@ def _retry_directives(retry: Object) -> Iterator[str]:
     if retry.get("backoff"):
         raise Problem("UnsupportedValue", "retry.backoff is not supported")
     codes = sorted(retry.get("codes") or ())
-    if unknown := [str(code) for code in codes if code not in _CODES]:
-        raise Problem("UnsupportedValue", f"retry.codes {', '.join(unknown)} is not supported")
+    if unknown_codes := [str(code) for code in codes if code not in _CODES]:
+        raise Problem("UnsupportedValue", f"retry.codes {', '.join(unknown_codes)} is not supported")
     if codes:
         yield f"retry-on conn-failure empty-response {' '.join(map(str, codes))}"
     if retry.get("attempts"):

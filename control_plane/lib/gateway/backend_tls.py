@@ -112,10 +112,10 @@ class Policies:
         self, policy: Object, targets: list[tuple[ObjectKey, str]]
     ) -> ConditionState | None:
         for service, section in targets:
-            winner = self._policy_by_target[service, section]
-            if winner is not policy:
+            older_policy = self._policy_by_target[service, section]
+            if older_policy is not policy:
                 message = (
-                    f"the older BackendTLSPolicy {winner['metadata']['name']} already targets Service "
+                    f"the older BackendTLSPolicy {older_policy['metadata']['name']} already targets Service "
                     f"{service.name}"
                 )
                 return ConditionState(False, "Conflicted", message)
@@ -141,16 +141,18 @@ class Policies:
             except certificate_validation.InvalidCertificate as error:
                 reason = "InvalidCACertificateRef" if _is_config_map_ref(ref) else "InvalidKind"
                 problems.append(ConditionState(False, reason, str(error)))
-        resolved = problems[0] if problems else ConditionState(True, "ResolvedRefs")
+        resolved_refs = problems[0] if problems else ConditionState(True, "ResolvedRefs")
         if not pems:
             return _ParsedPolicy(
                 None,
-                _policy_conditions(ConditionState(False, "NoValidCACertificate", resolved.message), resolved),
+                _policy_conditions(
+                    ConditionState(False, "NoValidCACertificate", resolved_refs.message), resolved_refs
+                ),
             )
         bundle = build_ca_bundle(pems)
         self.ca_bundles[bundle.name] = bundle
         return _ParsedPolicy(
-            Tls(name, bundle.name), _policy_conditions(ConditionState(True, "Accepted"), resolved)
+            Tls(name, bundle.name), _policy_conditions(ConditionState(True, "Accepted"), resolved_refs)
         )
 
     def _resolve_ca_bundle(self, policy: Object, ref: Object) -> bytes:
@@ -178,8 +180,13 @@ def _target_services(policy: Object) -> list[tuple[ObjectKey, str]]:
     ]
 
 
-def _policy_conditions(accepted: ConditionState, resolved: ConditionState | None = None) -> States:
-    return {"Accepted": accepted, "ResolvedRefs": resolved or ConditionState(True, "ResolvedRefs")}
+def _policy_conditions(
+    accepted_condition: ConditionState, resolved_refs: ConditionState | None = None
+) -> States:
+    return {
+        "Accepted": accepted_condition,
+        "ResolvedRefs": resolved_refs or ConditionState(True, "ResolvedRefs"),
+    }
 
 
 def _unsupported_setting(policy: Object) -> str:

@@ -83,12 +83,12 @@ def _normalize_crls(pem: bytes) -> bytes:
     from cryptography import x509
     from cryptography.hazmat.primitives import serialization
 
-    begin = b"-----BEGIN X509 CRL-----"
+    pem_header = b"-----BEGIN X509 CRL-----"
     try:
-        lists = [x509.load_pem_x509_crl(begin + block) for block in pem.split(begin)[1:] or [b""]]
+        crls = [x509.load_pem_x509_crl(pem_header + block) for block in pem.split(pem_header)[1:] or [b""]]
     except (ValueError, x509.InvalidVersion) as error:
         raise InvalidCertificate("ca.crl contains no readable revocation list in PEM") from error
-    return b"".join(crl.public_bytes(serialization.Encoding.PEM) for crl in lists)
+    return b"".join(crl.public_bytes(serialization.Encoding.PEM) for crl in crls)
 
 
 @functools.lru_cache(maxsize=1024)
@@ -101,8 +101,8 @@ def _normalize_ca_bundle(bundle: bytes) -> bytes:
     from cryptography.hazmat.primitives import serialization
 
     try:
-        parsed = x509.load_pem_x509_certificates(bundle)
-        pem = b"".join(dict.fromkeys(cert.public_bytes(serialization.Encoding.PEM) for cert in parsed))
+        certificates = x509.load_pem_x509_certificates(bundle)
+        pem = b"".join(dict.fromkeys(cert.public_bytes(serialization.Encoding.PEM) for cert in certificates))
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem.decode())
     except (ValueError, x509.InvalidVersion, ssl.SSLError) as error:
         raise InvalidCertificate("ca.crt contains no readable certificates") from error
@@ -126,14 +126,16 @@ def _normalize_key_pair(certificate: bytes, key: bytes) -> bytes:
         raise InvalidCertificate("tls.crt contains no readable certificate") from error
     try:
         # The key is only written out again. Testing its primes would take seconds for a large one.
-        private = serialization.load_pem_private_key(key, None, unsafe_skip_rsa_key_validation=True)
+        private_key = serialization.load_pem_private_key(key, None, unsafe_skip_rsa_key_validation=True)
     except exceptions.UnsupportedAlgorithm as error:
         raise InvalidCertificate(f"tls.key uses an unsupported algorithm or curve: {error}") from error
     except (TypeError, ValueError, exceptions.InternalError) as error:
         raise InvalidCertificate("tls.key contains no readable unencrypted key") from error
-    if isinstance(private, rsa.RSAPrivateKey) and private.key_size > limits.RSA_KEY_BITS:
+    if isinstance(private_key, rsa.RSAPrivateKey) and private_key.key_size > limits.RSA_KEY_BITS:
         raise InvalidCertificate(f"tls.key is an RSA key of more than {limits.RSA_KEY_BITS} bits")
-    pem = b"".join(cert.public_bytes(serialization.Encoding.PEM) for cert in chain) + private.private_bytes(
+    pem = b"".join(
+        cert.public_bytes(serialization.Encoding.PEM) for cert in chain
+    ) + private_key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
     # HAProxy uses OpenSSL, which also rejects mismatched pairs and weak keys.

@@ -46,13 +46,15 @@ class Validations:
                 pems.append(self._reference_resolver.resolve_ca_certificate_ref(key_of(gateway), ref))
             except Problem as problem:
                 problems.append(problem)
-        unresolved = problems[0] if problems else None
+        refs_problem = problems[0] if problems else None
         if not pems:
             message = "; ".join(entry.message for entry in problems)
-            return PortValidation(None, unresolved, Problem("NoValidCACertificate", message))
+            return PortValidation(None, refs_problem, Problem("NoValidCACertificate", message))
         bundle = build_ca_bundle(pems)
         self.ca_bundles[bundle.name] = bundle
-        return PortValidation(ClientValidation(bundle.name, validation.get("mode") != _INSECURE), unresolved)
+        return PortValidation(
+            ClientValidation(bundle.name, validation.get("mode") != _INSECURE), refs_problem
+        )
 
 
 def _frontend_tls_config(gateway: Object) -> Object:
@@ -62,8 +64,8 @@ def _frontend_tls_config(gateway: Object) -> Object:
 def _validation_settings(gateway: Object, port: int) -> Object:
     """Returns the port's validation settings, or else the Gateway's default."""
     frontend = _frontend_tls_config(gateway)
-    per_port = [entry["tls"] for entry in frontend.get("perPort") or () if entry["port"] == port]
-    return [*per_port, frontend.get("default") or {}][0].get("validation") or {}
+    per_port_tls = [entry["tls"] for entry in frontend.get("perPort") or () if entry["port"] == port]
+    return [*per_port_tls, frontend.get("default") or {}][0].get("validation") or {}
 
 
 def _all_validation_settings(gateway: Object) -> list[Object]:

@@ -32,16 +32,16 @@ class Protection(msgspec.Struct, frozen=True):
 def protection_of(ingress: Object) -> Protection:
     """Reads the annotations. An Ingress with too many of them to read counts as protected."""
     annotations = annotations_of(ingress)
-    parsed, unread = options.parse(annotations, namespace_of(ingress))
+    parsed_options, unread_annotations = options.parse(annotations, namespace_of(ingress))
     # Annotations without a prefix belong to no controller.
-    keys = [key for key in unread if "/" in key]
+    keys = [key for key in unread_annotations if "/" in key]
     is_unknown = len(keys) > limits.INGRESS_ANNOTATIONS
     effects = set(classify({key: annotations[key] for key in keys[: limits.INGRESS_ANNOTATIONS]}).values())
     effects.discard(Effect.IGNORE)
     return Protection(
-        parsed,
-        restricts_paths=is_unknown or bool(effects) or parsed.restricts_path_access,
-        restricts_hosts=is_unknown or Effect.DENY_HOST in effects or parsed.restricts_host_access,
+        parsed_options,
+        restricts_paths=is_unknown or bool(effects) or parsed_options.restricts_path_access,
+        restricts_hosts=is_unknown or Effect.DENY_HOST in effects or parsed_options.restricts_host_access,
     )
 
 

@@ -24,16 +24,18 @@ def cors_directives(cors: Object) -> Iterator[str]:
     headers = [("Access-Control-Allow-Origin", "%[var(txn.origin)]")]
     if cors.get("allowCredentials"):
         headers.append(("Access-Control-Allow-Credentials", "true"))
-    if exposed := cors.get("exposeHeaders"):
-        headers.append(("Access-Control-Expose-Headers", _render_header_list(exposed, "")))
-    preflight = [*headers, ("Access-Control-Max-Age", str(int(cors.get("maxAge") or 5)))]
+    if exposed_headers := cors.get("exposeHeaders"):
+        headers.append(("Access-Control-Expose-Headers", _render_header_list(exposed_headers, "")))
+    preflight_headers = [*headers, ("Access-Control-Max-Age", str(int(cors.get("maxAge") or 5)))]
     for name, field, requested_value in (
         ("Methods", "allowMethods", "%[req.fhdr(access-control-request-method)]"),
         ("Headers", "allowHeaders", "%[req.fhdr(access-control-request-headers)]"),
     ):
         if values := cors.get(field):
-            preflight.append((f"Access-Control-Allow-{name}", _render_header_list(values, requested_value)))
-    header_args = " ".join(f"hdr {name} {value}" for name, value in preflight)
+            preflight_headers.append(
+                (f"Access-Control-Allow-{name}", _render_header_list(values, requested_value))
+            )
+    header_args = " ".join(f"hdr {name} {value}" for name, value in preflight_headers)
     yield f"http-request return status 204 {header_args} hdr Vary Origin if {_IS_PREFLIGHT} {_ALLOWED}"
     yield f"http-request return status 204 hdr Vary Origin if {_IS_PREFLIGHT}"
     for name, value in headers:
@@ -41,17 +43,17 @@ def cors_directives(cors: Object) -> Iterator[str]:
     yield "http-response add-header Vary Origin"
 
 
-def _render_header_list(values: Sequence[str], requested: str) -> str:
+def _render_header_list(values: Sequence[str], requested_headers: str) -> str:
     """Renders a list. ``*`` echoes the requested value, which works where browsers reject ``*``."""
-    if "*" in values and requested:
-        return requested
+    if "*" in values and requested_headers:
+        return requested_headers
     return escape_log_format(", ".join(values))
 
 
 def _origin_condition(origin: str) -> str:
     """Returns a condition that matches an origin, in which ``*`` matches any number of labels."""
-    first, star, last = origin.partition("*")
-    start, end = (fragment.encode().hex().upper() for fragment in (first, last))
+    prefix, star, suffix = origin.partition("*")
+    start, end = (fragment.encode().hex().upper() for fragment in (prefix, suffix))
     if not star:
         return f"{{ req.hdr(origin),hex -m str {start} }}"
     conditions = [f"{{ req.hdr(origin),hex -m beg {start} }}"] if start else ["{ req.hdr(origin) -m found }"]

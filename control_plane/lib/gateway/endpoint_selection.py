@@ -42,22 +42,22 @@ def build_backend(service: Object, port: Object, slices: Iterable[Object]) -> Ba
 
 
 def _usable_endpoints(port: Object, slices: Iterable[Object], family: str) -> tuple[Endpoint, ...]:
-    ready: set[Endpoint] = set()
-    terminating: set[Endpoint] = set()
+    ready_endpoints: set[Endpoint] = set()
+    terminating_endpoints: set[Endpoint] = set()
     for item in slices:
         if item.get("addressType") != family:
             continue
-        number = _slice_port_number(item, str(port.get("name") or ""))
-        if not number:
+        port_number = _slice_port_number(item, str(port.get("name") or ""))
+        if not port_number:
             continue
         for endpoint in item.get("endpoints") or ():
             conditions = endpoint.get("conditions") or {}
-            candidates = {Endpoint(address, number) for address in (endpoint.get("addresses") or ())[:1]}
+            candidates = {Endpoint(address, port_number) for address in (endpoint.get("addresses") or ())[:1]}
             if conditions.get("ready") is not False:
-                ready |= candidates
+                ready_endpoints |= candidates
             elif conditions.get("serving") and conditions.get("terminating"):
-                terminating |= candidates
-    return tuple(sorted(ready or terminating))
+                terminating_endpoints |= candidates
+    return tuple(sorted(ready_endpoints or terminating_endpoints))
 
 
 def _slice_port_number(item: Object, name: str) -> int:

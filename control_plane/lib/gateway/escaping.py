@@ -13,7 +13,7 @@ def escape_log_format(value: str) -> str:
 
     Raises: Problem.
     """
-    encoded = quote(value, safe="").replace("~", "%7E")
-    if len(encoded) > limits.FILTER_TEXT_BYTES:
+    encoded_value = quote(value, safe="").replace("~", "%7E")
+    if len(encoded_value) > limits.FILTER_TEXT_BYTES:
         raise Problem("UnsupportedValue", f"a value of {len(value)} characters is too long")
-    return f"%[str({encoded}),url_dec]" if encoded else ""
+    return f"%[str({encoded_value}),url_dec]" if encoded_value else ""

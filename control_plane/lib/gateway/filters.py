@@ -95,12 +95,12 @@ def _header_modifier_directives(direction: str, modifier: Object) -> Iterator[st
     if direction == "request":
         names = [*(header["name"] for header in modifier.get("set") or ()), *(modifier.get("remove") or ())]
         for name in names:
-            for spelling in forwarded_headers.underscore_spellings(validated_name(name)):
-                yield f"http-request del-header {spelling}"
-    for verb in ("set", "add"):
-        for entry in modifier.get(verb) or ():
+            for header_name in forwarded_headers.underscore_spellings(validated_name(name)):
+                yield f"http-request del-header {header_name}"
+    for operation in ("set", "add"):
+        for entry in modifier.get(operation) or ():
             yield (
-                f"http-{direction} {verb}-header {validated_name(entry['name'])} "
+                f"http-{direction} {operation}-header {validated_name(entry['name'])} "
                 f"{escape_log_format(entry['value'])}"
             )
     for name in modifier.get("remove") or ():
@@ -116,11 +116,11 @@ def _path_rewrite_directives(change: Object | None, prefix: Prefix | None) -> It
         return
     if prefix is None:
         raise Problem("UnsupportedValue", "replacePrefixMatch needs exactly one match, a PathPrefix")
-    new = quote(change["replacePrefixMatch"], safe=_PRINTABLE).rstrip("/")
+    new_prefix = quote(change["replacePrefixMatch"], safe=_PRINTABLE).rstrip("/")
     yield f"http-request set-var(txn.rest) path,bytes({len(prefix.path.rstrip('/'))})"
-    if not new:
+    if not new_prefix:
         yield "http-request set-var(txn.rest) str(/) if { var(txn.rest) -m len 0 }"
-    yield f"http-request set-path {escape_log_format(new)}%[var(txn.rest)]"
+    yield f"http-request set-path {escape_log_format(new_prefix)}%[var(txn.rest)]"
 
 
 def _redirect_directives(redirect: Object) -> Iterator[str]:

@@ -40,11 +40,11 @@ _SEPARATOR = "[^a-z0-9,]"
 
 def underscore_spellings(name: str) -> list[str]:
     """Returns the arguments of the ``del-header`` rules for a name's spellings with underscores."""
-    first, *words = name.split("-")
+    first_word, *words = name.split("-")
     if len(words) > _MAX_HYPHENS:
         return ["_ -m sub"]
     separators = list(itertools.product("-_", repeat=len(words)))[1:]
-    return [first + "".join(map(str.__add__, joiners, words)) for joiners in separators]
+    return [first_word + "".join(map(str.__add__, joiners, words)) for joiners in separators]
 
 
 def sanitizing_rules(scheme: str, port: int) -> Iterator[str]:
@@ -54,8 +54,8 @@ def sanitizing_rules(scheme: str, port: int) -> Iterator[str]:
     yield f"acl has_trusted req.hdr_names -m reg -i '{pattern}'"
     yield "http-request set-var(txn.forged) bool(1) if has_trusted"
     prefixes = dict.fromkeys("-".join(name.split("-")[:2]) for name in _TRUSTED_HEADERS if "-" in name)
-    spellings = [f"{prefix.replace('-', '_')} -m beg" for prefix in prefixes]
-    for name in (*_TRUSTED_HEADERS, *spellings, "x-forwarded_ -m beg", "x-real_ip"):
+    prefix_matches = [f"{prefix.replace('-', '_')} -m beg" for prefix in prefixes]
+    for name in (*_TRUSTED_HEADERS, *prefix_matches, "x-forwarded_ -m beg", "x-real_ip"):
         yield f"http-request del-header {name} if {is_forged}"
     yield f"http-request return status 400 if {is_forged} has_trusted"
     for name, value in (

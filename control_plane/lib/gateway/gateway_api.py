@@ -177,8 +177,8 @@ def secrets_of(objects: Mapping[GroupVersionResource, list[Object]]) -> set[Obje
 def _certificate_references(item: Object) -> Iterable[Object]:
     for listener in item["spec"].get("listeners") or ():
         yield from (listener.get("tls") or {}).get("certificateRefs") or ()
-    if for_pods := _backend_certificate_ref(item):
-        yield for_pods
+    if backend_cert_ref := _backend_certificate_ref(item):
+        yield backend_cert_ref
 
 
 def _backend_certificate_ref(gateway: Object) -> Object | None:
@@ -188,11 +188,11 @@ def _backend_certificate_ref(gateway: Object) -> Object | None:
 
 def _listener_owners(objects: Mapping[GroupVersionResource, list[Object]]) -> Iterable[tuple[Owner, Object]]:
     """Yields our Gateways, and the ListenerSets of those that allow any."""
-    sets = listener_sets.group_by_gateway(objects.get(kinds.LISTENER_SETS, ()))
+    sets_by_gateway = listener_sets.group_by_gateway(objects.get(kinds.LISTENER_SETS, ()))
     for gateway in managed_gateways(objects):
         yield Owner("Gateway", key_of(gateway)), gateway
         if listener_sets.allowed_listener_namespaces(gateway)["from"] != "None":
-            for listener_set in sets.get(key_of(gateway), ()):
+            for listener_set in sets_by_gateway.get(key_of(gateway), ()):
                 yield listener_sets.owner_of(listener_set), listener_set
 
 
@@ -235,7 +235,7 @@ class _Planner:
         """Matches by port, listener hostname and route hostname."""
 
     def plan(self) -> Outcome:
-        managed = managed_gateways(self._cluster.objects)
+        gateways = managed_gateways(self._cluster.objects)
         served_kinds = frozenset(route.kind for route in kinds.ROUTES if route in self._cluster.objects)
         ports = listeners.Ports(self._cluster.port_of)
         reader = listeners.Reader(
@@ -244,18 +244,30 @@ class _Planner:
         labels = {name_of(namespace): labels_of(namespace) for namespace in self._cluster.namespaces}
         by_gateway = listener_sets.group_by_gateway(self._cluster.objects.get(kinds.LISTENER_SETS, ()))
         by_owner: dict[Owner, Sequence[Listener]] = {}
-        sets: dict[ObjectKey, list[listener_sets.AttachedListenerSet]] = {}
-        for gateway in managed:
+        sets_by_gateway: dict[ObjectKey, list[listener_sets.AttachedListenerSet]] = {}
+        for gateway in gateways:
             key = key_of(gateway)
             self._load_backend_client_certificate(gateway)
             owner = Owner("Gateway", key)
-            direct = by_owner[owner] = reader.read(gateway, owner, gateway["spec"].get("listeners") or ())
-            sets[key] = listener_sets.attach_listener_sets(
-                gateway, by_gateway.get(key, ()), direct, reader, labels
+            direct_listeners = by_owner[owner] = reader.read(
+                gateway, owner, gateway["spec"].get("listeners") or ()
             )
-            by_owner |= {listener_sets.owner_of(attached.item): attached.listeners for attached in sets[key]}
+            sets_by_gateway[key] = listener_sets.attach_listener_sets(
+                gateway, by_gateway.get(key, ()), direct_listeners, reader, labels
+            )
+            by_owner |= {
+                listener_sets.owner_of(attached_set.item): attached_set.listeners
+                for attached_set in sets_by_gateway[key]
+            }
             ports.reserve_ports(
-                [*direct, *(listener for attached in sets[key] for listener in attached.listeners)]
+                [
+                    *direct_listeners,
+                    *(
+                        listener
+                        for attached_set in sets_by_gateway[key]
+                        for listener in attached_set.listeners
+                    ),
+                ]
             )
         verdicts = [
             RouteVerdict(route, tuple(self._attach_route(route, parents)))
@@ -265,7 +277,9 @@ class _Planner:
             and (parents := route_attachment.resolve_parent_refs(route, by_owner, labels))
         ]
         ca_bundles = self._backend_tls_policies.ca_bundles | self._client_cert_validations.ca_bundles
-        programmed = [entry for group in by_owner.values() for entry in group if entry.is_programmed]
+        programmed_listeners = [
+            entry for group in by_owner.values() for entry in group if entry.is_programmed
+        ]
         return Outcome(
             Plan(
                 backends=tuple(self._backends.values()),
@@ -274,17 +288,17 @@ class _Planner:
                     for key, pem in sorted(self._pems_by_secret.items())
                 ),
                 frontends=tuple(
-                    self._build_frontend([entry for entry in programmed if entry.port == port])
-                    for port in sorted({entry.port for entry in programmed})
+                    self._build_frontend([entry for entry in programmed_listeners if entry.port == port])
+                    for port in sorted({entry.port for entry in programmed_listeners})
                 ),
                 splits=tuple(self._traffic_splits.values()),
                 authorities=tuple(bundle for _, bundle in sorted(ca_bundles.items())),
             ),
             tuple(
                 self._gateway_verdict(
-                    gateway, by_owner[Owner("Gateway", key_of(gateway))], sets[key_of(gateway)]
+                    gateway, by_owner[Owner("Gateway", key_of(gateway))], sets_by_gateway[key_of(gateway)]
                 )
-                for gateway in managed
+                for gateway in gateways
             ),
             tuple(verdicts),
             tuple(self._backend_tls_policies.policy_verdicts()),
@@ -362,37 +376,37 @@ class _Planner:
         except Exception as error:  # One route must not stop the routes of other namespaces.
             log.debug("%s %s cannot be compiled", route["kind"], key_of(route), exc_info=True)
             problem = Problem("UnsupportedValue", f"the route cannot be compiled: {error!r}")
-            closed = route_rules.CompiledRoute()
+            rejected_route = route_rules.CompiledRoute()
             with contextlib.suppress(Exception):  # Not even its matches may be readable.
-                closed = route_rules.compile_rejected_route(route, sort_key(route))
-            return msgspec.structs.replace(closed, count=1, refused=[problem])
+                rejected_route = route_rules.compile_rejected_route(route, sort_key(route))
+            return msgspec.structs.replace(rejected_route, count=1, refused=[problem])
 
-    def _build_frontend(self, sharing: list[Listener]) -> Frontend:
+    def _build_frontend(self, port_listeners: list[Listener]) -> Frontend:
         """Builds the frontend for all listeners that share a port."""
-        port, protocol = sharing[0].port, sharing[0].protocol
-        by_listener: dict[str, list[str]] = {entry.host: [] for entry in sharing}
-        for number, outer, host in self._route_matches:
-            if number == port and outer in by_listener:
-                by_listener[outer].append(host)
+        port, protocol = port_listeners[0].port, port_listeners[0].protocol
+        by_listener: dict[str, list[str]] = {entry.host: [] for entry in port_listeners}
+        for port_number, parent_host, host in self._route_matches:
+            if port_number == port and parent_host in by_listener:
+                by_listener[parent_host].append(host)
         vhosts = []
         for host in sorted(
             {*by_listener, *(host for route_hosts in by_listener.values() for host in route_hosts)}
         ):
             # The most specific listener gets all of a host's requests, and within it the most specific
             # routes.
-            outer = hosts.most_specific_pattern(by_listener, host)
-            route_host = hosts.most_specific_pattern(by_listener[outer], host)
-            matches = dict.fromkeys(self._route_matches.get((port, outer, route_host), ()))
+            parent_host = hosts.most_specific_pattern(by_listener, host)
+            route_host = hosts.most_specific_pattern(by_listener[parent_host], host)
+            matches = dict.fromkeys(self._route_matches.get((port, parent_host, route_host), ()))
             vhosts.append(
-                _build_virtual_host(host, sorted(matches, key=lambda m: m.rank), protocol in _STREAMS)
+                _build_virtual_host(host, sorted(matches, key=lambda match: match.rank), protocol in _STREAMS)
             )
         return Frontend(
             port=port,
-            public=sharing[0].public,
+            public=port_listeners[0].public,
             protocol=protocol,
             places=tuple(vhosts),
-            certificates=tuple(server_names.listener_certificates(sharing, self._pems_by_secret)),
-            clients=sharing[0].clients,
+            certificates=tuple(server_names.listener_certificates(port_listeners, self._pems_by_secret)),
+            clients=port_listeners[0].clients,
         )
 
     def _listeners_with_route_counts(self, items: Iterable[Listener]) -> tuple[tuple[Listener, int], ...]:
@@ -402,7 +416,7 @@ class _Planner:
         self,
         gateway: Object,
         own_listeners: Sequence[Listener],
-        sets: Iterable[listener_sets.AttachedListenerSet],
+        attached_sets: Iterable[listener_sets.AttachedListenerSet],
     ) -> GatewayVerdict:
         return GatewayVerdict(
             gateway,
@@ -412,9 +426,11 @@ class _Planner:
             self._listeners_with_route_counts(own_listeners),
             tuple(
                 ListenerSetVerdict(
-                    attached.item, attached.states, self._listeners_with_route_counts(attached.listeners)
+                    attached_set.item,
+                    attached_set.states,
+                    self._listeners_with_route_counts(attached_set.listeners),
                 )
-                for attached in sets
+                for attached_set in attached_sets
             ),
         )
 

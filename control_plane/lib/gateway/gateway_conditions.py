@@ -18,10 +18,10 @@ def compute_conditions(
     gateway: Object, own_listeners: Sequence[Listener], unresolved: Problem | None
 ) -> States:
     """Returns a Gateway's conditions, given its listeners and its unresolved reference, if any."""
-    accepted = _accepted_condition(gateway, own_listeners)
+    accepted_condition = _accepted_condition(gateway, own_listeners)
     conditions = {
-        "Accepted": accepted,
-        "Programmed": _programmed_condition(accepted, own_listeners),
+        "Accepted": accepted_condition,
+        "Programmed": _programmed_condition(accepted_condition, own_listeners),
         "ResolvedRefs": _resolved_refs_condition(own_listeners, unresolved),
     }
     if client_certificates.allows_insecure_fallback(gateway):
@@ -33,26 +33,34 @@ def compute_conditions(
 def _accepted_condition(gateway: Object, own_listeners: Sequence[Listener]) -> ConditionState:
     if problem := listeners.gateway_rejection_error(gateway):
         return ConditionState(False, problem.reason, problem.message)
-    if invalid := [listener for listener in own_listeners if not listener.is_accepted]:
-        message = "; ".join(f"{listener.name}: {listener.states['Accepted'].message}" for listener in invalid)
-        return ConditionState(len(invalid) < len(own_listeners), "ListenersNotValid", message)
+    if invalid_listeners := [listener for listener in own_listeners if not listener.is_accepted]:
+        message = "; ".join(
+            f"{listener.name}: {listener.states['Accepted'].message}" for listener in invalid_listeners
+        )
+        return ConditionState(len(invalid_listeners) < len(own_listeners), "ListenersNotValid", message)
     return ConditionState(True, "Accepted")
 
 
-def _programmed_condition(accepted: ConditionState, own_listeners: Sequence[Listener]) -> ConditionState:
-    if not accepted.is_true:
-        return ConditionState(False, "Invalid", accepted.message)
+def _programmed_condition(
+    accepted_condition: ConditionState, own_listeners: Sequence[Listener]
+) -> ConditionState:
+    if not accepted_condition.is_true:
+        return ConditionState(False, "Invalid", accepted_condition.message)
     if any(listener.is_programmed for listener in own_listeners):
         return ConditionState(True, "Programmed")
     return ConditionState(False, "Invalid", own_listeners[0].states["Programmed"].message)
 
 
-def _resolved_refs_condition(own_listeners: Sequence[Listener], unresolved: Problem | None) -> ConditionState:
-    if unresolved:
-        return ConditionState(False, unresolved.reason, unresolved.message)
-    if invalid := [listener for listener in own_listeners if not listener.states["ResolvedRefs"].is_true]:
+def _resolved_refs_condition(
+    own_listeners: Sequence[Listener], refs_problem: Problem | None
+) -> ConditionState:
+    if refs_problem:
+        return ConditionState(False, refs_problem.reason, refs_problem.message)
+    if invalid_listeners := [
+        listener for listener in own_listeners if not listener.states["ResolvedRefs"].is_true
+    ]:
         message = "; ".join(
-            f"{listener.name}: {listener.states['ResolvedRefs'].message}" for listener in invalid
+            f"{listener.name}: {listener.states['ResolvedRefs'].message}" for listener in invalid_listeners
         )
         return ConditionState(False, "ListenersNotResolved", message)
     return ConditionState(True, "ResolvedRefs")

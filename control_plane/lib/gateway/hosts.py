@@ -17,13 +17,13 @@ def is_valid_hostname(host: str) -> bool:
 
 def filter_valid_hosts(names: Iterable[str], ingress: Object, problems: list[Fault]) -> list[str]:
     """Returns the names that are safe in HAProxy's files, and adds a fault for each other one."""
-    accepted = []
+    accepted_hosts = []
     for host in names:
         if host == ANY or is_valid_hostname(host):
-            accepted.append(host)
+            accepted_hosts.append(host)
         else:
             problems.append(Fault(ingress, "Unsupported", f"{host[:300]!r} is not a valid hostname"))
-    return accepted
+    return accepted_hosts
 
 
 def wildcard_for(host: str) -> str:
@@ -47,8 +47,8 @@ def intersect_hostnames(first: str, second: str) -> str:
 
 def most_specific_pattern(patterns: Iterable[str], host: str) -> str:
     """Returns the most specific pattern that covers ``host``, or an empty string."""
-    covering = [pattern for pattern in patterns if pattern_covers_host(pattern, host)]
-    return max(covering, key=specificity, default="")
+    covering_patterns = [pattern for pattern in patterns if pattern_covers_host(pattern, host)]
+    return max(covering_patterns, key=specificity, default="")
 
 
 def specificity(pattern: str) -> tuple[bool, int]:

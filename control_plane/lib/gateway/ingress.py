@@ -54,8 +54,10 @@ class Cluster(msgspec.Struct, frozen=True):
 def managed_ingresses(ingresses: Iterable[Object], classes: Iterable[Object]) -> list[Object]:
     """The Ingresses of this controller's classes, the oldest first."""
     names = ingress_classes.read(classes).served
-    managed = [ingress for ingress in ingresses if ingress_class_name(ingress) in names]
-    return sorted(managed, key=lambda item: (str(item["metadata"].get("creationTimestamp")), key_of(item)))
+    managed_ingresses = [ingress for ingress in ingresses if ingress_class_name(ingress) in names]
+    return sorted(
+        managed_ingresses, key=lambda item: (str(item["metadata"].get("creationTimestamp")), key_of(item))
+    )
 
 
 def ingress_class_name(ingress: Object) -> str:
@@ -68,8 +70,8 @@ def referenced_secrets(ingress: Object) -> list[ObjectKey]:
     namespace = ingress["metadata"]["namespace"]
     tls = (ingress.get("spec") or {}).get("tls") or ()
     names = dict.fromkeys(entry["secretName"] for entry in tls if entry.get("secretName"))
-    for secret_of in (options.basic_auth_secret_name, options.client_ca_secret_name):
-        if name := secret_of(annotations_of(ingress), namespace):
+    for get_secret_name in (options.basic_auth_secret_name, options.client_ca_secret_name):
+        if name := get_secret_name(annotations_of(ingress), namespace):
             names[name] = None
     return [] if _exceeded_limit(ingress) else [ObjectKey(namespace, name) for name in names]
 
@@ -120,9 +122,9 @@ def compile_ingresses(cluster: Cluster) -> Plan:
     errors: dict[ObjectKey, Fault] = {}
     while True:
         error_count = len(errors)
-        compiled = _Planner(cluster, errors).build_plan()
+        compiled_plan = _Planner(cluster, errors).build_plan()
         if len(errors) == error_count:
-            return msgspec.structs.replace(compiled, faults=(*compiled.faults, *errors.values()))
+            return msgspec.structs.replace(compiled_plan, faults=(*compiled_plan.faults, *errors.values()))
 
 
 class _Planner:
@@ -156,13 +158,13 @@ class _Planner:
         self._canary_rules: list[str] = []
 
     def build_plan(self) -> Plan:
-        admitted = []
+        admitted_ingresses = []
         for ingress in managed_ingresses(self._cluster.ingresses, self._cluster.classes):
             with self._isolate_errors(ingress):
-                if excess := _exceeded_limit(ingress):
-                    self._add_problem(ingress, "Refused", f"not served: it has more than {excess}")
+                if exceeded_limit := _exceeded_limit(ingress):
+                    self._add_problem(ingress, "Refused", f"not served: it has more than {exceeded_limit}")
                 if (
-                    excess
+                    exceeded_limit
                     or key_of(ingress) in self._compile_errors
                     or uid_of(ingress) in self._cluster.rejected
                 ):
@@ -170,9 +172,9 @@ class _Planner:
                 else:
                     opts = self._read_options(ingress)
                 if opts is not None and not opts.canary:
-                    admitted.append((ingress, opts))
+                    admitted_ingresses.append((ingress, opts))
         for step in (self._add_ingress, self._add_host_options):
-            for ingress, opts in admitted:
+            for ingress, opts in admitted_ingresses:
                 with self._isolate_errors(ingress):
                     step(ingress, opts)
         for (_, host, path, _), (ingress, _, _) in self._canaries.items():
@@ -184,7 +186,7 @@ class _Planner:
         }
         self._certificate_selector.assign_certificates(owners)
         default = self._certificate_selector.default_secret_key
-        header_bytes = max((opts.header_bytes for _, opts in admitted), default=0)
+        header_bytes = max((opts.header_bytes for _, opts in admitted_ingresses), default=0)
         return Plan(
             tuple(self._build_sites()),
             tuple(sorted(self._output.backends.values(), key=lambda item: item.name)),
@@ -235,11 +237,11 @@ class _Planner:
                 routes["/", False] = self._app_root_routes[host]
             # A site without routes keeps its requests from another namespace's default backend.
             if routes or catch_all:
-                ordered = tuple(sorted(routes.values(), key=_route_sort_key))
+                sorted_routes = tuple(sorted(routes.values(), key=_route_sort_key))
                 client_ca = self._backend_builder.host_options.client_cas.get(host)
                 yield Site(
                     name,
-                    ordered,
+                    sorted_routes,
                     host in self._certificate_selector.https_redirect_hosts,
                     has_regex,
                     client_ca.name if client_ca else "",
@@ -410,11 +412,11 @@ class _Planner:
         if is_invalid:
             rule = f"start with / and have at most {limits.PATH_BYTES} bytes when percent-encoded"
             self._add_problem(ingress, "InvalidPath", f"path {text[:60]} is not served: it must {rule}")
-        is_specific = path.get("pathType") == "ImplementationSpecific"
+        is_impl_specific = path.get("pathType") == "ImplementationSpecific"
         is_denied = self._backend_builder.is_denied(ingress, location.host)
         is_guarded = is_denied or opts.restricts_path_access
         is_regex = _needs_regex(opts, path) or (
-            is_specific and (namespace_of(ingress), location.host) in self._regex_hosts
+            is_impl_specific and (namespace_of(ingress), location.host) in self._regex_hosts
         )
         if is_invalid and not is_guarded:
             return None
@@ -425,10 +427,10 @@ class _Planner:
             return self._regex_route(ingress, location, text, is_guarded=is_guarded)
         if path.get("pathType") == "Exact":
             return Route(text, False, "")
-        if is_denied and is_specific:
+        if is_denied and is_impl_specific:
             # Other controllers read this as a regular expression or a glob.
             text = closed_paths.literal_path_prefix(text)
-        is_string_prefix = is_specific and (self._uses_nginx_semantics(ingress) or bool(opts.access))
+        is_string_prefix = is_impl_specific and (self._uses_nginx_semantics(ingress) or bool(opts.access))
         return Route(text if is_string_prefix else text.rstrip("/") + "/", True, "")
 
     def _regex_route(
@@ -438,9 +440,9 @@ class _Planner:
             pattern = paths.validate_pattern(location.path)
             if is_guarded and paths.can_exceed_step_limit(pattern):
                 # `paths.regex_map_lines` also combines these patterns into one.
-                combined = f"{self._backtracking_patterns.get(location.host, '')}|{location.path}"
-                paths.validate_pattern(combined)
-                self._backtracking_patterns[location.host] = combined
+                combined_pattern = f"{self._backtracking_patterns.get(location.host, '')}|{location.path}"
+                paths.validate_pattern(combined_pattern)
+                self._backtracking_patterns[location.host] = combined_pattern
         except ValueError as error:
             if not is_guarded:
                 self._add_problem(ingress, "InvalidPath", f"path {text[:60]} is not served: {error}")
@@ -453,15 +455,19 @@ class _Planner:
     def _resolve_path_backend(self, ingress: Object, path: Object, location: directives.Location) -> str:
         """Return the backend of a path, and add its canary, which inherits the path's annotations."""
         backend_ref = path.get("backend") or {}
-        canary_ingress, opts, its_path = self._canaries.pop(
+        canary_ingress, opts, canary_path = self._canaries.pop(
             _path_key(ingress, location.host, path), ({}, options.DEFAULTS, {})
         )
         if not opts.canary:
             return self._backend_builder.resolve_backend(ingress, backend_ref, location)
-        inherited = (location.options.snippet, location.options.host_snippet, location.options.client_tls)
+        inherited_options = (
+            location.options.snippet,
+            location.options.host_snippet,
+            location.options.client_tls,
+        )
         has_own_restrictions = (opts.access and opts.access != location.options.access) or (
             (opts.snippet.restricts_access or opts.restricts_host_access)
-            and (opts.snippet, opts.host_snippet, opts.client_tls) != inherited
+            and (opts.snippet, opts.host_snippet, opts.client_tls) != inherited_options
         )
         if self._backend_builder.is_denied(canary_ingress, location.host) or has_own_restrictions:
             message = (
@@ -469,16 +475,18 @@ class _Planner:
             )
             self._add_problem(canary_ingress, RESTRICTION_REASON, message)
             return self._backend_builder.resolve_backend(ingress, backend_ref, location)
-        main = self._backend_builder.resolve_backend(ingress, backend_ref, location, "never")
-        if main != FORBIDDEN.name:
+        main_backend = self._backend_builder.resolve_backend(ingress, backend_ref, location, "never")
+        if main_backend != FORBIDDEN.name:
             affinity = location.options.affinity or opts.affinity
-            sticky = msgspec.structs.replace(location.options, affinity=affinity)
-            location = msgspec.structs.replace(location, options=sticky)
+            sticky_options = msgspec.structs.replace(location.options, affinity=affinity)
+            location = msgspec.structs.replace(location, options=sticky_options)
             canary = self._backend_builder.resolve_backend(
-                canary_ingress, its_path.get("backend") or {}, location, "always"
+                canary_ingress, canary_path.get("backend") or {}, location, "always"
             )
-            self._canary_rules += directives.canary_rules(opts.canary, affinity, main, canary, self._output)
-        return main
+            self._canary_rules += directives.canary_rules(
+                opts.canary, affinity, main_backend, canary, self._output
+            )
+        return main_backend
 
 
 def _route_sort_key(route: Route) -> tuple[bool, int, str]:

@@ -70,54 +70,60 @@ class Backends:
     def read_annotations(self, ingress: Object, hosts: Iterable[str], paths: int) -> options.Options:
         """Return the options of an Ingress, and record what cannot be honored."""
         raw, hosts = annotations_of(ingress), list(hosts)
-        parsed, unread = options.parse(raw, namespace_of(ingress))
-        effects = classify({key: raw[key] for key in unread})
-        labels = {key: f"{key} ({unread[key]})" if unread[key] else key for key in effects}
-        if restricting := [labels[key] for key, effect in effects.items() if effect is not Effect.IGNORE]:
+        parsed_options, unread_annotations = options.parse(raw, namespace_of(ingress))
+        effects = classify({key: raw[key] for key in unread_annotations})
+        labels = {
+            key: f"{key} ({unread_annotations[key]})" if unread_annotations[key] else key for key in effects
+        }
+        if restrictions := [labels[key] for key, effect in effects.items() if effect is not Effect.IGNORE]:
             cause = (
                 "the gateway cannot enforce these annotations, which can restrict access; correct them, or "
-                f"protect the application in another way and remove them: {', '.join(restricting)}"
+                f"protect the application in another way and remove them: {', '.join(restrictions)}"
             )
             self._deny_ingress(ingress, RESTRICTION_REASON, cause)
         if Effect.DENY_HOST in effects.values():
             for host in hosts:
                 self.denied_hosts.setdefault((namespace_of(ingress), host), ingress)
-        if ignored := [labels[key] for key, effect in effects.items() if effect is Effect.IGNORE]:
+        if ignored_annotations := [labels[key] for key, effect in effects.items() if effect is Effect.IGNORE]:
             self._add_problem(
-                ingress, IGNORED_ANNOTATION_REASON, f"these annotations are ignored: {', '.join(ignored)}"
+                ingress,
+                IGNORED_ANNOTATION_REASON,
+                f"these annotations are ignored: {', '.join(ignored_annotations)}",
             )
-        if parsed != options.DEFAULTS and paths > limits.ANNOTATED_PATHS:
+        if parsed_options != options.DEFAULTS and paths > limits.ANNOTATED_PATHS:
             cause = f"it has ingress-nginx annotations and more than {limits.ANNOTATED_PATHS} paths; split it"
             self._deny_ingress(ingress, "Refused", cause)
-            self.close(ingress, hosts if parsed.restricts_host_access else ())
+            self.close(ingress, hosts if parsed_options.restricts_host_access else ())
             return options.DEFAULTS
-        if parsed.access.basic:
-            self._read_passwords(ingress, parsed.access.basic)
+        if parsed_options.access.basic:
+            self._read_passwords(ingress, parsed_options.access.basic)
         try:
-            self.host_options.add(ingress, () if parsed.canary else hosts, parsed)
+            self.host_options.add(ingress, () if parsed_options.canary else hosts, parsed_options)
         except ValueError as error:
             is_missing = isinstance(error, ingress_hosts.MissingSecret)
             self._deny_ingress(ingress, "SecretNotFound" if is_missing else RESTRICTION_REASON, str(error))
-            self.close(ingress, hosts if parsed.restricts_host_access else ())
-        return parsed
+            self.close(ingress, hosts if parsed_options.restricts_host_access else ())
+        return parsed_options
 
-    def _read_passwords(self, ingress: Object, basic: options.BasicAuth) -> None:
-        secret = self._secrets.get(ObjectKey(namespace_of(ingress), basic.secret))
-        key = password_key(namespace_of(ingress), basic)
+    def _read_passwords(self, ingress: Object, basic_auth: options.BasicAuth) -> None:
+        secret = self._secrets.get(ObjectKey(namespace_of(ingress), basic_auth.secret))
+        key = password_key(namespace_of(ingress), basic_auth)
         if secret is None:
-            self._deny_ingress(ingress, "SecretNotFound", f"Secret {basic.secret} does not exist")
+            self._deny_ingress(ingress, "SecretNotFound", f"Secret {basic_auth.secret} does not exist")
             return
         if key not in self.output.password_hashes:
             try:
                 users, self._unusable_users[key] = htpasswd.read(
-                    secret.get("data") or {}, is_map=basic.is_map
+                    secret.get("data") or {}, is_map=basic_auth.is_map
                 )
             except ValueError as error:
-                self._deny_ingress(ingress, "InvalidPasswords", f"Secret {basic.secret} is unusable: {error}")
+                self._deny_ingress(
+                    ingress, "InvalidPasswords", f"Secret {basic_auth.secret} is unusable: {error}"
+                )
                 return
             self.output.password_hashes[key] = users
         if count := self._unusable_users[key]:
-            message = f"Secret {basic.secret}: {count} of its users cannot log in, because the hash is"
+            message = f"Secret {basic_auth.secret}: {count} of its users cannot log in, because the hash is"
             self._add_problem(
                 ingress, "InvalidPasswords", f"{message} unsupported or too slow; use htpasswd -B"
             )
@@ -135,7 +141,7 @@ class Backends:
         if self.is_denied(ingress, location.host):
             return self.output.add_backend(FORBIDDEN)
         options_of_path = location.options
-        base = (
+        base_backend = (
             Backend(NO_ENDPOINTS_BACKEND)
             if options_of_path.redirect
             else self._service(ingress, backend_ref, options_of_path)
@@ -147,11 +153,13 @@ class Backends:
             service=(service.get("name") or "", str(port.get("number") or port.get("name") or "")),
             default_backend=self._default_backend(ingress, options_of_path.default_backend),
         )
-        if location.default_backend is None or canary_role or base.external_name:
-            return self._backend_variant(ingress, base, location, canary_role)
+        if location.default_backend is None or canary_role or base_backend.external_name:
+            return self._backend_variant(ingress, base_backend, location, canary_role)
         # The fallback rule names the backend, so Ingresses with another default backend must not share it.
-        base = msgspec.structs.replace(base, name=f"{base.name}_{short_hash(location.ingress)}")
-        name = self._backend_variant(ingress, base, location, "")
+        base_backend = msgspec.structs.replace(
+            base_backend, name=f"{base_backend.name}_{short_hash(location.ingress)}"
+        )
+        name = self._backend_variant(ingress, base_backend, location, "")
         if name != FORBIDDEN.name:
             lines = tuple(error_pages.fallback_header_rules())
             fallback = msgspec.structs.replace(location.default_backend, lines=lines)
@@ -173,26 +181,28 @@ class Backends:
 
     def passthrough_backend(self, ingress: Object, backend_ref: Object, opts: options.Options) -> str:
         """Return the backend for TLS connections that are not decrypted, or "" for an ExternalName."""
-        base = self._service(ingress, backend_ref, opts)
-        if base.external_name:
+        base_backend = self._service(ingress, backend_ref, opts)
+        if base_backend.external_name:
             return ""
-        return self.output.add_backend(Backend(f"{base.name}_passthrough", base.endpoints, "tcp"))
+        return self.output.add_backend(
+            Backend(f"{base_backend.name}_passthrough", base_backend.endpoints, "tcp")
+        )
 
     def _backend_variant(
-        self, ingress: Object, base: Backend, location: directives.Location, canary_role: str
+        self, ingress: Object, base_backend: Backend, location: directives.Location, canary_role: str
     ) -> str:
         scope = (namespace_of(ingress), location.host)
         host_options = self.host_options.options_for(*scope)
         has_host_options = host_options is not directives.NO_HOST_OPTIONS
         if location.options is options.DEFAULTS and not canary_role and not has_host_options:
-            return self.output.add_backend(base)
+            return self.output.add_backend(base_backend)
         self._annotated_paths[scope] += has_host_options
         try:
             if self._annotated_paths[scope] > limits.ANNOTATED_PATHS:
                 raise ValueError(f"annotations for the host apply to at most {limits.ANNOTATED_PATHS} paths")
             location = msgspec.structs.replace(location, host_options=host_options)
             return self.output.add_backend(
-                directives.backend_for_location(base, location, self.output, canary_role)
+                directives.backend_for_location(base_backend, location, self.output, canary_role)
             )
         except ValueError as error:
             self._add_problem(
@@ -205,12 +215,16 @@ class Backends:
         if not name:
             return None
         service = self._services.get(ObjectKey(namespace_of(ingress), name)) or {}
-        first: Object = next(iter((service.get("spec") or {}).get("ports") or ()), {})
-        backend_ref = {"service": {"name": name, "port": {"number": first.get("port")}}}
-        resolved = self._service(ingress, backend_ref, options.DEFAULTS)
-        if resolved.external_name:
+        first_port: Object = next(iter((service.get("spec") or {}).get("ports") or ()), {})
+        backend_ref = {"service": {"name": name, "port": {"number": first_port.get("port")}}}
+        resolved_backend = self._service(ingress, backend_ref, options.DEFAULTS)
+        if resolved_backend.external_name:
             self._add_problem(ingress, "Unsupported", f"the default-backend {name} is of type ExternalName")
-        return None if resolved.name == NO_ENDPOINTS_BACKEND or resolved.external_name else resolved
+        return (
+            None
+            if resolved_backend.name == NO_ENDPOINTS_BACKEND or resolved_backend.external_name
+            else resolved_backend
+        )
 
     def _service(self, ingress: Object, backend_ref: Object, opts: options.Options) -> Backend:
         empty_backend = self.output.backends.setdefault(NO_ENDPOINTS_BACKEND, Backend(NO_ENDPOINTS_BACKEND))
@@ -239,19 +253,23 @@ class Backends:
             self._resolved_backends[key, port["port"]] = build_backend(
                 service, port, self._endpoint_slices_of(*key)
             )
-        resolved = self._resolved_backends[key, port["port"]]
+        resolved_backend = self._resolved_backends[key, port["port"]]
         if is_external:
             return (
-                self._external_name_backend(ingress, resolved, str(spec.get("externalName") or ""), port)
+                self._external_name_backend(
+                    ingress, resolved_backend, str(spec.get("externalName") or ""), port
+                )
                 or empty_backend
             )
         if opts.service_upstream and spec.get("clusterIP") not in (None, "", "None"):
             address = (Endpoint(spec["clusterIP"], port["port"]),)
-            return msgspec.structs.replace(resolved, name=f"{resolved.name}_upstream", endpoints=address)
-        return resolved
+            return msgspec.structs.replace(
+                resolved_backend, name=f"{resolved_backend.name}_upstream", endpoints=address
+            )
+        return resolved_backend
 
     def _external_name_backend(
-        self, ingress: Object, base: Backend, name: str, port: Object
+        self, ingress: Object, base_backend: Backend, name: str, port: Object
     ) -> Backend | None:
         host = name.lower().removesuffix(".")
         if "*" in host or not host_names.is_valid_hostname(host):
@@ -261,4 +279,6 @@ class Backends:
         lines = tuple(
             outbound.destination_rules(host, target if isinstance(target, int) and target else port["port"])
         )
-        return Backend(f"{base.name}_{short_hash(lines)}", (), base.protocol, lines, external_name=host)
+        return Backend(
+            f"{base_backend.name}_{short_hash(lines)}", (), base_backend.protocol, lines, external_name=host
+        )

@@ -28,20 +28,22 @@ class Classes(msgspec.Struct, frozen=True):
 
 
 def read(classes: Iterable[Object]) -> Classes:
-    managed = [item for item in classes if (item.get("spec") or {}).get("controller") == CONTROLLER]
-    annotations = [annotations_of(item) for item in sorted(managed, key=name_of)]
+    managed_classes = [item for item in classes if (item.get("spec") or {}).get("controller") == CONTROLLER]
+    annotations = [annotations_of(item) for item in sorted(managed_classes, key=name_of)]
 
     def annotation_value(key: str) -> str:
         return next((entry[key] for entry in annotations if entry.get(key)), "")
 
-    replaced = frozenset(
+    replaced_classes = frozenset(
         name for entry in annotations for name in entry.get(ALSO_SERVES, "").replace(",", " ").split()
     )
-    class_names = replaced | set(map(name_of, managed))
+    class_names = replaced_classes | set(map(name_of, managed_classes))
     namespace, _, secret = annotation_value(DEFAULT_CERTIFICATE).partition("/")
     return Classes(
         class_names,
-        replaced,
+        replaced_classes,
         ObjectKey(namespace, secret) if namespace and secret else None,
-        {"true": class_names, "false": frozenset[str]()}.get(annotation_value(EXTERNAL_NAMES), replaced),
+        {"true": class_names, "false": frozenset[str]()}.get(
+            annotation_value(EXTERNAL_NAMES), replaced_classes
+        ),
     )

@@ -38,21 +38,21 @@ class Hosts:
             return
         bundle = self._load_client_ca(namespace, options.client_tls.secret) if options.client_tls else None
         for host in hosts:
-            before = self.options_for(namespace, host)
+            host_options = self.options_for(namespace, host)
             if bundle and (host == ANY or self._host_owners[host] != namespace):
                 raise ValueError("client certificates need a host that no other namespace had first")
-            if bundle and before.client_tls not in (None, options.client_tls):
+            if bundle and host_options.client_tls not in (None, options.client_tls):
                 raise ValueError(
                     f"host {host} has other auth-tls annotations than Ingress {name_of(ingress)}"
                 )
-            if len({before.snippet, options.host_snippet} - {snippets.EMPTY}) > 1:
+            if len({host_options.snippet, options.host_snippet} - {snippets.EMPTY}) > 1:
                 raise ValueError(f"host {host} has another server-snippet than Ingress {name_of(ingress)}")
             if bundle:
                 self.client_cas[host] = bundle
-                before = msgspec.structs.replace(before, client_tls=options.client_tls)
+                host_options = msgspec.structs.replace(host_options, client_tls=options.client_tls)
             if options.host_snippet != snippets.EMPTY:
-                before = msgspec.structs.replace(before, snippet=options.host_snippet)
-            self._options_by_host[namespace, host] = before
+                host_options = msgspec.structs.replace(host_options, snippet=options.host_snippet)
+            self._options_by_host[namespace, host] = host_options
 
     def _load_client_ca(self, namespace: str, name: str) -> CABundle:
         secret = self._secrets.get(ObjectKey(namespace, name))

@@ -62,27 +62,27 @@ class Certificates:
 
         With ``always_redirects``, a host that only has the default certificate redirects too.
         """
-        covered: set[str] = set()
-        with_rule = set(hosts)
+        covered_hosts: set[str] = set()
+        rule_hosts = set(hosts)
         self._added_count += 1
         for tls in (ingress.get("spec") or {}).get("tls") or ():
             tls_hosts = host_names.filter_valid_hosts(tls.get("hosts") or hosts, ingress, self._problems)
             key = ObjectKey(namespace_of(ingress), str(tls.get("secretName") or ""))
             problem = self._load_secret(key)
             if not key.name and self.default_secret_key:
-                covered.update(tls_hosts)
+                covered_hosts.update(tls_hosts)
                 continue
             if always_redirects or not problem:
-                covered.update(tls_hosts)
+                covered_hosts.update(tls_hosts)
             if problem:
                 self._problems.append(Fault(ingress, *problem))
                 continue
             for host in tls_hosts:
-                offer = _CertificateCandidate(self._added_count, host, key, ingress, host in with_rule)
-                self._candidates.setdefault(host, []).append(offer)
+                candidate = _CertificateCandidate(self._added_count, host, key, ingress, host in rule_hosts)
+                self._candidates.setdefault(host, []).append(candidate)
         if annotations_of(ingress).get(REDIRECT) != "false":
             self.https_redirect_hosts |= {
-                host for host in hosts if covered & {host, host_names.wildcard_for(host)}
+                host for host in hosts if covered_hosts & {host, host_names.wildcard_for(host)}
             }
 
     def share_with_alias(self, host: str, alias: str) -> None:
@@ -92,42 +92,56 @@ class Certificates:
     def assign_certificates(self, owners: Mapping[str, str]) -> None:
         """Chooses the certificate for each name. ``owners`` has the namespace of each host that is served."""
         names = (self._candidates.keys() | owners.keys()) - {ANY}
-        selected = {name: offer for name in names if (offer := self._select_certificate(name, owners))}
+        selected_offers = {
+            name: candidate for name in names if (candidate := self._select_certificate(name, owners))
+        }
         for alias, host in self._host_by_alias.items():
-            if host in selected and (
-                alias not in selected or selected[alias].secret.namespace != owners[alias]
+            if host in selected_offers and (
+                alias not in selected_offers or selected_offers[alias].secret.namespace != owners[alias]
             ):
-                host_candidate = selected[host]
+                host_candidate = selected_offers[host]
                 if host_candidate.name == host:
-                    selected[alias] = host_candidate
-        for name, offer in sorted(selected.items()):
+                    selected_offers[alias] = host_candidate
+        for name, candidate in sorted(selected_offers.items()):
             wildcard = host_names.wildcard_for(name)
             # HAProxy finds the wildcard's certificate by itself.
-            if name == wildcard or offer.name != wildcard or selected.get(wildcard) is not offer:
-                self._secret_by_host[name] = offer.secret
-        for name, offers in self._candidates.items():
-            for offer in offers:
-                if name not in selected:
+            if (
+                name == wildcard
+                or candidate.name != wildcard
+                or selected_offers.get(wildcard) is not candidate
+            ):
+                self._secret_by_host[name] = candidate.secret
+        for name, candidates in self._candidates.items():
+            for candidate in candidates:
+                if name not in selected_offers:
                     message = f"the certificate is not used for host {name}, which another namespace serves"
-                elif selected[name].secret != offer.secret:
-                    secret = "/".join(selected[name].secret)
+                elif selected_offers[name].secret != candidate.secret:
+                    secret = "/".join(selected_offers[name].secret)
                     message = f"host {name} already uses the certificate of Secret {secret}"
                 else:
                     continue
-                self._problems.append(Fault(offer.ingress, "Conflict", message))
+                self._problems.append(Fault(candidate.ingress, "Conflict", message))
 
     def _select_certificate(self, name: str, owners: Mapping[str, str]) -> _CertificateCandidate | None:
         wildcard = host_names.wildcard_for(name)
         owner = owners.get(name) or owners.get(wildcard)
-        exact = self._candidates.get(name, [])
+        exact_offers = self._candidates.get(name, [])
         if owner is None:
             # Only rules without a host serve this name.
-            from_owner = [offer for offer in exact if offer.secret.namespace == owners.get(ANY)]
-            return next(iter(from_owner or exact), None)
-        offers = [*exact, *self._candidates.get(wildcard, ())]
-        from_owner = [offer for offer in offers if offer.secret.namespace == owner]
-        fallbacks = [offer for offer in offers if offer.has_rule or offer.name == wildcard]
-        return from_owner[0] if from_owner else min(fallbacks, key=lambda offer: offer.age, default=None)
+            owner_certs = [
+                candidate for candidate in exact_offers if candidate.secret.namespace == owners.get(ANY)
+            ]
+            return next(iter(owner_certs or exact_offers), None)
+        candidates = [*exact_offers, *self._candidates.get(wildcard, ())]
+        owner_certs = [candidate for candidate in candidates if candidate.secret.namespace == owner]
+        fallbacks = [
+            candidate for candidate in candidates if candidate.has_rule or candidate.name == wildcard
+        ]
+        return (
+            owner_certs[0]
+            if owner_certs
+            else min(fallbacks, key=lambda candidate: candidate.age, default=None)
+        )
 
     def _load_secret(self, key: ObjectKey) -> tuple[str, str] | None:
         """Return the reason and message of an Event if the Secret is unusable."""

@@ -35,13 +35,13 @@ def owner_of(item: Object) -> Owner:
 
 def group_by_gateway(items: Iterable[Object]) -> dict[ObjectKey, list[Object]]:
     """Groups ListenerSets by Gateway, in order of precedence."""
-    grouped: dict[ObjectKey, list[Object]] = {}
+    sets_by_gateway: dict[ObjectKey, list[Object]] = {}
     for listener_set in sorted(items, key=sort_key):
         parent = listener_set["spec"]["parentRef"]
         if parent.get("group", GROUP) == GROUP and parent.get("kind", "Gateway") == "Gateway":
             key = ObjectKey(parent.get("namespace") or namespace_of(listener_set), parent["name"])
-            grouped.setdefault(key, []).append(listener_set)
-    return grouped
+            sets_by_gateway.setdefault(key, []).append(listener_set)
+    return sets_by_gateway
 
 
 def allowed_listener_namespaces(gateway: Object) -> Object:
@@ -60,7 +60,7 @@ def attach_listener_sets(
 
     ``labels`` has namespace labels.
     """
-    preceding, result = list(gateway_listeners), []
+    preceding_listeners, result = list(gateway_listeners), []
     for listener_set in items:
         namespace = namespace_of(listener_set)
         if not listeners.is_namespace_allowed(
@@ -69,15 +69,19 @@ def attach_listener_sets(
             namespace,
             labels.get(namespace) or {},
         ):
-            rejected = ConditionState(
+            rejected_condition = ConditionState(
                 False, "NotAllowed", "the Gateway's allowedListeners do not allow this ListenerSet"
             )
-            result.append(AttachedListenerSet(listener_set, {"Accepted": rejected, "Programmed": rejected}))
+            result.append(
+                AttachedListenerSet(
+                    listener_set, {"Accepted": rejected_condition, "Programmed": rejected_condition}
+                )
+            )
             continue
         set_listeners = reader.read(
-            gateway, owner_of(listener_set), listener_set["spec"]["listeners"], preceding
+            gateway, owner_of(listener_set), listener_set["spec"]["listeners"], preceding_listeners
         )
-        preceding += set_listeners
+        preceding_listeners += set_listeners
         result.append(
             AttachedListenerSet(
                 listener_set, _listener_set_conditions(gateway, set_listeners), tuple(set_listeners)
@@ -92,17 +96,21 @@ def _listener_set_conditions(gateway: Object, set_listeners: Sequence[Listener])
             "Accepted": ConditionState(False, "ParentNotAccepted", problem.message),
             "Programmed": ConditionState(False, "ParentNotProgrammed", problem.message),
         }
-    invalid = [listener for listener in set_listeners if not listener.is_valid]
-    message = "; ".join(f"{listener.name}: {listener.states['Programmed'].message}" for listener in invalid)
-    if len(invalid) == len(set_listeners):
-        rejected = ConditionState(False, "ListenersNotValid", message)
-        return {"Accepted": rejected, "Programmed": rejected}
-    accepted = (
-        ConditionState(True, "ListenersNotValid", message) if invalid else ConditionState(True, "Accepted")
+    invalid_listeners = [listener for listener in set_listeners if not listener.is_valid]
+    message = "; ".join(
+        f"{listener.name}: {listener.states['Programmed'].message}" for listener in invalid_listeners
+    )
+    if len(invalid_listeners) == len(set_listeners):
+        rejected_condition = ConditionState(False, "ListenersNotValid", message)
+        return {"Accepted": rejected_condition, "Programmed": rejected_condition}
+    accepted_condition = (
+        ConditionState(True, "ListenersNotValid", message)
+        if invalid_listeners
+        else ConditionState(True, "Accepted")
     )
     if any(listener.is_programmed for listener in set_listeners):
-        return {"Accepted": accepted, "Programmed": ConditionState(True, "Programmed")}
+        return {"Accepted": accepted_condition, "Programmed": ConditionState(True, "Programmed")}
     return {
-        "Accepted": accepted,
+        "Accepted": accepted_condition,
         "Programmed": ConditionState(False, "ParentNotProgrammed", "the Gateway has no address yet"),
     }

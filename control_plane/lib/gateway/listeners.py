@@ -63,8 +63,10 @@ class Listener(msgspec.Struct, frozen=True, kw_only=True):
 
     def allows_route_namespace(self, namespace: str, labels: Mapping[str, str]) -> bool:
         """Whether routes of a namespace may be attached."""
-        allowed = (self.spec.get("allowedRoutes") or {}).get("namespaces") or {}
-        return is_namespace_allowed({"from": "Same", **allowed}, self.owner.key.namespace, namespace, labels)
+        allowed_namespaces = (self.spec.get("allowedRoutes") or {}).get("namespaces") or {}
+        return is_namespace_allowed(
+            {"from": "Same", **allowed_namespaces}, self.owner.key.namespace, namespace, labels
+        )
 
 
 def is_namespace_allowed(
@@ -153,7 +155,7 @@ class Reader:
         """Returns ``owner``'s listeners in order. The Gateway's ``preceding`` listeners win conflicts."""
         specs = [dict(spec) for spec in specs]
         protocols = [_PROTOCOLS.get((spec["protocol"], _tls_mode(spec))) for spec in specs]
-        occupied = [
+        occupied_bindings = [
             (listener.public, listener.protocol, listener.host)
             for listener in preceding
             if listener.is_accepted
@@ -163,18 +165,18 @@ class Reader:
             for spec, protocol_info in zip(specs, protocols, strict=True)
             if protocol_info
         )
-        uses: dict[int, set[Protocol]] = {}
+        protocols_by_port: dict[int, set[Protocol]] = {}
         for port, protocol, _ in counts:
-            uses.setdefault(port, set()).add(protocol)
-        uses |= {port: {protocol} for port, protocol, _ in occupied}
-        counts.update(occupied)
+            protocols_by_port.setdefault(port, set()).add(protocol)
+        protocols_by_port |= {port: {protocol} for port, protocol, _ in occupied_bindings}
+        counts.update(occupied_bindings)
         result = []
         for spec, protocol_info in zip(specs, protocols, strict=True):
             problem = None
             if protocol_info is None:
                 problem = Problem("UnsupportedProtocol", f"protocol {spec['protocol']} is not supported")
-            elif (rivals := uses[spec["port"]]) != {protocol_info[0]}:
-                protocol_names = " and ".join(sorted({*rivals, protocol_info[0]}))
+            elif (port_protocols := protocols_by_port[spec["port"]]) != {protocol_info[0]}:
+                protocol_names = " and ".join(sorted({*port_protocols, protocol_info[0]}))
                 problem = Problem("ProtocolConflict", f"port {spec['port']} cannot serve {protocol_names}")
             elif counts[spec["port"], protocol_info[0], _listener_hostname(spec)] > 1:
                 message = f"two listeners have port {spec['port']} and this hostname"
@@ -192,9 +194,9 @@ class Reader:
         protocol_info: tuple[Protocol, tuple[str, ...]] | None,
         problem: Problem | None,
     ) -> Listener:
-        protocol, supported = protocol_info or ("tcp", ())
-        kinds, unresolved = _supported_route_kinds(
-            spec, [kind for kind in supported if kind in self._served_route_kinds]
+        protocol, supported_kinds = protocol_info or ("tcp", ())
+        kinds, refs_problem = _supported_route_kinds(
+            spec, [kind for kind in supported_kinds if kind in self._served_route_kinds]
         )
         is_secure = protocol in ("https", "terminate")
         validation = (
@@ -202,7 +204,7 @@ class Reader:
             if is_secure
             else PortValidation()
         )
-        problem, unresolved = problem or validation.refused, unresolved or validation.unresolved
+        problem, refs_problem = problem or validation.refused, refs_problem or validation.unresolved
         port = 0
         if problem is None:
             try:
@@ -215,18 +217,18 @@ class Reader:
         if is_secure:
             refs = (spec.get("tls") or {}).get("certificateRefs") or ()
             if not refs:
-                unresolved = unresolved or Problem(
+                refs_problem = refs_problem or Problem(
                     "InvalidCertificateRef", "the listener names no certificate"
                 )
             for ref in refs:
                 try:
                     key, pem = self._reference_resolver.resolve_certificate_ref(owner, ref)
                 except Problem as error:
-                    unresolved = unresolved or error
+                    refs_problem = refs_problem or error
                     continue
                 self._pem_by_secret[key] = pem
                 certificates.append(key)
-        is_whole = bool(kinds) and (bool(certificates) or not is_secure)
+        is_complete = bool(kinds) and (bool(certificates) or not is_secure)
         return Listener(
             gateway=key_of(gateway),
             owner=owner,
@@ -239,7 +241,7 @@ class Reader:
             kinds=() if problem else tuple(kinds),
             certificates=tuple(certificates),
             clients=validation.clients,
-            states=_listener_conditions(problem, unresolved, is_whole=is_whole, port=port),
+            states=_listener_conditions(problem, refs_problem, is_whole=is_complete, port=port),
         )
 
 
@@ -258,11 +260,12 @@ def gateway_rejection_error(gateway: Object) -> Problem | None:
     spec = gateway["spec"]
     if (spec.get("infrastructure") or {}).get("parametersRef"):
         return Problem("InvalidParameters", "infrastructure.parametersRef is not supported")
-    if unsupported := {address.get("type", "IPAddress") for address in spec.get("addresses") or ()} - {
+    if unsupported_types := {address.get("type", "IPAddress") for address in spec.get("addresses") or ()} - {
         "IPAddress"
     }:
         return Problem(
-            "UnsupportedAddress", f"addresses of type {', '.join(sorted(unsupported))} are not supported"
+            "UnsupportedAddress",
+            f"addresses of type {', '.join(sorted(unsupported_types))} are not supported",
         )
     return None
 
@@ -277,19 +280,21 @@ def _unsupported_setting_error(gateway: Object, spec: Object, protocol: Protocol
 
 
 def _listener_conditions(
-    problem: Problem | None, unresolved: Problem | None, *, is_whole: bool, port: int
+    problem: Problem | None, refs_problem: Problem | None, *, is_whole: bool, port: int
 ) -> States:
     conflict = problem if problem and problem.reason.endswith("Conflict") else None
     if problem:
-        programmed = ConditionState(False, conflict.reason if conflict else "Invalid", problem.message)
+        programmed_condition = ConditionState(
+            False, conflict.reason if conflict else "Invalid", problem.message
+        )
     elif not is_whole:
-        programmed = ConditionState(
-            False, "Invalid", unresolved.message if unresolved else "the listener accepts no routes"
+        programmed_condition = ConditionState(
+            False, "Invalid", refs_problem.message if refs_problem else "the listener accepts no routes"
         )
     elif not port:
-        programmed = ConditionState(False, "Pending", "the Gateway has no address yet")
+        programmed_condition = ConditionState(False, "Pending", "the Gateway has no address yet")
     else:
-        programmed = ConditionState(True, "Programmed")
+        programmed_condition = ConditionState(True, "Programmed")
     return {
         "Accepted": ConditionState(False, problem.reason, problem.message)
         if problem
@@ -297,27 +302,27 @@ def _listener_conditions(
         "Conflicted": ConditionState(True, conflict.reason, conflict.message)
         if conflict
         else ConditionState(False, "NoConflicts"),
-        "ResolvedRefs": ConditionState(False, unresolved.reason, unresolved.message)
-        if unresolved
+        "ResolvedRefs": ConditionState(False, refs_problem.reason, refs_problem.message)
+        if refs_problem
         else ConditionState(True, "ResolvedRefs"),
-        "Programmed": programmed,
+        "Programmed": programmed_condition,
     }
 
 
-def _supported_route_kinds(spec: Object, supported: list[str]) -> tuple[list[str], Problem | None]:
+def _supported_route_kinds(spec: Object, supported_kinds: list[str]) -> tuple[list[str], Problem | None]:
     """Returns the supported kinds in ``allowedRoutes``, and an error for any others."""
     requested_kinds = (spec.get("allowedRoutes") or {}).get("kinds") or ()
     if not requested_kinds:
-        return supported, None
+        return supported_kinds, None
     kind_names = [entry["kind"] if entry.get("group", GROUP) == GROUP else "" for entry in requested_kinds]
-    invalid = [
+    invalid_kinds = [
         entry["kind"]
         for entry, kind in zip(requested_kinds, kind_names, strict=True)
-        if kind not in supported
+        if kind not in supported_kinds
     ]
     problem = (
-        Problem("InvalidRouteKinds", f"the listener does not support {', '.join(invalid)}")
-        if invalid
+        Problem("InvalidRouteKinds", f"the listener does not support {', '.join(invalid_kinds)}")
+        if invalid_kinds
         else None
     )
-    return [kind for kind in dict.fromkeys(kind_names) if kind in supported], problem
+    return [kind for kind in dict.fromkeys(kind_names) if kind in supported_kinds], problem

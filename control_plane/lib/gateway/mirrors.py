@@ -22,9 +22,9 @@ def mirror_directives(backend: str, mirror: Object) -> Iterator[str]:
     """Yields the directives that mirror all or a fraction of requests to ``backend``."""
     fraction = mirror.get("fraction") or {"numerator": mirror.get("percent", 100)}
     numerator, denominator = int(fraction["numerator"]), int(fraction.get("denominator", 100))
-    dice = f" if {{ rand({denominator}) lt {numerator} }}" if numerator < denominator else ""
+    sampling_condition = f" if {{ rand({denominator}) lt {numerator} }}" if numerator < denominator else ""
     yield "http-request wait-for-body time 60s if { req.hdr(content-length) -m found }"
-    yield f"{_ACTION} {backend}{dice}"
+    yield f"{_ACTION} {backend}{sampling_condition}"
 
 
 def is_used_by_backends(backends: Iterable[Backend]) -> bool:

@@ -91,14 +91,16 @@ class References(msgspec.Struct, frozen=True):
         port = find_service_port(service, {"number": ref.get("port")})
         if port is None:
             raise Problem("BackendNotFound", f"Service {'/'.join(key)} has no TCP port {ref.get('port')}")
-        resolved = build_backend(service, port, self.slices_of(*key))
+        resolved_backend = build_backend(service, port, self.slices_of(*key))
         if not by_policy or not self.policies.has_policy(key, port):
-            return resolved
+            return resolved_backend
         tls = self.policies.tls_for_port(key, port)
         if tls is None:
             return None
         tls = msgspec.structs.replace(tls, certificate=self.certificate)
-        return msgspec.structs.replace(resolved, name=f"{resolved.name}_{short_hash(tls)}", tls=tls)
+        return msgspec.structs.replace(
+            resolved_backend, name=f"{resolved_backend.name}_{short_hash(tls)}", tls=tls
+        )
 
     def resolve_certificate_ref(self, owner: Owner, ref: Object) -> tuple[ObjectKey, bytes]:
         """Resolves a reference to a listener certificate or a backend client certificate.

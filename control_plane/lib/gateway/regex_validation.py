@@ -41,7 +41,7 @@ def _validate_pattern(pattern: str, body: str) -> None:
 
     Raises: Problem.
     """
-    sizes, last, pos = [0], 0, 0
+    sizes, last_atom_size, pos = [0], 0, 0
     while pos < len(body):
         token = _TOKEN.match(body, pos)
         if token is None:
@@ -50,18 +50,18 @@ def _validate_pattern(pattern: str, body: str) -> None:
         match token.lastgroup:
             case "open":
                 sizes.append(0)
-                last = 0
+                last_atom_size = 0
                 if len(sizes) - 1 > limits.PATTERN_DEPTH:
                     message = f"a pattern has more than {limits.PATTERN_DEPTH} nested groups"
                     raise Problem("UnsupportedValue", message)
             case "close" if len(sizes) > 1:
-                last = sizes.pop()
-                sizes[-1] += last
+                last_atom_size = sizes.pop()
+                sizes[-1] += last_atom_size
             case "repeat":
-                times = max(int(token["most"] or 0), int(token["least"] or 0), 1)
-                sizes[-1] += last * (times - 1)
+                repeat_count = max(int(token["most"] or 0), int(token["least"] or 0), 1)
+                sizes[-1] += last_atom_size * (repeat_count - 1)
             case "one":
-                last = 1
+                last_atom_size = 1
                 sizes[-1] += 1
         if sizes[-1] > limits.PATTERN_ITEMS:
             raise Problem("UnsupportedValue", f"the pattern {pattern!r} is too large")

@@ -51,22 +51,22 @@ def _resolve_parent_ref(
         return Parent(reference, ConditionState(False, reason, message))
 
     section, port = reference.get("sectionName"), reference.get("port")
-    matching = [
+    matching_listeners = [
         listener
         for listener in listeners
         if section in (None, listener.name) and port in (None, listener.public)
     ]
-    if not matching:
+    if not matching_listeners:
         return rejected_parent("NoMatchingParent", "no listener has this name and port")
     namespace = namespace_of(route)
-    open_ = [
+    accepting_listeners = [
         listener
-        for listener in matching
+        for listener in matching_listeners
         if listener.is_accepted
         and route["kind"] in listener.kinds
         and listener.allows_route_namespace(namespace, labels.get(namespace) or {})
     ]
-    if not open_:
+    if not accepting_listeners:
         return rejected_parent(
             "NotAllowedByListeners", f"no listener allows a {route['kind']} from this namespace"
         )
@@ -74,7 +74,7 @@ def _resolve_parent_ref(
     if route["kind"] == "TCPRoute":
         route_hosts = [ANY]
     attachments = []
-    for listener in open_:
+    for listener in accepting_listeners:
         common_hostnames = tuple(
             dict.fromkeys(
                 host

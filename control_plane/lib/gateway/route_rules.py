@@ -55,9 +55,9 @@ class CompiledRoute(msgspec.Struct):
 
 def compile_route(route: Object, age: tuple[str, str, str], references: References) -> CompiledRoute:
     """Compiles an HTTPRoute or GRPCRoute. ``age`` sorts older routes first."""
-    compiled = CompiledRoute()
+    compiled_route = CompiledRoute()
     kind = route["kind"]
-    compiled.count = len(route["spec"].get("rules") or ())
+    compiled_route.count = len(route["spec"].get("rules") or ())
     for number, rule in enumerate(route["spec"].get("rules") or ()):
         matches = rule.get("matches") or [{}]
         try:
@@ -65,30 +65,37 @@ def compile_route(route: Object, age: tuple[str, str, str], references: Referenc
                 _parse_http_match(match) if kind == "HTTPRoute" else _parse_grpc_match(match)
                 for match in matches
             ]
-            target = _compile_rule_target(compiled, route, number, matches, references)
+            target = _compile_rule_target(compiled_route, route, number, matches, references)
         except Problem as problem:
-            compiled.refused.append(Problem(problem.reason, f"rule {number + 1}: {problem.message}"))
-            _compile_dropped_rule(compiled, kind, rule, (*age, number), with_conditions=True)
+            compiled_route.refused.append(Problem(problem.reason, f"rule {number + 1}: {problem.message}"))
+            _compile_dropped_rule(compiled_route, kind, rule, (*age, number), with_conditions=True)
             continue
         for position, (path, is_prefix, conditions, weight) in enumerate(parsed_matches):
             rank = (*weight, *age, number, position)
-            compiled.matches.append(Match(path, is_prefix, Choice(target, conditions), rank))
-    return compiled
+            compiled_route.matches.append(Match(path, is_prefix, Choice(target, conditions), rank))
+    return compiled_route
 
 
 def compile_rejected_route(route: Object, age: tuple[str, str, str]) -> CompiledRoute:
     """Compiles a rejected route to errors for its paths, without anything that HAProxy could reject."""
-    compiled = CompiledRoute()
+    compiled_route = CompiledRoute()
     if route["kind"] not in ("HTTPRoute", "GRPCRoute"):
-        compiled.matches.append(Match("/", True, Choice(_register_backend(compiled, REJECT_BACKEND)), age))
-        return compiled
+        compiled_route.matches.append(
+            Match("/", True, Choice(_register_backend(compiled_route, REJECT_BACKEND)), age)
+        )
+        return compiled_route
     for number, rule in enumerate(route["spec"].get("rules") or ()):
-        _compile_dropped_rule(compiled, route["kind"], rule, (*age, number), with_conditions=False)
-    return compiled
+        _compile_dropped_rule(compiled_route, route["kind"], rule, (*age, number), with_conditions=False)
+    return compiled_route
 
 
 def _compile_dropped_rule(
-    compiled: CompiledRoute, kind: str, rule: Object, order: tuple[Any, ...], *, with_conditions: bool
+    compiled_route: CompiledRoute,
+    kind: str,
+    rule: Object,
+    route_order: tuple[Any, ...],
+    *,
+    with_conditions: bool,
 ) -> None:
     """Answers the requests of a dropped rule with 500, so that a shorter path does not get them.
 
@@ -100,25 +107,25 @@ def _compile_dropped_rule(
     is_protected = not types <= filters.SUPPORTED
     for position, match in enumerate(rule.get("matches") or [{}]):
         try:
-            parsed = _parse_http_match(match) if kind == "HTTPRoute" else _parse_grpc_match(match)
+            parsed_match = _parse_http_match(match) if kind == "HTTPRoute" else _parse_grpc_match(match)
         except Problem:
-            parsed = None
-        if parsed is None or (parsed[2] and not with_conditions):
+            parsed_match = None
+        if parsed_match is None or (parsed_match[2] and not with_conditions):
             if not is_protected:
                 continue
-            parsed = _widen_match(match, parsed)
-        path, is_prefix, conditions, weight = parsed
-        target = _register_backend(compiled, UNPROTECTED if is_protected else INVALID_BACKEND)
-        compiled.matches.append(
-            Match(path, is_prefix, Choice(target, conditions), (*weight, *order, position))
+            parsed_match = _widen_match(match, parsed_match)
+        path, is_prefix, conditions, weight = parsed_match
+        target = _register_backend(compiled_route, UNPROTECTED if is_protected else INVALID_BACKEND)
+        compiled_route.matches.append(
+            Match(path, is_prefix, Choice(target, conditions), (*weight, *route_order, position))
         )
 
 
-def _widen_match(match: Object, parsed: _ParsedMatch | None) -> _ParsedMatch:
+def _widen_match(match: Object, parsed_match: _ParsedMatch | None) -> _ParsedMatch:
     """Returns a match without conditions that covers every path of ``match``, and outranks its equals."""
     path = match.get("path") or {}
-    if parsed is not None and not path:
-        return parsed[0], parsed[1], (), parsed[3]
+    if parsed_match is not None and not path:
+        return parsed_match[0], parsed_match[1], (), parsed_match[3]
     value, path_type = str(path.get("value") or "/"), path.get("type", "PathPrefix")
     if path_type != "RegularExpression":
         with contextlib.suppress(Problem):
@@ -165,15 +172,15 @@ def _regex_path_match(
     return "/", True, (path, *conditions), (_PATTERN, -len(pattern), *weight)
 
 
-def _header_or_query_conditions(kind: Any, matches: Sequence[Object] | None) -> tuple[Condition, ...]:
+def _header_or_query_conditions(match_type: Any, matches: Sequence[Object] | None) -> tuple[Condition, ...]:
     """Compiles header or query matches. The first of duplicate names wins; headers ignore case."""
     by_name: dict[str, Condition] = {}
     for match in matches or ():
         name = filters.validated_name(match["name"])
         is_pattern = match.get("type", "Exact") != "Exact"
         value = regex_validation.pattern_file_line(match["value"]) if is_pattern else match["value"]
-        condition = Condition(kind, value, name, is_pattern)
-        by_name.setdefault(name.lower() if kind == "header" else name, condition)
+        condition = Condition(match_type, value, name, is_pattern)
+        by_name.setdefault(name.lower() if match_type == "header" else name, condition)
     return tuple(by_name.values())
 
 
@@ -196,51 +203,57 @@ def _parse_grpc_match(match: Object) -> _ParsedMatch:
 
 
 def _compile_rule_target(
-    compiled: CompiledRoute, route: Object, number: int, matches: Sequence[Object], references: References
+    compiled_route: CompiledRoute,
+    route: Object,
+    rule_index: int,
+    matches: Sequence[Object],
+    references: References,
 ) -> str:
-    """Returns the name of the backend or split for the rule at index ``number``.
+    """Returns the name of the backend or split for the rule at ``rule_index``.
 
     Raises: Problem.
     """
-    rule = route["spec"]["rules"][number]
+    rule = route["spec"]["rules"][rule_index]
     prefix = None
     if len(matches) == 1 and (path := matches[0].get("path") or {}).get("type", "PathPrefix") == "PathPrefix":
         prefix = filters.Prefix(str(path.get("value") or "/"))
 
     def mirror_lines(mirror: Object) -> Iterator[str]:
-        return _mirror_directives(compiled, route, mirror, references)
+        return _mirror_directives(compiled_route, route, mirror, references)
 
     filter_lines = filters.filter_directives(rule.get("filters") or [], prefix, mirror_lines)
     if any(route_filter["type"] == "RequestRedirect" for route_filter in rule.get("filters") or ()):
         return _register_backend(
-            compiled, Backend(f"_redirect_{short_hash(filter_lines)}", lines=tuple(filter_lines))
+            compiled_route, Backend(f"_redirect_{short_hash(filter_lines)}", lines=tuple(filter_lines))
         )
-    filter_lines += backend_options.backend_directives(route, number)
-    shares: dict[str, int] = {}
+    filter_lines += backend_options.backend_directives(route, rule_index)
+    weights: dict[str, int] = {}
     for backend_ref in rule.get("backendRefs") or ():
         backend_lines = filters.filter_directives(backend_ref.get("filters") or [], prefix, mirror_lines)
-        name = _add_service_backend(compiled, route, backend_ref, (*filter_lines, *backend_lines), references)
+        name = _add_service_backend(
+            compiled_route, route, backend_ref, (*filter_lines, *backend_lines), references
+        )
         if weight := backend_ref.get("weight", 1):
-            shares[name] = shares.get(name, 0) + weight
-    return add_weighted_split(compiled, shares) or _register_backend(compiled, INVALID_BACKEND)
+            weights[name] = weights.get(name, 0) + weight
+    return add_weighted_split(compiled_route, weights) or _register_backend(compiled_route, INVALID_BACKEND)
 
 
 def add_weighted_split(compiled: CompiledRoute, shares: dict[str, int]) -> str:
     """Adds a weighted split and returns its name, or returns the only backend's name."""
     if len(shares) < 2:
         return next(iter(shares), "")
-    weighted = Split(f"split-{short_hash(sorted(shares.items()))}", tuple(sorted(shares.items())))
-    compiled.splits[weighted.name] = weighted
-    return weighted.name
+    weighted_split = Split(f"split-{short_hash(sorted(shares.items()))}", tuple(sorted(shares.items())))
+    compiled.splits[weighted_split.name] = weighted_split
+    return weighted_split.name
 
 
-def _register_backend(compiled: CompiledRoute, backend: Backend) -> str:
-    compiled.backends[backend.name] = backend
+def _register_backend(compiled_route: CompiledRoute, backend: Backend) -> str:
+    compiled_route.backends[backend.name] = backend
     return backend.name
 
 
 def _mirror_directives(
-    compiled: CompiledRoute, route: Object, mirror: Object, references: References
+    compiled_route: CompiledRoute, route: Object, mirror: Object, references: References
 ) -> Iterator[str]:
     """Yields a mirror's directives. An unresolved Service is skipped and reported in the status.
 
@@ -252,15 +265,15 @@ def _mirror_directives(
     try:
         backend = references.resolve_backend_ref(route["kind"], namespace_of(route), backend_ref)
     except Problem as problem:
-        compiled.unresolved.append(problem)
+        compiled_route.unresolved.append(problem)
         return
-    compiled.services.add(service_key(namespace_of(route), backend_ref))
+    compiled_route.services.add(service_key(namespace_of(route), backend_ref))
     if backend is not None:
-        yield from mirrors.mirror_directives(_register_backend(compiled, backend), mirror)
+        yield from mirrors.mirror_directives(_register_backend(compiled_route, backend), mirror)
 
 
 def _add_service_backend(
-    compiled: CompiledRoute,
+    compiled_route: CompiledRoute,
     route: Object,
     backend_ref: Object,
     lines: tuple[str, ...],
@@ -270,40 +283,40 @@ def _add_service_backend(
     try:
         backend = references.resolve_backend_ref(route["kind"], namespace_of(route), backend_ref)
     except Problem as problem:
-        compiled.unresolved.append(problem)
-        return _register_backend(compiled, INVALID_BACKEND)
-    compiled.services.add(service_key(namespace_of(route), backend_ref))
+        compiled_route.unresolved.append(problem)
+        return _register_backend(compiled_route, INVALID_BACKEND)
+    compiled_route.services.add(service_key(namespace_of(route), backend_ref))
     if backend is None:
-        return _register_backend(compiled, INVALID_BACKEND)
+        return _register_backend(compiled_route, INVALID_BACKEND)
     if route["kind"] == "GRPCRoute" and backend.protocol == "http":
         backend = msgspec.structs.replace(backend, name=f"{backend.name}_grpc", protocol="h2c")
     if lines:
         backend = msgspec.structs.replace(backend, name=f"{backend.name}_{short_hash(lines)}", lines=lines)
-    return _register_backend(compiled, backend)
+    return _register_backend(compiled_route, backend)
 
 
 def compile_stream_route(
     route: Object, age: tuple[str, str, str], references: References, *, by_policy: bool
 ) -> CompiledRoute:
     """Compiles the single rule of a TLSRoute or TCPRoute. ``by_policy`` applies BackendTLSPolicies."""
-    compiled = CompiledRoute(count=1)
-    shares: dict[str, int] = {}
+    compiled_route = CompiledRoute(count=1)
+    weights: dict[str, int] = {}
     for backend_ref in route["spec"]["rules"][0].get("backendRefs") or ():
         try:
             backend = references.resolve_backend_ref(
                 route["kind"], namespace_of(route), backend_ref, by_policy=by_policy
             )
         except Problem as problem:
-            compiled.unresolved.append(problem)
+            compiled_route.unresolved.append(problem)
             backend = None
         else:
             if by_policy:
-                compiled.services.add(service_key(namespace_of(route), backend_ref))
+                compiled_route.services.add(service_key(namespace_of(route), backend_ref))
         if backend is not None:
             backend = msgspec.structs.replace(backend, name=f"{backend.name}_tcp", protocol="tcp")
-        name = _register_backend(compiled, backend or REJECT_BACKEND)
+        name = _register_backend(compiled_route, backend or REJECT_BACKEND)
         if weight := backend_ref.get("weight", 1):
-            shares[name] = shares.get(name, 0) + weight
-    target = add_weighted_split(compiled, shares) or _register_backend(compiled, REJECT_BACKEND)
-    compiled.matches.append(Match("/", True, Choice(target), age))
-    return compiled
+            weights[name] = weights.get(name, 0) + weight
+    target = add_weighted_split(compiled_route, weights) or _register_backend(compiled_route, REJECT_BACKEND)
+    compiled_route.matches.append(Match("/", True, Choice(target), age))
+    return compiled_route

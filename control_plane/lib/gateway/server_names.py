@@ -35,18 +35,20 @@ def listener_certificates(listeners: Sequence[Listener], pems: Mapping[ObjectKey
 
     Among namespaces, a listener's hostname comes before the names in a certificate, and then the oldest wins.
     """
-    offers = [(listener, key) for listener in listeners for key in listener.certificates]
-    if len({listener.owner.key.namespace for listener, _ in offers}) < 2:
-        unique = {(certificate_name(key), listener.host) for listener, key in offers}
-        return sorted(unique, key=lambda entry: (entry[1] != ANY, entry))
-    default = min(offers, key=lambda offer: offer[0].host != ANY)[1]
+    listener_certs = [(listener, key) for listener in listeners for key in listener.certificates]
+    if len({listener.owner.key.namespace for listener, _ in listener_certs}) < 2:
+        unique_certificates = {(certificate_name(key), listener.host) for listener, key in listener_certs}
+        return sorted(unique_certificates, key=lambda entry: (entry[1] != ANY, entry))
+    default = min(listener_certs, key=lambda pair: pair[0].host != ANY)[1]
     entries = [(certificate_name(default), PLACEHOLDER_SERVER_NAME)]
     owners: dict[str, str] = {}
-    for listener, key in sorted(offers, key=lambda offer: offer[0].host == ANY):
+    for listener, key in sorted(listener_certs, key=lambda pair: pair[0].host == ANY):
         namespace = listener.owner.key.namespace
         for name in _server_names_for_host(listener.host, pems[key]):
-            inherited = owners.get(hosts.wildcard_for(name), namespace) if listener.host == ANY else namespace
-            if owners.get(name, inherited) == namespace:
+            inherited_namespace = (
+                owners.get(hosts.wildcard_for(name), namespace) if listener.host == ANY else namespace
+            )
+            if owners.get(name, inherited_namespace) == namespace:
                 owners[name] = namespace
                 entries.append((certificate_name(key), name))
     return list(dict.fromkeys(entries))
@@ -69,15 +71,20 @@ def shared_port_certificates(plan: Plan, gateways: Frontend) -> Entries:
         host: name for host, name in ingress_certs.items() if _covers_host(site_certs.keys(), host)
     }
     pems = {certificate.name: certificate.pem for certificate in plan.certificates}
-    of_gateways = [
+    gateway_certs = [
         (certificate, name)
         for certificate, host in gateways.certificates
         for name in _server_names_for_host(host, pems[certificate])
         if name != PLACEHOLDER_SERVER_NAME and not _covers_host(site_certs.keys(), name)
     ]
-    gateway_hosts = {name for _, name in of_gateways}
-    uncovered = {host: name for host, name in ingress_certs.items() if not _covers_host(gateway_hosts, host)}
-    return [*((certificate, host) for host, certificate in (uncovered | site_certs).items()), *of_gateways]
+    gateway_hosts = {name for _, name in gateway_certs}
+    uncovered_hosts = {
+        host: name for host, name in ingress_certs.items() if not _covers_host(gateway_hosts, host)
+    }
+    return [
+        *((certificate, host) for host, certificate in (uncovered_hosts | site_certs).items()),
+        *gateway_certs,
+    ]
 
 
 def crt_list_lines(entries: Entries, separate: Set[str] = frozenset()) -> Iterator[str]:

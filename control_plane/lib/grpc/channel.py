@@ -219,14 +219,14 @@ class Channel:
         )
 
     def _expire_calls(self) -> None:
-        now, first = max(self._loop.time(), self._next_deadline), math.inf
+        now, earliest_deadline = max(self._loop.time(), self._next_deadline), math.inf
         for call in self._pending_calls.values():
             if call.deadline > now:
-                first = min(first, call.deadline)
+                earliest_deadline = min(earliest_deadline, call.deadline)
             elif not call.future.done():
                 self.cancel_call(call)
                 call.on_end(RpcError(Code.DEADLINE_EXCEEDED, f"no response within {call.timeout:g} s"))
-        self._set_deadline_timer(first)
+        self._set_deadline_timer(earliest_deadline)
 
     def start_stream(
         self, method: str, message: bytes, metadata: Metadata = (), *, end: bool = False
@@ -241,7 +241,7 @@ class Channel:
         method: str,
         message: bytes,
         metadata: Metadata,
-        end: bool,
+        end_stream: bool,
         call: Call,
         extra_headers: bytes = b"",
     ) -> None:
@@ -252,12 +252,12 @@ class Channel:
         block += extra_headers
         connection = self._connection
         if connection is not None and connection.accepts_new_calls:
-            connection.start_call(block, message, end, call)
+            connection.start_call(block, message, end_stream, call)
             return
         if self._closed:
             call.on_end(RpcError(Code.CANCELLED, "the channel is closed"))
             return
-        self._queued_calls.append((block, message, end, call))
+        self._queued_calls.append((block, message, end_stream, call))
         if self._connect_task is None:
             self._connect_task = asyncio.get_running_loop().create_task(self._connect(), name="rpc-connect")
 
@@ -286,8 +286,8 @@ class Channel:
             error = RpcError(Code.UNAVAILABLE, f"cannot connect to {self._http_authority}: {reason}")
         finally:
             self._connect_task = None
-            queued, self._queued_calls = self._queued_calls, []
-            for entry in queued:
+            queued_calls, self._queued_calls = self._queued_calls, []
+            for entry in queued_calls:
                 if self._connection is not None and self._connection.accepts_new_calls:
                     self._connection.start_call(*entry)
                 else:
@@ -343,9 +343,9 @@ class Channel:
         self._closed = True
         if not self._pending_calls:
             self._set_deadline_timer(math.inf)
-        connecting = self._connect_task
-        if connecting is not None:
-            connecting.cancel()
-            await asyncio.gather(connecting, return_exceptions=True)
+        connect_task = self._connect_task
+        if connect_task is not None:
+            connect_task.cancel()
+            await asyncio.gather(connect_task, return_exceptions=True)
         for connection in list(self._open_connections):
             connection.abort()

@@ -152,11 +152,11 @@ class Connection(asyncio.Protocol):
         self._on_closed(self)
         error = RpcError(Code.UNAVAILABLE, str(exc) if exc else "the server closed the connection")
         streams, self._streams = self._streams, {}
-        queued, self._queued_calls = self._queued_calls, deque()
+        queued_calls, self._queued_calls = self._queued_calls, deque()
         self._blocked_streams.clear()
         for stream in streams.values():
             stream.call.on_end(error)
-        for entry in queued:
+        for entry in queued_calls:
             entry[3].on_end(error)
 
     def abort(self) -> None:
@@ -179,9 +179,9 @@ class Connection(asyncio.Protocol):
         )
 
     def _flush(self) -> None:
-        out, self._write_queue = self._write_queue, []
+        pending_writes, self._write_queue = self._write_queue, []
         if self._transport is not None and not self._transport.is_closing():
-            self._transport.write(out[0] if len(out) == 1 else b"".join(out))
+            self._transport.write(pending_writes[0] if len(pending_writes) == 1 else b"".join(pending_writes))
 
     # -- calls
 
@@ -191,16 +191,18 @@ class Connection(asyncio.Protocol):
         if self._new_calls_paused or len(self._streams) >= self._peer_max_streams:
             self._queued_calls.append((headers, message, end, call))
             return
-        number = call.stream_id = self._next_stream_id
+        stream_id = call.stream_id = self._next_stream_id
         self._next_stream_id += 2
         if self._next_stream_id > _MAX_STREAM_ID:
             self.accepts_new_calls = False
-        stream = self._streams[number] = Stream(call, self._initial_stream_window, (headers, message, end))
-        self._send_request(number, stream, headers, message, end)
+        stream = self._streams[stream_id] = Stream(call, self._initial_stream_window, (headers, message, end))
+        self._send_request(stream_id, stream, headers, message, end)
 
-    def _send_request(self, number: int, stream: Stream, headers: bytes, message: bytes, end: bool) -> None:
-        self._write(frames.encode_frame(frames.HEADERS, frames.END_HEADERS, number, headers))
-        self._send_data(number, stream, _with_length_prefix(message), end)
+    def _send_request(
+        self, stream_id: int, stream: Stream, headers: bytes, message: bytes, end_stream: bool
+    ) -> None:
+        self._write(frames.encode_frame(frames.HEADERS, frames.END_HEADERS, stream_id, headers))
+        self._send_data(stream_id, stream, _with_length_prefix(message), end_stream)
 
     def send(self, call: Call, message: bytes) -> None:
         """One more message on a stream that has begun."""
@@ -226,20 +228,24 @@ class Connection(asyncio.Protocol):
         if stream is not None:
             self._replenish_window(call.stream_id, stream)
 
-    def _send_data(self, number: int, stream: Stream, data: bytes, end: bool) -> None:
-        unsent = stream.unsent_data[0]
-        if not unsent and len(data) <= min(self._peer_max_frame_size, self._send_window, stream.send_window):
+    def _send_data(self, stream_id: int, stream: Stream, data: bytes, end_stream: bool) -> None:
+        unsent_data = stream.unsent_data[0]
+        if not unsent_data and len(data) <= min(
+            self._peer_max_frame_size, self._send_window, stream.send_window
+        ):
             self._send_window -= len(data)
             stream.send_window -= len(data)
-            self._write(frames.encode_frame(frames.DATA, frames.END_STREAM if end else 0, number, data))
+            self._write(
+                frames.encode_frame(frames.DATA, frames.END_STREAM if end_stream else 0, stream_id, data)
+            )
             return
-        stream.unsent_data = (memoryview(bytes(unsent) + data), end)
-        self._blocked_streams[number] = stream
+        stream.unsent_data = (memoryview(bytes(unsent_data) + data), end_stream)
+        self._blocked_streams[stream_id] = stream
         self._send_blocked_data()
 
     def _send_blocked_data(self) -> None:
         """Sends what the windows allow."""
-        for number, stream in list(self._blocked_streams.items()):
+        for stream_id, stream in list(self._blocked_streams.items()):
             data, end = stream.unsent_data
             sent_bytes = 0
             while sent_bytes < len(data):
@@ -248,12 +254,12 @@ class Connection(asyncio.Protocol):
                 )
                 if size <= 0:
                     break
-                last = end and sent_bytes + size == len(data)
+                is_last_frame = end and sent_bytes + size == len(data)
                 self._write(
                     frames.encode_frame(
                         frames.DATA,
-                        frames.END_STREAM if last else 0,
-                        number,
+                        frames.END_STREAM if is_last_frame else 0,
+                        stream_id,
                         bytes(data[sent_bytes : sent_bytes + size]),
                     )
                 )
@@ -262,7 +268,7 @@ class Connection(asyncio.Protocol):
                 stream.send_window -= size
             stream.unsent_data = (data[sent_bytes:], end)
             if sent_bytes == len(data):
-                del self._blocked_streams[number]
+                del self._blocked_streams[stream_id]
 
     def _start_queued_calls(self) -> None:
         while (
@@ -270,10 +276,10 @@ class Connection(asyncio.Protocol):
         ):
             self.start_call(*self._queued_calls.popleft())
 
-    def _replenish_window(self, number: int, stream: Stream) -> None:
+    def _replenish_window(self, stream_id: int, stream: Stream) -> None:
         if stream.unacked_bytes >= WINDOW // 2 and not stream.call.is_buffer_full:
             self._write(
-                frames.encode_frame(frames.WINDOW_UPDATE, 0, number, frames.U32.pack(stream.unacked_bytes))
+                frames.encode_frame(frames.WINDOW_UPDATE, 0, stream_id, frames.U32.pack(stream.unacked_bytes))
             )
             stream.unacked_bytes = 0
 
@@ -289,15 +295,17 @@ class Connection(asyncio.Protocol):
         offset, size, self._bytes_needed = 0, len(data), 0
         try:
             while size - offset >= 9:
-                high, low, kind, flags, number = frames.FRAME_HEADER.unpack_from(data, offset)
-                length = high << 8 | low
+                length_high, length_low, frame_type, flags, stream_id = frames.FRAME_HEADER.unpack_from(
+                    data, offset
+                )
+                length = length_high << 8 | length_low
                 if length > FRAME_LIMIT:
                     raise hpack.DecodeError("a frame is too large")
                 if size - offset - 9 < length:
                     self._bytes_needed = 9 + length
                     break
                 self._handle_frame(
-                    kind, flags, number & _MAX_STREAM_ID, data[offset + 9 : offset + 9 + length]
+                    frame_type, flags, stream_id & _MAX_STREAM_ID, data[offset + 9 : offset + 9 + length]
                 )
                 offset += 9 + length
         except (hpack.DecodeError, struct.error, IndexError) as error:
@@ -306,43 +314,43 @@ class Connection(asyncio.Protocol):
         if offset < size:
             self._read_buffer += data[offset:]
 
-    def _handle_frame(self, kind: int, flags: int, number: int, payload: bytes) -> None:
-        if self._partial_header_block is not None and kind != frames.CONTINUATION:
+    def _handle_frame(self, frame_type: int, flags: int, stream_id: int, payload: bytes) -> None:
+        if self._partial_header_block is not None and frame_type != frames.CONTINUATION:
             raise hpack.DecodeError("a header block was interrupted")
-        if kind == frames.DATA:
-            self._on_data(flags, number, payload)
-        elif kind == frames.HEADERS:
-            self._on_headers(flags, number, payload)
-        elif kind == frames.WINDOW_UPDATE:
-            self._on_window_update(number, frames.U32.unpack(payload)[0] & _MAX_STREAM_ID)
-        elif kind == frames.SETTINGS:
+        if frame_type == frames.DATA:
+            self._on_data(flags, stream_id, payload)
+        elif frame_type == frames.HEADERS:
+            self._on_headers(flags, stream_id, payload)
+        elif frame_type == frames.WINDOW_UPDATE:
+            self._on_window_update(stream_id, frames.U32.unpack(payload)[0] & _MAX_STREAM_ID)
+        elif frame_type == frames.SETTINGS:
             if not flags & frames.ACK:
                 self._on_settings(payload)
-        elif kind == frames.PING:
+        elif frame_type == frames.PING:
             if not flags & frames.ACK:
                 self._acknowledge_ping(payload)
-        elif kind == frames.RST_STREAM:
-            self._on_reset(number, frames.U32.unpack(payload)[0])
-        elif kind == frames.GOAWAY:
+        elif frame_type == frames.RST_STREAM:
+            self._on_reset(stream_id, frames.U32.unpack(payload)[0])
+        elif frame_type == frames.GOAWAY:
             self._on_goaway(payload)
-        elif kind == frames.CONTINUATION:
-            self._on_continuation(flags, number, payload)
+        elif frame_type == frames.CONTINUATION:
+            self._on_continuation(flags, stream_id, payload)
 
-    def _on_data(self, flags: int, number: int, payload: bytes) -> None:
+    def _on_data(self, flags: int, stream_id: int, payload: bytes) -> None:
         self._unacked_bytes += len(payload)
         if self._unacked_bytes >= _CONNECTION_WINDOW // 2:
             self._write(frames.encode_frame(frames.WINDOW_UPDATE, 0, 0, frames.U32.pack(self._unacked_bytes)))
             self._unacked_bytes = 0
-        stream = self._streams.get(number)
+        stream = self._streams.get(stream_id)
         if stream is None:
             return
         stream.unacked_bytes += len(payload)
         if flags & frames.PADDED:
             payload = payload[1 : len(payload) - payload[0]]
         self._read_messages(stream, payload)
-        self._replenish_window(number, stream)
+        self._replenish_window(stream_id, stream)
         if flags & frames.END_STREAM:
-            self._end_stream(number, self._missing_trailers_error())
+            self._end_stream(stream_id, self._missing_trailers_error())
 
     def _read_messages(self, stream: Stream, payload: bytes) -> None:
         data = payload
@@ -357,10 +365,12 @@ class Connection(asyncio.Protocol):
             length = frames.U32.unpack_from(data, offset + 1)[0]
             if data[offset] or length > call.max_message_bytes:
                 self.cancel(call)
-                compressed = RpcError(
+                compression_error = RpcError(
                     Code.INTERNAL, "the message is compressed, but compression was not requested"
                 )
-                call.on_end(compressed if data[offset] else MessageTooLarge(length, call.max_message_bytes))
+                call.on_end(
+                    compression_error if data[offset] else MessageTooLarge(length, call.max_message_bytes)
+                )
                 return
             end = offset + 5 + length
             if end > size:
@@ -375,30 +385,30 @@ class Connection(asyncio.Protocol):
         """Returns the error for a stream that ended without gRPC's status trailers."""
         return RpcError(Code.INTERNAL, "the response has no status")
 
-    def _on_headers(self, flags: int, number: int, payload: bytes) -> None:
+    def _on_headers(self, flags: int, stream_id: int, payload: bytes) -> None:
         if flags & frames.PADDED:
             payload = payload[1 : len(payload) - payload[0]]
         if flags & frames.PRIORITY:
             payload = payload[5:]
         if flags & frames.END_HEADERS:
-            self._on_header_block(number, flags, payload)
+            self._on_header_block(stream_id, flags, payload)
         else:
-            self._partial_header_block = (number, flags, payload)
+            self._partial_header_block = (stream_id, flags, payload)
 
-    def _on_continuation(self, flags: int, number: int, payload: bytes) -> None:
-        if self._partial_header_block is None or self._partial_header_block[0] != number:
+    def _on_continuation(self, flags: int, stream_id: int, payload: bytes) -> None:
+        if self._partial_header_block is None or self._partial_header_block[0] != stream_id:
             raise hpack.DecodeError("unexpected CONTINUATION frame")
-        _, first, partial = self._partial_header_block
-        self._partial_header_block = (number, first, partial + payload)
+        _, first_flags, partial_block = self._partial_header_block
+        self._partial_header_block = (stream_id, first_flags, partial_block + payload)
         if len(self._partial_header_block[2]) > _HEADER_BLOCK_LIMIT:
             raise hpack.DecodeError("a header block is too large")
         if flags & frames.END_HEADERS:
             block, self._partial_header_block = self._partial_header_block[2], None
-            self._on_header_block(number, first, block)
+            self._on_header_block(stream_id, first_flags, block)
 
-    def _on_header_block(self, number: int, flags: int, block: bytes) -> None:
+    def _on_header_block(self, stream_id: int, flags: int, block: bytes) -> None:
         headers = hpack.decode(block)
-        stream = self._streams.get(number)
+        stream = self._streams.get(stream_id)
         if stream is None:
             return
         if not flags & frames.END_STREAM:
@@ -408,18 +418,18 @@ class Connection(asyncio.Protocol):
         if "grpc-status" not in fields:
             status = fields.get(":status", "")
             code = code_for_http_status(int(status)) if status.isdigit() else Code.UNKNOWN
-            self._end_stream(number, RpcError(code, f"the response is not gRPC (HTTP status {status})"))
+            self._end_stream(stream_id, RpcError(code, f"the response is not gRPC (HTTP status {status})"))
             return
         code = parse_code(fields["grpc-status"])
         details = unquote(fields.get("grpc-message", ""))
-        self._end_stream(number, None if code is Code.OK else RpcError(code, details))
+        self._end_stream(stream_id, None if code is Code.OK else RpcError(code, details))
 
-    def _on_reset(self, number: int, error: int) -> None:
+    def _on_reset(self, stream_id: int, error: int) -> None:
         """Handles RST_STREAM, and retries a refused stream, which was not processed (RFC 9113, 8.7).
 
         A server at its stream limit may count a finished stream slightly longer than we do.
         """
-        stream = self._streams.get(number)
+        stream = self._streams.get(stream_id)
         if stream is None:
             return
         call = stream.call
@@ -429,8 +439,8 @@ class Connection(asyncio.Protocol):
             and self.accepts_new_calls
             and call.refusal_count < _MAX_REFUSED_RETRIES
         ):
-            del self._streams[number]
-            self._blocked_streams.pop(number, None)
+            del self._streams[stream_id]
+            self._blocked_streams.pop(stream_id, None)
             call.stream_id = 0
             self._queued_calls.appendleft((*stream.request, call))
             if not self._new_calls_paused:
@@ -439,18 +449,18 @@ class Connection(asyncio.Protocol):
             call.refusal_count += 1
             return
         self._end_stream(
-            number, RpcError(code_for_reset(error), f"the server reset the stream (error {error})")
+            stream_id, RpcError(code_for_reset(error), f"the server reset the stream (error {error})")
         )
 
     def _resume_queued_calls(self) -> None:
         self._new_calls_paused = False
         self._start_queued_calls()
 
-    def _on_window_update(self, number: int, size: int) -> None:
-        if number == 0:
+    def _on_window_update(self, stream_id: int, size: int) -> None:
+        if stream_id == 0:
             self._send_window += size
         else:
-            stream = self._streams.get(number)
+            stream = self._streams.get(stream_id)
             if stream is None:
                 return
             stream.send_window += size
@@ -475,21 +485,21 @@ class Connection(asyncio.Protocol):
     def _on_goaway(self, payload: bytes) -> None:
         """Handles GOAWAY. Unprocessed calls fail with UNAVAILABLE, and the others may finish."""
         self.accepts_new_calls = False
-        last = frames.U32.unpack_from(payload)[0] & _MAX_STREAM_ID
+        last_stream_id = frames.U32.unpack_from(payload)[0] & _MAX_STREAM_ID
         error = RpcError(Code.UNAVAILABLE, "the server is going away")
-        for number in [number for number in self._streams if number > last]:
-            self._end_stream(number, error)
-        queued, self._queued_calls = self._queued_calls, deque()
-        for entry in queued:
+        for stream_id in [stream_id for stream_id in self._streams if stream_id > last_stream_id]:
+            self._end_stream(stream_id, error)
+        queued_calls, self._queued_calls = self._queued_calls, deque()
+        for entry in queued_calls:
             entry[3].on_end(error)
         if not self._streams:
             self.abort()
 
-    def _end_stream(self, number: int, error: RpcError | None) -> None:
-        stream = self._streams.pop(number, None)
+    def _end_stream(self, stream_id: int, error: RpcError | None) -> None:
+        stream = self._streams.pop(stream_id, None)
         if stream is None:
             return
-        self._blocked_streams.pop(number, None)
+        self._blocked_streams.pop(stream_id, None)
         stream.call.on_end(error)
         if self._queued_calls:
             self._start_queued_calls()

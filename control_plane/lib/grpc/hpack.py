@@ -66,22 +66,22 @@ def _huffman_tables() -> tuple[tuple[tuple[int, int], ...], dict[tuple[int, int]
     lengths = [ord(letter) - 60 for letter in _HUFFMAN_CODE_LENGTHS]
     short_codes = [(0, 0)] * 256
     long_codes: dict[tuple[int, int], int] = {}
-    code = previous = 0
+    code = previous_length = 0
     for symbol in sorted(range(_EOS_SYMBOL + 1), key=lambda symbol: (lengths[symbol], symbol)):
         length = lengths[symbol]
-        if previous:
-            code = (code + 1) << (length - previous)
-        previous = length
+        if previous_length:
+            code = (code + 1) << (length - previous_length)
+        previous_length = length
         if length <= 8:
-            begin = code << (8 - length)
-            short_codes[begin : begin + (1 << (8 - length))] = [(symbol, length)] * (1 << (8 - length))
+            start = code << (8 - length)
+            short_codes[start : start + (1 << (8 - length))] = [(symbol, length)] * (1 << (8 - length))
         else:
             long_codes[length, code] = symbol
     return tuple(short_codes), long_codes
 
 
-def _decode_huffman_chunk(data: bytes, out: bytearray, bits: int, size: int) -> tuple[int, int]:
-    """Decodes part of a string into ``out``. Takes and returns the bits left over, and their number."""
+def _decode_huffman_chunk(data: bytes, output: bytearray, bits: int, size: int) -> tuple[int, int]:
+    """Decodes part of a string into ``output``. Takes and returns the bits left over, and their number."""
     short_codes, long_codes = _huffman_tables()
     for byte in data:
         bits, size = bits << 8 | byte, size + 8
@@ -97,24 +97,24 @@ def _decode_huffman_chunk(data: bytes, out: bytearray, bits: int, size: int) -> 
                     break
                 if symbol == _EOS_SYMBOL:
                     raise DecodeError("a string contains the EOS symbol")
-            out.append(symbol)
+            output.append(symbol)
             size -= length
             bits &= (1 << size) - 1
     return bits, size
 
 
-def _finish_huffman(out: bytearray, bits: int, size: int) -> str:
+def _finish_huffman(output: bytearray, bits: int, size: int) -> str:
     short_codes = _huffman_tables()[0]
     while 0 < size < 8:
         symbol, length = short_codes[(bits + 1 << (8 - size)) - 1]
         if not 0 < length <= size:
             break
-        out.append(symbol)
+        output.append(symbol)
         size -= length
         bits &= (1 << size) - 1
     if size > 7 or bits != (1 << size) - 1:
         raise DecodeError("a string is not padded with ones")
-    return out.decode("latin-1")
+    return output.decode("latin-1")
 
 
 def _decode_integer(data: bytes, offset: int, prefix: int) -> tuple[int, int]:
@@ -134,20 +134,20 @@ def _decode_integer(data: bytes, offset: int, prefix: int) -> tuple[int, int]:
 
 
 def _decode_string(data: bytes, offset: int) -> Generator[None, None, tuple[str, int]]:
-    coded = data[offset] & 0x80
+    is_huffman = data[offset] & 0x80
     size, offset = _decode_integer(data, offset, 7)
     raw = data[offset : offset + size]
     if len(raw) < size:
         raise DecodeError("a string is truncated")
-    if not coded:
+    if not is_huffman:
         return raw.decode("latin-1"), offset + size
-    out = bytearray()
-    bits, count = _decode_huffman_chunk(raw[:STEP_BYTES], out, 0, 0)
+    output = bytearray()
+    bits, count = _decode_huffman_chunk(raw[:STEP_BYTES], output, 0, 0)
     if size > STEP_BYTES:
         for start in range(STEP_BYTES, size, STEP_BYTES):
             yield
-            bits, count = _decode_huffman_chunk(raw[start : start + STEP_BYTES], out, bits, count)
-    return _finish_huffman(out, bits, count), offset + size
+            bits, count = _decode_huffman_chunk(raw[start : start + STEP_BYTES], output, bits, count)
+    return _finish_huffman(output, bits, count), offset + size
 
 
 class Decoder:
@@ -182,9 +182,9 @@ class Decoder:
 
     def decode(self, block: bytes) -> Headers:
         """Names and values in order. Raises DecodeError."""
-        cached = self._block_cache.get(block)
-        if cached is not None:
-            headers, self.decoded_size = cached
+        cached_block = self._block_cache.get(block)
+        if cached_block is not None:
+            headers, self.decoded_size = cached_block
             return headers
         fields: list[tuple[str, str]] = []
         for _ in self.decode_incrementally(block, fields):
@@ -196,39 +196,39 @@ class Decoder:
     ) -> Generator[None, None, None]:
         """Decodes into ``fields``, and yields now and then so that the caller can let other work run."""
         offset = total = resizes = 0
-        pause, end = STEP_BYTES, len(block)
-        changed = False
+        pause_offset, end = STEP_BYTES, len(block)
+        table_changed = False
         try:
             while offset < end:
-                if offset > pause:
+                if offset > pause_offset:
                     yield
-                    pause = offset + STEP_BYTES
-                first = block[offset]
-                if 0x80 <= first < 0xFF:
+                    pause_offset = offset + STEP_BYTES
+                first_byte = block[offset]
+                if 0x80 <= first_byte < 0xFF:
                     offset += 1
-                    field = self._table_entry(first & 0x7F)
-                elif first == 0xFF:
+                    field = self._table_entry(first_byte & 0x7F)
+                elif first_byte == 0xFF:
                     index, offset = _decode_integer(block, offset, 7)
                     field = self._table_entry(index)
-                elif first & 0xE0 == 0x20:
+                elif first_byte & 0xE0 == 0x20:
                     resizes += 1
                     if fields or resizes > 2:
                         raise DecodeError("a dynamic table size update is not at the start of the block")
                     size, offset = _decode_integer(block, offset, 5)
                     self._resize_table(size)
-                    changed = True
+                    table_changed = True
                     continue
                 else:
-                    index, offset = _decode_integer(block, offset, 6 if first & 0x40 else 4)
+                    index, offset = _decode_integer(block, offset, 6 if first_byte & 0x40 else 4)
                     if index:
                         name = self._table_entry(index)[0]
                     else:
                         name, offset = yield from _decode_string(block, offset)
                     value, offset = yield from _decode_string(block, offset)
                     field = name, value
-                    if first & 0x40:
+                    if first_byte & 0x40:
                         self._add_table_entry(name, value)
-                        changed = True
+                        table_changed = True
                 fields.append(field)
                 total += len(field[0]) + len(field[1]) + _OVERHEAD
                 if total > self._max_header_bytes:
@@ -238,10 +238,10 @@ class Decoder:
         self.decoded_size = total
         # Indexed fields share their text with the table, so only literals take memory.
         memory = 3 * end + 64 * len(fields) + 256
-        if changed or self._block_cache_bytes + memory > _CACHE_BYTES:
+        if table_changed or self._block_cache_bytes + memory > _CACHE_BYTES:
             self._block_cache.clear()
             self._block_cache_bytes = 0
-        if not changed and memory <= _CACHE_BYTES:
+        if not table_changed and memory <= _CACHE_BYTES:
             self._block_cache[block] = tuple(fields), total
             self._block_cache_bytes += memory
 
@@ -315,9 +315,9 @@ def _encode_field(name: str, value: str) -> bytes:
 def _encode_length(size: int) -> bytes:
     if size < 127:
         return bytes((size,))
-    out, size = bytearray((127,)), size - 127
+    output, size = bytearray((127,)), size - 127
     while size >= 128:
-        out.append(size & 127 | 128)
+        output.append(size & 127 | 128)
         size >>= 7
-    out.append(size)
-    return bytes(out)
+    output.append(size)
+    return bytes(output)

@@ -134,95 +134,101 @@ class _Connection(asyncio.Protocol):
         offset = 0
         try:
             while len(data) - offset >= frames.FRAME_HEADER.size:
-                high, low, kind, flags, number = frames.FRAME_HEADER.unpack_from(data, offset)
-                begin = offset + frames.FRAME_HEADER.size
-                length = high << 8 | low
+                length_high, length_low, frame_type, flags, stream_id = frames.FRAME_HEADER.unpack_from(
+                    data, offset
+                )
+                start = offset + frames.FRAME_HEADER.size
+                length = length_high << 8 | length_low
                 if length > frames.DEFAULT_FRAME_SIZE:
                     raise ValueError("a frame is too large")
-                if len(data) - begin < length:
+                if len(data) - start < length:
                     break
-                self._handle_frame(kind, flags, number & frames.MAX_WINDOW, data[begin : begin + length])
-                offset = begin + length
+                self._handle_frame(
+                    frame_type, flags, stream_id & frames.MAX_WINDOW, data[start : start + length]
+                )
+                offset = start + length
         except (ValueError, IndexError, struct.error) as error:
             log.info("a client of the socket does not use HTTP/2: %s", error)
             self.abort()
             return
         self._read_buffer = data[offset:]
 
-    def _handle_frame(self, kind: int, flags: int, number: int, payload: bytes) -> None:
+    def _handle_frame(self, frame_type: int, flags: int, stream_id: int, payload: bytes) -> None:
         """Handles one frame from the client.
 
         Raises: ValueError, IndexError, struct.error.
         """
-        if self._partial_header_block is not None and kind != frames.CONTINUATION:
+        if self._partial_header_block is not None and frame_type != frames.CONTINUATION:
             raise ValueError("a header block was interrupted")
-        if kind == frames.HEADERS:
+        if frame_type == frames.HEADERS:
             payload = frames.strip_padding(flags, payload)
-            self._on_header_block(number, flags, payload[5:] if flags & frames.PRIORITY else payload, flags)
-        elif kind == frames.CONTINUATION:
-            if self._partial_header_block is None or self._partial_header_block[0] != number:
+            self._on_header_block(
+                stream_id, flags, payload[5:] if flags & frames.PRIORITY else payload, flags
+            )
+        elif frame_type == frames.CONTINUATION:
+            if self._partial_header_block is None or self._partial_header_block[0] != stream_id:
                 raise ValueError("unexpected CONTINUATION frame")
-            _, first, partial = self._partial_header_block
-            self._on_header_block(number, first, partial + payload, flags)
-        elif kind == frames.DATA:
-            self._on_data(number, flags, payload)
-        elif kind == frames.WINDOW_UPDATE:
-            self._on_window_update(number, frames.U32.unpack(payload)[0] & frames.MAX_WINDOW)
-        elif kind == frames.SETTINGS and not flags & frames.ACK:
+            _, first_flags, partial_block = self._partial_header_block
+            self._on_header_block(stream_id, first_flags, partial_block + payload, flags)
+        elif frame_type == frames.DATA:
+            self._on_data(stream_id, flags, payload)
+        elif frame_type == frames.WINDOW_UPDATE:
+            self._on_window_update(stream_id, frames.U32.unpack(payload)[0] & frames.MAX_WINDOW)
+        elif frame_type == frames.SETTINGS and not flags & frames.ACK:
             self._on_settings(payload)
-        elif kind == frames.PING and not flags & frames.ACK:
+        elif frame_type == frames.PING and not flags & frames.ACK:
             self._transport.write(frames.encode_frame(frames.PING, frames.ACK, 0, payload))
-        elif kind == frames.RST_STREAM:
-            call = self._calls.pop(number, None)
+        elif frame_type == frames.RST_STREAM:
+            call = self._calls.pop(stream_id, None)
             if call is not None and call.handler_task is not None:
                 call.handler_task.cancel()
 
-    def _on_header_block(self, number: int, first: int, block: bytes, flags: int) -> None:
+    def _on_header_block(self, stream_id: int, first_flags: int, block: bytes, flags: int) -> None:
         if len(block) > _BLOCK_LIMIT:
             raise ValueError("a header block is too large")
         if not flags & frames.END_HEADERS:
-            self._partial_header_block = (number, first, block)
+            self._partial_header_block = (stream_id, first_flags, block)
             return
         self._partial_header_block = None
         headers = dict(self._hpack_decoder.decode(block))
-        if number in self._calls:  # Client trailers are ignored.
-            self._start_handler_if_complete(number, first)
+        if stream_id in self._calls:  # Client trailers are ignored.
+            self._start_handler_if_complete(stream_id, first_flags)
         elif len(self._calls) >= _MAX_CONCURRENT_STREAMS:
             error_code = frames.U32.pack(frames.REFUSED_STREAM)
-            self._transport.write(frames.encode_frame(frames.RST_STREAM, 0, number, error_code))
+            self._transport.write(frames.encode_frame(frames.RST_STREAM, 0, stream_id, error_code))
         else:
-            self._calls[number] = _Call(headers.get(":path", ""), self._initial_stream_window)
-            self._start_handler_if_complete(number, first)
+            self._calls[stream_id] = _Call(headers.get(":path", ""), self._initial_stream_window)
+            self._start_handler_if_complete(stream_id, first_flags)
 
-    def _on_data(self, number: int, flags: int, payload: bytes) -> None:
-        increment = frames.U32.pack(len(payload))
+    def _on_data(self, stream_id: int, flags: int, payload: bytes) -> None:
+        window_increment = frames.U32.pack(len(payload))
         if payload:
-            self._transport.write(frames.encode_frame(frames.WINDOW_UPDATE, 0, 0, increment))
-        call = self._calls.get(number)
+            self._transport.write(frames.encode_frame(frames.WINDOW_UPDATE, 0, 0, window_increment))
+        call = self._calls.get(stream_id)
         if call is None or call.handler_task is not None:
             return
         call.body += frames.strip_padding(flags, payload)
         if len(call.body) > _MESSAGE_LIMIT:
             error = RpcError(Code.RESOURCE_EXHAUSTED, f"a message must not exceed {_MESSAGE_LIMIT} bytes")
-            self._send_trailers(number, error)
+            self._send_trailers(stream_id, error)
             return
         if payload and not flags & frames.END_STREAM:
-            self._transport.write(frames.encode_frame(frames.WINDOW_UPDATE, 0, number, increment))
-        self._start_handler_if_complete(number, flags)
+            self._transport.write(frames.encode_frame(frames.WINDOW_UPDATE, 0, stream_id, window_increment))
+        self._start_handler_if_complete(stream_id, flags)
 
-    def _start_handler_if_complete(self, number: int, flags: int) -> None:
+    def _start_handler_if_complete(self, stream_id: int, flags: int) -> None:
         """Starts the handler once the request is complete."""
-        call = self._calls[number]
+        call = self._calls[stream_id]
         if flags & frames.END_STREAM and call.handler_task is None:
             call.handler_task = asyncio.get_running_loop().create_task(
-                self._run_handler(number, call), name=call.path
+                self._run_handler(stream_id, call), name=call.path
             )
 
-    def _on_window_update(self, number: int, size: int) -> None:
-        if number == 0:
+    def _on_window_update(self, stream_id: int, size: int) -> None:
+        if stream_id == 0:
             self._send_window += size
-        elif number in self._calls:
-            self._calls[number].send_window += size
+        elif stream_id in self._calls:
+            self._calls[stream_id].send_window += size
         self._window_opened_event.set()
 
     def _on_settings(self, payload: bytes) -> None:
@@ -238,21 +244,23 @@ class _Connection(asyncio.Protocol):
 
     # -- answers
 
-    async def _run_handler(self, number: int, call: _Call) -> None:
+    async def _run_handler(self, stream_id: int, call: _Call) -> None:
         headers_sent, problem = False, None
         try:
             async with contextlib.aclosing(self._server.dispatch(call.path, bytes(call.body))) as messages:
                 async for message in messages:
                     if not headers_sent:
-                        head = frames.encode_frame(frames.HEADERS, frames.END_HEADERS, number, _HEADERS)
-                        self._transport.write(head)
+                        headers_frame = frames.encode_frame(
+                            frames.HEADERS, frames.END_HEADERS, stream_id, _HEADERS
+                        )
+                        self._transport.write(headers_frame)
                         headers_sent = True
-                    await self._send_data(number, call, b"\0" + frames.U32.pack(len(message)) + message)
+                    await self._send_data(stream_id, call, b"\0" + frames.U32.pack(len(message)) + message)
         except RpcError as error:
             problem = error
-        self._send_trailers(number, problem, headers_sent=headers_sent)
+        self._send_trailers(stream_id, problem, headers_sent=headers_sent)
 
-    async def _send_data(self, number: int, call: _Call, data: bytes) -> None:
+    async def _send_data(self, stream_id: int, call: _Call, data: bytes) -> None:
         """Sends data as flow control permits."""
         while data:
             size = min(self._send_window, call.send_window, self._peer_max_frame_size, len(data))
@@ -262,15 +270,15 @@ class _Connection(asyncio.Protocol):
                 continue
             self._send_window -= size
             call.send_window -= size
-            self._transport.write(frames.encode_frame(frames.DATA, 0, number, data[:size]))
+            self._transport.write(frames.encode_frame(frames.DATA, 0, stream_id, data[:size]))
             data = data[size:]
 
-    def _send_trailers(self, number: int, error: RpcError | None, *, headers_sent: bool = False) -> None:
+    def _send_trailers(self, stream_id: int, error: RpcError | None, *, headers_sent: bool = False) -> None:
         """Sends the trailers, or a trailers-only response unless ``headers_sent`` is set."""
         fields = [] if headers_sent else [(":status", "200"), ("content-type", "application/grpc")]
         fields.append(("grpc-status", str(int(error.code if error else Code.OK))))
         if error is not None:
             fields.append(("grpc-message", quote(error.details, safe=" !#$&'()*+,/:;=?@[]~")))
         flags = frames.END_HEADERS | frames.END_STREAM
-        self._transport.write(frames.encode_frame(frames.HEADERS, flags, number, hpack.encode(fields)))
-        self._calls.pop(number, None)
+        self._transport.write(frames.encode_frame(frames.HEADERS, flags, stream_id, hpack.encode(fields)))
+        self._calls.pop(stream_id, None)

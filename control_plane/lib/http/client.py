@@ -58,12 +58,12 @@ class Connection(protocol.ClientProtocol):
     header_limit_message = "malformed HTTP response: the response headers are too large"
 
     def _closed_error(self, cause: Exception | None) -> Exception:
-        kind = (
+        error_class = (
             ConnectionBroken
             if self._received_any_byte or not self.has_served_request
             else _StaleConnectionError
         )
-        return kind(str(cause) if cause else "the server closed the connection")
+        return error_class(str(cause) if cause else "the server closed the connection")
 
     @property
     def headers(self) -> Headers:
@@ -130,8 +130,8 @@ class Pool:
 
         Raises: OSError, including ``ConnectionBroken`` and ssl.SSLError.
         """
-        head = self._encode_request_head(method, target, headers, body)
-        connection = await self._send_request(method, head, body)
+        request_head = self._encode_request_head(method, target, headers, body)
+        connection = await self._send_request(method, request_head, body)
         try:
             yield connection
         finally:
@@ -140,13 +140,13 @@ class Pool:
                 connection.has_served_request = True
                 self._idle_connections.append(connection)
                 if self._connection_waiters:
-                    del self._connection_waiters[first := next(iter(self._connection_waiters))]
-                    first.set()
+                    del self._connection_waiters[first_waiter := next(iter(self._connection_waiters))]
+                    first_waiter.set()
             else:
                 self._open_connections.discard(connection)
                 connection.abort()
 
-    async def _send_request(self, method: str, head: bytes, body: bytes | None) -> Connection:
+    async def _send_request(self, method: str, request_head: bytes, body: bytes | None) -> Connection:
         while True:
             connection = self._pop_idle_connection()
             if connection is None and self._connects_in_progress >= _MAX_CONCURRENT_HANDSHAKES:
@@ -160,7 +160,7 @@ class Pool:
                     self._connects_in_progress -= 1
                 self._open_connections.add(connection)
             try:
-                connection.send(method, head, body)
+                connection.send(method, request_head, body)
                 await connection.wait_for_head()
             except BaseException as error:
                 self._open_connections.discard(connection)
@@ -199,11 +199,11 @@ class Pool:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_REUSE_WAIT):
                 while not self._idle_connections:
-                    self._connection_waiters[released := asyncio.Event()] = None
+                    self._connection_waiters[released_event := asyncio.Event()] = None
                     try:
-                        await released.wait()
+                        await released_event.wait()
                     finally:
-                        self._connection_waiters.pop(released, None)
+                        self._connection_waiters.pop(released_event, None)
         if self._closed:
             raise ConnectionBroken("the client was closed")
         return self._pop_idle_connection()

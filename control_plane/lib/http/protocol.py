@@ -199,8 +199,8 @@ class ClientProtocol(asyncio.Protocol, abc.ABC):
             self._parser.feed_data(data)
         except httptools.HttpParserUpgrade as upgrade:
             self._is_upgraded = self.accepts_upgrade
-            if self._is_upgraded and (rest := data[upgrade.args[0] :]):
-                self.on_body(rest)
+            if self._is_upgraded and (extra_bytes := data[upgrade.args[0] :]):
+                self.on_body(extra_bytes)
         except httptools.HttpParserError as error:
             self._abort_with_error(f"malformed HTTP response: {error}")
         if self._bytes_since_body_data > self.max_header_bytes:

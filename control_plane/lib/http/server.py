@@ -135,10 +135,10 @@ def _bind(host: str, port: int, *, shared: bool) -> list[socket.socket]:
             if error.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
                 raise
             return [acceptor.bind("0.0.0.0", port, shared=shared)]  # The kernel has no IPv6.
-    resolved = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    address_infos = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     listeners: list[socket.socket] = []
     with contextlib.ExitStack() as stack:
-        for address in dict.fromkeys(str(entry[4][0]) for entry in resolved):
+        for address in dict.fromkeys(str(entry[4][0]) for entry in address_infos):
             listeners.append(stack.enter_context(acceptor.bind(address, port, shared=shared)))
             port = listeners[0].getsockname()[1]
         stack.pop_all()
@@ -198,9 +198,9 @@ class Server:
             if connection.handler_task not in self._handler_tasks
         ]
         if len(idle_connections) >= CONNECTIONS:
-            oldest = min(idle_connections, key=lambda connection: connection.idle_since)
-            self.connections.discard(oldest)
-            oldest.abort()
+            oldest_connection = min(idle_connections, key=lambda connection: connection.idle_since)
+            self.connections.discard(oldest_connection)
+            oldest_connection.abort()
         if self._idle_sweep_timer is None:
             self._idle_sweep_timer = asyncio.get_running_loop().call_later(
                 SWEEP_INTERVAL, self._sweep_idle_connections
@@ -217,35 +217,43 @@ class Server:
             loop.call_later(SWEEP_INTERVAL, self._sweep_idle_connections) if self.connections else None
         )
 
-    async def _serve_request(self, incoming: core.Request) -> messages.Response | None:
-        incoming.deadline = incoming.started_at + REQUEST_TIMEOUT
+    async def _serve_request(self, incoming_request: core.Request) -> messages.Response | None:
+        incoming_request.deadline = incoming_request.started_at + REQUEST_TIMEOUT
         try:
             # Responses must not pile up for a client that keeps asking and never reads.
-            await incoming.connection.drain()
-            body = await incoming.read(BODY_LIMIT)
+            await incoming_request.connection.drain()
+            body = await incoming_request.read(BODY_LIMIT)
         except StatusError as error:
             return messages.text_response(error.code, str(error))
         except asyncio.CancelledError:
-            incoming.connection.abort()
+            incoming_request.connection.abort()
             raise
-        incoming.deadline = 0.0
+        incoming_request.deadline = 0.0
         task = asyncio.current_task()
         assert task is not None
         self._handler_tasks.add(task)
         try:
-            return await _send_response(incoming, await self._call_handler(incoming, body))
+            return await _send_response(incoming_request, await self._call_handler(incoming_request, body))
         finally:
             self._handler_tasks.discard(task)
 
-    async def _call_handler(self, incoming: core.Request, body: bytes) -> Response:
-        target = f"{incoming.raw_path}?{incoming.query}" if incoming.query else incoming.raw_path
-        pairs = [(name, value) for name in incoming.headers for value in incoming.values(name)]
+    async def _call_handler(self, incoming_request: core.Request, body: bytes) -> Response:
+        target = (
+            f"{incoming_request.raw_path}?{incoming_request.query}"
+            if incoming_request.query
+            else incoming_request.raw_path
+        )
+        pairs = [
+            (name, value) for name in incoming_request.headers for value in incoming_request.values(name)
+        ]
         size = len(target) + len(body) + sum(len(name) + len(value) for name, value in pairs)
         is_large = size > limits.LARGE_HEADER_BYTES
         if is_large and self._large_request_count >= LARGE_REQUESTS:
             return text_response("Too many large requests are in progress. Try again later.\n", 429)
-        peer = cast(Connection, incoming.connection).peer
-        request = Request(incoming.method, target, Headers(pairs), body, peer, upgrade=incoming.is_upgrade)
+        peer = cast(Connection, incoming_request.connection).peer
+        request = Request(
+            incoming_request.method, target, Headers(pairs), body, peer, upgrade=incoming_request.is_upgrade
+        )
         self._large_request_count += is_large
         try:
             return await self.handler(request)

@@ -167,19 +167,19 @@ class Bucket:
 
         return self._retry(once)
 
-    def _retry(self, work: Callable[[], _ResultT]) -> _ResultT:
-        for pause in (*_RETRY_DELAYS, None):
+    def _retry(self, operation: Callable[[], _ResultT]) -> _ResultT:
+        for pause_seconds in (*_RETRY_DELAYS, None):
             try:
-                return work()
+                return operation()
             except (OSError, http.client.HTTPException, _TransientError) as error:
-                if pause is None or isinstance(error, ssl.SSLCertVerificationError):
+                if pause_seconds is None or isinstance(error, ssl.SSLCertVerificationError):
                     reason = (
                         error
                         if isinstance(error, _TransientError)
                         else f"{self._host}: {_error_reason(error)}"
                     )
                     raise StoreError(f"{self._location.url}: {reason}") from error
-                self._sleep(pause)
+                self._sleep(pause_seconds)
         raise AssertionError("the last try returns or raises")
 
     @contextmanager

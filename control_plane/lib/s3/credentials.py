@@ -53,16 +53,20 @@ def from_instance_role(environment: Mapping[str, str] = os.environ) -> Credentia
         raise NoCredentials(f"there are no credentials, and {DISABLED} prevents using the machine's IAM role")
     host = urlsplit(environment.get(ENDPOINT) or _DEFAULT_ENDPOINT).netloc
     try:
-        life = {"X-aws-ec2-metadata-token-ttl-seconds": "60"}
-        headers = {"X-aws-ec2-metadata-token": _imds_request(host, "PUT", "/latest/api/token", life).decode()}
+        ttl_header = {"X-aws-ec2-metadata-token-ttl-seconds": "60"}
+        headers = {
+            "X-aws-ec2-metadata-token": _imds_request(host, "PUT", "/latest/api/token", ttl_header).decode()
+        }
         role = _imds_request(host, "GET", _ROLES_PATH, headers).decode().split()[0]
-        decoded = msgspec.json.decode(
+        role_credentials = msgspec.json.decode(
             _imds_request(host, "GET", f"{_ROLES_PATH}{role}", headers), type=_RoleCredentialsResponse
         )
     except (OSError, http.client.HTTPException, msgspec.DecodeError, IndexError) as error:
         raise NoCredentials(f"this machine has no IAM role: {error}") from error
     return Credentials(
-        access_key=decoded.access_key_id, secret_key=decoded.secret_access_key, token=decoded.token
+        access_key=role_credentials.access_key_id,
+        secret_key=role_credentials.secret_access_key,
+        token=role_credentials.token,
     )
 
 

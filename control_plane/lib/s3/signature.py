@@ -51,18 +51,20 @@ def signed_headers(
     """
     timestamp, day = f"{now:%Y%m%dT%H%M%SZ}", f"{now:%Y%m%d}"
     digest = hashlib.sha256(body).hexdigest()
-    signed = {**base_headers, "x-amz-content-sha256": digest, "x-amz-date": timestamp}
+    headers_to_sign = {**base_headers, "x-amz-content-sha256": digest, "x-amz-date": timestamp}
     if credentials.token:
-        signed["x-amz-security-token"] = credentials.token
-    names = ";".join(sorted(signed))
-    lines = "".join(f"{name}:{signed[name]}\n" for name in sorted(signed))
+        headers_to_sign["x-amz-security-token"] = credentials.token
+    names = ";".join(sorted(headers_to_sign))
+    lines = "".join(f"{name}:{headers_to_sign[name]}\n" for name in sorted(headers_to_sign))
     request = "\n".join((method, path, query, lines, names, digest))
     scope = f"{day}/{region}/s3/aws4_request"
     text = "\n".join((_ALGORITHM, timestamp, scope, hashlib.sha256(request.encode()).hexdigest()))
     key = f"AWS4{credentials.secret_key}".encode()
     for scope_field in (day, region, "s3", "aws4_request"):
         key = hmac.digest(key, scope_field.encode(), "sha256")
-    seal = hmac.digest(key, text.encode(), "sha256").hex()
-    access = f"{credentials.access_key}/{scope}"
-    signed["authorization"] = f"{_ALGORITHM} Credential={access},SignedHeaders={names},Signature={seal}"
-    return signed
+    signature = hmac.digest(key, text.encode(), "sha256").hex()
+    credential = f"{credentials.access_key}/{scope}"
+    headers_to_sign["authorization"] = (
+        f"{_ALGORITHM} Credential={credential},SignedHeaders={names},Signature={signature}"
+    )
+    return headers_to_sign

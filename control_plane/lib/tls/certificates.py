@@ -130,11 +130,11 @@ def cross_sign(new: x509.Certificate, old: CertificateAuthority) -> bytes:
 
     Source: RFC 4210, section 4.4, "new with old".
     """
-    begin = max(new.not_valid_before_utc, old.certificate.not_valid_before_utc)
+    not_before = max(new.not_valid_before_utc, old.certificate.not_valid_before_utc)
     end = min(new.not_valid_after_utc, old.certificate.not_valid_after_utc)
     issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(old.key.public_key())
     return (
-        _ca_certificate_builder(new.subject, new.public_key(), old.certificate.subject, begin, end)
+        _ca_certificate_builder(new.subject, new.public_key(), old.certificate.subject, not_before, end)
         .add_extension(issuer, critical=False)
         .sign(old.key, hashes.SHA256())
         .public_bytes(serialization.Encoding.PEM)
@@ -145,7 +145,7 @@ def _ca_certificate_builder(
     name: x509.Name,
     key: CertificatePublicKeyTypes,
     issuer: x509.Name,
-    begin: datetime.datetime,
+    not_before: datetime.datetime,
     end: datetime.datetime,
 ) -> x509.CertificateBuilder:
     """Returns a builder with the fields that all CA certificates share."""
@@ -155,7 +155,7 @@ def _ca_certificate_builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(begin)
+        .not_valid_before(not_before)
         .not_valid_after(end)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(_key_usage(sign_certificates=True), critical=True)

@@ -215,12 +215,12 @@ class CertificateAuthorities:
         """
         now = self._now()
         self._reload_if_changed(now)
-        cached = self._verification_cache.get(presented.fingerprint)
-        if cached is None or not _is_cached_result_valid(cached, now):
-            cached = self._verify_and_cache(presented, now)
-        if isinstance(cached, str):
-            raise ValueError(cached)
-        return cached
+        cached_result = self._verification_cache.get(presented.fingerprint)
+        if cached_result is None or not _is_cached_result_valid(cached_result, now):
+            cached_result = self._verify_and_cache(presented, now)
+        if isinstance(cached_result, str):
+            raise ValueError(cached_result)
+        return cached_result
 
     def _verify_and_cache(self, peer: PeerCertificate, now: float) -> ClientCertificate | str:
         result: ClientCertificate | str
@@ -263,16 +263,16 @@ class CertificateAuthorities:
         """
         if leaf in self._ca_certificates:
             return (leaf,)
-        unused = [
+        unused_intermediates = [
             certificate for der in intermediates if (certificate := _parse_intermediate(der)) is not None
         ]
         partial_chains: list[tuple[x509.Certificate, ...]] = [(leaf,)]
         problem = _UNKNOWN_AUTHORITY_MESSAGE
         while partial_chains:
             chain = partial_chains.pop(0)
-            last = chain[-1]
-            for ca in (*self._ca_certificates, *unused):
-                if not _is_signed_by(last, ca):
+            last_certificate = chain[-1]
+            for ca in (*self._ca_certificates, *unused_intermediates):
+                if not _is_signed_by(last_certificate, ca):
                     continue
                 try:
                     _check_ca_constraints(ca, len(chain) - 1)
@@ -280,9 +280,9 @@ class CertificateAuthorities:
                 except ValueError as error:
                     problem = str(error)
                     continue
-                if any(ca == trusted for trusted in self._ca_certificates):
+                if any(ca == trusted_ca for trusted_ca in self._ca_certificates):
                     return (*chain, ca)
-                unused.remove(ca)
+                unused_intermediates.remove(ca)
                 if len(chain) < MAX_DEPTH:
                     partial_chains.append((*chain, ca))
         raise ValueError(problem)
@@ -296,6 +296,6 @@ def _parse_intermediate(der: bytes) -> x509.Certificate | None:
         return None
 
 
-def _is_cached_result_valid(cached: ClientCertificate | str, now: float) -> bool:
+def _is_cached_result_valid(cached_result: ClientCertificate | str, now: float) -> bool:
     """Whether a cached result still applies. Failures always do, and successes until they expire."""
-    return isinstance(cached, str) or cached.not_before <= now <= cached.not_after
+    return isinstance(cached_result, str) or cached_result.not_before <= now <= cached_result.not_after

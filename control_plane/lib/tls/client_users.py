@@ -51,8 +51,8 @@ def certificate_user(
 
 @functools.lru_cache(_CACHED_USERS)
 def _user_from_certificate(certificate: ClientCertificate) -> UserInfo:
-    extra = {CREDENTIAL_ID: (f"X509SHA256={certificate.sha256}",)}
-    return UserInfo(certificate.common_name, certificate.uid, certificate.organizations, extra)
+    user_extra = {CREDENTIAL_ID: (f"X509SHA256={certificate.sha256}",)}
+    return UserInfo(certificate.common_name, certificate.uid, certificate.organizations, user_extra)
 
 
 class RequestHeaders(msgspec.Struct, frozen=True, kw_only=True):
@@ -112,12 +112,12 @@ def extra_from_headers(
     headers: Iterable[str], prefixes: Iterable[str], values: Callable[[str], Sequence[str]]
 ) -> dict[str, tuple[str, ...]]:
     """Collects a user's extra fields from the headers whose lower-case names have one of the prefixes."""
-    extra: dict[str, list[str]] = {}
+    user_extra: dict[str, list[str]] = {}
     for prefix in prefixes:
         for header in headers:
             if header.startswith(prefix):
-                extra.setdefault(_unescape_extra_key(header[len(prefix) :]), []).extend(values(header))
-    return {key: tuple(collected) for key, collected in extra.items()}
+                user_extra.setdefault(_unescape_extra_key(header[len(prefix) :]), []).extend(values(header))
+    return {key: tuple(extra_values) for key, extra_values in user_extra.items()}
 
 
 def _unescape_extra_key(key: str) -> str:

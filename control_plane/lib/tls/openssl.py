@@ -70,9 +70,9 @@ def load_library() -> ctypes.CDLL | None:
         openssl.ERR_clear_error.restype = None
         if not _is_address_mapped(ssl_ctx_pointer(context).value or 0):
             return None
-        for mode, expected in _VERIFY_MODES.items():
+        for mode, expected_value in _VERIFY_MODES.items():
             context.verify_mode = mode
-            if openssl.SSL_CTX_get_verify_mode(ssl_ctx_pointer(context)) != expected:
+            if openssl.SSL_CTX_get_verify_mode(ssl_ctx_pointer(context)) != expected_value:
                 return None
     except (OSError, AttributeError, ValueError):
         return None

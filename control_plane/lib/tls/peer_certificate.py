@@ -36,8 +36,8 @@ def presented_certificate(ssl_object: ssl.SSLObject) -> PeerCertificate | None:
 
 def _unverified_chain(ssl_object: ssl.SSLObject) -> list[bytes]:
     """Returns the client's unverified chain, through a private attribute before Python 3.13."""
-    public = getattr(ssl_object, "get_unverified_chain", None)
-    if public is not None:
-        return list(public() or ())
+    public_getter = getattr(ssl_object, "get_unverified_chain", None)
+    if public_getter is not None:
+        return list(public_getter() or ())
     get_chain = getattr(getattr(ssl_object, "_sslobj", None), "get_unverified_chain", None)
     return [item.public_bytes(_DER) for item in get_chain() or ()] if get_chain is not None else []

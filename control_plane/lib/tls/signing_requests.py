@@ -13,12 +13,12 @@ def has_valid_signature(request: x509.CertificateSigningRequest) -> bool:
     try:
         if request.is_signature_valid:
             return True
-        key, signature, signed = request.public_key(), request.signature, request.tbs_certrequest_bytes
+        key, signature, signed_bytes = request.public_key(), request.signature, request.tbs_certrequest_bytes
         algorithm = request.signature_hash_algorithm
         if isinstance(algorithm, hashes.SHA1) and isinstance(key, rsa.RSAPublicKey):
-            key.verify(signature, signed, padding.PKCS1v15(), algorithm)
+            key.verify(signature, signed_bytes, padding.PKCS1v15(), algorithm)
         elif isinstance(algorithm, hashes.SHA1) and isinstance(key, ec.EllipticCurvePublicKey):
-            key.verify(signature, signed, ec.ECDSA(algorithm))
+            key.verify(signature, signed_bytes, ec.ECDSA(algorithm))
         else:
             return False
     except (InvalidSignature, UnsupportedAlgorithm):

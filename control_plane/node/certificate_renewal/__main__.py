@@ -55,14 +55,14 @@ async def _restart_outdated_services(tree: Path) -> None:
     """Restarts the services with renewed files, on one control-plane machine at a time."""
 
     async def restart() -> None:
-        for unit in outdated:
+        for unit in outdated_units:
             log.info("restarting %s to load the renewed files", unit)
             await asyncio.to_thread(service_restarts.restart_unit, unit)
 
-    outdated = service_restarts.outdated_units(
+    outdated_units = service_restarts.outdated_units(
         tree, {unit: service_restarts.unit_start_time(unit) for unit in service_restarts.FILES_BY_UNIT}
     )
-    if "kube-apiserver" not in outdated:
+    if "kube-apiserver" not in outdated_units:
         await restart()
         return
     async with Client(

@@ -32,26 +32,35 @@ async def renew_expiring_certificates(
     Raises: CAKeyMissing, and what ``request_certificate`` raises.
     """
     cas = list(_load_local_cas(tree))
-    renewed = []
-    for stored in certificate_files.find_certificates(tree):
-        if not stored.needs_renewal(now, renew_before):
+    renewed_paths = []
+    for stored_certificate in certificate_files.find_certificates(tree):
+        if not stored_certificate.needs_renewal(now, renew_before):
             continue
-        old = stored.certificate
-        subject, algorithm = certificates.subject_of(old), certificates.algorithm_of(old.public_key())
-        signer = next((ca for ca in cas if certificates.is_issued_by(old, ca.certificate)), None)
+        old_certificate = stored_certificate.certificate
+        subject, algorithm = (
+            certificates.subject_of(old_certificate),
+            certificates.algorithm_of(old_certificate.public_key()),
+        )
+        signer = next((ca for ca in cas if certificates.is_issued_by(old_certificate, ca.certificate)), None)
         if signer is not None:
-            lifetime = old.not_valid_after_utc - old.not_valid_before_utc - certificates.CLOCK_SKEW
-            issued = certificates.issue_key_pair(subject, signer, algorithm, lifetime, now)
-            new = certificates.Pair(issued.certificate + stored.chain, issued.key)
-        elif stored.path.endswith(".conf"):
+            lifetime = (
+                old_certificate.not_valid_after_utc
+                - old_certificate.not_valid_before_utc
+                - certificates.CLOCK_SKEW
+            )
+            issued_key_pair = certificates.issue_key_pair(subject, signer, algorithm, lifetime, now)
+            new_pair = certificates.Pair(
+                issued_key_pair.certificate + stored_certificate.chain, issued_key_pair.key
+            )
+        elif stored_certificate.path.endswith(".conf"):
             key = certificates.generate_key(algorithm)
-            new = certificates.Pair(await request_certificate(subject, key), certificates.key_pem(key))
+            new_pair = certificates.Pair(await request_certificate(subject, key), certificates.key_pem(key))
         else:
-            raise CAKeyMissing(stored.path)
-        for path, data in certificate_files.replacement_files(tree, stored, new).items():
+            raise CAKeyMissing(stored_certificate.path)
+        for path, data in certificate_files.replacement_files(tree, stored_certificate, new_pair).items():
             _replace_file_atomically(tree / path, data)
-        renewed.append(stored.path)
-    return renewed
+        renewed_paths.append(stored_certificate.path)
+    return renewed_paths
 
 
 def _load_local_cas(tree: Path) -> Iterator[certificates.CertificateAuthority]:

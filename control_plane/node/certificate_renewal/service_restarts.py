@@ -39,17 +39,17 @@ def unit_start_time(unit: str) -> float | None:
     properties = dict(line.split("=", 1) for line in output.splitlines() if "=" in line)
     if properties.get("ActiveState") not in ("active", "activating"):
         return None
-    ago = time.monotonic() - int(properties["InactiveExitTimestampMonotonic"]) / 1e6
-    return time.time() - ago
+    seconds_ago = time.monotonic() - int(properties["InactiveExitTimestampMonotonic"]) / 1e6
+    return time.time() - seconds_ago
 
 
 def outdated_units(tree: Path, began_at: Mapping[str, float | None]) -> list[str]:
     """Returns the running units whose files were modified after they started."""
     units = []
     for unit, patterns in FILES_BY_UNIT.items():
-        since = began_at.get(unit)
-        times = [path.stat().st_mtime for pattern in patterns for path in tree.glob(pattern)]
-        if since is not None and max(times, default=0.0) > since:
+        start_time = began_at.get(unit)
+        mtimes = [path.stat().st_mtime for pattern in patterns for path in tree.glob(pattern)]
+        if start_time is not None and max(mtimes, default=0.0) > start_time:
             units.append(unit)
     return units
 

@@ -65,7 +65,7 @@ def settings_from_flags(values: Values) -> haproxy_config.Settings:
     addresses = {name: values.get_string(f"{name}-bind-address") for name in ("http", "https", "metrics")}
     for name, text in addresses.items():
         host, _, port = text.rpartition(":")
-        if not host or any(sign.isspace() for sign in text) or not port.isdigit() or int(port) > 65535:
+        if not host or any(char.isspace() for char in text) or not port.isdigit() or int(port) > 65535:
             raise UsageError(f"--{name}-bind-address: {text!r} is not an address and a port")
     if values.get_int("max-connections") < 1 or values.get_duration_seconds("timeout") < 1:
         raise UsageError("--max-connections must be at least 1, and --timeout at least 1s")
@@ -80,7 +80,7 @@ def settings_from_flags(values: Values) -> haproxy_config.Settings:
         https=addresses["https"],
         metrics=addresses["metrics"],
         header_bytes=values.get_int("max-header-kib") << 10,
-        name_servers=tuple(f"{address}:{number}" for address, number in servers),
+        name_servers=tuple(f"{address}:{port}" for address, port in servers),
         password_socket=str(Path(values.get_string("state-dir")).absolute() / "passwords.sock"),
         socket=str(Path(values.get_string("run-dir")) / "admin.sock"),
         max_connections=values.get_int("max-connections"),

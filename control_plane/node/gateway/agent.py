@@ -177,11 +177,11 @@ class Agent:
         await self._controller.run()
 
     def _watch_certificates(self) -> None:
-        referenced = ingress.all_secrets(
+        referenced_secrets = ingress.all_secrets(
             self._ingress_informer.lister.list(), self._ingress_class_informer.lister.list()
         )
         objects = self.gateway_api_informers.objects_by_resource()
-        self.secret_watches.watch(referenced | gateway_api.secrets_of(objects))
+        self.secret_watches.watch(referenced_secrets | gateway_api.secrets_of(objects))
         self.config_map_watches.watch(gateway_api.config_maps_of(objects))
 
     def _is_object_included(self, item: Object) -> bool:
@@ -189,14 +189,14 @@ class Agent:
             uid_of(item)
         ] != _effective_generation(item)
 
-    def _build_routing_plan(self, items: Iterable[_Item], excluded: Sequence[_Item] = ()) -> Plan:
+    def _build_routing_plan(self, items: Iterable[_Item], excluded_items: Sequence[_Item] = ()) -> Plan:
         """Compiles the given Ingresses, Gateways, ListenerSets and routes, and closes the excluded ones."""
         by_kind: dict[GroupVersionResource, list[Object]] = {
             kind: [] for kind in (INGRESSES, GATEWAYS, LISTENER_SETS, *ROUTES)
         }
-        closed = [(kind, obj) for kind, obj in excluded if kind not in (GATEWAYS, LISTENER_SETS)]
-        rejected = frozenset(uid_of(obj) for _, obj in closed)
-        for kind, obj in (*items, *closed):
+        closed_routes = [(kind, obj) for kind, obj in excluded_items if kind not in (GATEWAYS, LISTENER_SETS)]
+        rejected_uids = frozenset(uid_of(obj) for _, obj in closed_routes)
+        for kind, obj in (*items, *closed_routes):
             by_kind[kind].append(obj)
         services = {key_of(service): service for service in self._service_informer.lister.list()}
         secrets = self.secret_watches.cached_objects()
@@ -211,7 +211,7 @@ class Agent:
                 services,
                 secrets,
                 slices_of,
-                rejected,
+                rejected_uids,
             )
         )
         gateways = gateway_api.build_plan(
@@ -228,18 +228,18 @@ class Agent:
                 port_of=gateway_api.node_port_resolver(services)
                 if gateway_api.uses_load_balancers(services)
                 else None,
-                rejected=rejected,
+                rejected=rejected_uids,
             )
         )
         return merge_plans(ingresses, gateways.plan)
 
-    def _render_files(self, items: Iterable[_Item], excluded: Sequence[_Item]) -> haproxy_config.Files:
+    def _render_files(self, items: Iterable[_Item], excluded_items: Sequence[_Item]) -> haproxy_config.Files:
         """Renders the desired HAProxy files.
 
         Raises: ConfigRejected, for any error that an object may have caused; OSError.
         """
         with _treat_errors_as_rejection():
-            plan = self._build_routing_plan(items, excluded)
+            plan = self._build_routing_plan(items, excluded_items)
         plan = self._drop_frontends_on_occupied_ports(plan)
         self.password_server.password_hashes = plan.passwords
         self._used_services = frozenset(_service_of_backend(backend.name) for backend in plan.backends)
@@ -293,80 +293,87 @@ class Agent:
         ]
 
     async def _exclude_invalid_objects(
-        self, items: Sequence[_Item], excluded: Sequence[_Item]
+        self, items: Sequence[_Item], excluded_items: Sequence[_Item]
     ) -> list[_Item]:
         """Finds the objects that make the configuration invalid, leaves them out and records Events.
 
         Returns the objects that passed. Raises: CommandError, OSError.
         """
         rejections: Counter[str] = Counter()
-        skipped: set[str] = set()
+        skipped_uids: set[str] = set()
 
         async def fault(candidates: Sequence[_Item]) -> str:
             try:
                 with _treat_errors_as_rejection():
-                    plan = self._build_routing_plan(candidates, excluded)
+                    plan = self._build_routing_plan(candidates, excluded_items)
                     slots = haproxy_config.assign_server_slots({}, plan.backends)
-                    desired = haproxy_config.render(plan, slots, self._settings, self._default_certificate)
+                    desired_files = haproxy_config.render(
+                        plan, slots, self._settings, self._default_certificate
+                    )
             except ConfigRejected as error:
                 return str(error)
-            return await self._haproxy_process.validation_error(desired)
+            return await self._haproxy_process.validation_error(desired_files)
 
-        def postponed(culprit: _Item, unchecked: Sequence[_Item]) -> list[_Item]:
-            namespace = namespace_of(culprit[1])
+        def postponed(rejected_item: _Item, unchecked_items: Sequence[_Item]) -> list[_Item]:
+            namespace = namespace_of(rejected_item[1])
             rejections[namespace] += 1
             if rejections[namespace] < limits.REJECTIONS_PER_SYNC:
                 return []
             # Accepted objects can be culprits too: routes are compiled only once their Gateway exists.
-            exempt = (
+            exempt_generations = (
                 self._accepted_generations
                 if rejections[namespace] < 2 * limits.REJECTIONS_PER_SYNC
                 else set()
             )
-            deferred = [
+            deferred_items = [
                 item
-                for item in unchecked
-                if namespace_of(item[1]) == namespace and _uid_and_generation(item[1]) not in exempt
+                for item in unchecked_items
+                if namespace_of(item[1]) == namespace
+                and _uid_and_generation(item[1]) not in exempt_generations
             ]
-            skipped.update(uid_of(obj) for _, obj in deferred)
-            return deferred
+            skipped_uids.update(uid_of(obj) for _, obj in deferred_items)
+            return deferred_items
 
-        rejected = await rejected_objects.find_rejected_objects(items, fault, postponed)
-        for (kind, obj), problem in rejected:
+        rejected_items = await rejected_objects.find_rejected_objects(items, fault, postponed)
+        for (kind, obj), problem in rejected_items:
             self._excluded_generations[uid_of(obj)] = _effective_generation(obj)
-            skipped.add(uid_of(obj))
+            skipped_uids.add(uid_of(obj))
             log.warning("%s %s is not served: %s", kind.kind, "/".join(key_of(obj)), problem)
-            involved = {**obj, "apiVersion": kind.api_version, "kind": kind.kind}
-            self._recorder.event(involved, "Warning", "Refused", f"not served, HAProxy rejects it: {problem}")
-        return [item for item in items if uid_of(item[1]) not in skipped]
+            involved_object = {**obj, "apiVersion": kind.api_version, "kind": kind.kind}
+            self._recorder.event(
+                involved_object, "Warning", "Refused", f"not served, HAProxy rejects it: {problem}"
+            )
+        return [item for item in items if uid_of(item[1]) not in skipped_uids]
 
     def _drop_frontends_on_occupied_ports(self, plan: Plan) -> Plan:
         """Drops the frontends whose ports another program uses, because HAProxy would fail to start."""
-        occupied = used_ports.ports_used_by_other_users({frontend.port for frontend in plan.frontends})
-        for port in occupied - self._occupied_ports:
+        occupied_ports = used_ports.ports_used_by_other_users({frontend.port for frontend in plan.frontends})
+        for port in occupied_ports - self._occupied_ports:
             log.warning(
                 "port %d of a Gateway is not served on this node, because another program is using it", port
             )
-        self._occupied_ports = occupied
-        usable = tuple(frontend for frontend in plan.frontends if frontend.port not in occupied)
-        return msgspec.structs.replace(plan, frontends=usable)
+        self._occupied_ports = occupied_ports
+        usable_frontends = tuple(
+            frontend for frontend in plan.frontends if frontend.port not in occupied_ports
+        )
+        return msgspec.structs.replace(plan, frontends=usable_frontends)
 
-    async def _apply_files(self, desired: haproxy_config.Files) -> float:
+    async def _apply_files(self, desired_files: haproxy_config.Files) -> float:
         """Installs the files, then updates HAProxy, which may be down because of the old files."""
         wait_seconds = self._last_reload_time + _MIN_RELOAD_INTERVAL - self._clock.monotonic()
-        if wait_seconds > 0 and desired.generation != self._applied_config_id:
+        if wait_seconds > 0 and desired_files.generation != self._applied_config_id:
             return wait_seconds
-        await self._haproxy_process.install_config(desired)
-        if await self._haproxy_process.running_config_id() != desired.generation:
-            await self._haproxy_process.reload(desired.generation)
+        await self._haproxy_process.install_config(desired_files)
+        if await self._haproxy_process.running_config_id() != desired_files.generation:
+            await self._haproxy_process.reload(desired_files.generation)
             self._last_reload_time = self._clock.monotonic()
-            log.info("HAProxy loaded a new configuration, %s", desired.generation)
+            log.info("HAProxy loaded a new configuration, %s", desired_files.generation)
         elif self._applied_server_slots != self._server_slots:
             await self._haproxy_process.send_commands(
                 haproxy_config.runtime_api_commands(self._applied_server_slots, self._server_slots)
             )
         self._applied_config_id, self._applied_server_slots, self.sync_error = (
-            desired.generation,
+            desired_files.generation,
             self._server_slots,
             "",
         )
@@ -382,8 +389,8 @@ def _treat_errors_as_rejection() -> Iterator[None]:
         raise ConfigRejected(f"the configuration cannot be written: {error!r}") from error
 
 
-def _excluded_items(all_items: Sequence[_Item], included: Sequence[_Item]) -> list[_Item]:
-    uids = {uid_of(item) for _, item in included}
+def _excluded_items(all_items: Sequence[_Item], included_items: Sequence[_Item]) -> list[_Item]:
+    uids = {uid_of(item) for _, item in included_items}
     return [(kind, item) for kind, item in all_items if uid_of(item) not in uids]
 
 

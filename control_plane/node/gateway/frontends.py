@@ -42,14 +42,14 @@ def map_file_lines(plan: Plan) -> dict[str, list[str]]:
         return {}
     files: dict[str, list[str]] = {EXACT: [], PREFIX: []}
     for frontend in plan.frontends:
-        exact = files[_frontend_file_name(frontend, "hosts.map")] = list[str]()
-        wild = files[_frontend_file_name(frontend, "domains.map")] = list[str]()
-        if closed := _closed_host_keys(frontend):
-            files[_frontend_file_name(frontend, "closed.map")] = [f"{name} 1" for name in closed]
-        for number, vhost in _hosts_by_specificity(frontend):
-            name = f"{frontend.port}.{number}"
+        exact_hosts = files[_frontend_file_name(frontend, "hosts.map")] = list[str]()
+        wildcard_hosts = files[_frontend_file_name(frontend, "domains.map")] = list[str]()
+        if closed_keys := _closed_host_keys(frontend):
+            files[_frontend_file_name(frontend, "closed.map")] = [f"{name} 1" for name in closed_keys]
+        for host_index, vhost in _hosts_by_specificity(frontend):
+            name = f"{frontend.port}.{host_index}"
             if vhost.host != ANY:
-                host_lines = wild if vhost.host.startswith("*.") else exact
+                host_lines = wildcard_hosts if vhost.host.startswith("*.") else exact_hosts
                 host_lines.append(f"{vhost.host.lstrip('*')} {vhost.target or name}")
             for path in vhost.paths:
                 host_lines = files[PREFIX if path.is_prefix else EXACT]
@@ -67,10 +67,10 @@ def _closed_host_keys(frontend: Frontend) -> list[str]:
     """Returns the names of the hosts, and of their paths' targets, that have a protected rule closed."""
     names = [
         name
-        for number, vhost in _hosts_by_specificity(frontend)
+        for host_index, vhost in _hosts_by_specificity(frontend)
         for path in vhost.paths
         if any(choice.target == UNPROTECTED.name for choice in path.choices)
-        for name in (f"{frontend.port}.{number}", _target_name(path.choices))
+        for name in (f"{frontend.port}.{host_index}", _target_name(path.choices))
     ]
     return list(dict.fromkeys(names))
 
@@ -112,16 +112,19 @@ def backend_lookup_rules(plan: Plan, frontend: Frontend, unless: str = "") -> It
     step = "tcp-request content" if is_stream_frontend(frontend) else "http-request"
     variable = "txn.backend" if is_stream_frontend(frontend) else "txn.place"
     guard = f" !{unless}" if unless else ""
-    missing = f" if !{{ var({variable}) -m found }}{guard}"
+    unset_condition = f" if !{{ var({variable}) -m found }}{guard}"
     if frontend.protocol != "tcp":
         host = f"{step} set-var({variable}) var(txn.host)"
         yield f"{host},map_str({_frontend_file_name(frontend, 'hosts.map')}){f' if{guard}' if guard else ''}"
-        yield f"{host},map_end({_frontend_file_name(frontend, 'domains.map')}){missing}"
+        yield f"{host},map_end({_frontend_file_name(frontend, 'domains.map')}){unset_condition}"
     if unless:
         yield f"{step} set-var(txn.named) bool(1) if {{ var({variable}) -m found }}"
-    for number, vhost in _hosts_by_specificity(frontend):
+    for host_index, vhost in _hosts_by_specificity(frontend):
         if vhost.host == ANY:
-            yield f"{step} set-var({variable}) str({vhost.target or f'{frontend.port}.{number}'}){missing}"
+            yield (
+                f"{step} set-var({variable}) "
+                f"str({vhost.target or f'{frontend.port}.{host_index}'}){unset_condition}"
+            )
     if not is_stream_frontend(frontend):
         path = f"{step} set-var(txn.backend) var(txn.place),concat(,txn.path"
         yield f"{path}),map_str({EXACT})"
@@ -135,16 +138,23 @@ def backend_lookup_rules(plan: Plan, frontend: Frontend, unless: str = "") -> It
 
 
 def _choice_rules(frontend: Frontend) -> Iterator[str]:
-    lists = {_target_name(path.choices): path.choices for vhost in frontend.places for path in vhost.paths}
-    conditional = {name: choices for name, choices in lists.items() if name.startswith("choice-")}
-    if not conditional:
+    choice_lists = {
+        _target_name(path.choices): path.choices for vhost in frontend.places for path in vhost.paths
+    }
+    conditional_choices = {
+        name: choices for name, choices in choice_lists.items() if name.startswith("choice-")
+    }
+    if not conditional_choices:
         return
     conditions = {
-        condition for choices in conditional.values() for choice in choices for condition in choice.conditions
+        condition
+        for choices in conditional_choices.values()
+        for choice in choices
+        for condition in choice.conditions
     }
     for text, cond in sorted((_match_expression(condition), condition) for condition in conditions):
         yield f"acl {_acl_name(cond)} {text}"
-    for name, choices in sorted(conditional.items()):
+    for name, choices in sorted(conditional_choices.items()):
         for choice in choices:
             acls = "".join(f" {_acl_name(condition)}" for condition in choice.conditions)
             yield (
@@ -165,7 +175,7 @@ def _pattern_file_name(condition: Condition) -> str:
 
 def _match_expression(condition: Condition) -> str:
     """Renders a condition. User input is compared in hexadecimal or read from a file, never inlined."""
-    fetch = {
+    sample_fetch = {
         "method": "method",
         "path": "path",
         "end": "path",
@@ -173,28 +183,30 @@ def _match_expression(condition: Condition) -> str:
         "query": f"url_param({condition.name}),url_dec(1)",
     }[condition.kind]
     if condition.is_pattern:
-        return f"{fetch} -m reg -f {_pattern_file_name(condition)}"
+        return f"{sample_fetch} -m reg -f {_pattern_file_name(condition)}"
     match_method = "end" if condition.kind == "end" else "str"
-    return f"{fetch},hex -m {match_method} {condition.value.encode().hex().upper()}"
+    return f"{sample_fetch},hex -m {match_method} {condition.value.encode().hex().upper()}"
 
 
 def _traffic_split_rules(plan: Plan, frontend: Frontend, step: str) -> Iterator[str]:
     targets = {vhost.target for vhost in frontend.places} | {
         choice.target for vhost in frontend.places for path in vhost.paths for choice in path.choices
     }
-    for split in plan.splits:
-        if split.name in targets:
-            yield from _weighted_split_rules(split, step)
+    for traffic_split in plan.splits:
+        if traffic_split.name in targets:
+            yield from _weighted_split_rules(traffic_split, step)
 
 
-def _weighted_split_rules(split: Split, step: str) -> Iterator[str]:
+def _weighted_split_rules(traffic_split: Split, step: str) -> Iterator[str]:
     """Yields rules in which each backend in turn takes its share of the remaining requests."""
-    remaining = sum(weight for _, weight in split.shares)
-    for backend, weight in split.shares:
-        dice = f" {{ rand({remaining}) lt {weight} }}" if weight < remaining else ""
-        undecided = f"{{ var(txn.backend) -m str {split.name} }}"
-        yield f"{step} set-var(txn.backend) str({backend}) if {undecided}{dice}"
-        remaining -= weight
+    remaining_weight = sum(weight for _, weight in traffic_split.shares)
+    for backend, weight in traffic_split.shares:
+        sampling_condition = (
+            f" {{ rand({remaining_weight}) lt {weight} }}" if weight < remaining_weight else ""
+        )
+        undecided_condition = f"{{ var(txn.backend) -m str {traffic_split.name} }}"
+        yield f"{step} set-var(txn.backend) str({backend}) if {undecided_condition}{sampling_condition}"
+        remaining_weight -= weight
 
 
 def redirect_variable_rules(frontend: Frontend) -> Iterator[str]:

@@ -64,17 +64,19 @@ def assign_server_slots(before: Slots, backends: Sequence[Backend]) -> Slots:
 
 
 def _assign_backend_slots(
-    before: Sequence[Endpoint | None], desired: Sequence[Endpoint]
+    old_slots: Sequence[Endpoint | None], desired_endpoints: Sequence[Endpoint]
 ) -> tuple[Endpoint | None, ...]:
-    size = max(_MIN_SLOTS, 1 << (len(desired) - 1).bit_length()) if desired else _MIN_SLOTS
-    # Shrink late, because spare slots cost less than a reload.
-    size = len(before) if size <= len(before) <= 4 * size else size
-    retained = set(desired).intersection(before[:size])
-    slots = [endpoint if endpoint in retained else None for endpoint in before[:size]] + [None] * (
-        size - len(before)
+    size = (
+        max(_MIN_SLOTS, 1 << (len(desired_endpoints) - 1).bit_length()) if desired_endpoints else _MIN_SLOTS
     )
-    new = iter([endpoint for endpoint in desired if endpoint not in retained])
-    return tuple(slot if slot is not None else next(new, None) for slot in slots)
+    # Shrink late, because spare slots cost less than a reload.
+    size = len(old_slots) if size <= len(old_slots) <= 4 * size else size
+    retained_endpoints = set(desired_endpoints).intersection(old_slots[:size])
+    slots = [endpoint if endpoint in retained_endpoints else None for endpoint in old_slots[:size]] + [
+        None
+    ] * (size - len(old_slots))
+    new_endpoints = iter([endpoint for endpoint in desired_endpoints if endpoint not in retained_endpoints])
+    return tuple(slot if slot is not None else next(new_endpoints, None) for slot in slots)
 
 
 def render(plan: Plan, slots: Slots, settings: Settings, default_certificate: bytes) -> Files:
@@ -108,12 +110,12 @@ def render(plan: Plan, slots: Slots, settings: Settings, default_certificate: by
         )
     if settings.has_filters and body_limit.is_used_by_backends(plan.backends):
         common_files[body_limit.SCRIPT] = body_limit.lua_script()
-    if passthrough := ingress_port.passthrough_hosts(plan):
-        common_files[ingress_port.PASSTHROUGH_MAP] = _encode_map_file(passthrough)
+    if passthrough_hosts := ingress_port.passthrough_hosts(plan):
+        common_files[ingress_port.PASSTHROUGH_MAP] = _encode_map_file(passthrough_hosts)
     if mirrors.is_used_by_backends(plan.backends):
         common_files[mirrors.SCRIPT] = mirrors.lua_script(settings.socket, settings.timeout)
-    empty = {name: (None,) * len(backend_slots) for name, backend_slots in slots.items()}
-    layout = {**common_files, CONFIG: _encode_ascii_lines(_render_config(plan, empty, settings, ""))}
+    empty_slots = {name: (None,) * len(backend_slots) for name, backend_slots in slots.items()}
+    layout = {**common_files, CONFIG: _encode_ascii_lines(_render_config(plan, empty_slots, settings, ""))}
     digest = hashlib.sha256(msgspec.json.encode(layout, order="sorted")).hexdigest()[:16]
     return Files(
         digest, {**common_files, CONFIG: _encode_ascii_lines(_render_config(plan, slots, settings, digest))}
@@ -126,21 +128,21 @@ def _guarded_backend_names(plan: Plan) -> set[str]:
 
 def _sites_with_decoded_paths(plan: Plan) -> list[Site]:
     """The sites whose paths are decoded before they are matched or checked."""
-    guarded = _guarded_backend_names(plan)
+    guarded_backends = _guarded_backend_names(plan)
     return [
         site
         for site in plan.sites
-        if site.has_regex or any(route.backend in guarded for route in site.routes)
+        if site.has_regex or any(route.backend in guarded_backends for route in site.routes)
     ]
 
 
 def _annotation_files(plan: Plan) -> dict[str, Iterable[str]]:
-    guarded = _guarded_backend_names(plan)
+    guarded_backends = _guarded_backend_names(plan)
     return {
         "closed.map": (f"{site.host} 1" for site in _sites_with_decoded_paths(plan)),
-        "guarded.map": (f"{name} 1" for name in sorted(guarded)),
+        "guarded.map": (f"{name} 1" for name in sorted(guarded_backends)),
         "insecure.map": (f"{backend.name} 1" for backend in plan.backends if backend.allows_http),
-        **paths.regex_map_lines((site for site in plan.sites if site.has_regex), guarded),
+        **paths.regex_map_lines((site for site in plan.sites if site.has_regex), guarded_backends),
         **plan.files,
     }
 
@@ -148,16 +150,16 @@ def _annotation_files(plan: Plan) -> dict[str, Iterable[str]]:
 def _ingress_port_protocols(settings: Settings) -> dict[int, str]:
     """Returns the protocols of the Ingress ports, which Gateways may share."""
     return {
-        int(bind.rpartition(":")[2]): name
-        for name, bind in (("http", settings.http), ("https", settings.https))
+        int(bind_address.rpartition(":")[2]): name
+        for name, bind_address in (("http", settings.http), ("https", settings.https))
     }
 
 
 def _encode_map_file(lines: Iterable[str]) -> bytes:
     """A map, pattern file or certificate list. Raises: ValueError."""
     entries = list(lines)
-    if len(longest := max(entries, key=len, default="")) > limits.MAP_LINE_BYTES:
-        raise ValueError(f"the entry {longest[:60]!r}... is longer than {limits.MAP_LINE_BYTES} bytes")
+    if len(longest_line := max(entries, key=len, default="")) > limits.MAP_LINE_BYTES:
+        raise ValueError(f"the entry {longest_line[:60]!r}... is longer than {limits.MAP_LINE_BYTES} bytes")
     return _encode_ascii_lines(entries)
 
 
@@ -214,20 +216,21 @@ def _render_config(plan: Plan, slots: Slots, settings: Settings, generation: str
     ingress_ports = _ingress_port_protocols(settings)
     for port, scheme in ingress_ports.items():
         gateways = next((frontend for frontend in plan.frontends if frontend.port == port), None)
-        bind = bind_lines.bind_line(settings.http, ipv6=settings.ipv6)
+        bind_line = bind_lines.bind_line(settings.http, ipv6=settings.ipv6)
         if scheme == "https":
             clients = gateways.clients if gateways else None
-            secure = bind_lines.tls_bind_options("certificates.list", clients) + ingress_port.bind_options(
-                plan
-            )
-            bind = bind_lines.bind_line(settings.https, secure, ipv6=settings.ipv6)
+            tls_options = bind_lines.tls_bind_options(
+                "certificates.list", clients
+            ) + ingress_port.bind_options(plan)
+            bind_line = bind_lines.bind_line(settings.https, tls_options, ipv6=settings.ipv6)
             if ingress_port.passthrough_hosts(plan):
-                outer = bind_lines.bind_line(settings.https, ipv6=settings.ipv6)
-                yield from ingress_port.passthrough_frontend(outer, settings.socket)
-                bind = (
-                    f"bind {ingress_port.inner_socket_address(settings.socket)} mode 600 accept-proxy{secure}"
+                https_bind_line = bind_lines.bind_line(settings.https, ipv6=settings.ipv6)
+                yield from ingress_port.passthrough_frontend(https_bind_line, settings.socket)
+                bind_line = (
+                    f"bind {ingress_port.inner_socket_address(settings.socket)} "
+                    f"mode 600 accept-proxy{tls_options}"
                 )
-        yield from ("", f"frontend {scheme}", f"    {bind}")
+        yield from ("", f"frontend {scheme}", f"    {bind_line}")
         yield from _render_http_routing(plan, gateways, settings, scheme, port=port, ingresses=True)
     for frontend in plan.frontends:
         if frontend.port not in ingress_ports:
@@ -253,13 +256,13 @@ def _render_config(plan: Plan, slots: Slots, settings: Settings, generation: str
 def _render_gateway_frontend(plan: Plan, frontend: Frontend, settings: Settings) -> Iterator[str]:
     """Renders a frontend that only Gateways use."""
     is_http = not frontends.is_stream_frontend(frontend)
-    secure = ""
+    tls_options = ""
     if frontend.certificates:
-        secure = bind_lines.tls_bind_options(
+        tls_options = bind_lines.tls_bind_options(
             frontends.crt_list_name(frontend), frontend.clients, is_http=is_http
         )
     yield from ("", f"frontend gateway-{frontend.port}")
-    yield f"    {bind_lines.bind_line(f'*:{frontend.port}', secure, ipv6=settings.ipv6)}"
+    yield f"    {bind_lines.bind_line(f'*:{frontend.port}', tls_options, ipv6=settings.ipv6)}"
     if is_http:
         yield from _render_http_routing(
             plan, frontend, settings, frontend.protocol, port=frontend.public, ingresses=False
@@ -290,8 +293,8 @@ def _render_http_routing(
         yield from _ROUTING.splitlines()
         if _sites_with_decoded_paths(plan):
             yield from _CLOSED.splitlines()
-        if with_regex := [site for site in plan.sites if site.has_regex]:
-            yield from (f"    {line}" for line in paths.map_lookup_rules(with_regex))
+        if regex_sites := [site for site in plan.sites if site.has_regex]:
+            yield from (f"    {line}" for line in paths.map_lookup_rules(regex_sites))
         yield from (f"    {line}" for line in plan.canaries)
     yield _NOT_FOUND
     yield from (f"    {line}" for line in forwarded_headers.sanitizing_rules(scheme, port))
@@ -320,8 +323,8 @@ def _server_options(backend: Backend, settings: Settings) -> str:
     """
     if backend.tls is None:
         return _PROTOCOLS[backend.protocol]
-    trusted = settings.authorities or DEFAULT_CERTIFICATE
-    file = f"{backend.tls.authorities}.pem" if backend.tls.authorities else trusted
+    ca_file = settings.authorities or DEFAULT_CERTIFICATE
+    file = f"{backend.tls.authorities}.pem" if backend.tls.authorities else ca_file
     crt_option = f" crt {backend.tls.certificate}.pem" if backend.tls.certificate else ""
     names = f"sni str({backend.tls.name}) verifyhost {backend.tls.name}"
     return f" ssl verify required ca-file {file} {names}{crt_option}{_ALPN_OPTIONS[backend.protocol]}"
@@ -332,17 +335,20 @@ def runtime_api_commands(before: Slots | None, after: Slots) -> list[str]:
 
     All slots are set if ``before`` is unknown. Additions come first so that a backend is never empty.
     """
-    enable, go = [], []
+    enable_commands, maint_commands = [], []
     for name, backend_slots in after.items():
-        old = before[name] if before is not None else (None,) * len(backend_slots)
+        old_slots = before[name] if before is not None else (None,) * len(backend_slots)
         for number, endpoint in enumerate(backend_slots):
             server = f"set server {name}/s{number}"
             if endpoint is None:
-                if before is None or old[number] is not None:
-                    go.append(f"{server} state maint")
-            elif endpoint != old[number]:
-                enable += [f"{server} addr {endpoint.address} port {endpoint.port}", f"{server} state ready"]
-    return enable + go
+                if before is None or old_slots[number] is not None:
+                    maint_commands.append(f"{server} state maint")
+            elif endpoint != old_slots[number]:
+                enable_commands += [
+                    f"{server} addr {endpoint.address} port {endpoint.port}",
+                    f"{server} state ready",
+                ]
+    return enable_commands + maint_commands
 
 
 _PROTOCOLS = {

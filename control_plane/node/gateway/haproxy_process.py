@@ -101,8 +101,8 @@ class Process:
             if error.code not in _INVALID_CONFIG_CODES:
                 raise
             alerts = [line for line in error.stderr.splitlines() if line.startswith("[ALERT]")]
-            first = (alerts or [error.stderr])[0]
-            message = first.partition(" : ")[2] or first or f"exit code {error.code}"
+            first_alert = (alerts or [error.stderr])[0]
+            message = first_alert.partition(" : ")[2] or first_alert or f"exit code {error.code}"
             return message.replace(f"{target}/", "")
         return ""
 
@@ -154,10 +154,10 @@ async def installed_version() -> tuple[int, int]:
 
 def _write_private_file(path: Path, content: bytes) -> None:
     """Atomically writes a file that only this user can read, because it may hold a key."""
-    partial = path.with_name(f".{path.name}")
-    with open(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+    partial_path = path.with_name(f".{path.name}")
+    with open(os.open(partial_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
         file.write(content)
-    os.replace(partial, path)
+    os.replace(partial_path, path)
 
 
 async def _send_command(socket: Path, text: str) -> str:

@@ -20,14 +20,14 @@ def crt_list_entries(plan: Plan, gateways: Frontend | None) -> Iterator[str]:
     if gateways is not None:
         entries = server_names.shared_port_certificates(plan, gateways)
     bundles = {bundle.name: bundle for bundle in plan.authorities}
-    verified = {site.host: bundles[site.client_ca] for site in plan.sites if site.client_ca}
+    ca_bundle_by_host = {site.host: bundles[site.client_ca] for site in plan.sites if site.client_ca}
     by_name = {host: certificate for certificate, host in entries}
     # Names below a wildcard that asks for certificates must ask too, unless they are hosts of their own.
     site_hosts = {site.host for site in plan.sites}
     for name in by_name.keys() - site_hosts:
-        if bundle := verified.get(hosts.wildcard_for(name)):
-            verified[name] = bundle
-    for host, bundle in sorted(verified.items()):
+        if bundle := ca_bundle_by_host.get(hosts.wildcard_for(name)):
+            ca_bundle_by_host[name] = bundle
+    for host, bundle in sorted(ca_bundle_by_host.items()):
         certificate = by_name.get(host) or by_name.get(hosts.wildcard_for(host)) or default
         crl = f" crl-file {bundle.name}.crl" if bundle.crl else ""
         subdomains = sorted(name for name in site_hosts - {host} if hosts.wildcard_for(name) == host)
@@ -36,7 +36,7 @@ def crt_list_entries(plan: Plan, gateways: Frontend | None) -> Iterator[str]:
         # Hosts that the wildcard no longer covers keep its certificate.
         entries += [(certificate, name) for name in subdomains if name not in by_name]
     yield from server_names.crt_list_lines(
-        [entry for entry in entries if entry[1] not in verified], verified.keys()
+        [entry for entry in entries if entry[1] not in ca_bundle_by_host], ca_bundle_by_host.keys()
     )
 
 

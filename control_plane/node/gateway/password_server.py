@@ -37,18 +37,18 @@ class PasswordServer:
         namespace, users = key.partition("/")[0], self.password_hashes.get(key)
         if users is None or self._pending_by_namespace[namespace] >= limits.PENDING_PASSWORDS:
             return http.Response(status=503)
-        scheme, _, encoded = request.headers.get("authorization", "").partition(" ")
+        scheme, _, encoded_credentials = request.headers.get("authorization", "").partition(" ")
         try:
-            user, _, password = base64.b64decode(encoded.strip(), validate=True).partition(b":")
+            user, _, password = base64.b64decode(encoded_credentials.strip(), validate=True).partition(b":")
         except ValueError:
             return http.Response(status=401)
-        hashed = users.get(user.decode("latin-1"))
-        if scheme.lower() != "basic" or hashed is None:
+        password_hash = users.get(user.decode("latin-1"))
+        if scheme.lower() != "basic" or password_hash is None:
             return http.Response(status=401)
         self._pending_by_namespace[namespace] += 1
         try:
             async with self._locks_by_namespace.setdefault(namespace, asyncio.Lock()):
-                is_valid = await asyncio.to_thread(htpasswd.verify_password, password, hashed)
+                is_valid = await asyncio.to_thread(htpasswd.verify_password, password, password_hash)
         finally:
             self._pending_by_namespace[namespace] -= 1
             if not self._pending_by_namespace[namespace]:

@@ -11,7 +11,7 @@ Item = TypeVar("Item")
 async def find_rejected_objects(
     items: Sequence[Item],
     check: Callable[[Sequence[Item]], Awaitable[str]],
-    postponed: Callable[[Item, Sequence[Item]], Sequence[Item]] = lambda culprit, unchecked: (),
+    postponed: Callable[[Item, Sequence[Item]], Sequence[Item]] = lambda rejected_item, unchecked_items: (),
 ) -> list[tuple[Item, str]]:
     """Finds the items that HAProxy rejects, by bisection, each with the error. Of two items that conflict,
     the later one is reported. The result is empty if the error also occurs without any item.
@@ -20,20 +20,20 @@ async def find_rejected_objects(
         fault: returns the error for a configuration of some items, or "" if there is none.
         postponed: is called for each culprit with the items after it, and returns those to skip this time.
     """
-    remaining, rejected = list(items), list[tuple[Item, str]]()
+    remaining_items, rejected_items = list(items), list[tuple[Item, str]]()
     if await check([]):
         return []
-    good = 0
-    while good < len(remaining) and (problem := await check(remaining)):
-        bad = len(remaining)
-        while bad - good > 1:
-            middle = (good + bad) // 2
-            if error := await check(remaining[:middle]):
-                bad, problem = middle, error
+    valid_count = 0
+    while valid_count < len(remaining_items) and (problem := await check(remaining_items)):
+        failing_count = len(remaining_items)
+        while failing_count - valid_count > 1:
+            midpoint = (valid_count + failing_count) // 2
+            if error := await check(remaining_items[:midpoint]):
+                failing_count, problem = midpoint, error
             else:
-                good = middle
-        culprit, unchecked = remaining[good], remaining[bad:]
-        rejected.append((culprit, problem))
-        skipped = {id(item) for item in postponed(culprit, unchecked)}
-        remaining[good:] = [item for item in unchecked if id(item) not in skipped]
-    return rejected
+                valid_count = midpoint
+        rejected_item, unchecked_items = remaining_items[valid_count], remaining_items[failing_count:]
+        rejected_items.append((rejected_item, problem))
+        skipped_ids = {id(item) for item in postponed(rejected_item, unchecked_items)}
+        remaining_items[valid_count:] = [item for item in unchecked_items if id(item) not in skipped_ids]
+    return rejected_items

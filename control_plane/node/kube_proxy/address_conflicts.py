@@ -49,7 +49,7 @@ class FrontendOwners:
         for frontend in self._frontends_by_service.pop(key, set()) - requested_frontends:
             del self._owner_by_frontend[frontend]
             to_requeue |= self._rejected_services.pop(frontend, set())
-        granted: set[Frontend] = set()
+        granted_frontends: set[Frontend] = set()
         for frontend in requested_frontends:
             owner = self._owner_by_frontend.get(frontend, key)
             if owner != key and frontend in cluster_frontends:
@@ -59,28 +59,28 @@ class FrontendOwners:
                 self._record_conflict(key, frontend, owner)
                 continue
             self._owner_by_frontend[frontend] = key
-            granted.add(frontend)
-        if granted:
-            self._frontends_by_service[key] = granted
-        if granted != requested_frontends:
-            ports = tuple(_with_granted_frontends(port, granted) for port in ports)
+            granted_frontends.add(frontend)
+        if granted_frontends:
+            self._frontends_by_service[key] = granted_frontends
+        if granted_frontends != requested_frontends:
+            ports = tuple(_with_granted_frontends(port, granted_frontends) for port in ports)
         return ports, to_requeue - {key}
 
     def _record_conflict(self, key: ObjectKey, frontend: Frontend, owner: ObjectKey) -> None:
-        rejected = self._rejected_services.setdefault(frontend, set())
-        if key not in rejected:
+        rejected_services = self._rejected_services.setdefault(frontend, set())
+        if key not in rejected_services:
             address, protocol, port = frontend
             log.warning("%s:%d/%s of %s is already in use by %s", address, port, protocol, key, owner)
-            rejected.add(key)
+            rejected_services.add(key)
 
 
-def _with_granted_frontends(port: ServicePort, granted: set[Frontend]) -> ServicePort:
+def _with_granted_frontends(port: ServicePort, granted_frontends: set[Frontend]) -> ServicePort:
     def kept(addresses: tuple[str, ...]) -> tuple[str, ...]:
-        return tuple(ip for ip in addresses if (ip, port.protocol, port.port) in granted)
+        return tuple(ip for ip in addresses if (ip, port.protocol, port.port) in granted_frontends)
 
     return msgspec.structs.replace(
         port,
         external_ips=kept(port.external_ips),
         load_balancer_ips=kept(port.load_balancer_ips),
-        node_port=port.node_port if ("", port.protocol, port.node_port) in granted else 0,
+        node_port=port.node_port if ("", port.protocol, port.node_port) in granted_frontends else 0,
     )

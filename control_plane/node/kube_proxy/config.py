@@ -240,9 +240,9 @@ def _pod_interface_pattern(config: KubeProxyConfiguration) -> str:
             name, interface = "bridgeInterface", config.detect_local.bridge_interface
         case "InterfaceNamePrefix":
             name, interface = "interfaceNamePrefix", config.detect_local.interface_name_prefix
-        case unknown:
+        case unknown_mode:
             raise UsageError(
-                f"detectLocalMode {unknown!r}: "
+                f"detectLocalMode {unknown_mode!r}: "
                 "not ClusterCIDR, NodeCIDR, BridgeInterface, InterfaceNamePrefix"
             )
     if not interface or not interface.replace("-", "").replace(".", "").replace("_", "").isalnum():
@@ -275,10 +275,10 @@ def _normalize_bind_address(name: str, text: str, host: str, port: int) -> str:
         return f"[{text}]:{port}" if ":" in text else f"{text}:{port}"
     except ValueError:
         pass
-    head, separator, number = text.rpartition(":")
+    host_text, separator, number = text.rpartition(":")
     if not separator or not number.isdigit() or int(number) > 65535:
         raise UsageError(f"{name}: {text!r} is not an address and a port")
-    return f"{head or '0.0.0.0'}:{number}"
+    return f"{host_text or '0.0.0.0'}:{number}"
 
 
 def _load_configuration(values: Values) -> KubeProxyConfiguration:
@@ -364,7 +364,9 @@ def _check_feature_gates(config: KubeProxyConfiguration) -> list[str]:
 
     Raises: UsageError for an unsupported feature.
     """
-    requested_gates = {gate: str(enabled).lower() for gate, enabled in (config.feature_gates or {}).items()}
+    requested_gates = {
+        gate: str(is_enabled).lower() for gate, is_enabled in (config.feature_gates or {}).items()
+    }
     try:
         return [
             f"featureGates: {warning}"
@@ -392,7 +394,9 @@ def _parse_ipvs_settings(config: IpvsConfiguration) -> IpvsSettings:
     Raises: UsageError.
     """
     try:
-        excluded = tuple(ipaddress.ip_network(cidr, strict=False) for cidr in config.exclude_cidrs or ())
+        excluded_cidrs = tuple(
+            ipaddress.ip_network(cidr, strict=False) for cidr in config.exclude_cidrs or ()
+        )
     except ValueError as error:
         raise UsageError(f"ipvs.excludeCIDRs: {error}") from error
     timeouts = (
@@ -404,7 +408,7 @@ def _parse_ipvs_settings(config: IpvsConfiguration) -> IpvsSettings:
         raise UsageError("ipvs: timeouts must be greater than or equal to 0")
     return IpvsSettings(
         scheduler=config.scheduler or "rr",
-        excluded=excluded,
+        excluded=excluded_cidrs,
         strict_arp=config.strict_arp,
         timeouts=timeouts,
     )
@@ -428,7 +432,7 @@ def build_settings(values: Values) -> Settings:
     section = config.nftables if mode == NFTABLES else config.iptables
     periods = config.ipvs if mode == IPVS else section
     bit, addresses = section.masquerade_bit, config.node_port_addresses or ()
-    adjust = config.oom_score_adj
+    oom_score_adj = config.oom_score_adj
     return Settings(
         mode=mode,
         kubeconfig=kubeconfig,
@@ -451,7 +455,7 @@ def build_settings(values: Values) -> Settings:
         localhost_node_ports=config.iptables.localhost_node_ports,
         virtual_servers=_parse_ipvs_settings(config.ipvs),
         conntrack=config.conntrack,
-        oom_score_adj=-999 if adjust is None else adjust,
+        oom_score_adj=-999 if oom_score_adj is None else oom_score_adj,
         verbosity=config.logging.verbosity,
         logging_format=config.logging.format,
         profiling=config.enable_profiling,

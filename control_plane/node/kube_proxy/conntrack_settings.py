@@ -27,11 +27,16 @@ def desired_sysctls(config: ConntrackConfiguration, cores: int) -> dict[str, int
     sysctls: dict[str, int] = {}
     per_core = _PER_CORE if config.max_per_core is None else config.max_per_core
     if per_core:
-        scaled, minimum = per_core * cores, _MIN_ENTRIES if config.min is None else config.min
-        sysctls["nf_conntrack_max"] = _MAX_ENTRIES if scaled > _MAX_ENTRIES else max(scaled, minimum)
-    established, close_wait = config.tcp_established_timeout, config.tcp_close_wait_timeout
+        scaled_entries, minimum = per_core * cores, _MIN_ENTRIES if config.min is None else config.min
+        sysctls["nf_conntrack_max"] = (
+            _MAX_ENTRIES if scaled_entries > _MAX_ENTRIES else max(scaled_entries, minimum)
+        )
+    established_timeout, close_wait = config.tcp_established_timeout, config.tcp_close_wait_timeout
     for name, text in (
-        ("nf_conntrack_tcp_timeout_established", _ESTABLISHED if established is None else established),
+        (
+            "nf_conntrack_tcp_timeout_established",
+            _ESTABLISHED if established_timeout is None else established_timeout,
+        ),
         ("nf_conntrack_tcp_timeout_close_wait", _CLOSE_WAIT if close_wait is None else close_wait),
         ("nf_conntrack_udp_timeout", config.udp_timeout),
         ("nf_conntrack_udp_timeout_stream", config.udp_stream_timeout),
@@ -48,16 +53,16 @@ def apply(config: ConntrackConfiguration, folder: Path = _SYSCTL) -> None:
 
     Failures, as inside a container, are only logged.
     """
-    never_lowered = {"nf_conntrack_max", _HASH_SIZE.name}
+    increase_only_keys = {"nf_conntrack_max", _HASH_SIZE.name}
     if config.tcp_close_wait_timeout is None:
-        never_lowered.add("nf_conntrack_tcp_timeout_close_wait")
+        increase_only_keys.add("nf_conntrack_tcp_timeout_close_wait")
     sysctls = desired_sysctls(config, os.cpu_count() or 1)
     values = {folder / name: value for name, value in sysctls.items()}
     if folder == _SYSCTL and "nf_conntrack_max" in sysctls:
         values[_HASH_SIZE] = sysctls["nf_conntrack_max"] // 4
     for path, value in values.items():
         try:
-            if path.name in never_lowered and int(path.read_text()) >= value:
+            if path.name in increase_only_keys and int(path.read_text()) >= value:
                 continue
             path.write_text(str(value))
         except (OSError, ValueError) as error:

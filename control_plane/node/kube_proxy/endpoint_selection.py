@@ -25,24 +25,24 @@ def categorize_endpoints(
 ) -> Backends:
     """Which endpoints serve which traffic on this node. Source: topology.go CategorizeEndpoints."""
     all_endpoints = list(endpoints)
-    hinted = _apply_topology_hints([item for item in all_endpoints if item.ready], node_name, zone)
-    cluster = hinted or _serving_terminating_endpoints(all_endpoints)
+    hinted_endpoints = _apply_topology_hints([item for item in all_endpoints if item.ready], node_name, zone)
+    cluster = hinted_endpoints or _serving_terminating_endpoints(all_endpoints)
     local_endpoints = [item for item in all_endpoints if item.node == node_name]
-    local = [item for item in local_endpoints if item.ready] or _serving_terminating_endpoints(
+    usable_local = [item for item in local_endpoints if item.ready] or _serving_terminating_endpoints(
         local_endpoints
     )
-    return Backends(tuple(cluster), tuple(local), bool(cluster), tuple(all_endpoints))
+    return Backends(tuple(cluster), tuple(usable_local), bool(cluster), tuple(all_endpoints))
 
 
-def _apply_topology_hints(ready: list[Endpoint], node_name: str, zone: str) -> list[Endpoint]:
+def _apply_topology_hints(ready_endpoints: list[Endpoint], node_name: str, zone: str) -> list[Endpoint]:
     """Applies topology hints: returns the endpoints for this node, else for its zone, else all."""
-    if all(item.nodes for item in ready):
-        hinted_for_node = [item for item in ready if node_name in item.nodes]
+    if all(item.nodes for item in ready_endpoints):
+        hinted_for_node = [item for item in ready_endpoints if node_name in item.nodes]
         if hinted_for_node:
             return hinted_for_node
-    if zone and all(item.zones for item in ready):
-        return [item for item in ready if zone in item.zones] or ready
-    return ready
+    if zone and all(item.zones for item in ready_endpoints):
+        return [item for item in ready_endpoints if zone in item.zones] or ready_endpoints
+    return ready_endpoints
 
 
 def _serving_terminating_endpoints(endpoints: list[Endpoint]) -> list[Endpoint]:

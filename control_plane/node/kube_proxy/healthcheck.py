@@ -83,26 +83,26 @@ class HealthServers:
 
     async def reconcile(self) -> None:
         """Opens and closes ports as Services ask for them."""
-        desired: dict[int, ObjectKey] = {}
+        desired_ports: dict[int, ObjectKey] = {}
         for proxier in self._proxiers:
-            desired |= proxier.health_check_ports()
-        for number in [
-            number for number, (key, _) in self._servers_by_port.items() if desired.get(number) != key
+            desired_ports |= proxier.health_check_ports()
+        for port in [
+            port for port, (key, _) in self._servers_by_port.items() if desired_ports.get(port) != key
         ]:
-            await self._servers_by_port.pop(number)[1].stop()
-        for number, key in desired.items():
-            if number in self._servers_by_port:
+            await self._servers_by_port.pop(port)[1].stop()
+        for port, key in desired_ports.items():
+            if port in self._servers_by_port:
                 continue
             server = http.Server(self._build_service_health_handler(key))
             try:
-                await server.start("::", number)
+                await server.start("::", port)
             except OSError as error:
-                if number not in self._unavailable_ports:
-                    self._report_listen_failure(key, number, error)
-                    self._unavailable_ports.add(number)
+                if port not in self._unavailable_ports:
+                    self._report_listen_failure(key, port, error)
+                    self._unavailable_ports.add(port)
                 continue
-            self._unavailable_ports.discard(number)
-            self._servers_by_port[number] = key, server
+            self._unavailable_ports.discard(port)
+            self._servers_by_port[port] = key, server
 
     def _is_healthy(self) -> bool:
         now, period = time.time(), self._settings.sync_period
@@ -143,8 +143,10 @@ class HealthServers:
         }
         if request.path == "/healthz":
             proxier = self._proxiers[0]
-            body["nodeEligible"] = eligible = not proxier.is_node_missing and is_node_eligible(proxier.node)
-            is_ok = is_ok and eligible
+            body["nodeEligible"] = is_eligible = not proxier.is_node_missing and is_node_eligible(
+                proxier.node
+            )
+            is_ok = is_ok and is_eligible
         status = 200 if is_ok else 503
         metrics.HEALTH_RESPONSES[request.path].labels(status).inc()
         return http.json_response(body, status)
@@ -152,13 +154,13 @@ class HealthServers:
     def _build_service_health_handler(self, key: ObjectKey) -> http.Handler:
         async def handle(_: http.Request) -> http.Response:
             count = max(proxier.local_endpoint_count(key) for proxier in self._proxiers)
-            healthy = self._is_healthy()
+            is_healthy = self._is_healthy()
             body = {
                 "service": {"namespace": key.namespace, "name": key.name},
                 "localEndpoints": count,
-                "serviceProxyHealthy": healthy,
+                "serviceProxyHealthy": is_healthy,
             }
             weight = ("X-Load-Balancing-Endpoint-Weight", str(count))
-            return http.json_response(body, 200 if count and healthy else 503, (weight,))
+            return http.json_response(body, 200 if count and is_healthy else 503, (weight,))
 
         return handle

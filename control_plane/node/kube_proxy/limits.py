@@ -43,8 +43,8 @@ class Budget:
 
         Returns why the Service is rejected ("" if it is not), and the rejected Services that may fit now.
         """
-        before = self._entries_by_service.pop(key, 0)
-        used_entries = self._entries_by_namespace.pop(key.namespace, 0) - before
+        old_count = self._entries_by_service.pop(key, 0)
+        used_entries = self._entries_by_namespace.pop(key.namespace, 0) - old_count
         problem = ""
         if count > SERVICE_ENTRIES:
             problem = f"its ports times its endpoints and addresses exceed {SERVICE_ENTRIES}"
@@ -52,12 +52,14 @@ class Budget:
             problem = (
                 f"ports times endpoints and addresses exceed {NAMESPACE_SERVICE_ENTRIES} in its namespace"
             )
-        after = 0 if problem else count
-        if after:
-            self._entries_by_service[key] = after
-        if used_entries + after:
-            self._entries_by_namespace[key.namespace] = used_entries + after
-        to_requeue = self._over_quota_services.pop(key.namespace, set()) - {key} if after < before else set()
+        new_count = 0 if problem else count
+        if new_count:
+            self._entries_by_service[key] = new_count
+        if used_entries + new_count:
+            self._entries_by_namespace[key.namespace] = used_entries + new_count
+        to_requeue = (
+            self._over_quota_services.pop(key.namespace, set()) - {key} if new_count < old_count else set()
+        )
         if problem and count <= SERVICE_ENTRIES:
             self._over_quota_services.setdefault(key.namespace, set()).add(key)
         return problem, to_requeue

@@ -36,12 +36,12 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
 
 def allowed_sources(port: ServicePort, node: Node) -> list[str]:
     """Returns the sources that may connect to a Service's load balancer IPs."""
-    allowed = list(port.source_ranges)
+    allowed_cidrs = list(port.source_ranges)
     # A node that holds a load balancer IP uses it as the source of its own connections to that IP.
     node_ip = ipaddress.ip_address(node.ip) if node.ip else None
-    if node_ip and any(node_ip in ipaddress.ip_network(cidr, False) for cidr in allowed):
-        allowed += port.load_balancer_ips
-    return allowed
+    if node_ip and any(node_ip in ipaddress.ip_network(cidr, False) for cidr in allowed_cidrs):
+        allowed_cidrs += port.load_balancer_ips
+    return allowed_cidrs
 
 
 class Rules(Protocol):

@@ -198,13 +198,13 @@ class Proxier:
 
     def _record_trigger_time(self, item: v1.EndpointSlice) -> None:
         """Records each change trigger time once, for the network programming latency metric."""
-        key, trigger = key_of(item), annotations_of(item).get(TRIGGER_TIME, "")
+        key, trigger_time = key_of(item), annotations_of(item).get(TRIGGER_TIME, "")
         if self._slice_informer.lister.get_by_key(key) is None:
             self._trigger_time_by_slice.pop(key, None)
-        elif trigger and self._trigger_time_by_slice.get(key) != trigger:
-            self._trigger_time_by_slice[key] = trigger
+        elif trigger_time and self._trigger_time_by_slice.get(key) != trigger_time:
+            self._trigger_time_by_slice[key] = trigger_time
             with contextlib.suppress(ValueError):
-                self._pending_trigger_times.append(parse_time(trigger).timestamp())
+                self._pending_trigger_times.append(parse_time(trigger_time).timestamp())
 
     async def run(self) -> None:
         if await self._rules_writer.is_installed():
@@ -216,7 +216,7 @@ class Proxier:
         try:
             while True:
                 self._sync_requested_event.clear()
-                started = self._clock.monotonic()
+                start_time = self._clock.monotonic()
                 try:
                     await self.sync()
                 except subprocesses.CommandError as error:
@@ -226,7 +226,7 @@ class Proxier:
                     await self._clock.sleep(self._settings.min_sync_period)
                     continue
                 await self._wait_for_changes(
-                    self._settings.min_sync_period - (self._clock.monotonic() - started)
+                    self._settings.min_sync_period - (self._clock.monotonic() - start_time)
                 )
         finally:
             self._rules_writer.close()
@@ -253,17 +253,19 @@ class Proxier:
         start, is_full_sync = time.perf_counter(), self._needs_full_sync
         if self._has_written_rules and is_full_sync and not await self._rules_writer.is_installed():
             self._rules_writer.force_full_sync()
-        dirty = self._pop_dirty_services()
-        triggered, self._pending_trigger_times = self._pending_trigger_times, []
-        node = await self._recompute_services(dirty)
-        await self._rules_writer.write(self._ports_by_service, dirty, node)
+        dirty_keys = self._pop_dirty_services()
+        trigger_times, self._pending_trigger_times = self._pending_trigger_times, []
+        node = await self._recompute_services(dirty_keys)
+        await self._rules_writer.write(self._ports_by_service, dirty_keys, node)
         self._has_written_rules = True
         now = time.time()
         self.sync_progress.record_synced(now, more=self._sync_requested_event.is_set())
         metrics.LAST_SYNC.labels(self.ip_family).set(now)
-        for traffic, count in count_ports_without_local_endpoints(self._ports_by_service.values()).items():
-            metrics.NO_LOCAL_ENDPOINTS.labels(traffic, self.ip_family).set(count)
-        for trigger_time in triggered:
+        for traffic_policy, count in count_ports_without_local_endpoints(
+            self._ports_by_service.values()
+        ).items():
+            metrics.NO_LOCAL_ENDPOINTS.labels(traffic_policy, self.ip_family).set(count)
+        for trigger_time in trigger_times:
             # Ignore changes from before this process started.
             if trigger_time >= self._started_at:
                 metrics.PROGRAMMING_SECONDS.labels(self.ip_family).observe(now - trigger_time)
@@ -290,17 +292,17 @@ class Proxier:
             self._other_modes.pop()
 
     def _pop_dirty_services(self) -> set[ObjectKey]:
-        dirty, self._dirty_services = self._dirty_services, set()
+        dirty_keys, self._dirty_services = self._dirty_services, set()
         if self._needs_full_sync:
             self._needs_full_sync = False
-            dirty = {*self._service_informer.lister.keys(), *self._ports_by_service}
-        return dirty
+            dirty_keys = {*self._service_informer.lister.keys(), *self._ports_by_service}
+        return dirty_keys
 
-    async def _recompute_services(self, dirty: set[ObjectKey]) -> Node:
+    async def _recompute_services(self, dirty_keys: set[ObjectKey]) -> Node:
         """Recomputes the changed Services and returns the node settings."""
         zone = labels_of(self.node or {}).get(ZONE, "")
         node_ports, all_addresses = await self._node_port_addresses()
-        queue = deque(sorted(dirty, key=self._creation_order_key))
+        queue = deque(sorted(dirty_keys, key=self._creation_order_key))
         while queue:
             key = queue.popleft()
             service = self._service_informer.lister.get_by_key(key)
@@ -312,7 +314,7 @@ class Proxier:
             to_requeue |= over_quota_keys
             entries = self._build_port_entries(ports, slices, zone)
             self._track_udp_frontends(key, stale_udp_flows.udp_frontends(entries, node_ports))
-            dirty |= to_requeue
+            dirty_keys |= to_requeue
             queue.extend(to_requeue)
             if entries:
                 self._ports_by_service[key] = entries
@@ -328,16 +330,16 @@ class Proxier:
 
     def _report_skipped_service(self, key: ObjectKey, service: v1.Service | None, problem: str) -> None:
         """Logs a Service that is left out and records an Event, once while the reason stays the same."""
-        before = self._skip_reason_by_service.pop(key, "")
+        old_reason = self._skip_reason_by_service.pop(key, "")
         if not problem or service is None:
             return
         self._skip_reason_by_service[key] = problem
-        if problem != before:
+        if problem != old_reason:
             message = f"the Service is not proxied: {problem}"
             log.warning("%s: %s", key, message)
             if self._recorder is not None:
-                involved = {**service, "apiVersion": "v1", "kind": "Service"}
-                self._recorder.event(involved, "Warning", "Refused", message)
+                involved_object = {**service, "apiVersion": "v1", "kind": "Service"}
+                self._recorder.event(involved_object, "Warning", "Refused", message)
 
     def _creation_order_key(self, key: ObjectKey) -> tuple[str, ObjectKey]:
         """Sorts Services by age, so that the oldest keeps a contested address after a restart.
@@ -347,16 +349,18 @@ class Proxier:
         service = self._service_informer.lister.get_by_key(key) or {}
         return str(metadata(service).get("creationTimestamp") or ""), key
 
-    def _track_udp_frontends(self, key: ObjectKey, now: stale_udp_flows.Frontends) -> None:
+    def _track_udp_frontends(self, key: ObjectKey, new_frontends: stale_udp_flows.Frontends) -> None:
         """Queues new UDP frontends, and those whose endpoints changed, for stale flow cleanup."""
-        before = self._udp_frontends.pop(key, {})
-        for peer in before.keys() - now.keys():
+        old_frontends = self._udp_frontends.pop(key, {})
+        for peer in old_frontends.keys() - new_frontends.keys():
             self._pending_udp_cleanup.pop(peer, None)
         self._pending_udp_cleanup |= {
-            peer: serving for peer, serving in now.items() if before.get(peer) != serving
+            peer: serving_endpoints
+            for peer, serving_endpoints in new_frontends.items()
+            if old_frontends.get(peer) != serving_endpoints
         }
-        if now:
-            self._udp_frontends[key] = now
+        if new_frontends:
+            self._udp_frontends[key] = new_frontends
 
     def _pod_cidr(self) -> str:
         """Returns the cluster CIDR, or this node's pod CIDR if detectLocalMode is NodeCIDR."""
@@ -366,14 +370,14 @@ class Proxier:
             )
         return self._settings.cluster_cidrs.get(self._family, "")
 
-    def _node_addresses(self, kinds: tuple[str, ...]) -> list[str]:
-        reported = ((self.node or {}).get("status") or {}).get("addresses") or ()
-        node_ips = (str(item["address"]) for item in reported if item.get("type") in kinds)
+    def _node_addresses(self, address_types: tuple[str, ...]) -> list[str]:
+        reported_addresses = ((self.node or {}).get("status") or {}).get("addresses") or ()
+        node_ips = (str(item["address"]) for item in reported_addresses if item.get("type") in address_types)
         return list(addresses(node_ips, ipv6=self._is_ipv6))
 
     def _service_slices(self, key: ObjectKey) -> dict[str, list[v1.EndpointSlice]]:
-        indexed = self._slice_informer.lister.by_index("service", str(key))
-        return slices_by_port(item for item in indexed if item.get("addressType") == self.ip_family)
+        indexed_slices = self._slice_informer.lister.by_index("service", str(key))
+        return slices_by_port(item for item in indexed_slices if item.get("addressType") == self.ip_family)
 
     def _build_port_entries(
         self, ports: Iterable[ServicePort], slices: Mapping[str, list[v1.EndpointSlice]], zone: str

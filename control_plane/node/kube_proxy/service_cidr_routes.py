@@ -38,9 +38,9 @@ _MIN_SYNC_INTERVAL: Final = 1.0
 def merged_cidrs(service_cidrs: Iterable[Object], *, ipv6: bool) -> tuple[str, ...]:
     """One family's ranges of ServiceCIDR objects, merged so that none overlap."""
     cidrs = (text for item in service_cidrs for text in (item.get("spec") or {}).get("cidrs") or ())
-    parsed = (validation_names.parse_cidr(text) for text in cidrs)
+    parsed_cidrs = (validation_names.parse_cidr(text) for text in cidrs)
     networks: list[Any] = [
-        network for network in parsed if network is not None and (network.version == 6) == ipv6
+        network for network in parsed_cidrs if network is not None and (network.version == 6) == ipv6
     ]
     return tuple(map(str, ipaddress.collapse_addresses(networks)))
 
@@ -62,10 +62,10 @@ class ServiceRoutes:
     async def run(self) -> None:
         """Syncs after every change of the routing table, at most once a second."""
         loop = asyncio.get_running_loop()
-        kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
-        with socket.socket(socket.AF_NETLINK, kind, socket.NETLINK_ROUTE) as monitor:
-            monitor.bind((0, _NETLINK_ROUTE_GROUPS[self._is_ipv6]))
-            loop.add_reader(monitor, self._on_route_change, monitor)
+        socket_type = socket.SOCK_RAW | socket.SOCK_NONBLOCK
+        with socket.socket(socket.AF_NETLINK, socket_type, socket.NETLINK_ROUTE) as netlink_socket:
+            netlink_socket.bind((0, _NETLINK_ROUTE_GROUPS[self._is_ipv6]))
+            loop.add_reader(netlink_socket, self._on_route_change, netlink_socket)
             try:
                 while True:
                     self._sync_requested_event.clear()
@@ -78,12 +78,12 @@ class ServiceRoutes:
                         async with asyncio.timeout(_RESYNC):
                             await self._sync_requested_event.wait()
             finally:
-                loop.remove_reader(monitor)
+                loop.remove_reader(netlink_socket)
 
-    def _on_route_change(self, monitor: socket.socket) -> None:
+    def _on_route_change(self, netlink_socket: socket.socket) -> None:
         # An overflow is reported as an error, and also means that something changed.
         with contextlib.suppress(OSError):
-            monitor.recv(1 << 16)
+            netlink_socket.recv(1 << 16)
         self.request_sync()
 
 
@@ -95,13 +95,15 @@ async def sync(cidrs: Collection[str], node_ip: str, *, ipv6: bool) -> None:
         output = await subprocesses.run(*ip, "-N", "-j", "route", "show", *selector)
         return list(msgspec.json.decode(output.strip() or b"[]"))
 
-    unrouted = [cidr for cidr in cidrs if not any(map(_is_foreign_unicast_route, await show("match", cidr)))]
-    device = await _route_interface(node_ip, ipv6=ipv6) if unrouted else ""
-    desired = {(cidr, device) for cidr in unrouted if device}
-    current = {(route["dst"], route.get("dev")) for route in await show("proto", PROTOCOL)}
-    for cidr, _ in current - desired:
+    unrouted_cidrs = [
+        cidr for cidr in cidrs if not any(map(_is_foreign_unicast_route, await show("match", cidr)))
+    ]
+    device = await _route_interface(node_ip, ipv6=ipv6) if unrouted_cidrs else ""
+    desired_routes = {(cidr, device) for cidr in unrouted_cidrs if device}
+    current_routes = {(route["dst"], route.get("dev")) for route in await show("proto", PROTOCOL)}
+    for cidr, _ in current_routes - desired_routes:
         await subprocesses.run(*ip, "route", "del", cidr, "proto", PROTOCOL)
-    for cidr, _ in desired - current:
+    for cidr, _ in desired_routes - current_routes:
         log.info("no route covers the Service CIDR %s: adding one on %s", cidr, device)
         await subprocesses.run(
             *ip, "route", "replace", cidr, "dev", device, "proto", PROTOCOL, "metric", _METRIC

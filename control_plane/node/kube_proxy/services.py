@@ -98,8 +98,8 @@ def canonical_ip(text: str) -> str:
     transaction for all Services.
     """
     address = validation_names.parse_ip(text)
-    mapped = address.ipv4_mapped if isinstance(address, ipaddress.IPv6Address) else None
-    return str(mapped or address or "")
+    mapped_ipv4 = address.ipv4_mapped if isinstance(address, ipaddress.IPv6Address) else None
+    return str(mapped_ipv4 or address or "")
 
 
 def addresses(texts: Iterable[str], *, ipv6: bool) -> tuple[str, ...]:
@@ -134,8 +134,8 @@ def service_ports(service: v1.Service, *, ipv6: bool = False) -> list[ServicePor
         affinity = int(client_ip.get("timeoutSeconds") or 10800)
     ingress = ((service.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ()
     external_ips = addresses(spec.get("externalIPs") or (), ipv6=ipv6)
-    balanced = [entry.get("ip") or "" for entry in ingress if entry.get("ipMode", "VIP") == "VIP"]
-    load_balancer_ips = addresses(balanced if service_type == "LoadBalancer" else (), ipv6=ipv6)
+    balancer_ips = [entry.get("ip") or "" for entry in ingress if entry.get("ipMode", "VIP") == "VIP"]
+    load_balancer_ips = addresses(balancer_ips if service_type == "LoadBalancer" else (), ipv6=ipv6)
     source_ranges = tuple(
         str(network)
         for cidr in spec.get("loadBalancerSourceRanges") or ()
@@ -203,7 +203,7 @@ def _parse_endpoint(endpoint: v1.Endpoint, port: int) -> Endpoint | None:
     if not ip:
         return None
     state = endpoint.get("conditions") or {}
-    hinted = endpoint.get("hints") or {}
+    hints = endpoint.get("hints") or {}
     return Endpoint(
         ip=ip,
         port=port,
@@ -211,6 +211,6 @@ def _parse_endpoint(endpoint: v1.Endpoint, port: int) -> Endpoint | None:
         serving=state.get("serving") is not False,
         terminating=bool(state.get("terminating")),
         node=str(endpoint.get("nodeName") or ""),
-        zones=tuple(zone["name"] for zone in hinted.get("forZones") or ()),
-        nodes=tuple(node["name"] for node in hinted.get("forNodes") or ()),
+        zones=tuple(zone["name"] for zone in hints.get("forZones") or ()),
+        nodes=tuple(node["name"] for node in hints.get("forNodes") or ()),
     )

@@ -37,11 +37,13 @@ def udp_frontends(
     for port, backends in entries:
         if port.protocol != "udp":
             continue
-        serving = frozenset((item.ip, item.port) for item in backends.known if item.ready or item.serving)
+        serving_endpoints = frozenset(
+            (item.ip, item.port) for item in backends.known if item.ready or item.serving
+        )
         for address in (port.cluster_ip, *port.external_ips, *port.load_balancer_ips):
-            result[address, port.port] = serving
+            result[address, port.port] = serving_endpoints
         if port.node_port:
-            result.update({(address, port.node_port): serving for address in node_addresses})
+            result.update({(address, port.node_port): serving_endpoints for address in node_addresses})
     return result
 
 
@@ -50,10 +52,10 @@ def find_stale_flows(listing: bytes, desired: Mapping[Peer, frozenset[Peer]]) ->
     flows = set()
     for match in _FLOW.finditer(listing):
         frontend = match[1].decode(), int(match[2])
-        serving = desired.get(frontend)
-        answering = match[3].decode(), int(match[4])
-        if serving is not None and answering not in serving:
-            flows.add((frontend, answering))
+        serving_endpoints = desired.get(frontend)
+        reply_source = match[3].decode(), int(match[4])
+        if serving_endpoints is not None and reply_source not in serving_endpoints:
+            flows.add((frontend, reply_source))
     return sorted(flows)
 
 
@@ -63,11 +65,11 @@ async def delete_stale_flows(family: str, desired: Mapping[Peer, frozenset[Peer]
     start = time.perf_counter()
     try:
         listing = await subprocesses.run("conntrack", "-L", *protocol)
-        for (address, port), (ip, number) in find_stale_flows(listing, desired):
+        for (address, port), (ip, port_number) in find_stale_flows(listing, desired):
             await _delete_conntrack_entries(
                 *protocol,
                 *("--orig-dst", address, "--orig-port-dst", str(port)),
-                *("--reply-src", ip, "--reply-port-src", str(number)),
+                *("--reply-src", ip, "--reply-port-src", str(port_number)),
             )
     except subprocesses.CommandError as error:
         log.warning("stale UDP flows could not be removed: %s", error)

@@ -103,11 +103,11 @@ def decode(document: object, path: str) -> KubeletConfiguration:
 
 
 def _check_allowlist(config: KubeletConfiguration, path: str) -> None:
-    name, allowed = "preloadedImagesVerificationAllowlist", config.preloaded_images_verification_allowlist
-    if allowed and config.image_pull_credentials_verification_policy != "NeverVerifyAllowlistedImages":
+    name, allowlist = "preloadedImagesVerificationAllowlist", config.preloaded_images_verification_allowlist
+    if allowlist and config.image_pull_credentials_verification_policy != "NeverVerifyAllowlistedImages":
         text = "imagePullCredentialsVerificationPolicy is not NeverVerifyAllowlistedImages"
         raise UsageError(f"{path}: can't set {name} if {text}")
-    for pattern in allowed:
+    for pattern in allowlist:
         problem = credential_verification.allowlist_entry_error(pattern)
         if problem:
             raise UsageError(f"{path}: {name}: {pattern!r}: {problem}")
@@ -117,7 +117,7 @@ def ineffective_setting_warnings(config: KubeletConfiguration) -> list[str]:
     """Returns a warning for each non-default setting that has no effect."""
     defaults = KubeletConfiguration()
     return [
-        *(f"featureGates: {note}" for note in feature_gate_warnings(config)),
+        *(f"featureGates: {warning}" for warning in feature_gate_warnings(config)),
         *(
             f"{key} has no effect: {reason}"
             for key, reason in _INEFFECTIVE_SETTINGS.items()
@@ -139,6 +139,6 @@ def to_configz_object(config: KubeletConfiguration) -> dict[str, Any]:
             }
         return list(value) if isinstance(value, tuple) else value
 
-    masked = dict.fromkeys(config.static_pod_url_header, (MASKED,))
-    document: dict[str, Any] = encode(msgspec.structs.replace(config, static_pod_url_header=masked))
+    masked_headers = dict.fromkeys(config.static_pod_url_header, (MASKED,))
+    document: dict[str, Any] = encode(msgspec.structs.replace(config, static_pod_url_header=masked_headers))
     return document

@@ -16,12 +16,12 @@ def parse(text: str) -> CpuSet:
     """
     cpus: set[int] = set()
     for cpu_range in filter(None, text.strip().split(",")):
-        first, dash, last = cpu_range.partition("-")
-        if not first.isdecimal() or (dash and not last.isdecimal()):
+        first_cpu, dash, last_cpu = cpu_range.partition("-")
+        if not first_cpu.isdecimal() or (dash and not last_cpu.isdecimal()):
             raise ValueError(f"{cpu_range!r} is neither a CPU number nor a range such as 0-3")
-        if dash and int(last) < int(first):
+        if dash and int(last_cpu) < int(first_cpu):
             raise ValueError(f"{cpu_range!r} ends before it starts")
-        cpus.update(range(int(first), int(last or first) + 1))
+        cpus.update(range(int(first_cpu), int(last_cpu or first_cpu) + 1))
     return frozenset(cpus)
 
 
@@ -33,7 +33,10 @@ def format_cpu_list(cpus: Iterable[int]) -> str:
             ranges[-1][1] = cpu
         else:
             ranges.append([cpu, cpu])
-    return ",".join(str(first) if first == last else f"{first}-{last}" for first, last in ranges)
+    return ",".join(
+        str(first_cpu) if first_cpu == last_cpu else f"{first_cpu}-{last_cpu}"
+        for first_cpu, last_cpu in ranges
+    )
 
 
 def online_cpus(path: str = "/sys/devices/system/cpu/online") -> CpuSet:

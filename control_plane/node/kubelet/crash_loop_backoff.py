@@ -51,10 +51,10 @@ class CrashLoopBackOff:
             else json.dumps([spec.get("image"), spec.get("resources")], sort_keys=True)
         )
         key = f"{pod_uid}_{previous.name}_{version}"
-        finished = previous.finished_at / 1e9
-        if remaining := self._backoff.remaining_seconds(key, finished, now):
-            return BackoffDelay(self._backoff.current_delay(key), remaining)
-        self._backoff.record_attempt(key, finished, now)
+        finished_at = previous.finished_at / 1e9
+        if remaining_seconds := self._backoff.remaining_seconds(key, finished_at, now):
+            return BackoffDelay(self._backoff.current_delay(key), remaining_seconds)
+        self._backoff.record_attempt(key, finished_at, now)
         return None
 
     def forget(self, pod_uid: str) -> None:

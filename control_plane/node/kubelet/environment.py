@@ -62,10 +62,10 @@ def build_environment(
 
     Raises: ContainerEnvError if a required reference is missing; TooLarge.
     """
-    links = pod_util.spec_of(pod).get("enableServiceLinks") is not False
-    service_values = service_environment(services, meta.namespace_of(pod), links)
+    enable_service_links = pod_util.spec_of(pod).get("enableServiceLinks") is not False
+    service_values = service_environment(services, meta.namespace_of(pod), enable_service_links)
     values: dict[str, str] = {}
-    skipped: list[str] = []
+    skipped_keys: list[str] = []
     length = 0
 
     def set_variable(name: str, value: str) -> None:
@@ -77,7 +77,7 @@ def build_environment(
 
     for source in container.get("envFrom") or ():
         source_values: dict[str, str] = {}
-        skipped += _apply_env_from_source(pod, source, lookup, source_values)
+        skipped_keys += _apply_env_from_source(pod, source, lookup, source_values)
         for name, text in source_values.items():
             set_variable(name, text)
     variables = ChainMap(values, service_values)
@@ -90,28 +90,28 @@ def build_environment(
             set_variable(entry["name"], value)
     for name, value in service_values.items():
         values.setdefault(name, value)
-    return Environment(values, tuple(skipped))
+    return Environment(values, tuple(skipped_keys))
 
 
 def _apply_env_from_source(
-    pod: v1.Pod, source: v1.EnvFromSource, lookup: Lookup, values: dict[str, str]
+    pod: v1.Pod, source: v1.EnvFromSource, lookup_object: Lookup, values: dict[str, str]
 ) -> list[str]:
     prefix = source.get("prefix") or ""
-    skipped: list[str] = []
+    skipped_keys: list[str] = []
     for reference, kind in ((source.get("configMapRef"), "ConfigMap"), (source.get("secretRef"), "Secret")):
         if not reference:
             continue
-        obj = lookup(kind, reference["name"])
+        obj = lookup_object(kind, reference["name"])
         if obj is None:
             if reference.get("optional"):
                 continue
             raise ContainerEnvError(f'{kind.lower()} "{reference["name"]}" not found')
         for key, value in config_map_or_secret_data(kind, obj).items():
             if validation_names.is_relaxed_env_var_name(prefix + key):
-                skipped.append(key)
+                skipped_keys.append(key)
             else:
                 values[prefix + key] = value
-    return skipped
+    return skipped_keys
 
 
 def config_map_or_secret_data(kind: str, obj: meta.Object) -> dict[str, str]:
@@ -127,7 +127,7 @@ def _resolve_value_from(
     container: v1.Container,
     source: v1.EnvVarSource,
     facts: DownwardApiValues,
-    lookup: Lookup,
+    lookup_object: Lookup,
     file_value: FileValue,
 ) -> str | None:
     if "fieldRef" in source:
@@ -148,7 +148,7 @@ def _resolve_value_from(
         (source.get("secretKeyRef"), "Secret"),
     ):
         if selector:
-            return _resolve_key_ref(pod, kind, selector, lookup)
+            return _resolve_key_ref(pod, kind, selector, lookup_object)
     raise ContainerEnvError(f"environment source {', '.join(source)} is not supported by this kubelet")
 
 
@@ -161,17 +161,17 @@ def _resolve_file_key_ref(reference: v1.FileKeySelector, file_value: FileValue) 
 
 
 def _resolve_key_ref(
-    pod: v1.Pod, kind: str, reference: v1.ConfigMapKeySelector | v1.SecretKeySelector, lookup: Lookup
+    pod: v1.Pod, kind: str, reference: v1.ConfigMapKeySelector | v1.SecretKeySelector, lookup_object: Lookup
 ) -> str | None:
-    name, key, optional = reference["name"], reference["key"], reference.get("optional")
-    obj = lookup(kind, name)
+    name, key, is_optional = reference["name"], reference["key"], reference.get("optional")
+    obj = lookup_object(kind, name)
     if obj is None:
-        if optional:
+        if is_optional:
             return None
         raise ContainerEnvError(f'{kind.lower()} "{name}" not found')
     data = config_map_or_secret_data(kind, obj)
     if key not in data:
-        if optional:
+        if is_optional:
             return None
         raise ContainerEnvError(f"couldn't find key {key} in {kind} {meta.namespace_of(pod)}/{name}")
     return data[key]
@@ -230,11 +230,11 @@ def resolve_resource_field_ref(
 
     ``allocatable`` supplies missing limits.
     """
-    kind, _, name = str(reference["resource"]).partition(".")
+    section, _, name = str(reference["resource"]).partition(".")
     resources: Mapping[str, Any] = container.get("resources") or {}
-    amount = (resources.get(kind) or {}).get(name)
-    if kind == "limits" and not name.startswith("hugepages-") and not quantity.parse(amount or "0"):
+    amount = (resources.get(section) or {}).get(name)
+    if section == "limits" and not name.startswith("hugepages-") and not quantity.parse(amount or "0"):
         amount = allocatable.get(name)
     divisor = str(reference.get("divisor") or "0")
-    unit = quantity.parse(divisor) if quantity.parse(divisor) else quantity.parse("1")
-    return str(math.ceil(quantity.parse(amount or "0") / unit))
+    divisor_amount = quantity.parse(divisor) if quantity.parse(divisor) else quantity.parse("1")
+    return str(math.ceil(quantity.parse(amount or "0") / divisor_amount))

@@ -43,13 +43,15 @@ class Reporter:
             log.info("%s %s/%s: %s: %s", kind, meta.namespace_of(pod), meta.name_of(pod), reason, message)
             return
         target = self._get_involved_object(pod) or pod
-        involved = {"apiVersion": "v1", "kind": "Pod", "metadata": target.get("metadata") or {}}
-        self._recorder.event(involved, kind, reason, message, field_path=field, annotations=annotations)
+        involved_object = {"apiVersion": "v1", "kind": "Pod", "metadata": target.get("metadata") or {}}
+        self._recorder.event(
+            involved_object, kind, reason, message, field_path=field, annotations=annotations
+        )
 
     def node(self, kind: str, reason: str, message: str) -> None:
         if self._recorder is None:
             log.info("%s node: %s: %s", kind, reason, message)
             return
         metadata = {"name": self._node_name, "uid": self._node_name}
-        involved = {"apiVersion": "v1", "kind": "Node", "metadata": metadata}
-        self._recorder.event(involved, kind, reason, message)
+        involved_object = {"apiVersion": "v1", "kind": "Node", "metadata": metadata}
+        self._recorder.event(involved_object, kind, reason, message)

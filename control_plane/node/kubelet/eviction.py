@@ -143,20 +143,22 @@ class EvictionManager:
 
     async def run(self) -> None:
         while True:
-            evicted: list[str] = []
+            evicted_uids: list[str] = []
             try:
-                evicted = await self.check()
+                evicted_uids = await self.check()
             except (OSError, cri_client.RuntimeCallError) as error:
                 log.warning("the eviction manager failed to check or reclaim resources: %s", error)
-            await (self._wait_for_pods_cleanup(evicted) if evicted else self._clock.sleep(_INTERVAL))
+            await (
+                self._wait_for_pods_cleanup(evicted_uids) if evicted_uids else self._clock.sleep(_INTERVAL)
+            )
 
-    async def _wait_for_pods_cleanup(self, evicted: Sequence[str]) -> None:
+    async def _wait_for_pods_cleanup(self, evicted_uids: Sequence[str]) -> None:
         """Waits for evicted pods to free their resources, so that no further pod is evicted needlessly."""
         deadline = self._clock.monotonic() + _CLEANUP_TIMEOUT_SECONDS
         while self._clock.monotonic() < deadline:
             await self._clock.sleep(_POST_EVICTION_SECONDS)
-            stopped = not any(meta.uid_of(pod) in evicted for pod in self._callbacks.active())
-            if stopped and self._callbacks.released(evicted):
+            all_stopped = not any(meta.uid_of(pod) in evicted_uids for pod in self._callbacks.active())
+            if all_stopped and self._callbacks.released(evicted_uids):
                 break
         if {eviction_thresholds.SIGNALS[item.signal][0] for item in self._thresholds_past_grace} == {
             "DiskPressure"
@@ -165,9 +167,9 @@ class EvictionManager:
             await self._clock.sleep(_INTERVAL)
 
     def observe_signals(self) -> dict[str, eviction_thresholds.Observation]:
-        disks = {name: machine.disk(path) for name, path in self._filesystem_paths.items()}
+        disk_stats = {name: machine.disk(path) for name, path in self._filesystem_paths.items()}
         memory = machine.memory_stats()
-        max_pids, running = machine.pid_stats()
+        max_pids, process_count = machine.pid_stats()
         observation = eviction_thresholds.Observation
         pods = self._observe_pods_memory()
         return {
@@ -175,13 +177,13 @@ class EvictionManager:
             "memory.available": observation(memory.available, memory.capacity),
             **{
                 f"{name}.available": observation(disk.available, disk.capacity)
-                for name, disk in disks.items()
+                for name, disk in disk_stats.items()
             },
             **{
                 f"{name}.inodesFree": observation(disk.inodes_free, disk.inodes)
-                for name, disk in disks.items()
+                for name, disk in disk_stats.items()
             },
-            "pid.available": observation(max_pids - running, max_pids),
+            "pid.available": observation(max_pids - process_count, max_pids),
         }
 
     def _observe_pods_memory(self) -> eviction_thresholds.Observation | None:
@@ -205,25 +207,27 @@ class EvictionManager:
             threshold: self._threshold_first_met_at.get(threshold, now) for threshold in thresholds_met
         }
         self._thresholds_past_grace = [
-            item for item, since in self._threshold_first_met_at.items() if now - since >= item.grace
+            item
+            for item, first_met_at in self._threshold_first_met_at.items()
+            if now - first_met_at >= item.grace
         ]
         self._update_pressure_conditions(thresholds_met, now)
-        evicted = self._evict_by_local_storage()
-        if evicted or not self._thresholds_past_grace:
-            return evicted
-        first = min(
+        evicted_uids = self._evict_by_local_storage()
+        if evicted_uids or not self._thresholds_past_grace:
+            return evicted_uids
+        first_threshold = min(
             self._thresholds_past_grace,
             key=lambda item: eviction_thresholds.SIGNALS[item.signal][1] != "memory",
         )
-        resource = eviction_thresholds.SIGNALS[first.signal][1]
+        resource = eviction_thresholds.SIGNALS[first_threshold.signal][1]
         self._callbacks.record_node("Warning", "EvictionThresholdMet", f"Attempting to reclaim {resource}")
         if resource in ("ephemeral-storage", "inodes"):
-            await self._reclaim_disk(first.signal)
+            await self._reclaim_disk(first_threshold.signal)
             await self._remeasure_pod_disk_usage()
             observations = self.observe_signals()
-            if not eviction_thresholds.thresholds_met([first], observations, [first]):
+            if not eviction_thresholds.thresholds_met([first_threshold], observations, [first_threshold]):
                 return []
-        return self._evict_one_pod(first, resource, observations[first.signal])
+        return self._evict_one_pod(first_threshold, resource, observations[first_threshold.signal])
 
     async def _reclaim_disk(self, signal: str) -> None:
         """Removes finished pods' containers and then unused images, if they are on the disk that is low."""
@@ -252,29 +256,29 @@ class EvictionManager:
         for threshold in thresholds_met:
             self._last_pressure_at[eviction_thresholds.SIGNALS[threshold.signal][0]] = now
         period = self._config.eviction_pressure_transition_period
-        pressure = {
-            kind: now - last_seen < period or last_seen == now
-            for kind, last_seen in self._last_pressure_at.items()
+        pressure_by_condition = {
+            condition_type: now - last_seen < period or last_seen == now
+            for condition_type, last_seen in self._last_pressure_at.items()
         }
-        if pressure != self.pressure_conditions:
-            self.pressure_conditions = pressure
+        if pressure_by_condition != self.pressure_conditions:
+            self.pressure_conditions = pressure_by_condition
             self._callbacks.on_pressure()
 
     def _evict_one_pod(
         self,
         threshold: eviction_thresholds.Threshold,
         resource: str,
-        observed: eviction_thresholds.Observation,
+        observation: eviction_thresholds.Observation,
     ) -> list[str]:
         # Terminating pods are candidates too: eviction shortens their grace period.
         candidates = [pod for pod in self._callbacks.active() if not pod_util.is_critical(pod)]
         usage = {meta.uid_of(pod): self._pod_usage(pod, threshold.signal) for pod in candidates}
-        ranked = eviction_order.rank_for_eviction(candidates, usage, resource)
-        if not ranked:
+        ranked_pods = eviction_order.rank_for_eviction(candidates, usage, resource)
+        if not ranked_pods:
             log.warning("the node is low on %s and there is no pod to evict", resource)
             return []
-        pod = ranked[0]
-        text = eviction_thresholds.eviction_message(resource, threshold, observed)
+        pod = ranked_pods[0]
+        text = eviction_thresholds.eviction_message(resource, threshold, observation)
         pod_usage, by_container = usage[meta.uid_of(pod)], self._usage_by_container(pod, resource)
         text += eviction_thresholds.pod_consumption_message(pod, resource, pod_usage)
         text += eviction_thresholds.offending_containers_message(pod, resource, by_container)
@@ -311,12 +315,12 @@ class EvictionManager:
             names = (container["name"] for container in pod_util.all_containers(pod))
             return {name: local_storage.container_bytes(pod_disk_usage, name) for name in names}
         if resource == "memory" and self._cgroup_manager is not None:
-            name, running = cgroups.pod_cgroup_name(pod), self._callbacks.running(meta.uid_of(pod))
+            name, running_containers = cgroups.pod_cgroup_name(pod), self._callbacks.running(meta.uid_of(pod))
             return {
                 item.name: self._read_working_set_bytes(
                     self._cgroup_manager.container_file_reader(name, item.id)
                 )
-                for item in running
+                for item in running_containers
             }
         return {}
 
@@ -330,9 +334,9 @@ class EvictionManager:
         """Working set of the pod's cgroup in bytes."""
         return self._read_working_set_bytes(self._pod_cgroup_reader(pod))
 
-    def _read_working_set_bytes(self, read: Callable[[str, str], str]) -> int:
+    def _read_working_set_bytes(self, read_cgroup_file: Callable[[str, str], str]) -> int:
         return cgroups.read_memory_usage(
-            read, self._cgroup_manager is not None and self._cgroup_manager.v2
+            read_cgroup_file, self._cgroup_manager is not None and self._cgroup_manager.v2
         ).working_set
 
     def _evict_pod(
@@ -350,15 +354,17 @@ class EvictionManager:
         """Evicts pods that exceed an emptyDir, container or pod storage limit."""
         if not self._config.local_storage_capacity_isolation:
             return []
-        evicted, dedicated = (
+        evicted_uids, has_dedicated_imagefs = (
             [],
             self._filesystem_device_ids["imagefs"] != self._filesystem_device_ids["nodefs"],
         )
         for pod in self._callbacks.active():
             if pod_util.is_critical(pod) or not has_storage_limit(pod):
                 continue
-            violation = storage_violation(pod, self._callbacks.disk_usage(pod), dedicated_image_fs=dedicated)
+            violation = storage_violation(
+                pod, self._callbacks.disk_usage(pod), dedicated_image_fs=has_dedicated_imagefs
+            )
             if violation is not None:
                 signal, text = violation
-                evicted.append(self._evict_pod(pod, text, _IMMEDIATE_GRACE_SECONDS, signal))
-        return evicted
+                evicted_uids.append(self._evict_pod(pod, text, _IMMEDIATE_GRACE_SECONDS, signal))
+        return evicted_uids

@@ -94,13 +94,13 @@ def allocatable_memory_thresholds(thresholds: Iterable[Threshold]) -> Iterator[T
 
 
 def _parse_threshold(
-    signal: str, text: str, reclaim: Mapping[str, str], *, hard: bool, grace: float
+    signal: str, text: str, min_reclaims: Mapping[str, str], *, hard: bool, grace: float
 ) -> Threshold:
     if signal not in SIGNALS:
         raise UsageError(f"eviction: unknown signal {signal!r}: {', '.join(SIGNALS)}")
     try:
         amount, fraction = _parse_quantity_or_percent(text)
-        min_reclaim, least_fraction = _parse_quantity_or_percent(reclaim.get(signal, "0"))
+        min_reclaim, least_fraction = _parse_quantity_or_percent(min_reclaims.get(signal, "0"))
     except ValueError as error:
         raise UsageError(f"eviction: {signal}: {text!r}: {error}") from error
     if amount < 0 or not 0 <= fraction <= 1:
@@ -134,15 +134,15 @@ def thresholds_met(
     already: Collection[Threshold] = (),
 ) -> tuple[Threshold, ...]:
     """Returns the thresholds that are met. Those in ``already`` stay met until the minimum is reclaimed."""
-    crossed = []
+    met_thresholds = []
     for threshold in thresholds:
         observation = observations.get(threshold.signal)
         if observation is None or observation.capacity <= 0:
             continue
-        extra = threshold.minimum_reclaim(observation.capacity) if threshold in already else 0
-        if observation.available < threshold.threshold_quantity(observation.capacity) + extra:
-            crossed.append(threshold)
-    return tuple(crossed)
+        min_reclaim = threshold.minimum_reclaim(observation.capacity) if threshold in already else 0
+        if observation.available < threshold.threshold_quantity(observation.capacity) + min_reclaim:
+            met_thresholds.append(threshold)
+    return tuple(met_thresholds)
 
 
 def eviction_message(resource: str, threshold: Threshold, observed: Observation) -> str:
@@ -195,13 +195,13 @@ def _containers_above_request(
             yield container["name"], used_amount, request
 
 
-def _consumption_message(subject: str, used: int, request: str, resource: str) -> str:
-    numbers = f"was using {_format_amount(used, resource)}, request is {request}"
-    return f"{subject} {numbers}, has larger consumption of {resource}. "
+def _consumption_message(subject: str, used_amount: int, request: str, resource: str) -> str:
+    usage_text = f"was using {_format_amount(used_amount, resource)}, request is {request}"
+    return f"{subject} {usage_text}, has larger consumption of {resource}. "
 
 
-def _format_amount(number: int, resource: str) -> str:
+def _format_amount(amount: int, resource: str) -> str:
     is_count = resource in ("inodes", "pids")
     return quantity.render(
-        Fraction(number), quantity.Format.DECIMAL_SI if is_count else quantity.Format.BINARY_SI
+        Fraction(amount), quantity.Format.DECIMAL_SI if is_count else quantity.Format.BINARY_SI
     )

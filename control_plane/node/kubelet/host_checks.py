@@ -46,11 +46,11 @@ def _check_kernel_defaults(directory: str = "/proc/sys") -> None:
     Raises: UsageError.
     """
     mismatches = []
-    for name, expected in _REQUIRED_SYSCTLS.items():
+    for name, expected_value in _REQUIRED_SYSCTLS.items():
         with open(os.path.join(directory, name), encoding="ascii") as stream:
-            actual = int(stream.read())
-        if actual != expected:
-            mismatches.append(f"{name.replace('/', '.')}={expected} (it is {actual})")
+            actual_value = int(stream.read())
+        if actual_value != expected_value:
+            mismatches.append(f"{name.replace('/', '.')}={expected_value} (it is {actual_value})")
     if mismatches:
         raise UsageError(
             f"protectKernelDefaults: set these with sysctl, or disable the option: {', '.join(mismatches)}"

@@ -32,10 +32,10 @@ def huge_page_limits(container: v1.Container, machine: Mapping[str, int]) -> lis
 
 def _kernel_page_size_name(resource: str) -> str:
     """Converts ``hugepages-2Mi`` to ``2MB``."""
-    size, unit = quantity.value(resource.removeprefix(_PREFIX)) // 1024, 0
-    while size >= 1024 and unit < len(_UNITS) - 1:
-        size, unit = size // 1024, unit + 1
-    return f"{size}{_UNITS[unit]}"
+    size, unit_index = quantity.value(resource.removeprefix(_PREFIX)) // 1024, 0
+    while size >= 1024 and unit_index < len(_UNITS) - 1:
+        size, unit_index = size // 1024, unit_index + 1
+    return f"{size}{_UNITS[unit_index]}"
 
 
 def huge_page_size_bytes(pod: v1.Pod, medium: str) -> int:

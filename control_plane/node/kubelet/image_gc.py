@@ -53,15 +53,15 @@ class GarbageCollector:
         self._last_gc_failed = False
 
     async def run(self) -> None:
-        rounds = 0
+        pass_count = 0
         while True:
             try:
                 await self._detect_images_in_use()
-                if rounds % _IMAGE_GC_EVERY_PASSES == 0:
+                if pass_count % _IMAGE_GC_EVERY_PASSES == 0:
                     await self.garbage_collect_images()
             except (client.RuntimeCallError, OSError) as error:
                 log.warning("image garbage collection will be retried: %s", error)
-            rounds += 1
+            pass_count += 1
             await self._clock.sleep(_CONTAINER_SECONDS)
 
     async def _detect_images_in_use(self) -> set[str]:
@@ -81,8 +81,8 @@ class GarbageCollector:
                 images_in_use.add(image.id)
                 self._image_last_used_at[image.id] = now
         for table in (self._image_first_seen_at, self._image_last_used_at):
-            for removed in set(table) - image_ids:
-                del table[removed]
+            for removed_id in set(table) - image_ids:
+                del table[removed_id]
         return images_in_use
 
     async def garbage_collect_images(self) -> None:
@@ -103,8 +103,11 @@ class GarbageCollector:
 
     async def _free_to_low_threshold(self) -> str:
         """Returns why the threshold was not reached, or an empty string."""
-        high, low = self._config.image_gc_high_threshold_percent, self._config.image_gc_low_threshold_percent
-        if high == 100 and not self._config.image_maximum_gc_age:
+        high_threshold, low_threshold = (
+            self._config.image_gc_high_threshold_percent,
+            self._config.image_gc_low_threshold_percent,
+        )
+        if high_threshold == 100 and not self._config.image_maximum_gc_age:
             return ""  # This setting disables the collection.
         disk = machine.disk(self._image_fs_path)
         if not disk.capacity:
@@ -112,16 +115,17 @@ class GarbageCollector:
             self._record_node_event("Warning", "InvalidDiskCapacity", text)
             return text
         percent = 100 - disk.available * 100 // disk.capacity
-        if percent < high:
+        if percent < high_threshold:
             return ""
-        bytes_to_free = disk.capacity * (100 - low) // 100 - disk.available
-        freed = await self.free_space(bytes_to_free)
-        if freed >= bytes_to_free:
+        bytes_to_free = disk.capacity * (100 - low_threshold) // 100 - disk.available
+        freed_bytes = await self.free_space(bytes_to_free)
+        if freed_bytes >= bytes_to_free:
             return ""
         text = (
             f"Insufficient free disk space on the node's image filesystem ({percent}% of "
             f"{_format_size(disk.capacity)} used). Failed to free sufficient space by deleting unused images "
-            f"(freed {freed} bytes). Investigate disk usage, as it could be used by active images, logs, "
+            f"(freed {freed_bytes} bytes). Investigate disk "
+            "usage, as it could be used by active images, logs, "
             "volumes, or other data."
         )
         self._record_node_event("Warning", "FreeDiskSpaceFailed", text)
@@ -138,8 +142,8 @@ class GarbageCollector:
         images_in_use = await self._detect_images_in_use()
         if not self._sandbox_image:
             self._sandbox_image = await self._runtime.sandbox_image()
-        now, started = self._clock.monotonic(), self._clock.now()
-        freed = 0
+        now, start_time = self._clock.monotonic(), self._clock.now()
+        freed_bytes = 0
         images = sorted(
             await self._runtime.list_images(),
             key=lambda image: (
@@ -147,9 +151,9 @@ class GarbageCollector:
                 self._image_first_seen_at.get(image.id, now),
             ),
         )
-        remaining = {image.id for image in images}
+        remaining_ids = {image.id for image in images}
         for image in images:
-            if freed >= bytes_to_free:
+            if freed_bytes >= bytes_to_free:
                 break
             first_seen = self._image_first_seen_at.get(image.id, now)
             too_young = now - first_seen < self._config.image_minimum_gc_age
@@ -169,13 +173,13 @@ class GarbageCollector:
             except client.RuntimeCallError as error:
                 log.warning("image %s cannot be removed: %s", image.id, error)
                 continue
-            remaining.discard(image.id)
+            remaining_ids.discard(image.id)
             # If the image is pulled again, its minimum age starts over.
             self._image_first_seen_at.pop(image.id, None)
             metrics.IMAGES_COLLECTED.labels("age" if unused_for else "space").inc()
-            freed += int(image.size)
-        self._on_images_freed(remaining, started)
-        return freed
+            freed_bytes += int(image.size)
+        self._on_images_freed(remaining_ids, start_time)
+        return freed_bytes
 
     async def delete_unused_images(self) -> None:
         """Removes all unused, unpinned images older than imageMinimumGCAge, to relieve disk pressure."""

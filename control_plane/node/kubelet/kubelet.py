@@ -98,27 +98,27 @@ async def _read_existing_pods(cache: pleg.RuntimeCache) -> None:
 
 async def _run_kubelet(host: Host, client: rest.Client | None, stop: asyncio.Event) -> None:
     try:
-        async with contextlib.AsyncExitStack() as afterwards, tasks.IsolatingTaskGroup() as group:
+        async with contextlib.AsyncExitStack() as exit_stack, tasks.IsolatingTaskGroup() as group:
             components = parts.build_kubelet(host, client, group)
-            base = components.base
+            base_deps = components.base
             components.node.facts.check()
-            await _read_existing_pods(base.cache)
+            await _read_existing_pods(base_deps.cache)
             await components.storage.pull_records.recover_intents(host.runtime.list_images)
-            await base.health.check()
-            if base.cgroups is not None:
-                await base.cgroups.ensure_qos_cgroups()
+            await base_deps.health.check()
+            if base_deps.cgroups is not None:
+                await base_deps.cgroups.ensure_qos_cgroups()
                 await allocatable_enforcement.limit_reserved_cgroups(
-                    host.options.config, base.cgroups, base.report.node
+                    host.options.config, base_deps.cgroups, base_deps.report.node
                 )
-            for name, work in loops.build_loops(components).items():
-                group.create_task(tasks.run_with_restarts(name, work, host.clock), name=name)
-            afterwards.push_async_callback(components.listener.stop)
+            for name, loop_function in loops.build_loops(components).items():
+                group.create_task(tasks.run_with_restarts(name, loop_function, host.clock), name=name)
+            exit_stack.push_async_callback(components.listener.stop)
             await components.listener.start()
             metrics.NODE_NAME.labels(host.options.node_name).set(1)
-            base.report.node("Normal", "Starting", "Starting kubelet.")
+            base_deps.report.node("Normal", "Starting", "Starting kubelet.")
             config = host.options.config
             if warning := dns.host_search_warning(config.resolv_conf, config.cluster_domain):
-                base.report.node("Warning", "CheckLimitsForResolvConf", warning)
+                base_deps.report.node("Warning", "CheckLimitsForResolvConf", warning)
             app.notify("READY=1")
             await stop.wait()
             # Only the kubelet's tasks stop. Pods keep running.

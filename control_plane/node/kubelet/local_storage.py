@@ -37,20 +37,20 @@ class DiskUsage(msgspec.Struct, frozen=True):
 def directory_usage(path: str) -> DiskUsage:
     """Disk usage of ``path``, without following symlinks or entering other mounts. Hard links count once."""
     size = inodes = 0
-    linked: set[int] = set()
+    seen_inodes: set[int] = set()
     try:
-        top = os.lstat(path)
-        if stat.S_ISREG(top.st_mode):
-            return DiskUsage(top.st_blocks * 512, 1)
+        root_stat = os.lstat(path)
+        if stat.S_ISREG(root_stat.st_mode):
+            return DiskUsage(root_stat.st_blocks * 512, 1)
         for entry in safe_remove.walk(path):
             if entry.kind is safe_remove.Kind.MOUNT_POINT:
                 continue
             with contextlib.suppress(FileNotFoundError):
                 status = os.lstat(entry.name, dir_fd=entry.parent)
-                if status.st_ino not in linked:
+                if status.st_ino not in seen_inodes:
                     size, inodes = size + status.st_blocks * 512, inodes + 1
                 if status.st_nlink > 1 and entry.kind is safe_remove.Kind.OTHER:
-                    linked.add(status.st_ino)
+                    seen_inodes.add(status.st_ino)
     except FileNotFoundError:
         pass
     except OSError as error:
@@ -114,20 +114,20 @@ class LocalStorage:
                 layers.setdefault(uid, {})[f"container/{stats.attributes.metadata.name}"] = layer_usage
         except client.RuntimeCallError:
             layers = {}
-        measured: dict[str, dict[str, DiskUsage]] = {}
+        measured_usage: dict[str, dict[str, DiskUsage]] = {}
         pods = self._list_pods()
         for pod in pods:
             paths, uid = self._paths_to_measure(pod), meta.uid_of(pod)
             by_part = await asyncio.to_thread(_directory_usages, paths)
-            measured[uid] = {**by_part, **layers.get(uid, {})}
-        self._usage_by_pod = measured
+            measured_usage[uid] = {**by_part, **layers.get(uid, {})}
+        self._usage_by_pod = measured_usage
         self._measured_at = self._clock.monotonic()
         metrics.LOG_BYTES.clear()
         for pod in pods:
             identity = meta.uid_of(pod), meta.namespace_of(pod), meta.name_of(pod)
             for container in pod_util.all_containers(pod):
-                logs = self.pod_usage(pod)[f"logs/{container['name']}"]
-                metrics.LOG_BYTES.labels(*identity, container["name"]).set(logs.size)
+                log_usage = self.pod_usage(pod)[f"logs/{container['name']}"]
+                metrics.LOG_BYTES.labels(*identity, container["name"]).set(log_usage.size)
 
     def _paths_to_measure(self, pod: v1.Pod) -> dict[str, str]:
         directory = self._get_pod_dir(meta.uid_of(pod))
@@ -139,7 +139,7 @@ class LocalStorage:
                 paths[f"volume/{name}"] = os.path.join(directory, "volumes/kubernetes.io~configmap", name)
             elif "emptyDir" in volume and not (volume["emptyDir"] or {}).get("medium"):
                 paths[f"volume/{name}"] = os.path.join(directory, "volumes/kubernetes.io~empty-dir", name)
-        logs = cri_translation.pod_log_directory(pod, self._log_root)
+        log_dir = cri_translation.pod_log_directory(pod, self._log_root)
         for container in pod_util.all_containers(pod):
-            paths[f"logs/{container['name']}"] = os.path.join(logs, container["name"])
+            paths[f"logs/{container['name']}"] = os.path.join(log_dir, container["name"])
         return paths

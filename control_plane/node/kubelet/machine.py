@@ -94,8 +94,8 @@ def meminfo() -> dict[str, int]:
     """/proc/meminfo in bytes."""
     values = {}
     for line in _read_text_or_empty("/proc/meminfo").splitlines():
-        name, _, rest = line.partition(":")
-        values[name] = int(rest.split()[0]) * 1024
+        name, _, value_text = line.partition(":")
+        values[name] = int(value_text.split()[0]) * 1024
     return values
 
 
@@ -183,17 +183,17 @@ def memory_stats(cgroup_root: str = "/sys/fs/cgroup") -> Memory:
             line.split() for line in _read_text_or_empty(os.path.join(cgroup_root, file)).splitlines()
         )
         if all(name in stats for name in names):
-            anonymous, cached, inactive = (int(stats[name]) for name in names)
+            anonymous_bytes, cached_bytes, inactive_bytes = (int(stats[name]) for name in names)
             break
     else:
         # Before Linux 5.8 the root of cgroup v2 has no memory.stat.
-        anonymous, inactive = values.get("AnonPages", 0), values.get("Inactive(file)", 0)
-        cached = values.get("Cached", 0) + values.get("Buffers", 0)
+        anonymous_bytes, inactive_bytes = values.get("AnonPages", 0), values.get("Inactive(file)", 0)
+        cached_bytes = values.get("Cached", 0) + values.get("Buffers", 0)
     return Memory(
         capacity=values.get("MemTotal", 0),
-        usage=anonymous + cached,
-        working_set=max(0, anonymous + cached - inactive),
-        rss=anonymous,
+        usage=anonymous_bytes + cached_bytes,
+        working_set=max(0, anonymous_bytes + cached_bytes - inactive_bytes),
+        rss=anonymous_bytes,
         huge_pages=values.get("Hugetlb", 0),
     )
 
@@ -201,12 +201,12 @@ def memory_stats(cgroup_root: str = "/sys/fs/cgroup") -> Memory:
 def pid_stats() -> tuple[int, int]:
     """Returns the PID limit and the number of PIDs in use."""
     maximum = int(_read_text_or_empty("/proc/sys/kernel/pid_max") or 32768)
-    threads = _read_text_or_empty("/proc/sys/kernel/threads-max")
-    if threads:
-        maximum = min(maximum, int(threads))
+    threads_max = _read_text_or_empty("/proc/sys/kernel/threads-max")
+    if threads_max:
+        maximum = min(maximum, int(threads_max))
     fields = _read_text_or_empty("/proc/loadavg").split()
-    running = int(fields[3].partition("/")[2]) if len(fields) > 3 else 0
-    return maximum, running
+    process_count = int(fields[3].partition("/")[2]) if len(fields) > 3 else 0
+    return maximum, process_count
 
 
 def default_address(*, prefer_ipv6: bool = False) -> str:

@@ -41,18 +41,18 @@ def container_cgroup_settings(
     limit = resource_conversion.ceil_value(
         resource_conversion.container_limits(container).get("memory", Fraction(0))
     )
-    guaranteed = pod_util.qos_class(pod) == "Guaranteed"
+    is_guaranteed = pod_util.qos_class(pod) == "Guaranteed"
     settings = {
-        "memory.min": str(request if tiered and guaranteed else 0),
-        "memory.low": str(request if tiered and not guaranteed else 0),
+        "memory.min": str(request if tiered and is_guaranteed else 0),
+        "memory.low": str(request if tiered and not is_guaranteed else 0),
     }
     if not limit and "memory" in resource_conversion.pod_level_limits(pod):
         # The pod's cgroup throttles the container.
         return settings
     if factor is not None and (request != limit or not request):
-        high = int(request + ((limit or allocatable) - request) * factor) // _PAGE * _PAGE
-        if high > request:
-            settings["memory.high"] = str(high)
+        memory_high = int(request + ((limit or allocatable) - request) * factor) // _PAGE * _PAGE
+        if memory_high > request:
+            settings["memory.high"] = str(memory_high)
     return settings
 
 

@@ -201,23 +201,23 @@ def record_admission_rejection(reason: str) -> None:
 @functools.cache
 def operation_type(procedure: str) -> str:
     """Converts an RPC name to upstream's label, such as ``RunPodSandbox`` to ``run_podsandbox``."""
-    words = re.sub(r"(?<!^)([A-Z])", r"_\1", procedure).lower()
-    return words.replace("pod_sandbox", "podsandbox").removesuffix("_resources")
+    snake_name = re.sub(r"(?<!^)([A-Z])", r"_\1", procedure).lower()
+    return snake_name.replace("pod_sandbox", "podsandbox").removesuffix("_resources")
 
 
 @contextlib.contextmanager
 def measure_runtime_operation(procedure: str) -> Iterator[None]:
     """Measures a CRI call."""
-    kind = operation_type(procedure)
-    _OPERATIONS.labels(kind).inc()
-    started = time.perf_counter()
+    operation = operation_type(procedure)
+    _OPERATIONS.labels(operation).inc()
+    start_time = time.perf_counter()
     try:
         yield
     except Exception:
-        _OPERATION_ERRORS.labels(kind).inc()
+        _OPERATION_ERRORS.labels(operation).inc()
         raise
     finally:
-        _OPERATION_SECONDS.labels(kind).observe(time.perf_counter() - started)
+        _OPERATION_SECONDS.labels(operation).observe(time.perf_counter() - start_time)
 
 
 @contextlib.contextmanager
@@ -241,22 +241,22 @@ def record_pods_api_request(version: str, method: str) -> Iterator[None]:
 @contextlib.contextmanager
 def measure_dra_operation(name: str) -> Iterator[None]:
     """Measures preparing or unpreparing a pod's ResourceClaims."""
-    started, failed = time.perf_counter(), "true"
+    start_time, failed_label = time.perf_counter(), "true"
     try:
         yield
-        failed = "false"
+        failed_label = "false"
     finally:
-        _CLAIM_OPERATIONS.labels(name, failed).observe(time.perf_counter() - started)
+        _CLAIM_OPERATIONS.labels(name, failed_label).observe(time.perf_counter() - start_time)
 
 
 @contextlib.contextmanager
 def measure_storage_operation(name: str, plugin: str) -> Iterator[None]:
     """Measures a volume mount or unmount."""
-    started, status = time.perf_counter(), "success"
+    start_time, status = time.perf_counter(), "success"
     try:
         yield
     except Exception:
         status = "fail-unknown"
         raise
     finally:
-        STORAGE.labels("false", name, status, plugin).observe(time.perf_counter() - started)
+        STORAGE.labels("false", name, status, plugin).observe(time.perf_counter() - start_time)

@@ -16,10 +16,10 @@ def node_addresses(options: Options) -> tuple[str, ...]:
     """
     if options.node_ips and options.node_ips[0] not in ("0.0.0.0", "::"):
         return options.node_ips
-    ipv6 = options.node_ips == ("::",)
-    address = machine.resolve_node_address(options.node_name, prefer_ipv6=ipv6) or machine.default_address(
-        prefer_ipv6=ipv6
-    )
+    prefer_ipv6 = options.node_ips == ("::",)
+    address = machine.resolve_node_address(
+        options.node_name, prefer_ipv6=prefer_ipv6
+    ) or machine.default_address(prefer_ipv6=prefer_ipv6)
     if not address:
         raise UsageError("cannot find this node's address; set it with --node-ip")
     return (address,)

@@ -52,8 +52,8 @@ def _unrequested_pod_memory_share(pod: v1.Pod, container: v1.Container) -> int:
     if not pod_request:
         return 0
     containers_only: v1.PodSpec = {**spec, "resources": {}, "overhead": {}}
-    remaining = pod_request - pod_requests({"spec": containers_only}).get("memory", Fraction(0))
+    remaining_bytes = pod_request - pod_requests({"spec": containers_only}).get("memory", Fraction(0))
     container_count = len(pod_util.long_running_containers(pod))
     if container in inits and not pod_util.is_sidecar(container):
         container_count = 1 + sum(map(pod_util.is_sidecar, inits[: inits.index(container)]))
-    return max(0, ceil_value(remaining) // container_count)
+    return max(0, ceil_value(remaining_bytes) // container_count)

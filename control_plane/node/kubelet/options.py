@@ -44,10 +44,10 @@ def parse_taint(text: str) -> dict[str, str]:
 
     Raises: UsageError.
     """
-    head, _, effect = text.rpartition(":")
-    if effect not in ("NoSchedule", "PreferNoSchedule", "NoExecute") or not head:
+    key_value, _, effect = text.rpartition(":")
+    if effect not in ("NoSchedule", "PreferNoSchedule", "NoExecute") or not key_value:
         raise flags.UsageError(f"kubelet: invalid taint {text!r}: expected key=value:effect")
-    key, separator, value = head.partition("=")
+    key, separator, value = key_value.partition("=")
     taint = {"key": key, "effect": effect}
     if separator and value:
         taint["value"] = value
@@ -72,20 +72,20 @@ def _deep_merge(base: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[s
     """
     result = dict(base)
     for key, value in overrides.items():
-        before = result.get(key)
-        joined = isinstance(value, Mapping) and isinstance(before, Mapping)
-        result[key] = _deep_merge(before, value) if joined else value  # type: ignore[arg-type]
+        base_value = result.get(key)
+        should_merge = isinstance(value, Mapping) and isinstance(base_value, Mapping)
+        result[key] = _deep_merge(base_value, value) if should_merge else value  # type: ignore[arg-type]
     return result
 
 
 def _apply_flags(document: Mapping[str, Any], flag_values: Mapping[str, Any]) -> dict[str, Any]:
     """Applies flags. A flag replaces a whole value, even a mapping; only sections are merged."""
     sections = {path.partition(".")[0] for path, _ in command_line.CONFIG_FIELD_FLAGS if "." in path}
-    joined = {
+    merged_sections = {
         name: _deep_merge(document.get(name) or {}, flag_values[name])
         for name in sections & flag_values.keys()
     }
-    return {**document, **flag_values, **joined}
+    return {**document, **flag_values, **merged_sections}
 
 
 def _load_configuration(values: flags.Values) -> config.KubeletConfiguration:
@@ -94,42 +94,47 @@ def _load_configuration(values: flags.Values) -> config.KubeletConfiguration:
     Raises: UsageError, which names the source of the invalid value.
     """
     document: dict[str, Any] = {"apiVersion": config.API_VERSION, "kind": "KubeletConfiguration"}
-    decoded = config.decode(document, "kubelet")
+    decoded_config = config.decode(document, "kubelet")
     path = values.get_string("config")
     if path:
-        parsed = configfile.parse(flags.read_file(path, "config"), path)
-        decoded = config.decode(parsed, path)
-        document = parsed
+        parsed_document = configfile.parse(flags.read_file(path, "config"), path)
+        decoded_config = config.decode(parsed_document, path)
+        document = parsed_document
     for source, drop_in in (
         _read_drop_in_files(values.get_string("config-dir")) if values.get_string("config-dir") else ()
     ):
         document = _deep_merge(document, drop_in)
-        decoded = config.decode(document, source)
+        decoded_config = config.decode(document, source)
     flag_values = command_line.to_configuration_fields(values)
-    return config.decode(_apply_flags(document, flag_values), "kubelet: flags") if flag_values else decoded
+    return (
+        config.decode(_apply_flags(document, flag_values), "kubelet: flags")
+        if flag_values
+        else decoded_config
+    )
 
 
-def _apply_reserved_system_cpus(merged: config.KubeletConfiguration) -> config.KubeletConfiguration:
+def _apply_reserved_system_cpus(merged_config: config.KubeletConfiguration) -> config.KubeletConfiguration:
     """Lets reservedSystemCPUs override the reserved CPU amounts.
 
     Raises: UsageError.
     """
-    if not merged.reserved_system_cpus:
-        return merged
+    if not merged_config.reserved_system_cpus:
+        return merged_config
     try:
-        cpus = cpuset.parse(merged.reserved_system_cpus)
-        online = cpuset.online_cpus()
+        cpus = cpuset.parse(merged_config.reserved_system_cpus)
+        online_cpus = cpuset.online_cpus()
     except ValueError as error:
-        text = f"unable to parse reservedSystemCPUs (--reserved-cpus) {merged.reserved_system_cpus}"
+        text = f"unable to parse reservedSystemCPUs (--reserved-cpus) {merged_config.reserved_system_cpus}"
         raise flags.UsageError(f"kubelet: {text}: {error}") from error
-    if not cpus <= online:
+    if not cpus <= online_cpus:
         text = (
-            f"{cpuset.format_cpu_list(cpus)} is not a subset of online-cpus: {cpuset.format_cpu_list(online)}"
+            f"{cpuset.format_cpu_list(cpus)} is not a subset of "
+            f"online-cpus: {cpuset.format_cpu_list(online_cpus)}"
         )
         raise flags.UsageError(f"kubelet: reserved-cpus: {text}")
-    kube = {name: amount for name, amount in merged.kube_reserved.items() if name != "cpu"}
-    system = {**merged.system_reserved, "cpu": str(len(cpus))}
-    return msgspec.structs.replace(merged, kube_reserved=kube, system_reserved=system)
+    kube_reserved = {name: amount for name, amount in merged_config.kube_reserved.items() if name != "cpu"}
+    system = {**merged_config.system_reserved, "cpu": str(len(cpus))}
+    return msgspec.structs.replace(merged_config, kube_reserved=kube_reserved, system_reserved=system)
 
 
 def _masked_flags(values: flags.Values) -> dict[str, str]:
@@ -142,21 +147,26 @@ def build_options(values: flags.Values) -> Options:
 
     Raises: UsageError for an unreadable file or an invalid value.
     """
-    merged = _load_configuration(values)
-    if merged.cgroup_driver not in ("cgroupfs", "systemd"):
-        raise flags.UsageError(f"kubelet: invalid cgroupDriver {merged.cgroup_driver!r}: cgroupfs or systemd")
-    if merged.system_cgroups and not (
-        merged.cgroup_root and cgroups.cgroup_name_from_path(merged.system_cgroups)
+    merged_config = _load_configuration(values)
+    if merged_config.cgroup_driver not in ("cgroupfs", "systemd"):
+        raise flags.UsageError(
+            f"kubelet: invalid cgroupDriver {merged_config.cgroup_driver!r}: cgroupfs or systemd"
+        )
+    if merged_config.system_cgroups and not (
+        merged_config.cgroup_root and cgroups.cgroup_name_from_path(merged_config.system_cgroups)
     ):
         text = "systemCgroups (--system-cgroups) cannot be / and needs cgroupRoot (--cgroup-root)"
         raise flags.UsageError(f"kubelet: {text}")
-    merged = _apply_reserved_system_cpus(merged)
+    merged_config = _apply_reserved_system_cpus(merged_config)
     providers, bin_dir = (
         values.get_string(f"image-credential-provider-{name}") for name in ("config", "bin-dir")
     )
-    taints = [*merged.register_with_taints, *map(parse_taint, values.get_string_list("register-with-taints"))]
+    taints = [
+        *merged_config.register_with_taints,
+        *map(parse_taint, values.get_string_list("register-with-taints")),
+    ]
     return Options(
-        config=merged,
+        config=merged_config,
         flags=values.formatted_values() | _masked_flags(values),
         node_name=values.node_name(),
         kubeconfig=values.get_string("kubeconfig"),

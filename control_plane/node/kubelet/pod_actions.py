@@ -82,17 +82,17 @@ def pod_sandbox_changed(pod: v1.Pod, status: PodRuntimeStatus) -> tuple[bool, in
     """Returns whether a new sandbox is needed, the attempt number to use and the current sandbox ID."""
     if not status.sandboxes:
         return True, 0, ""
-    newest: SandboxStatus = status.sandboxes[0]
+    newest_sandbox: SandboxStatus = status.sandboxes[0]
     # A sandbox whose network setup failed has no creation time in containerd 1.6, so it never sorts first.
-    unused = max(sandbox.attempt for sandbox in status.sandboxes) + 1
-    ready = sum(sandbox.ready for sandbox in status.sandboxes)
-    if ready > 1 or not newest.ready:
-        return True, unused, newest.id
-    if newest.host_network != pod_util.is_host_network(pod):
-        return True, unused, ""
-    if not newest.host_network and not newest.ips:
-        return True, unused, newest.id
-    return False, newest.attempt, newest.id
+    next_attempt = max(sandbox.attempt for sandbox in status.sandboxes) + 1
+    ready_count = sum(sandbox.ready for sandbox in status.sandboxes)
+    if ready_count > 1 or not newest_sandbox.ready:
+        return True, next_attempt, newest_sandbox.id
+    if newest_sandbox.host_network != pod_util.is_host_network(pod):
+        return True, next_attempt, ""
+    if not newest_sandbox.host_network and not newest_sandbox.ips:
+        return True, next_attempt, newest_sandbox.id
+    return False, newest_sandbox.attempt, newest_sandbox.id
 
 
 def should_restart(pod: v1.Pod, container: v1.Container, status: ContainerStatus | None) -> bool:
@@ -110,10 +110,10 @@ def restart_all_triggers(pod: v1.Pod, status: PodRuntimeStatus) -> set[str]:
     """Returns the containers whose exit code matches a RestartAllContainers rule (KEP-5532)."""
     names = set()
     for container in (*pod_util.init_containers(pod), *pod_util.containers(pod)):
-        current = status.find(container["name"])
-        if current is None or current.state is not State.EXITED:
+        current_status = status.find(container["name"])
+        if current_status is None or current_status.state is not State.EXITED:
             continue
-        if restart_rules.restart_action(container, current.exit_code) == "RestartAllContainers":
+        if restart_rules.restart_action(container, current_status.exit_code) == "RestartAllContainers":
             names.add(container["name"])
     return names
 
@@ -122,10 +122,10 @@ def compute_pod_actions(pod: v1.Pod, status: PodRuntimeStatus, health: ProbeResu
     """Returns the next actions for a pod that should be running."""
     if restart_all_triggers(pod, status):
         return PodActions(restart_all=True)
-    changed, attempt, sandbox_id = pod_sandbox_changed(pod, status)
-    if changed:
+    sandbox_changed, attempt, sandbox_id = pod_sandbox_changed(pod, status)
+    if sandbox_changed:
         return _actions_for_new_sandbox(pod, status, attempt, sandbox_id)
-    ephemeral = tuple(
+    ephemeral_names = tuple(
         container["name"]
         for container in pod_util.ephemeral_containers(pod)
         if status.find(container["name"]) is None
@@ -137,19 +137,19 @@ def compute_pod_actions(pod: v1.Pod, status: PodRuntimeStatus, health: ProbeResu
             sandbox_id=sandbox_id,
             attempt=attempt,
             init_to_start=() if plan.kill_pod else plan.start,
-            ephemeral_to_start=ephemeral,
+            ephemeral_to_start=ephemeral_names,
             to_kill=plan.kill,
         )
-    starts, kills, keep_count = _plan_main_containers(pod, status, health)
-    nothing_left = keep_count == 0 and not starts
+    to_start, to_kill, keep_count = _plan_main_containers(pod, status, health)
+    no_containers_left = keep_count == 0 and not to_start
     return PodActions(
-        kill_pod=nothing_left,
+        kill_pod=no_containers_left,
         sandbox_id=sandbox_id,
         attempt=attempt,
-        init_to_start=() if nothing_left else plan.start,
-        ephemeral_to_start=ephemeral,
-        to_start=starts,
-        to_kill=(*plan.kill, *kills),
+        init_to_start=() if no_containers_left else plan.start,
+        ephemeral_to_start=ephemeral_names,
+        to_start=to_start,
+        to_kill=(*plan.kill, *to_kill),
     )
 
 
@@ -159,12 +159,12 @@ def _actions_for_new_sandbox(
     kill_only = PodActions(kill_pod=True, sandbox_id=sandbox_id, attempt=attempt)
     if restart_rules.restart_policy(pod) == "Never" and attempt != 0 and status.containers:
         return kill_only
-    starts = tuple(
+    to_start = tuple(
         container["name"]
         for container in pod_util.containers(pod)
         if not _should_stay_exited(pod, container, status.find(container["name"]))
     )
-    if not starts:
+    if not to_start:
         return kill_only
     inits = pod_util.init_containers(pod)
     return PodActions(
@@ -173,7 +173,7 @@ def _actions_for_new_sandbox(
         sandbox_id=sandbox_id,
         attempt=attempt,
         init_to_start=(inits[0]["name"],) if inits else (),
-        to_start=() if inits else starts,
+        to_start=() if inits else to_start,
     )
 
 
@@ -187,48 +187,56 @@ def _should_stay_exited(pod: v1.Pod, container: v1.Container, status: ContainerS
 def _plan_main_containers(
     pod: v1.Pod, status: PodRuntimeStatus, health: ProbeResults
 ) -> tuple[tuple[str, ...], list[Kill], int]:
-    starts: list[str] = []
-    kills: list[Kill] = []
+    to_start: list[str] = []
+    to_kill: list[Kill] = []
     keep_count = 0
     for container in pod_util.containers(pod):
         name = container["name"]
-        current = status.find(name)
-        if current is None or current.state is not State.RUNNING:
-            if should_restart(pod, container, current):
-                starts.append(name)
-                if current is not None and current.state is State.UNKNOWN:
+        current_status = status.find(name)
+        if current_status is None or current_status.state is not State.RUNNING:
+            if should_restart(pod, container, current_status):
+                to_start.append(name)
+                if current_status is not None and current_status.state is State.UNKNOWN:
                     # A container in an unknown state must be killed before its replacement starts.
-                    kills.append(_kill_for_unknown_state("Container", current))
+                    to_kill.append(_kill_for_unknown_state("Container", current_status))
             continue
-        kill, restart = _kill_reason(pod, container, current, health)
-        if kill is None:
+        kill_action, restart = _kill_reason(pod, container, current_status, health)
+        if kill_action is None:
             keep_count += 1
             continue
         if restart:
-            starts.append(name)
-            kill = msgspec.structs.replace(kill, message=f"{kill.message}, will be restarted")
-        kills.append(kill)
-    return tuple(starts), kills, keep_count
+            to_start.append(name)
+            kill_action = msgspec.structs.replace(
+                kill_action, message=f"{kill_action.message}, will be restarted"
+            )
+        to_kill.append(kill_action)
+    return tuple(to_start), to_kill, keep_count
 
 
-def _kill_for_unknown_state(kind: str, current: ContainerStatus) -> Kill:
-    return Kill(current.id, current.name, f'{kind} is in "unknown" state, try killing it before restart')
+def _kill_for_unknown_state(container_type: str, current_status: ContainerStatus) -> Kill:
+    return Kill(
+        current_status.id,
+        current_status.name,
+        f'{container_type} is in "unknown" state, try killing it before restart',
+    )
 
 
 def _kill_reason(
-    pod: v1.Pod, container: v1.Container, current: ContainerStatus, health: ProbeResults
+    pod: v1.Pod, container: v1.Container, current_status: ContainerStatus, health: ProbeResults
 ) -> tuple[Kill | None, bool]:
     """Why a running main container must be killed, and whether it then starts again."""
     name = container["name"]
     restart = restart_rules.container_restart_policy(pod, container) != "Never"
-    if labels.has_container_hash_changed(container, current.hash):
-        return Kill(current.id, name, f"Container {name} definition changed"), True
-    if health.liveness.get(current.id) is False:
-        return Kill(current.id, name, f"Container {name} failed liveness probe", liveness=True), restart
-    if health.startup.get(current.id) is False:
-        return Kill(current.id, name, f"Container {name} failed startup probe", startup=True), restart
-    if current.id in health.resized:
-        return Kill(current.id, name, f"Container {name} resize requires restart"), True
+    if labels.has_container_hash_changed(container, current_status.hash):
+        return Kill(current_status.id, name, f"Container {name} definition changed"), True
+    if health.liveness.get(current_status.id) is False:
+        return Kill(
+            current_status.id, name, f"Container {name} failed liveness probe", liveness=True
+        ), restart
+    if health.startup.get(current_status.id) is False:
+        return Kill(current_status.id, name, f"Container {name} failed startup probe", startup=True), restart
+    if current_status.id in health.resized:
+        return Kill(current_status.id, name, f"Container {name} resize requires restart"), True
     return None, restart
 
 
@@ -248,85 +256,100 @@ def _plan_init_containers(
     inits = pod_util.init_containers(pod)
     if not inits:
         return _InitPlan(initialized=True)
-    latest = [status.find_container_in_sandbox(sandbox_id, container["name"]) for container in inits]
-    last, was_initialized = len(inits) - 1, is_initialized(pod, status)
-    last_created = max((index for index, current in enumerate(latest) if current), default=-1)
+    latest_statuses = [status.find_container_in_sandbox(sandbox_id, container["name"]) for container in inits]
+    last_index, was_initialized = len(inits) - 1, is_initialized(pod, status)
+    last_created = max(
+        (index for index, current_status in enumerate(latest_statuses) if current_status), default=-1
+    )
     if was_initialized:
-        last_created = last
-    starts: list[str] = []
-    kills: list[Kill] = []
-    for container, current in zip(inits[: last_created + 1], latest, strict=False):
+        last_created = last_index
+    to_start: list[str] = []
+    to_kill: list[Kill] = []
+    for container, current_status in zip(inits[: last_created + 1], latest_statuses, strict=False):
         if pod_util.is_sidecar(container):
-            kill, start = _plan_sidecar(container, current, health)
-            kills += [kill] if kill else []
-            starts += [container["name"]] if start else []
+            kill_action, start = _plan_sidecar(container, current_status, health)
+            to_kill += [kill_action] if kill_action else []
+            to_start += [container["name"]] if start else []
 
-    container, current = inits[last_created], latest[last_created]
+    container, current_status = inits[last_created], latest_statuses[last_created]
     if last_created < 0 or _has_active_main_container(pod, status):
         outcome = "done"
     elif pod_util.is_sidecar(container):
         # Main containers that have all exited wait for the last sidecar, as they did at first.
-        outcome = "done" if current and _has_sidecar_started(container, current, health) else "wait"
-    elif was_initialized or current is None:
+        outcome = (
+            "done" if current_status and _has_sidecar_started(container, current_status, health) else "wait"
+        )
+    elif was_initialized or current_status is None:
         outcome = "done"
     else:
-        outcome = _classify_init_container(pod, container, current)
+        outcome = _classify_init_container(pod, container, current_status)
 
     if outcome == "failed":
         return _InitPlan(initialized=False, kill_pod=True)
     if outcome == "again":
-        starts.append(container["name"])
-        if current is not None and current.state is State.UNKNOWN:
-            kills.append(_kill_for_unknown_state("Init container", current))
-    elif outcome == "done" and last_created < last:
-        starts.append(inits[last_created + 1]["name"])
+        to_start.append(container["name"])
+        if current_status is not None and current_status.state is State.UNKNOWN:
+            to_kill.append(_kill_for_unknown_state("Init container", current_status))
+    elif outcome == "done" and last_created < last_index:
+        to_start.append(inits[last_created + 1]["name"])
     return _InitPlan(
-        initialized=outcome == "done" and last_created == last, start=tuple(starts), kill=tuple(kills)
+        initialized=outcome == "done" and last_created == last_index,
+        start=tuple(to_start),
+        kill=tuple(to_kill),
     )
 
 
 def _has_active_main_container(pod: v1.Pod, status: PodRuntimeStatus) -> bool:
-    mains = (
-        status.find_container_in_sandbox(status.sandboxes[0].id, main["name"])
-        for main in pod_util.containers(pod)
+    main_statuses = (
+        status.find_container_in_sandbox(status.sandboxes[0].id, main_container["name"])
+        for main_container in pod_util.containers(pod)
     )
-    return any(current is not None and current.state in (State.CREATED, State.RUNNING) for current in mains)
+    return any(
+        current_status is not None and current_status.state in (State.CREATED, State.RUNNING)
+        for current_status in main_statuses
+    )
 
 
-def _classify_init_container(pod: v1.Pod, container: v1.Container, current: ContainerStatus) -> str:
+def _classify_init_container(pod: v1.Pod, container: v1.Container, current_status: ContainerStatus) -> str:
     """Classifies an init container as ``done``, ``wait``, ``again`` or ``failed``."""
-    if current.state is State.RUNNING:
+    if current_status.state is State.RUNNING:
         return "wait"
-    if current.state is State.CREATED:
+    if current_status.state is State.CREATED:
         return "again"
-    if current.state is State.UNKNOWN:
+    if current_status.state is State.UNKNOWN:
         return "failed" if restart_rules.container_restart_policy(pod, container) == "Never" else "again"
-    exit_code = restart_rules.init_exit_code(current.exit_code, current.reason)
+    exit_code = restart_rules.init_exit_code(current_status.exit_code, current_status.reason)
     if exit_code == 0:
         return "done"
     return "again" if restart_rules.should_restart(pod, container, exit_code) else "failed"
 
 
 def _plan_sidecar(
-    container: v1.Container, current: ContainerStatus | None, health: ProbeResults
+    container: v1.Container, current_status: ContainerStatus | None, health: ProbeResults
 ) -> tuple[Kill | None, bool]:
     name = container["name"]
-    if current is None or current.state in (State.EXITED, State.CREATED):
+    if current_status is None or current_status.state in (State.EXITED, State.CREATED):
         return None, True
-    if current.state is State.UNKNOWN:
-        return _kill_for_unknown_state("Init container", current), True
-    if health.startup.get(current.id) is False:
-        return Kill(current.id, name, f"Init container {name} failed startup probe", startup=True), True
-    if labels.has_container_hash_changed(container, current.hash):
-        return Kill(current.id, name, f"Init container {name} definition changed"), True
-    if health.liveness.get(current.id) is False:
-        return Kill(current.id, name, f"Init container {name} failed liveness probe", liveness=True), True
-    if current.id in health.resized:
-        return Kill(current.id, name, f"Init container {name} resize requires restart"), True
+    if current_status.state is State.UNKNOWN:
+        return _kill_for_unknown_state("Init container", current_status), True
+    if health.startup.get(current_status.id) is False:
+        return Kill(
+            current_status.id, name, f"Init container {name} failed startup probe", startup=True
+        ), True
+    if labels.has_container_hash_changed(container, current_status.hash):
+        return Kill(current_status.id, name, f"Init container {name} definition changed"), True
+    if health.liveness.get(current_status.id) is False:
+        return Kill(
+            current_status.id, name, f"Init container {name} failed liveness probe", liveness=True
+        ), True
+    if current_status.id in health.resized:
+        return Kill(current_status.id, name, f"Init container {name} resize requires restart"), True
     return None, False
 
 
-def _has_sidecar_started(container: v1.Container, current: ContainerStatus, health: ProbeResults) -> bool:
-    if current.state is not State.RUNNING:
+def _has_sidecar_started(
+    container: v1.Container, current_status: ContainerStatus, health: ProbeResults
+) -> bool:
+    if current_status.state is not State.RUNNING:
         return False
-    return not container.get("startupProbe") or health.startup.get(current.id) is True
+    return not container.get("startupProbe") or health.startup.get(current_status.id) is True

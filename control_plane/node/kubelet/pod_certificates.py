@@ -110,8 +110,14 @@ class _Source(msgspec.Struct):
             return self.refusal.kind.lower()
         if self.held is None:
             return "not_yet_issued"
-        overdue = overdue_events(self.held, now)
-        return "expired" if "CertificateExpired" in overdue else "overdue_for_refresh" if overdue else "fresh"
+        overdue_reasons = overdue_events(self.held, now)
+        return (
+            "expired"
+            if "CertificateExpired" in overdue_reasons
+            else "overdue_for_refresh"
+            if overdue_reasons
+            else "fresh"
+        )
 
 
 class PodCertificates:
@@ -166,8 +172,8 @@ class PodCertificates:
         if state.pending is not None:
             self._record_request_result(pod, state, state.pending, now)
         if state.refusal is not None:
-            kind, reason, message = msgspec.structs.astuple(state.refusal)
-            text = f'was permanently {kind.lower()}: reason="{reason}" message="{message}"'
+            condition_type, reason, message = msgspec.structs.astuple(state.refusal)
+            text = f'was permanently {condition_type.lower()}: reason="{reason}" message="{message}"'
             raise VolumeError(f"PodCertificateRequest {text}")
         if state.held is not None:
             for reason, message in overdue_events(state.held, now).items():
@@ -196,21 +202,25 @@ class PodCertificates:
         except TimeoutError as error:
             raise VolumeError("PodCertificateRequest informer has not yet synced") from error
 
-    def _record_request_result(self, pod: v1.Pod, state: _Source, pending: _Pending, now: float) -> None:
+    def _record_request_result(
+        self, pod: v1.Pod, state: _Source, pending_request: _Pending, now: float
+    ) -> None:
         """Records the result of a pending request."""
-        request = self._request_informer.lister.get(pending.name, meta.namespace_of(pod))
+        request = self._request_informer.lister.get(pending_request.name, meta.namespace_of(pod))
         if request is None:
-            if now > pending.lost_at:
+            if now > pending_request.lost_at:
                 state.pending = None
             return
-        match request_result(request, pending.key, random.uniform(0, _MAX_JITTER)):
-            case Credentials() as issued:
-                state.held, state.pending, state.told = issued, None, set()
-            case SignerRejection(kind, reason, message) as refusal:
-                request_key = f"{meta.namespace_of(pod)}/{pending.name}"
-                verb = "was denied" if kind == "Denied" else "failed"
-                text = f'PodCertificateRequest {request_key} {verb}, reason="{reason}", message="{message}"'
-                self._record_event(pod, "Warning", kind, text, "")
+        match request_result(request, pending_request.key, random.uniform(0, _MAX_JITTER)):
+            case Credentials() as issued_credentials:
+                state.held, state.pending, state.told = issued_credentials, None, set()
+            case SignerRejection(condition_type, reason, message) as refusal:
+                request_key = f"{meta.namespace_of(pod)}/{pending_request.name}"
+                outcome = "was denied" if condition_type == "Denied" else "failed"
+                text = (
+                    f'PodCertificateRequest {request_key} {outcome}, reason="{reason}", message="{message}"'
+                )
+                self._record_event(pod, "Warning", condition_type, text, "")
                 state.refusal, state.pending = refusal, None
 
     async def _create_request(self, pod: v1.Pod, source: v1.PodCertificateProjection, now: float) -> _Pending:
@@ -241,8 +251,10 @@ class PodCertificates:
             "metadata": {"generateName": "req-", "namespace": namespace, "ownerReferences": [owner]},
             "spec": {key: value for key, value in spec.items() if value is not None},
         }
-        created = await self._client.create(resources.POD_CERTIFICATE_REQUESTS, request, namespace)
-        return _Pending(meta.name_of(created), pair.key, now + _LOST_SECONDS + random.uniform(0, _MAX_JITTER))
+        created_request = await self._client.create(resources.POD_CERTIFICATE_REQUESTS, request, namespace)
+        return _Pending(
+            meta.name_of(created_request), pair.key, now + _LOST_SECONDS + random.uniform(0, _MAX_JITTER)
+        )
 
     def forget(self, uid: str) -> None:
         for key in [key for key in self._sources if key[0] == uid]:

@@ -84,19 +84,21 @@ def without_dra_resources(pod: v1.Pod) -> v1.Pod:
         return pod
 
     def strip_dra_resources(container: v1.Container) -> v1.Container:
-        claimed = resource_claims.extended_resource_requests(pod, container["name"])
+        claimed_requests = resource_claims.extended_resource_requests(pod, container["name"])
         resources = (container.get("resources") or {}).copy()
         for section in ("requests", "limits"):
             if section in resources:
                 resources[section] = {
-                    name: amount for name, amount in resources[section].items() if name not in claimed
+                    name: amount
+                    for name, amount in resources[section].items()
+                    if name not in claimed_requests
                 }
         return {**container, "resources": resources}
 
     spec = pod["spec"].copy()
     for field in ("containers", "initContainers"):
         if spec.get(field):
-            spec[field] = [strip_dra_resources(c) for c in spec[field]]
+            spec[field] = [strip_dra_resources(container) for container in spec[field]]
     return {**pod, "spec": spec}
 
 
@@ -154,9 +156,9 @@ def has_privileged_container(pod: v1.Pod) -> bool:
 
 def qos_class(pod: v1.Pod) -> str:
     """Returns the QoS class from the pod's status, or else computes it from its CPU and memory resources."""
-    reported = (pod.get("status") or {}).get("qosClass")
-    if reported:
-        return str(reported)
+    reported_qos_class = (pod.get("status") or {}).get("qosClass")
+    if reported_qos_class:
+        return str(reported_qos_class)
     # Requests default to limits, which the API server has not applied to static pods.
     return qos.class_of_resources(
         [

@@ -102,18 +102,18 @@ def _aggregate_resources(pod: v1.Pod, field: Literal["requests", "limits"]) -> d
     for container in pod_util.containers(pod):
         _add_resources(total, get_amounts(container))
     sidecars: dict[str, Fraction] = {}
-    peak: dict[str, Fraction] = {}
+    init_peak: dict[str, Fraction] = {}
     for container in pod_util.init_containers(pod):
         amounts = get_amounts(container)
         if pod_util.is_sidecar(container):
             _add_resources(total, amounts)
             _add_resources(sidecars, amounts)
-            _max_resources(peak, sidecars)
+            _max_resources(init_peak, sidecars)
         else:
-            with_sidecars = dict(sidecars)
-            _add_resources(with_sidecars, amounts)
-            _max_resources(peak, with_sidecars)
-    _max_resources(total, peak)
+            init_total = dict(sidecars)
+            _add_resources(init_total, amounts)
+            _max_resources(init_peak, init_total)
+    _max_resources(total, init_peak)
     pod_level = (pod_util.spec_of(pod).get("resources") or {}).get(field)
     total.update(parse_quantities(pod_level))
     overhead = parse_quantities(pod_util.spec_of(pod).get("overhead"))
@@ -154,19 +154,21 @@ def pod_cgroup_limits(
 ) -> CgroupLimits:
     """Returns the pod's cgroup limits. A limit applies if the pod or every container sets one."""
     requests, limits = pod_requests(pod), pod_limits(pod)
-    everyone = [*pod_util.containers(pod), *pod_util.init_containers(pod)]
+    all_containers = [*pod_util.containers(pod), *pod_util.init_containers(pod)]
     pod_level = pod_level_limits(pod)
 
     def has_limit(name: str) -> bool:
-        return name in pod_level or all(container_limits(container).get(name) for container in everyone)
+        return name in pod_level or all(container_limits(container).get(name) for container in all_containers)
 
     qos = pod_util.qos_class(pod)
-    shares = cpu_shares(milli_value(requests.get("cpu", Fraction(0)))) if qos != "BestEffort" else MIN_SHARES
+    pod_cpu_shares = (
+        cpu_shares(milli_value(requests.get("cpu", Fraction(0)))) if qos != "BestEffort" else MIN_SHARES
+    )
     has_quota = enforce_cpu and "cpu" in limits and has_limit("cpu")
     quota = cpu_quota(milli_value(limits["cpu"]), period) if has_quota else None
     memory = ceil_value(limits["memory"]) if "memory" in limits and has_limit("memory") else None
     return CgroupLimits(
-        cpu_shares=shares,
+        cpu_shares=pod_cpu_shares,
         cpu_quota=quota,
         cpu_period=period,
         memory=memory,
@@ -178,8 +180,8 @@ def pod_cgroup_limits(
 def max_limits(one: CgroupLimits, other: CgroupLimits) -> CgroupLimits:
     """Returns the larger of each limit, so that no container exceeds its pod during a resize."""
 
-    def larger_limit(first: int | None, second: int | None) -> int | None:
-        return None if first is None or second is None else max(first, second)
+    def larger_limit(first_limit: int | None, second_limit: int | None) -> int | None:
+        return None if first_limit is None or second_limit is None else max(first_limit, second_limit)
 
     return CgroupLimits(
         cpu_shares=larger_limit(one.cpu_shares, other.cpu_shares),

@@ -49,12 +49,12 @@ def _check_stale_checkpoints(root_dir: str) -> None:
 
     Raises: UsageError.
     """
-    for name, kind, policy in _STATE_FILES:
+    for name, manager_name, policy in _STATE_FILES:
         path = os.path.join(root_dir, name)
         if os.path.exists(path):
             from control_plane.node.kubelet.managers import checkpoint, errors
 
             try:
-                checkpoint.check_checkpoint_policy(path, kind, policy)
+                checkpoint.check_checkpoint_policy(path, manager_name, policy)
             except errors.StateMismatch as error:
-                raise UsageError(f"start {kind.lower()} manager error: {error}") from error
+                raise UsageError(f"start {manager_name.lower()} manager error: {error}") from error

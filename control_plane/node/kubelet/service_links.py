@@ -14,12 +14,16 @@ def service_environment(services: Iterable[v1.Service], namespace: str, links: b
     """Returns the variables for default/kubernetes and, with ``links``, for the namespace's Services."""
     by_name: dict[str, v1.Service] = {}
     for service in services:
-        name, home = meta.name_of(service), meta.namespace_of(service)
-        master = home == "default" and name == "kubernetes"
+        name, service_namespace = meta.name_of(service), meta.namespace_of(service)
+        is_api_service = service_namespace == "default" and name == "kubernetes"
         address = (service.get("spec") or {}).get("clusterIP")
-        if not address or address == "None" or not (master or (links and home == namespace)):
+        if (
+            not address
+            or address == "None"
+            or not (is_api_service or (links and service_namespace == namespace))
+        ):
             continue
-        if master and name in by_name:
+        if is_api_service and name in by_name:
             continue
         by_name[name] = service
     values: dict[str, str] = {}
@@ -35,12 +39,12 @@ def _service_variables(service: v1.Service) -> dict[str, str]:
         return {}
     stem = _env_var_name(meta.name_of(service))
     host = f"[{address}]" if ":" in address else address
-    first = ports[0]
-    values = {f"{stem}_SERVICE_HOST": address, f"{stem}_SERVICE_PORT": str(first["port"])}
+    first_port = ports[0]
+    values = {f"{stem}_SERVICE_HOST": address, f"{stem}_SERVICE_PORT": str(first_port["port"])}
     for port in ports:
         if port.get("name"):
             values[f"{stem}_SERVICE_PORT_{_env_var_name(port['name'])}"] = str(port["port"])
-    values[f"{stem}_PORT"] = f"{(first.get('protocol') or 'TCP').lower()}://{host}:{first['port']}"
+    values[f"{stem}_PORT"] = f"{(first_port.get('protocol') or 'TCP').lower()}://{host}:{first_port['port']}"
     for port in ports:
         protocol = port.get("protocol") or "TCP"
         prefix = f"{stem}_PORT_{port['port']}_{protocol.upper()}"

@@ -33,12 +33,12 @@ def shutdown_periods(config: KubeletConfiguration) -> tuple[ShutdownPeriod, ...]
     """Returns the grace periods, lowest priority first. An empty result disables graceful shutdown."""
     if config.shutdown_grace_period_by_pod_priority:
         return tuple(sorted(config.shutdown_grace_period_by_pod_priority, key=lambda period: period.priority))
-    total, critical = config.shutdown_grace_period, config.shutdown_grace_period_critical_pods
+    total, critical_period = config.shutdown_grace_period, config.shutdown_grace_period_critical_pods
     if not total:
         return ()
     return (
-        ShutdownPeriod(0, int(total - critical)),
-        ShutdownPeriod(pod_util.SYSTEM_CRITICAL_PRIORITY, int(critical)),
+        ShutdownPeriod(0, int(total - critical_period)),
+        ShutdownPeriod(pod_util.SYSTEM_CRITICAL_PRIORITY, int(critical_period)),
     )
 
 
@@ -46,14 +46,14 @@ def group_pods_by_priority(
     grace_periods: Sequence[ShutdownPeriod], pods: Collection[v1.Pod]
 ) -> list[tuple[int, list[v1.Pod]]]:
     """Groups pods by priority range, and returns each group with its grace period in seconds."""
-    grouped: list[tuple[int, list[v1.Pod]]] = [
+    pod_groups: list[tuple[int, list[v1.Pod]]] = [
         (period.shutdown_grace_period_seconds, []) for period in grace_periods
     ]
     for pod in pods:
         priority = int(pod_util.spec_of(pod).get("priority") or 0)
-        matched = sum(period.priority <= priority for period in grace_periods)
-        grouped[max(0, matched - 1)][1].append(pod)
-    return [(seconds, members) for seconds, members in grouped if members]
+        matched_count = sum(period.priority <= priority for period in grace_periods)
+        pod_groups[max(0, matched_count - 1)][1].append(pod)
+    return [(seconds, members) for seconds, members in pod_groups if members]
 
 
 def _connect_logind(clock: Clock) -> Logind:
@@ -106,8 +106,8 @@ class Shutdown:
                 await logind.open()
                 await self._negotiate_inhibit_delay(logind)
                 await logind.acquire_inhibitor()
-                async for down in logind.shutdown_events():
-                    await self._handle_shutdown_event(logind, down)
+                async for is_shutting_down in logind.shutdown_events():
+                    await self._handle_shutdown_event(logind, is_shutting_down)
             except OSError as error:
                 self._warn_once(f"Graceful node shutdown is not active: {error}")
             finally:
@@ -116,12 +116,14 @@ class Shutdown:
 
     async def _negotiate_inhibit_delay(self, logind: Logind) -> None:
         requested_seconds = sum(period.shutdown_grace_period_seconds for period in self._grace_periods)
-        granted = await logind.allow(requested_seconds) or requested_seconds
-        self._granted_delay_fraction = granted / requested_seconds if granted < requested_seconds else 1.0
-        if granted < requested_seconds:
+        granted_seconds = await logind.allow(requested_seconds) or requested_seconds
+        self._granted_delay_fraction = (
+            granted_seconds / requested_seconds if granted_seconds < requested_seconds else 1.0
+        )
+        if granted_seconds < requested_seconds:
             self._warn_once(
                 "systemd-logind delays a shutdown for only "
-                f"{granted:.0f}s of the configured {requested_seconds}s, "
+                f"{granted_seconds:.0f}s of the configured {requested_seconds}s, "
                 "so pods get less time. Find the file that overrides InhibitDelayMaxSec with "
                 "`systemd-analyze cat-config systemd/logind.conf`"
             )
@@ -133,12 +135,12 @@ class Shutdown:
             self._record_event("Warning", "KubeletSetupFailed", problem)
         self._last_warning = problem
 
-    async def _handle_shutdown_event(self, logind: Logind, down: bool) -> None:
-        event = "shutdown event" if down else "shutdown cancellation"
+    async def _handle_shutdown_event(self, logind: Logind, is_shutting_down: bool) -> None:
+        event = "shutdown event" if is_shutting_down else "shutdown cancellation"
         self._record_event("Normal", "NodeShutdown", f"Shutdown manager detected {event}")
-        self.is_shutting_down = down
+        self.is_shutting_down = is_shutting_down
         self._on_change()
-        if down:
+        if is_shutting_down:
             try:
                 await self._terminate_pods()
             finally:
@@ -147,8 +149,8 @@ class Shutdown:
             await logind.acquire_inhibitor()
 
     async def _terminate_pods(self) -> None:
-        for configured, pods in group_pods_by_priority(self._grace_periods, self._list_active_pods()):
-            seconds = int(configured * self._granted_delay_fraction)
+        for configured_seconds, pods in group_pods_by_priority(self._grace_periods, self._list_active_pods()):
+            seconds = int(configured_seconds * self._granted_delay_fraction)
             for pod in pods:
                 pod_grace = pod_util.spec_of(pod).get("terminationGracePeriodSeconds")
                 self._terminate_pod(

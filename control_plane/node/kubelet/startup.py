@@ -40,14 +40,14 @@ async def wait_for_runtime(
     runtime: cri_client.RuntimeClient, endpoint: str, clock: Clock, stop: asyncio.Event
 ) -> RuntimeIdentity | None:
     """Waits for the runtime and returns its identity, or None if ``stop`` is set first."""
-    logged = False
+    has_logged = False
     while not stop.is_set():
         try:
             version = await runtime.version()
         except cri_client.RuntimeCallError as error:
-            if not logged:
+            if not has_logged:
                 log.warning("waiting for %s: %s", endpoint, error)
-                logged = True
+                has_logged = True
             await clock.sleep(_RUNTIME_RETRY_SECONDS)
             continue
         identity = RuntimeIdentity(
@@ -125,6 +125,6 @@ async def run_until_stopped(work: Coroutine[Any, Any, _T], stop: asyncio.Event) 
         await asyncio.wait([task, waiter], return_when=asyncio.FIRST_COMPLETED)
         return task.result() if task.done() else None
     finally:
-        for pending in (task, waiter):
-            pending.cancel()
+        for pending_task in (task, waiter):
+            pending_task.cancel()
         await asyncio.gather(task, waiter, return_exceptions=True)

@@ -34,12 +34,12 @@ async def stop_pods(runtime: RuntimeClient) -> list[str]:
             if not error.is_not_found:
                 errors.append(f"the container {container.metadata.name} was not stopped: {error.details}")
 
-    running = [
+    running_containers = [
         container for container in await runtime.list_containers() if container.state == cri.CONTAINER_RUNNING
     ]
     for is_system in (False, True):
         async with asyncio.TaskGroup() as group:
-            for container in running:
+            for container in running_containers:
                 if (container.labels.get(labels.POD_NAMESPACE) == _SYSTEM_NAMESPACE) == is_system:
                     group.create_task(stop(container))
     return errors

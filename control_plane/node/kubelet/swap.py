@@ -47,8 +47,8 @@ def has_swap_accounting(root: str = "/sys/fs/cgroup", cgroup_file: str = "/proc/
 def of_machine() -> SwapUsage | None:
     """Returns the node's swap usage, or None if it has no swap."""
     meminfo = machine.meminfo()
-    total, free = meminfo.get("SwapTotal", 0), meminfo.get("SwapFree", 0)
-    return SwapUsage(total - free, free) if total else None
+    total, free_bytes = meminfo.get("SwapTotal", 0), meminfo.get("SwapFree", 0)
+    return SwapUsage(total - free_bytes, free_bytes) if total else None
 
 
 def container_swap_usage(read_file: Callable[[str, str], str], node_swap: SwapUsage) -> SwapUsage | None:

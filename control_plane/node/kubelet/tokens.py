@@ -28,10 +28,10 @@ class Token(msgspec.Struct, frozen=True):
     expiration: str
 
     def needs_refresh(self, now: float, jitter: float) -> bool:
-        refresh = self.expires - 0.2 * self.lifetime
+        refresh_at = self.expires - 0.2 * self.lifetime
         if self.lifetime > _MAX_AGE:
-            refresh = min(refresh, self.expires - self.lifetime + _MAX_AGE)
-        return now > refresh - jitter
+            refresh_at = min(refresh_at, self.expires - self.lifetime + _MAX_AGE)
+        return now > refresh_at - jitter
 
 
 class TokenManager:
@@ -52,10 +52,10 @@ class TokenManager:
         expiration = int(source.get("expirationSeconds") or _DEFAULT_EXPIRATION)
         audiences = (source["audience"],) if source.get("audience") else ()
         key = (uid, account, audiences, expiration)
-        cached = self._token_cache.get(key)
+        cached_token = self._token_cache.get(key)
         now = self._clock.now().timestamp()
-        if cached is not None and not cached.needs_refresh(now, random.uniform(0, _MAX_JITTER)):
-            return cached
+        if cached_token is not None and not cached_token.needs_refresh(now, random.uniform(0, _MAX_JITTER)):
+            return cached_token
         request = {
             "apiVersion": "authentication.k8s.io/v1",
             "kind": "TokenRequest",
@@ -70,14 +70,16 @@ class TokenManager:
                 resources.SERVICE_ACCOUNTS, request, meta.namespace_of(pod), name=account, subresource="token"
             )
         except (errors.StatusError, rest.Unavailable):
-            if cached is not None and now < cached.expires:
-                return cached
+            if cached_token is not None and now < cached_token.expires:
+                return cached_token
             raise
         expires = meta.parse_time(response["status"]["expirationTimestamp"]).timestamp()
         lifetime = float((response.get("spec") or {}).get("expirationSeconds") or expires - now)
         expiration = response["status"]["expirationTimestamp"]
-        issued = self._token_cache[key] = Token(response["status"]["token"], expires, lifetime, expiration)
-        return issued
+        issued_token = self._token_cache[key] = Token(
+            response["status"]["token"], expires, lifetime, expiration
+        )
+        return issued_token
 
     def forget(self, uid: str) -> None:
         for key in [key for key in self._token_cache if key[0] == uid]:

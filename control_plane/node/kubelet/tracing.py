@@ -57,10 +57,10 @@ class Spans:
         name = path.removeprefix("/")
         attributes = {"rpc.method": name, "rpc.system.name": "grpc"}
         with self._tracer.start_as_current_span(name, kind=SpanKind.CLIENT, attributes=attributes) as span:
-            carrier: dict[str, str] = {}
-            TraceContextTextMapPropagator().inject(carrier)
+            trace_headers: dict[str, str] = {}
+            TraceContextTextMapPropagator().inject(trace_headers)
             try:
-                yield tuple(carrier.items())
+                yield tuple(trace_headers.items())
             except RpcError as error:
                 span.set_attribute(_STATUS, error.code.name)
                 raise

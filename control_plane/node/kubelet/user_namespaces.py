@@ -61,16 +61,16 @@ class UserNamespaces:
         if self._id_range_starts is None:
             self._id_range_starts = await self._available_id_ranges()
         try:
-            first = self._read_first_id(uid)
-            if first is None:
+            first_id = self._read_first_id(uid)
+            if first_id is None:
                 in_use = {self._read_first_id(pod_uid) for pod_uid in os.listdir(self._pods_dir)}
-                first = next((start for start in self._id_range_starts if start not in in_use), None)
-                if first is None:
+                first_id = next((start for start in self._id_range_starts if start not in in_use), None)
+                if first_id is None:
                     raise UserNamespaceError("could not find an empty slot to allocate a user namespace")
-                self._write_mapping(uid, first)
+                self._write_mapping(uid, first_id)
         except OSError as error:
             raise UserNamespaceError(f"create user namespace: {error}") from error
-        mapping = cri.IDMapping(host_id=first, container_id=0, length=self._ids_per_pod)
+        mapping = cri.IDMapping(host_id=first_id, container_id=0, length=self._ids_per_pod)
         return cri.UserNamespace(mode=cri.POD, uids=[mapping], gids=[mapping])
 
     def _read_first_id(self, uid: str) -> int | None:
@@ -78,15 +78,15 @@ class UserNamespaces:
         path = os.path.join(self._pods_dir, uid, _FILE)
         try:
             with open(path, "rb") as stream:
-                recorded = msgspec.json.decode(stream.read(), type=_MappingsFile)
+                recorded_mappings = msgspec.json.decode(stream.read(), type=_MappingsFile)
         except (FileNotFoundError, NotADirectoryError):
             return None
         except msgspec.DecodeError as error:
             text = f"{path}: invalid user namespace mappings file: {error}; delete the pod with UID {uid}"
             raise UserNamespaceError(text) from error
-        [mapping] = recorded.uid_mappings
+        [mapping] = recorded_mappings.uid_mappings
         if (
-            recorded.gid_mappings != recorded.uid_mappings
+            recorded_mappings.gid_mappings != recorded_mappings.uid_mappings
             or mapping.container_id
             or mapping.length != self._ids_per_pod
         ):
@@ -96,8 +96,8 @@ class UserNamespaces:
             )
         return mapping.host_id
 
-    def _write_mapping(self, uid: str, first: int) -> None:
-        mappings = (_Mapping(first, 0, self._ids_per_pod),)
+    def _write_mapping(self, uid: str, first_id: int) -> None:
+        mappings = (_Mapping(first_id, 0, self._ids_per_pod),)
         path = os.path.join(self._pods_dir, uid, _FILE)
         atomic_write.write(path, msgspec.json.encode(_MappingsFile(mappings, mappings)))
 
@@ -141,14 +141,14 @@ def split_id_ranges(text: str, length: int, max_pods: int) -> range:
     fields = lines[0].split()
     if len([line for line in lines if line.strip()]) != 1 or len(fields) != 4:
         raise UserNamespaceError(f"user {_USER} must have one range of subordinate ids, got {text.strip()!r}")
-    first, count = int(fields[2]), int(fields[3])
+    first_id, count = int(fields[2]), int(fields[3])
     problem = ""
-    if first % length or first < length:
-        problem = f"must begin at a multiple of {length}, not at {first}"
+    if first_id % length or first_id < length:
+        problem = f"must begin at a multiple of {length}, not at {first_id}"
     elif count % length:
         problem = f"must be a multiple of {length} long, not {count}"
     elif count // length < max_pods:
         problem = f"are not enough for {max_pods} pods: {count}"
     if problem:
         raise UserNamespaceError(f"subordinate ids of user {_USER} {problem}")
-    return range(first, first + count, length)
+    return range(first_id, first_id + count, length)

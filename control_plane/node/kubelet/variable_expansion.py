@@ -33,13 +33,13 @@ def expand_all(texts: Iterable[str], values: Mapping[str, str]) -> list[str]:
 
     Raises: TooLarge.
     """
-    expanded, length = [], 0
+    expanded_texts, length = [], 0
     for text in texts:
-        expanded.append(expand(text, values))
-        length += len(expanded[-1])
+        expanded_texts.append(expand(text, values))
+        length += len(expanded_texts[-1])
         if length > limits.EXPANDED_LENGTH:
             raise TooLarge
-    return expanded
+    return expanded_texts
 
 
 def expand_with_lookup(text: str, value_of: Callable[[str], str]) -> str:

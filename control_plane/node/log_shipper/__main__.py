@@ -57,14 +57,14 @@ def load_settings(path: str) -> interface.Settings:
     """
     try:
         with open(path, "rb") as file:
-            decoded = msgspec.json.decode(file.read(), type=interface.Settings)
+            decoded_settings = msgspec.json.decode(file.read(), type=interface.Settings)
     except OSError as error:
         raise UsageError(f"--store-config: {path}: {error.strerror}") from error
     except msgspec.DecodeError as error:
         raise UsageError(f"--store-config: {path}: {error}") from error
-    if decoded.store not in _BACKENDS:
+    if decoded_settings.store not in _BACKENDS:
         raise UsageError(f"--store-config: {path}: store must be one of {', '.join(_BACKENDS)}")
-    return decoded
+    return decoded_settings
 
 
 def validate(values: Values) -> None:

@@ -30,14 +30,14 @@ def parse_entry(line: bytes) -> tuple[records.Record, str] | None:
     try:
         fields: dict[str, Any] = msgspec.json.decode(line)
         message, cursor = fields.get("MESSAGE"), str(fields["__CURSOR"])
-        time = int(fields["__REALTIME_TIMESTAMP"]) * 1000
+        timestamp_ns = int(fields["__REALTIME_TIMESTAMP"]) * 1000
     except (msgspec.DecodeError, KeyError, ValueError, TypeError):
         return None
     if isinstance(message, list):  # Non-printable messages are arrays of bytes.
-        message = bytes(number for number in message if isinstance(number, int)).decode(errors="replace")
+        message = bytes(byte for byte in message if isinstance(byte, int)).decode(errors="replace")
     # systemd's own messages about a unit come from init.scope and name the unit in UNIT.
     unit = str(fields.get("UNIT") or fields.get("_SYSTEMD_UNIT") or "").removesuffix(".service")
-    return records.Record(time, "", str(message or ""), records.Source(unit=unit), cursor), cursor
+    return records.Record(timestamp_ns, "", str(message or ""), records.Source(unit=unit), cursor), cursor
 
 
 class Journal:
@@ -81,7 +81,7 @@ class Journal:
             await self._clock.sleep(_PAUSE)
 
     async def _follow_journalctl(self) -> None:
-        begin = [f"--after-cursor={self._read_cursor}"] if self._read_cursor else ["--boot"]
+        start_args = [f"--after-cursor={self._read_cursor}"] if self._read_cursor else ["--boot"]
         units = [f"--unit={unit}" for unit in self._units]
         process = await asyncio.create_subprocess_exec(
             "journalctl",
@@ -91,7 +91,7 @@ class Journal:
             "--follow",
             "--no-tail",
             "--quiet",
-            *begin,
+            *start_args,
             *units,
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
@@ -106,8 +106,8 @@ class Journal:
                 except ValueError:  # The rest of the entry is not valid JSON, so it is skipped too.
                     log.warning("skipped a journal entry of more than %d bytes", _MAX_ENTRY_BYTES)
                     continue
-                if parsed := parse_entry(line):
-                    self._buffer_record(*parsed)
+                if parsed_entry := parse_entry(line):
+                    self._buffer_record(*parsed_entry)
                 await self._buffer_space_event.wait()
             log.warning("journalctl exited with code %s", await process.wait())
         finally:

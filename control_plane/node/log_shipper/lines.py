@@ -61,30 +61,33 @@ class CriLines:
     def feed(self, raw: bytes, place: LogPosition) -> Line | None:
         """Parses a raw line. One that is not in CRI format is passed through, so that nothing is lost."""
         try:
-            stamp, stream, tags, content = raw.split(b" ", 3)
-            time, name = records.parse_rfc3339_nanos(stamp.decode("ascii")), stream.decode("ascii")
+            timestamp, stream, tags, content = raw.split(b" ", 3)
+            timestamp_ns, name = (
+                records.parse_rfc3339_nanos(timestamp.decode("ascii")),
+                stream.decode("ascii"),
+            )
         except ValueError:
             return Line(0, "", raw, place)
-        is_part = tags.split(b":", 1)[0] == b"P"
-        before = self._partial_lines.pop(name, None)
-        if before is None:
-            if not is_part:
-                return Line(time, name, content, place)
-            before = _Parts(time, place, [], 0)
-        before.parts.append(content)
-        parts = before._replace(size=before.size + len(content))
-        if not is_part or parts.size >= MAX_LINE_BYTES:
+        is_partial = tags.split(b":", 1)[0] == b"P"
+        partial_line = self._partial_lines.pop(name, None)
+        if partial_line is None:
+            if not is_partial:
+                return Line(timestamp_ns, name, content, place)
+            partial_line = _Parts(timestamp_ns, place, [], 0)
+        partial_line.parts.append(content)
+        parts = partial_line._replace(size=partial_line.size + len(content))
+        if not is_partial or parts.size >= MAX_LINE_BYTES:
             return Line(parts.time, name, b"".join(parts.parts), parts.begin)
         self._partial_lines[name] = parts
         return None
 
     def flush(self) -> list[Line]:
-        unfinished = [
-            Line(partial.time, name, b"".join(partial.parts), partial.begin)
-            for name, partial in sorted(self._partial_lines.items())
+        unfinished_lines = [
+            Line(partial_line.time, name, b"".join(partial_line.parts), partial_line.begin)
+            for name, partial_line in sorted(self._partial_lines.items())
         ]
         self._partial_lines.clear()
-        return unfinished
+        return unfinished_lines
 
 
 class AuditLines:
@@ -97,10 +100,10 @@ class AuditLines:
     def feed(self, raw: bytes, place: LogPosition) -> Line | None:
         match = _STAGE.search(raw)
         try:
-            time = records.parse_rfc3339_nanos(match[1].decode("ascii")) if match else 0
+            timestamp_ns = records.parse_rfc3339_nanos(match[1].decode("ascii")) if match else 0
         except ValueError:
-            time = 0
-        return Line(time, "", raw, place)
+            timestamp_ns = 0
+        return Line(timestamp_ns, "", raw, place)
 
     def flush(self) -> list[Line]:
         return []

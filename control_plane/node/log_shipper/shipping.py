@@ -93,12 +93,12 @@ class Shipper:
     async def scan_files_periodically(self) -> None:
         """Keeps spooling new files before they are deleted, even while the backend is unavailable."""
         while True:
-            lost_before = self._spool.lost_bytes
+            old_lost_bytes = self._spool.lost_bytes
             try:
                 self._spool.scan_log_files()
             except OSError as error:  # Spooled files are still sent if, for example, the disk is full.
                 log.error("cannot spool new logs: %s", error)
-            _lost_bytes_total.inc(self._spool.lost_bytes - lost_before)
+            _lost_bytes_total.inc(self._spool.lost_bytes - old_lost_bytes)
             await self._clock.sleep(INTERVAL)
 
     async def run(self) -> None:
@@ -141,7 +141,7 @@ class Shipper:
         delays = exponential_delays(_FIRST_PAUSE, _MAX_PAUSE)
         while parts:
             batch = parts[0]
-            rejected = 0
+            rejected_count = 0
             try:
                 await self._backend.send(batch)
             except interface.Unavailable as error:
@@ -155,19 +155,19 @@ class Shipper:
                 continue
             except interface.TooLarge:
                 if len(batch) > 1:
-                    half = len(batch) // 2
-                    parts[:1] = [batch[:half], batch[half:]]
+                    midpoint = len(batch) // 2
+                    parts[:1] = [batch[:midpoint], batch[midpoint:]]
                     continue
-                rejected = 1
+                rejected_count = 1
                 log.warning("the log backend rejected a line of %d characters", len(batch[0].text))
             except interface.Rejected as error:
-                rejected = error.line_count
-                log.warning("the log backend rejected %d of %d lines: %s", rejected, len(batch), error)
-            if rejected < len(batch):
+                rejected_count = error.line_count
+                log.warning("the log backend rejected %d of %d lines: %s", rejected_count, len(batch), error)
+            if rejected_count < len(batch):
                 _success.set(self._clock.now().timestamp())
                 if self.delivery_error:
                     log.info("the log backend is accepting logs again")
             self.delivery_error, delays = "", exponential_delays(_FIRST_PAUSE, _MAX_PAUSE)
-            _sent_lines.inc(len(batch) - rejected)
-            _rejected_lines.inc(rejected)
+            _sent_lines.inc(len(batch) - rejected_count)
+            _rejected_lines.inc(rejected_count)
             parts.pop(0)

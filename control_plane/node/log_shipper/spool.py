@@ -88,14 +88,17 @@ class Spool:
             stream = self._get_or_create_stream(name)
             match = _SPOOLED_NAME.fullmatch(os.path.basename(path))
             assert match is not None
-            packed = bool(match["packed"])
+            is_compressed = bool(match["packed"])
             stream.add_file(
-                path, int(match["restart"]), _first_line_timestamp(path, packed=packed), packed=packed
+                path,
+                int(match["restart"]),
+                _first_line_timestamp(path, packed=is_compressed),
+                packed=is_compressed,
             )
         for name, stream in self._streams.items():
             stream.sort_files()
-            if last := positions.get(name):
-                stream.resume(os.path.join(self._spool_dir, name, last.file), last.offset)
+            if last_position := positions.get(name):
+                stream.resume(os.path.join(self._spool_dir, name, last_position.file), last_position.offset)
 
     def positions(self) -> dict[str, Position]:
         return {
@@ -109,10 +112,10 @@ class Spool:
         now = time.time()
         for name, path in directories.items():
             with contextlib.suppress(FileNotFoundError):
-                changed = os.stat(path).st_mtime_ns
-                if self._directory_mtimes.get(name) != changed:
+                mtime_ns = os.stat(path).st_mtime_ns
+                if self._directory_mtimes.get(name) != mtime_ns:
                     self._link_new_files(name, path)
-                    self._directory_mtimes[name] = changed if abs(now - changed / 1e9) > _FRESH else 0
+                    self._directory_mtimes[name] = mtime_ns if abs(now - mtime_ns / 1e9) > _FRESH else 0
         for name in [key for key in self._directory_mtimes if key not in directories]:
             del self._directory_mtimes[name]
         for name in [
@@ -143,53 +146,55 @@ class Spool:
         """Links a directory's new log files, recognizing known ones even after a rename."""
         stream = self._get_or_create_stream(name)
         known_inodes = stream.inodes()
-        new = []
+        new_files = []
         with os.scandir(path) as entries:
             for entry in entries:
                 match = _LOG.fullmatch(entry.name)
                 if match and entry.is_file(follow_symlinks=False) and entry.inode() not in known_inodes:
-                    packed = bool(match["packed"])
-                    first = _first_line_timestamp(entry.path, packed=packed)
-                    if first < 0 or not stream.has_seen_file(first):
-                        new.append((first, entry, int(match["restart"] or 0), packed))
+                    is_compressed = bool(match["packed"])
+                    first_timestamp = _first_line_timestamp(entry.path, packed=is_compressed)
+                    if first_timestamp < 0 or not stream.has_seen_file(first_timestamp):
+                        new_files.append((first_timestamp, entry, int(match["restart"] or 0), is_compressed))
         directory = os.path.join(self._spool_dir, name)
-        for first, entry, restart, packed in sorted(new, key=lambda item: (item[0] < 0, item[0])):
+        for first_timestamp, entry, restart, is_compressed in sorted(
+            new_files, key=lambda item: (item[0] < 0, item[0])
+        ):
             os.makedirs(directory, mode=0o700, exist_ok=True)
-            link = os.path.join(directory, f"{restart}-{entry.inode()}{'.gz' if packed else ''}")
+            link = os.path.join(directory, f"{restart}-{entry.inode()}{'.gz' if is_compressed else ''}")
             with contextlib.suppress(FileNotFoundError):
                 os.link(entry.path, link, follow_symlinks=False)
-                stream.add_file(link, restart, first, packed=packed)
+                stream.add_file(link, restart, first_timestamp, packed=is_compressed)
 
-    def _get_or_create_stream(self, name: str, delivered: Iterable[int] = ()) -> streams.Stream:
+    def _get_or_create_stream(self, name: str, delivered_position: Iterable[int] = ()) -> streams.Stream:
         if name not in self._streams:
             if name == _AUDIT:
-                audited = records.Source(unit="kube-apiserver-audit")
+                audit_source = records.Source(unit="kube-apiserver-audit")
                 reader: lines.Reader = lines.AuditLines()
-                self._streams[name] = streams.Stream(name, lambda: audited, reader, delivered)
+                self._streams[name] = streams.Stream(name, lambda: audit_source, reader, delivered_position)
             else:
                 source = _container_source_lookup(name, self._get_pod_labels)
-                self._streams[name] = streams.Stream(name, source, lines.CriLines(), delivered)
+                self._streams[name] = streams.Stream(name, source, lines.CriLines(), delivered_position)
         return self._streams[name]
 
     def _enforce_disk_limit(self) -> None:
         """Drops the oldest files until those that only the spool retains fit in ``keep`` bytes."""
-        spool_only = [
+        spool_only_files = [
             (file.first_line_timestamp, status.st_size, stream)
             for stream in self._streams.values()
             for file in stream.files
             if (status := os.stat(file.path)).st_nlink == 1
         ]
-        size = sum(only_our[1] for only_our in spool_only)
-        for _, file_size, stream in sorted(spool_only, key=lambda item: item[:2]):
+        size = sum(spool_file[1] for spool_file in spool_only_files)
+        for _, file_size, stream in sorted(spool_only_files, key=lambda item: item[:2]):
             if size <= self._max_bytes:
                 return
-            dropped = stream.drop_oldest_file()
-            self.lost_bytes += dropped
+            dropped_bytes = stream.drop_oldest_file()
+            self.lost_bytes += dropped_bytes
             size -= file_size
             log.error(
                 "%s: dropped %d bytes, because the log backend was unavailable for too long",
                 stream.name,
-                dropped,
+                dropped_bytes,
             )
 
     # -- what is sent
@@ -198,20 +203,20 @@ class Spool:
         """Reads the next batch from the containers, round-robin."""
         batch: list[records.Record] = []
         commit_positions: dict[str, lines.LogPosition] = {}
-        remaining, now = BATCH, time.time()
+        remaining_capacity, now = BATCH, time.time()
         names = sorted(self._streams)
         stream_names = [*names[self._round_robin_index :], *names[: self._round_robin_index]]
-        while stream_names and remaining > 0:
+        while stream_names and remaining_capacity > 0:
             name = stream_names.pop(0)
             stream_records, commit_positions[name] = self._streams[name].read_batch(
-                min(remaining, _BYTES_PER_STREAM), now
+                min(remaining_capacity, _BYTES_PER_STREAM), now
             )
             if stream_records:
                 batch += stream_records
-                remaining -= sum(len(record.text) + 1 for record in stream_records)
+                remaining_capacity -= sum(len(record.text) + 1 for record in stream_records)
                 stream_names.append(name)  # Read it again after the others.
             self._round_robin_index = (names.index(name) + 1) % len(names)
-        return Batch(batch, commit_positions, remaining <= 0)
+        return Batch(batch, commit_positions, remaining_capacity <= 0)
 
     def commit(self, commit_positions: dict[str, lines.LogPosition]) -> None:
         """Records that the backend has accepted everything up to these positions."""
@@ -243,12 +248,12 @@ def _container_source_lookup(name: str, labels: Labels) -> Callable[[], records.
     """
     pod, _, container = name.partition("/")
     namespace, pod_name = (*pod.split("_"), "")[:2]
-    cached = records.Source(namespace=namespace, pod=pod_name, container=container)
+    cached_source = records.Source(namespace=namespace, pod=pod_name, container=container)
 
     def source() -> records.Source:
-        nonlocal cached
-        if not cached.labels and (pod_labels := labels(namespace, pod_name)):
-            cached = msgspec.structs.replace(cached, labels=pod_labels)
-        return cached
+        nonlocal cached_source
+        if not cached_source.labels and (pod_labels := labels(namespace, pod_name)):
+            cached_source = msgspec.structs.replace(cached_source, labels=pod_labels)
+        return cached_source
 
     return source

@@ -38,8 +38,8 @@ def first_line_timestamp(raw: bytes) -> int:
     if not raw:
         return -1
     reader = lines.AuditLines() if raw.startswith(b"{") else lines.CriLines()
-    parsed = [reader.feed(raw, (0, 0)), *reader.flush()]
-    return next(line.time for line in parsed if line is not None)
+    parsed_lines = [reader.feed(raw, (0, 0)), *reader.flush()]
+    return next(line.time for line in parsed_lines if line is not None)
 
 
 class SpooledFile:
@@ -156,13 +156,13 @@ class Stream:
     def drop_oldest_file(self) -> int:
         """Drops the oldest file and returns the number of undelivered bytes."""
         file = self.files[0]
-        undelivered = os.stat(file.path).st_size - (
+        undelivered_bytes = os.stat(file.path).st_size - (
             self.position[1] if self.position[0] == file.sequence_number else 0
         )
         if self._read_position[0] <= file.sequence_number:
             self._read_position = (file.sequence_number + 1, 0)
         self.commit((file.sequence_number + 1, 0))
-        return max(undelivered, 0)
+        return max(undelivered_bytes, 0)
 
     # -- lines
 
@@ -186,11 +186,11 @@ class Stream:
                 self._finish_file(file, batch)
                 continue
             end = data.rfind(b"\n") + 1
-            finished = self._is_file_finished(file, status, now)
-            if not end and data and (finished or len(data) >= _MAX_RAW_LINE_BYTES):
+            is_finished = self._is_file_finished(file, status, now)
+            if not end and data and (is_finished or len(data) >= _MAX_RAW_LINE_BYTES):
                 end = len(data)
             if not end:
-                if not finished:
+                if not is_finished:
                     break
                 self._finish_file(file, batch)
                 continue
@@ -211,16 +211,16 @@ class Stream:
 
     def _is_file_finished(self, file: SpooledFile, status: os.stat_result, now: float) -> bool:
         """Whether the file gets no more writes, because it was deleted or superseded."""
-        superseded = file is not self.files[-1] or status.st_nlink == 1
-        return file.is_gzipped or (superseded and abs(now - status.st_mtime) >= _SETTLED)
+        is_superseded = file is not self.files[-1] or status.st_nlink == 1
+        return file.is_gzipped or (is_superseded and abs(now - status.st_mtime) >= _SETTLED)
 
     def _finish_file(self, file: SpooledFile, batch: list[records.Record]) -> None:
         """Finishes a file. A partial line is flushed unless the same container run has another file."""
         file.close()
-        following = next(
+        next_file = next(
             (candidate for candidate in self.files if candidate.sequence_number > file.sequence_number), None
         )
-        if following is None or following.restart_count != file.restart_count:
+        if next_file is None or next_file.restart_count != file.restart_count:
             batch += [self._build_record(line) for line in self._reader.flush()]
         self._read_position = (file.sequence_number + 1, 0)
 
@@ -234,7 +234,7 @@ class Stream:
 
     def _build_record(self, line: lines.Line) -> records.Record:
         self._last_line_timestamp = line.time or self._last_line_timestamp or int(self._batch_read_time * 1e9)
-        first = next(
+        first_timestamp = next(
             (file.first_line_timestamp for file in self.files if file.sequence_number == line.begin[0]), 0
         )
         return records.Record(
@@ -242,5 +242,5 @@ class Stream:
             stream=line.stream,
             text=line.content.decode(errors="replace"),
             source=self._get_source(),
-            key=f"{self.name}:{first}:{line.begin[1]}",
+            key=f"{self.name}:{first_timestamp}:{line.begin[1]}",
         )

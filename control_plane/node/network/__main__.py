@@ -149,16 +149,16 @@ def announcer_settings(
         return None
     text = values.get_string("load-balancer-router-ids")
     try:
-        first, last = keepalived.parse_router_ids(text)
+        first_id, last_id = keepalived.parse_router_ids(text)
     except ValueError as error:
         raise UsageError(f"--load-balancer-router-ids: {error}") from error
     count = address_ranges.largest_family_size(ranges)
-    if count > last - first + 1:
+    if count > last_id - first_id + 1:
         raise UsageError(f"--load-balancer-router-ids: {text} is not enough for {count} addresses")
     return keepalived.Settings(
         node_name=values.node_name(),
         vrrp=vrrp.Settings(
-            ranges=ranges, first_id=first, interface=values.get_string("load-balancer-interface")
+            ranges=ranges, first_id=first_id, interface=values.get_string("load-balancer-interface")
         ),
     )
 
@@ -183,7 +183,10 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
             raise UsageError(f"not everything could be removed: {error}") from error
         return
     bgp_settings = speaker_settings(values)
-    settings, announced = settings_from_flags(values, bgp_settings), announcer_settings(values, bgp_settings)
+    settings, announcer_config = (
+        settings_from_flags(values, bgp_settings),
+        announcer_settings(values, bgp_settings),
+    )
     try:
         config = load_kubeconfig(values.get_string("kubeconfig"))
     except ConfigError as error:
@@ -202,7 +205,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
                     client, settings.node_name, lambda: load_kubeconfig(values.get_string("kubeconfig"))
                 ),
             }
-            encrypted = encryptions.pop(values.get_string("encryption"), None)
+            active_encryption = encryptions.pop(values.get_string("encryption"), None)
             for encryption in encryptions.values():
                 await encryption.remove()
             agent = NetworkAgent(
@@ -210,7 +213,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
                 settings,
                 clock,
                 may_start_pods,
-                encrypted,
+                active_encryption,
             )
             checks["network"] = lambda: agent.not_ready_reason
             workers.append(("network", agent.run))
@@ -231,8 +234,8 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
             )
             checks["network-policies"] = lambda: enforcer.not_ready_reason
             workers.append(("network-policies", enforcer.run))
-        if announced is not None:
-            addresses = keepalived.Announcer(informers, announced, clock)
+        if announcer_config is not None:
+            addresses = keepalived.Announcer(informers, announcer_config, clock)
             checks["load-balancer-addresses"] = lambda: addresses.not_ready_reason
             workers.append(("addresses", addresses.run))
         else:
@@ -252,10 +255,10 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
             await health.stop()
 
 
-async def _stop_announcer(announcing: Awaitable[None]) -> None:
+async def _stop_announcer(announcer_task: Awaitable[None]) -> None:
     """Stops an announcer that is no longer configured, and logs a failure."""
     try:
-        await announcing
+        await announcer_task
     except subprocesses.CommandError as error:
         log.warning("addresses are still announced: %s", error)
 

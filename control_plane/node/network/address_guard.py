@@ -24,21 +24,21 @@ def render_config(
     instances: Iterable[vrrp.Instance], links: Sequence[vrrp.Link], nodes: Iterable[vrrp.Node], folder: str
 ) -> str:
     """Renders the guard's configuration. ``nodes`` are those of one IP family."""
-    link_of = {":" in link.address: link for link in links}
-    penalty = vrrp.guard_file_path(folder, vrrp.PENALTY_FILE)
+    link_by_family = {":" in link.address: link for link in links}
+    penalty_file = vrrp.guard_file_path(folder, vrrp.PENALTY_FILE)
     document = {
         "advert_interval": vrrp.ADVERTISE_SECONDS,
         "witnesses": select_quorum_nodes(nodes),
-        "penalty_file": penalty,
+        "penalty_file": penalty_file,
         "instances": [
             {
                 "address": instance.address,
-                "interface": link_of[instance.is_ipv6].interface,
-                "own": link_of[instance.is_ipv6].address,
+                "interface": link_by_family[instance.is_ipv6].interface,
+                "own": link_by_family[instance.is_ipv6].address,
                 "peers": instance.peers,
                 "router_id": instance.router_id,
                 "priority": instance.priority,
-                "offset_files": [penalty, f"{folder}/{vrrp.PROXY_FILE}"],
+                "offset_files": [penalty_file, f"{folder}/{vrrp.PROXY_FILE}"],
                 "yield_file": vrrp.guard_file_path(folder, vrrp.yield_track_file_name(instance)),
             }
             for instance in instances

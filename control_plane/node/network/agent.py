@@ -221,9 +221,9 @@ async def _keep_accepting_router_advertisements() -> None:
             path.write_text("2")
 
 
-async def _sync_routes(desired: dict[str, tuple[str, str]], *, ipv6: bool = False) -> None:
+async def _sync_routes(desired_routes: dict[str, tuple[str, str]], *, ipv6: bool = False) -> None:
     family = "-6" if ipv6 else "-4"
-    existing = {
+    existing_routes = {
         str(route["dst"]): (
             str(route.get("gateway", "")),
             str(route["dev"]) if "onlink" in (route.get("flags") or ()) else "",
@@ -232,7 +232,7 @@ async def _sync_routes(desired: dict[str, tuple[str, str]], *, ipv6: bool = Fals
             family, "route", "show", "proto", str(pod_routes.PROTOCOL)
         )
     }
-    commands = pod_routes.route_commands(existing, desired)
+    commands = pod_routes.route_commands(existing_routes, desired_routes)
     if commands:
         log.info("changing %d routes", len(commands))
         # -force: one peer that is not on this link must not keep the routes to the others from being set.

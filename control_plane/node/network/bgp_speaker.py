@@ -139,8 +139,8 @@ async def stop(directory: str) -> None:
 async def _install_config(path: Path, text: str) -> None:
     """Validates and installs a configuration. Raises: CommandError if BIRD rejects it."""
     path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-    temporary = path.with_name(f".{path.name}.new")
-    temporary.touch(mode=0o600)
-    temporary.write_text(text)
-    await subprocesses.run("bird", "-p", "-c", str(temporary))
-    atomic_write.replace(temporary, path)
+    temp_path = path.with_name(f".{path.name}.new")
+    temp_path.touch(mode=0o600)
+    temp_path.write_text(text)
+    await subprocesses.run("bird", "-p", "-c", str(temp_path))
+    atomic_write.replace(temp_path, path)

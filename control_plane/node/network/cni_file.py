@@ -30,11 +30,11 @@ ConfigList = dict[str, Any]
 
 def merge_config(managed: ConfigList, existing: ConfigList) -> ConfigList:
     """Returns ``existing`` with our settings and plugins. Other plugins keep their positions."""
-    missing = {plugin["type"]: plugin for plugin in managed["plugins"]}
-    plugins = [missing.pop(plugin["type"], plugin) for plugin in existing.get("plugins", ())]
+    missing_plugins = {plugin["type"]: plugin for plugin in managed["plugins"]}
+    plugins = [missing_plugins.pop(plugin["type"], plugin) for plugin in existing.get("plugins", ())]
     # The first plugin creates the interface on which all others work.
     for position, plugin in enumerate(managed["plugins"]):
-        if plugin["type"] in missing:
+        if plugin["type"] in missing_plugins:
             plugins.insert(position, plugin)
     return {**existing, **managed, "plugins": plugins}
 
@@ -66,16 +66,16 @@ class ConfigFile:
 
     async def sync(self, own_json: bytes) -> None:
         """Brings our entries up to date. Raises: ``OSError``."""
-        managed = msgspec.json.decode(own_json, type=ConfigList)
-        existing = _read_config_list(self.path)
-        if existing is None and (self._has_synced or self.path.exists()):
+        managed_config = msgspec.json.decode(own_json, type=ConfigList)
+        existing_config = _read_config_list(self.path)
+        if existing_config is None and (self._has_synced or self.path.exists()):
             await self._clock.sleep(SETTLE_SECONDS)
-            existing = _read_config_list(self.path)
-        config = merge_config(managed, existing or self._restore_saved_config(managed))
-        if config != existing:
+            existing_config = _read_config_list(self.path)
+        config = merge_config(managed_config, existing_config or self._restore_saved_config(managed_config))
+        if config != existing_config:
             _write_config_list(self.path, config, self._file_mode())
             log.info("wrote %s", self.path)
-        if config == managed:
+        if config == managed_config:
             self._saved_copy_path.unlink(missing_ok=True)
         elif config != _read_config_list(self._saved_copy_path):
             _write_config_list(self._saved_copy_path, config, self._file_mode())
@@ -86,16 +86,16 @@ class ConfigFile:
         existing_path = next((path for path in (self.path, self._saved_copy_path) if path.exists()), None)
         return stat.S_IMODE(existing_path.stat().st_mode) if existing_path else 0o644
 
-    def _restore_saved_config(self, managed: ConfigList) -> ConfigList:
+    def _restore_saved_config(self, managed_config: ConfigList) -> ConfigList:
         """Returns the saved copy without plugins that were uninstalled since, which would stop all pods."""
-        saved = _read_config_list(self._saved_copy_path) or managed
-        own_types = {plugin["type"] for plugin in managed["plugins"]}
+        saved_config = _read_config_list(self._saved_copy_path) or managed_config
+        own_types = {plugin["type"] for plugin in managed_config["plugins"]}
         plugins = []
-        for plugin in saved["plugins"]:
+        for plugin in saved_config["plugins"]:
             if plugin["type"] in own_types or (self._bin_dir / plugin["type"]).exists():
                 plugins.append(plugin)
             else:
                 log.warning(
                     "not restoring the CNI plugin %r, which is not in %s", plugin["type"], self._bin_dir
                 )
-        return {**saved, "plugins": plugins}
+        return {**saved_config, "plugins": plugins}

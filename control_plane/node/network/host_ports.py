@@ -79,17 +79,17 @@ class HostPorts:
     async def sync(self) -> None:
         """Restores missing rules. It runs no command on a node without hostPorts."""
         self._read_cni_cache()
-        running = {
+        running_records = {
             name: entry
             for name, entry in self._cni_cache_records.items()
             if entry.port_mappings and entry.is_running()
         }
         # A sandbox may have been restored while the runtime was removing it.
-        for name in self._restored_records.keys() - running.keys():
+        for name in self._restored_records.keys() - running_records.keys():
             await self._run_portmap("DEL", self._restored_records.pop(name))
-        programs = {program for entry in running.values() for program in entry.iptables_programs()}
+        programs = {program for entry in running_records.values() for program in entry.iptables_programs()}
         rules = {program: await _list_hostport_rules(program) for program in programs}
-        for name, record in running.items():
+        for name, record in running_records.items():
             if any(record.container_id not in rules[program] for program in record.iptables_programs()):
                 log.warning("restoring the hostPort rules of sandbox %s", record.container_id)
                 self._restored_records[name] = record
@@ -99,8 +99,8 @@ class HostPorts:
         records: dict[str, _Record] = {}
         for path in self._cni_cache_dir.glob("*"):
             try:
-                cached = self._cni_cache_records.get(path.name)
-                records[path.name] = cached or msgspec.json.decode(path.read_bytes(), type=_Record)
+                cached_record = self._cni_cache_records.get(path.name)
+                records[path.name] = cached_record or msgspec.json.decode(path.read_bytes(), type=_Record)
             except (OSError, msgspec.MsgspecError) as error:
                 log.debug("skipping %s, which is incomplete or gone: %s", path, error)
         self._cni_cache_records = records
@@ -141,10 +141,10 @@ def _portmap_config(network: dict[str, Any]) -> dict[str, Any]:
 
 async def _list_hostport_rules(program: str) -> str:
     """The rules that lead to each sandbox's chain, with its id in a comment; "" if they are not in use."""
-    nat = (program, "-w", "-t", "nat", "-S")
+    nat_command = (program, "-w", "-t", "nat", "-S")
     try:
-        if _CHAIN.encode() in await subprocesses.run(*nat, "PREROUTING"):
-            return (await subprocesses.run(*nat, _CHAIN)).decode()
+        if _CHAIN.encode() in await subprocesses.run(*nat_command, "PREROUTING"):
+            return (await subprocesses.run(*nat_command, _CHAIN)).decode()
     except subprocesses.CommandError as error:
         log.debug("no hostPort rules: %s", error)
     return ""

@@ -66,7 +66,7 @@ def ipsec_peers(nodes: Iterable[Object], own_name: str) -> tuple[Peer, ...]:
 def render_config(local: Peer, targets: Iterable[Peer], ca_count: int) -> str:
     """Renders the swanctl configuration. ``ca_count`` is the number of CA files."""
     lines = ["# Written by KubeForge's kube-network; it writes it again.", "connections {"]
-    trusted = ", ".join(f"{_NAME}-{number}.pem" for number in range(ca_count))
+    ca_files = ", ".join(f"{_NAME}-{number}.pem" for number in range(ca_count))
     for peer in targets:
         lines += [
             f"  {_NAME}-{peer.name.replace('.', '_')} {{",
@@ -83,7 +83,7 @@ def render_config(local: Peer, targets: Iterable[Peer], ca_count: int) -> str:
             "    keyingtries = 0",
             "    dpd_delay = 10s",
             f'    local {{\n      certs = {_NAME}.pem\n      id = "{_certificate_subject(local)}"\n    }}',
-            f'    remote {{\n      cacerts = {trusted}\n      id = "{_certificate_subject(peer)}"\n    }}',
+            f'    remote {{\n      cacerts = {ca_files}\n      id = "{_certificate_subject(peer)}"\n    }}',
             "    children {",
             *_render_child_sas(local, peer),
             "    }",
@@ -107,14 +107,14 @@ def _render_child_sas(local_peer: Peer, peer: Peer) -> Iterator[str]:
     local_cidrs, remote_cidrs = ", ".join(local_peer.pod_cidrs), ", ".join(peer.pod_cidrs)
     networks = [ipaddress.ip_network(cidr) for cidr in local_peer.pod_cidrs]
     pods = ", ".join(f"{network[2]}-{network[-1]}" for network in networks)
-    for name, local, remote in (
+    for name, local_selector, remote_selector in (
         ("pods", local_cidrs, remote_cidrs),
         ("to-pods", local_peer.address, remote_cidrs),
         ("from-pods", pods, peer.address),
     ):
         yield f"      {name} {{"
-        yield f"        local_ts = {local}"
-        yield f"        remote_ts = {remote}"
+        yield f"        local_ts = {local_selector}"
+        yield f"        remote_ts = {remote_selector}"
         yield "        esp_proposals = aes256gcm16-ecp256"
         yield "        start_action = start"
         yield "        close_action = start"
@@ -194,17 +194,17 @@ class Ipsec:
         """
         local_node = next(node for node in nodes if name_of(node) == self._node_name)
         targets = ipsec_peers(nodes, self._node_name)
-        local = Peer(self._node_name, pod_routes.internal_ip(local_node), tuple(cidrs))
+        local_peer = Peer(self._node_name, pod_routes.internal_ip(local_node), tuple(cidrs))
         try:
-            desired = strongswan_files(local, targets, self._load_credentials())
+            desired_files = strongswan_files(local_peer, targets, self._load_credentials())
         except ConfigError as error:
             raise OSError(f"no certificate for IPsec: {error}") from error
-        write(self._config_dir, desired)
+        write(self._config_dir, desired_files)
         if not await unit.is_running(UNIT):
             await subprocesses.run("systemctl", "start", UNIT)
-        elif self._loaded_files != desired:
+        elif self._loaded_files != desired_files:
             await _reload_strongswan()
-        self._loaded_files = desired
+        self._loaded_files = desired_files
         await subprocesses.run("nft", "-f", "-", stdin=render_unencrypted_drop_rules(targets).encode())
         if not is_enabled(local_node):
             await wireguard.publish_annotation(self._client, self._node_name, ANNOTATION, "true")

@@ -90,9 +90,9 @@ class Announcer:
         all_announcements = vrrp.build_announcements(
             *self._lb_services.services_and_local_slices(), self._settings.vrrp
         )
-        desired = [item for item in all_announcements if (":" in item.address) == ipv6]
+        desired_announcements = [item for item in all_announcements if (":" in item.address) == ipv6]
         nodes = vrrp.candidate_nodes(self._node_informer.lister.list(), ipv6=ipv6)
-        return vrrp.build_instances(desired, nodes, self._settings.node_name, network)
+        return vrrp.build_instances(desired_announcements, nodes, self._settings.node_name, network)
 
     async def reconcile(self, _: str) -> float | None:
         try:
@@ -122,10 +122,12 @@ class Announcer:
         # Write the new track files first, and remove the obsolete ones last.
         self._write_track_files(files)
         nodes = vrrp.candidate_nodes(self._node_informer.lister.list(), ipv6=":" in links[0].address)
-        guard = address_guard.render_config(vrrp_instances, links, nodes, self._settings.folder).encode()
+        guard_config = address_guard.render_config(
+            vrrp_instances, links, nodes, self._settings.folder
+        ).encode()
         guard_path = self._config_dir / vrrp.GUARD_CONFIG_NAME
-        if not guard_path.exists() or guard_path.read_bytes() != guard:
-            atomic_write.write(guard_path, guard, mode=0o644)
+        if not guard_path.exists() or guard_path.read_bytes() != guard_config:
+            atomic_write.write(guard_path, guard_config, mode=0o644)
         lacks_guard = path.exists() and vrrp.GUARD_PROGRAM not in path.read_text()
         if await _install_config(path, text):
             log.info("announcing %s", ", ".join(item.address for item in vrrp_instances))
@@ -134,9 +136,9 @@ class Announcer:
             await subprocesses.run("systemctl", "restart" if lacks_guard else "reload-or-restart", UNIT)
         elif not await unit.is_running(UNIT):
             await subprocesses.run("systemctl", "start", UNIT)
-        for stale in self._config_dir.glob("local-*"):
-            if stale.name not in files:
-                stale.unlink()
+        for stale_file in self._config_dir.glob("local-*"):
+            if stale_file.name not in files:
+                stale_file.unlink()
 
     def _write_track_files(self, files: Mapping[str, str]) -> None:
         for name, content in files.items():
@@ -167,21 +169,21 @@ async def _install_config(path: Path, text: str) -> bool:
     with contextlib.suppress(FileNotFoundError):
         if path.read_text() == text:
             return False
-    temporary = path.with_name(f".{path.name}.new")
-    temporary.write_text(text)
-    temporary.chmod(0o600)
-    await subprocesses.run("keepalived", "--config-test", "--use-file", str(temporary))
-    atomic_write.replace(temporary, path)
+    temp_path = path.with_name(f".{path.name}.new")
+    temp_path.write_text(text)
+    temp_path.chmod(0o600)
+    await subprocesses.run("keepalived", "--config-test", "--use-file", str(temp_path))
+    atomic_write.replace(temp_path, path)
     return True
 
 
-async def _detect_vrrp_link(address: str, configured: str) -> vrrp.Link:
+async def _detect_vrrp_link(address: str, configured_interface: str) -> vrrp.Link:
     """Finds the interfaces for VRRP.
 
     Raises: OSError if no interface has the node's address, or the configured one does not exist.
     """
     links = msgspec.json.decode(await subprocesses.run("ip", "-j", "address", "show") or b"[]")
-    return select_vrrp_link(links, address, configured)
+    return select_vrrp_link(links, address, configured_interface)
 
 
 def select_vrrp_link(links: Iterable[Object], address: str, configured: str) -> vrrp.Link:
@@ -210,10 +212,10 @@ def select_vrrp_link(links: Iterable[Object], address: str, configured: str) -> 
 
 def parse_router_ids(text: str) -> tuple[int, int]:
     """Reads ``100-250``. Raises ValueError."""
-    first, dash, last = text.partition("-")
-    if not (first.isdigit() and (last if dash else first).isdigit()):
+    first_id, dash, last_id = text.partition("-")
+    if not (first_id.isdigit() and (last_id if dash else first_id).isdigit()):
         raise ValueError(f"{text!r} is not a range like 100-250")
-    low, high = int(first), int(last if dash else first)
-    if not 1 <= low <= high <= 255:
+    low_id, high_id = int(first_id), int(last_id if dash else first_id)
+    if not 1 <= low_id <= high_id <= 255:
         raise ValueError(f"{text}: virtual router IDs must be between 1 and 255")
-    return low, high
+    return low_id, high_id

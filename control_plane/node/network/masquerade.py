@@ -49,11 +49,13 @@ def render_ruleset(
     """
     rules = []
     for pod_cidr in own_cidrs:
-        family, multicast = ("ip6", "ff00::/8") if ":" in pod_cidr else ("ip", "224.0.0.0/4")
+        family, multicast_cidr = ("ip6", "ff00::/8") if ":" in pod_cidr else ("ip", "224.0.0.0/4")
         cluster_cidr = (
             node_addresses.first_address_of_family(tuple(cluster_cidrs), ipv6=":" in pod_cidr) or pod_cidr
         )
-        egress_match = f'{family} daddr != {cluster_cidr} {family} daddr != {multicast} oifname != "{BRIDGE}"'
+        egress_match = (
+            f'{family} daddr != {cluster_cidr} {family} daddr != {multicast_cidr} oifname != "{BRIDGE}"'
+        )
         rules += [
             f"    {family} saddr {pod_cidr} {egress_match} "
             f"rt {family} nexthop {network} snat {family} to {address}"
@@ -62,14 +64,14 @@ def render_ruleset(
         ]
         rules.append(f"    {family} saddr {pod_cidr} {egress_match} masquerade")
     lines = "\n".join(rules)
-    refusals = "".join(
+    reject_rules = "".join(
         f"\n    {'ip6' if lb_range.is_ipv6 else 'ip'} daddr {lb_range} "
         "reject with icmpx type host-unreachable"
         for lb_range in routed
     )
-    forward = f"""
+    forward_chain = f"""
   chain forward {{
-    type filter hook forward priority filter; policy accept;{refusals}
+    type filter hook forward priority filter; policy accept;{reject_rules}
   }}"""
     return f"""table inet {TABLE}
 delete table inet {TABLE}
@@ -78,6 +80,6 @@ table inet {TABLE} {{
   chain postrouting {{
     type nat hook postrouting priority srcnat; policy accept;
 {lines}
-  }}{forward if refusals else ""}
+  }}{forward_chain if reject_rules else ""}
 }}
 """

@@ -22,7 +22,9 @@ def _strip_node(node: Object) -> Object:
     """Strips a Node down to the fields that kube-network reads, because its status is large."""
     meta = node.get("metadata") or {}
     spec, status = node.get("spec") or {}, node.get("status") or {}
-    ready = [condition for condition in status.get("conditions") or () if condition.get("type") == "Ready"]
+    ready_conditions = [
+        condition for condition in status.get("conditions") or () if condition.get("type") == "Ready"
+    ]
     return {
         "metadata": {
             **{key: meta.get(key) for key in ("name", "uid", "resourceVersion", "deletionTimestamp")},
@@ -36,6 +38,8 @@ def _strip_node(node: Object) -> Object:
         "spec": {"podCIDRs": list(node_addresses.pod_cidrs(node)), "taints": spec.get("taints") or []},
         "status": {
             "addresses": status.get("addresses") or [],
-            "conditions": [{"type": "Ready", "status": condition.get("status")} for condition in ready],
+            "conditions": [
+                {"type": "Ready", "status": condition.get("status")} for condition in ready_conditions
+            ],
         },
     }

@@ -90,8 +90,8 @@ def route_commands(existing: dict[str, tuple[str, str]], desired: dict[str, tupl
             if ":" in cidr and cidr in existing:
                 # The kernel refuses a gateway on another device than the route that leads to it now.
                 commands.append(f"route del {cidr} proto {PROTOCOL}")
-            tail = f" dev {device} onlink" if device else ""
-            commands.append(f"route replace {cidr} via {gateway}{tail} proto {PROTOCOL}")
+            device_suffix = f" dev {device} onlink" if device else ""
+            commands.append(f"route replace {cidr} via {gateway}{device_suffix} proto {PROTOCOL}")
     return commands
 
 
@@ -107,19 +107,24 @@ def tunnel_commands(
     ``neighbours`` has the current MACs by address, and ``entries`` the current FDB entries as (MAC, node IP).
     """
     peers = list(targets)
-    desired = {peer.tunnel_address: peer.tunnel_mac for peer in peers}
-    forwarded = {(peer.tunnel_mac, peer.address) for peer in peers}
-    ip_lines = [f"neigh del {address} dev {VXLAN_DEVICE}" for address in neighbours if address not in desired]
+    desired_neighbors = {peer.tunnel_address: peer.tunnel_mac for peer in peers}
+    fdb_entries = {(peer.tunnel_mac, peer.address) for peer in peers}
+    ip_lines = [
+        f"neigh del {address} dev {VXLAN_DEVICE}"
+        for address in neighbours
+        if address not in desired_neighbors
+    ]
     ip_lines += [
         f"neigh replace {address} lladdr {mac} dev {VXLAN_DEVICE} nud permanent"
-        for address, mac in desired.items()
+        for address, mac in desired_neighbors.items()
         if neighbours.get(address) != mac
     ]
     bridge_lines = [
-        f"fdb del {mac} dev {VXLAN_DEVICE} dst {machine} self" for mac, machine in sorted(entries - forwarded)
+        f"fdb del {mac} dev {VXLAN_DEVICE} dst {machine} self"
+        for mac, machine in sorted(entries - fdb_entries)
     ]
     bridge_lines += [
         f"fdb replace {mac} dev {VXLAN_DEVICE} dst {machine} self permanent"
-        for mac, machine in sorted(forwarded - entries)
+        for mac, machine in sorted(fdb_entries - entries)
     ]
     return ip_lines, bridge_lines

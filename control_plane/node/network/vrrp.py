@@ -118,8 +118,8 @@ def candidate_nodes(nodes: Iterable[Object], *, ipv6: bool = False) -> tuple[Nod
     for node in nodes:
         address = node_addresses.first_address_of_family(node_addresses.internal_ips(node), ipv6=ipv6)
         if address and accepts_load_balancer_traffic(node):
-            ready = (meta.get_condition(node, "Ready") or {}).get("status") == "True"
-            candidates.append(Node(meta.name_of(node), address, ready))
+            is_ready = (meta.get_condition(node, "Ready") or {}).get("status") == "True"
+            candidates.append(Node(meta.name_of(node), address, is_ready))
     return tuple(candidates)
 
 
@@ -129,8 +129,8 @@ def pod_readiness_by_node(slices: Iterable[Object]) -> dict[str, bool]:
         for endpoint in item.get("endpoints") or ():
             node = str(endpoint.get("nodeName") or "")
             if node:
-                ready = (endpoint.get("conditions") or {}).get("ready") is not False
-                ready_by_node[node] = ready_by_node.get(node, False) or ready
+                is_ready = (endpoint.get("conditions") or {}).get("ready") is not False
+                ready_by_node[node] = ready_by_node.get(node, False) or is_ready
     return ready_by_node
 
 
@@ -155,8 +155,8 @@ def build_announcements(
     for service in sorted(services, key=_creation_sort_key):
         if meta.is_deleting(service) or not is_load_balancer(service):
             continue
-        local = has_local_traffic_policy(service)
-        pods = pod_readiness_by_node(slices.get(str(meta.key_of(service)), ())) if local else None
+        is_local = has_local_traffic_policy(service)
+        pods = pod_readiness_by_node(slices.get(str(meta.key_of(service)), ())) if is_local else None
         entries = ((service.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ()
         for entry in entries:
             position = _index_in_address_ranges(entry, settings)
@@ -193,9 +193,9 @@ def nodes_on_link(address: str, nodes: Collection[Node], network: Network | None
     """Nodes that can announce an address, as a node of ``network`` sees it."""
     if network is None:
         return nodes
-    on_subnet = [node for node in nodes if ipaddress.ip_address(node.address) in network]
-    if ipaddress.ip_address(address) in network or len(on_subnet) == len(nodes):
-        return on_subnet
+    subnet_nodes = [node for node in nodes if ipaddress.ip_address(node.address) in network]
+    if ipaddress.ip_address(address) in network or len(subnet_nodes) == len(nodes):
+        return subnet_nodes
     return ()
 
 
@@ -209,10 +209,10 @@ def build_instances(
     result: list[Instance] = []
     for item in desired:
         pods = item.pods
-        on_subnet = nodes_on_link(item.address, nodes, network)
-        possible = on_subnet if pods is None else [node for node in on_subnet if node.name in pods]
-        order = rank_nodes(item.address, possible)
-        rank = next((number for number, node in enumerate(order) if node.name == own_name), None)
+        subnet_nodes = nodes_on_link(item.address, nodes, network)
+        candidates = subnet_nodes if pods is None else [node for node in subnet_nodes if node.name in pods]
+        ranked_nodes = rank_nodes(item.address, candidates)
+        rank = next((number for number, node in enumerate(ranked_nodes) if node.name == own_name), None)
         if rank is None:
             continue
         result.append(
@@ -220,7 +220,7 @@ def build_instances(
                 address=item.address,
                 router_id=item.router_id,
                 priority=_FIRST_PRIORITY - _STEP * rank,
-                peers=tuple(sorted(node.address for node in order if node.name != own_name)),
+                peers=tuple(sorted(node.address for node in ranked_nodes if node.name != own_name)),
                 local=None if pods is None else pods[own_name],
             )
         )
@@ -250,7 +250,7 @@ def render_config(
     vrrp_instances: Sequence[Instance], *, own_name: str, links: Sequence[Link], folder: str
 ) -> str:
     """Renders keepalived's configuration, with track files in ``folder`` and one link per IP family."""
-    link_of = {":" in link.address: link for link in links}
+    link_by_family = {":" in link.address: link for link in links}
     parts = [
         f"""# Written by kube-network from the Services of type LoadBalancer; changes here are lost.
 global_defs {{
@@ -284,7 +284,7 @@ track_file {local_track_file_name(instance)} {{
 }}
 """
             )
-        parts.append(_render_instance(instance, link_of[instance.is_ipv6]))
+        parts.append(_render_instance(instance, link_by_family[instance.is_ipv6]))
     return "".join(parts)
 
 
@@ -300,11 +300,11 @@ track_file {name} {{
 
 def _render_instance(instance: Instance, link: Link) -> str:
     # A single node peers with loopback, because keepalived would use multicast without peers.
-    itself, length = ("::1", 128) if instance.is_ipv6 else ("127.0.0.1", 32)
-    peers = "\n".join(f"        {address} min_ttl 255" for address in instance.peers) or f"        {itself}"
-    local = f"\n        {local_track_file_name(instance)}" if instance.local is not None else ""
+    loopback, length = ("::1", 128) if instance.is_ipv6 else ("127.0.0.1", 32)
+    peers = "\n".join(f"        {address} min_ttl 255" for address in instance.peers) or f"        {loopback}"
+    local_track_file = f"\n        {local_track_file_name(instance)}" if instance.local is not None else ""
     # The IP is unreachable if its interface is down. keepalived already tracks the VRRP interface.
-    tracked = (
+    track_interface = (
         f"\n    track_interface {{\n        {link.interface}\n    }}" if link.interface != link.own else ""
     )
     return f"""
@@ -323,11 +323,11 @@ vrrp_instance {instance.name} {{
     }}
     virtual_ipaddress {{
         {instance.address}/{length} dev {link.interface}
-    }}{tracked}
+    }}{track_interface}
     track_file {{
         {PENALTY_FILE}
         {yield_track_file_name(instance)}
-        {PROXY_FILE}{local}
+        {PROXY_FILE}{local_track_file}
     }}
 }}
 """

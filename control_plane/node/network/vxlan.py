@@ -24,26 +24,26 @@ async def ensure_device(
     Raises: ``CommandError``.
     """
     links = {link["ifname"]: link for link in await run_ip_command_json("-d", "address", "show")}
-    existing = links.get(pod_routes.VXLAN_DEVICE)
+    existing_link = links.get(pod_routes.VXLAN_DEVICE)
     mac = pod_routes.tunnel_mac(address)
-    info = ((existing or {}).get("linkinfo") or {}).get("info_data") or {}
+    info = ((existing_link or {}).get("linkinfo") or {}).get("info_data") or {}
     lines: list[str] = []
-    if existing is not None and (
+    if existing_link is not None and (
         info.get("local", info.get("local6")) != address
-        or existing.get("address") != mac
-        or existing.get("mtu") != mtu
+        or existing_link.get("address") != mac
+        or existing_link.get("mtu") != mtu
     ):
         await subprocesses.run("ip", "link", "del", pod_routes.VXLAN_DEVICE)
-        existing = None
-    if existing is None:
+        existing_link = None
+    if existing_link is None:
         lines = [
             f"link add {pod_routes.VXLAN_DEVICE} type vxlan id {pod_routes.VXLAN_VNI} local {address} "
             f"dstport {pod_routes.VXLAN_PORT} nolearning",
             f"link set {pod_routes.VXLAN_DEVICE} address {mac} mtu {mtu} up",
         ]
-    assigned = {item.get("local") for item in (existing or {}).get("addr_info") or ()}
+    assigned_addresses = {item.get("local") for item in (existing_link or {}).get("addr_info") or ()}
     for tunnel_ip in (pod_routes.Peer(cidr, address).tunnel_address for cidr in cidrs):
-        if tunnel_ip not in assigned:
+        if tunnel_ip not in assigned_addresses:
             length = "128 nodad" if ":" in tunnel_ip else "32"
             lines.append(f"address replace {tunnel_ip}/{length} dev {pod_routes.VXLAN_DEVICE}")
     if lines:

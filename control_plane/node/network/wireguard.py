@@ -123,8 +123,8 @@ class Tunnel:
         secret = await _ensure_device(cidrs, mtu)
         targets = peers_from_nodes(nodes, self._node_name)
         interface = f"[Interface]\nListenPort = {PORT}\nPrivateKey = {secret}\n"
-        desired = f"{interface}\n{render_config(targets)}"
-        await subprocesses.run("wg", "syncconf", DEVICE, "/dev/stdin", stdin=desired.encode())
+        desired_config = f"{interface}\n{render_config(targets)}"
+        await subprocesses.run("wg", "syncconf", DEVICE, "/dev/stdin", stdin=desired_config.encode())
         key = (await subprocesses.run("wg", "pubkey", stdin=f"{secret}\n".encode())).decode().strip()
         if not any(name_of(node) == self._node_name and public_key(node) == key for node in nodes):
             await publish_annotation(self._client, self._node_name, ANNOTATION, key)
@@ -181,17 +181,17 @@ async def _ensure_device(cidrs: Sequence[str], mtu: int) -> str:
     An existing device and its key are kept, because a program such as wireguard-go may provide it.
     """
     links = {link["ifname"]: link for link in await vxlan.run_ip_command_json("address", "show")}
-    existing = links.get(DEVICE)
-    if existing is None:
+    existing_link = links.get(DEVICE)
+    if existing_link is None:
         await subprocesses.run("ip", "link", "add", DEVICE, "type", "wireguard")
-    assigned = {str(item.get("local")) for item in (existing or {}).get("addr_info") or ()}
-    desired = [pod_routes.Peer(cidr, "").tunnel_address for cidr in cidrs]
+    assigned_addresses = {str(item.get("local")) for item in (existing_link or {}).get("addr_info") or ()}
+    desired_addresses = [pod_routes.Peer(cidr, "").tunnel_address for cidr in cidrs]
     lines = [
         f"address replace {tunnel_ip}/{'128 nodad' if ':' in tunnel_ip else '32'} dev {DEVICE}"
-        for tunnel_ip in desired
-        if tunnel_ip not in assigned
+        for tunnel_ip in desired_addresses
+        if tunnel_ip not in assigned_addresses
     ]
-    if existing is None or existing.get("mtu") != mtu or "UP" not in existing.get("flags", ()):
+    if existing_link is None or existing_link.get("mtu") != mtu or "UP" not in existing_link.get("flags", ()):
         lines.insert(0, f"link set {DEVICE} mtu {mtu} up")
     if lines:
         await subprocesses.run("ip", "-batch", "-", stdin="\n".join(lines).encode())

@@ -63,7 +63,7 @@ def open_storage_directory(path: str) -> tuple[directories.VolumeDirectories, co
 
 async def serve(values: Values, stop: asyncio.Event) -> None:
     node = node_name(values)
-    disk, copied = open_storage_directory(values.get_string("path"))
+    disk, volume_copies = open_storage_directory(values.get_string("path"))
     try:
         config = load_kubeconfig(values.get_string("kubeconfig"))
     except ConfigError as error:
@@ -76,7 +76,14 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
         informers = SharedInformerFactory(client, clock)
         recorder = events.EventRecorder(client, node_storage.DRIVER, host=node, clock=clock)
         volume_provisioner = provisioner.Provisioner(
-            client, informers, disk, copied, recorder, node, clock, lambda: capacities.request_exact_update()
+            client,
+            informers,
+            disk,
+            volume_copies,
+            recorder,
+            node,
+            clock,
+            lambda: capacities.request_exact_update(),
         )
         capacities = capacity.CapacityPublisher(
             client,
@@ -93,7 +100,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
         snapshots = snapshotter.Snapshotter(
             client,
             disk,
-            copied,
+            volume_copies,
             recorder,
             node,
             clock,
@@ -105,7 +112,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
             await volume_provisioner.wait_for_sync()
             await snapshots.run()
 
-        plugin = driver.Driver(disk, copied, node, volume_provisioner.volume_sizes)
+        plugin = driver.Driver(disk, volume_copies, node, volume_provisioner.volume_sizes)
         server = Server(plugin.grpc_methods())
         health = HealthServer(
             checks={"registration": lambda: plugin.registration_error}, name="node-storage", flags=values

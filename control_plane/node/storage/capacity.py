@@ -81,9 +81,9 @@ class CapacityPublisher:
         self._poll_count += 1
         if self._poll_count % _RELIST_AFTER_POLLS == 0:
             self._published_capacities = None
-        exact, self._needs_exact_update = self._needs_exact_update, False
+        needs_exact_update, self._needs_exact_update = self._needs_exact_update, False
         try:
-            await self._publish_capacities(exact=exact)
+            await self._publish_capacities(exact=needs_exact_update)
         except (errors.StatusError, rest.Unavailable):
             self._published_capacities, self._needs_exact_update = None, True
             raise
@@ -100,14 +100,21 @@ class CapacityPublisher:
                 CSI_STORAGE_CAPACITIES, meta.name_of(self._published_capacities.pop(name)), NAMESPACE
             )
         for name in classes:
-            existing = self._published_capacities.get(name)
-            if existing is None:
+            existing_capacity = self._published_capacities.get(name)
+            if existing_capacity is None:
                 node = await self._client.get(NODES, self._node_name)
-                desired = build_storage_capacity(node, name, free_bytes)
-                self._published_capacities[name] = await self._client.create(CSI_STORAGE_CAPACITIES, desired)
+                desired_capacity = build_storage_capacity(node, name, free_bytes)
+                self._published_capacities[name] = await self._client.create(
+                    CSI_STORAGE_CAPACITIES, desired_capacity
+                )
                 continue
-            published = quantity.value(existing["capacity"])
-            if published != free_bytes and (exact or not is_capacity_close_enough(published, free_bytes)):
+            published_bytes = quantity.value(existing_capacity["capacity"])
+            if published_bytes != free_bytes and (
+                exact or not is_capacity_close_enough(published_bytes, free_bytes)
+            ):
                 self._published_capacities[name] = await self._client.patch(
-                    CSI_STORAGE_CAPACITIES, meta.name_of(existing), {"capacity": str(free_bytes)}, NAMESPACE
+                    CSI_STORAGE_CAPACITIES,
+                    meta.name_of(existing_capacity),
+                    {"capacity": str(free_bytes)},
+                    NAMESPACE,
                 )

@@ -52,12 +52,12 @@ class Copier:
 
         Raises: OSError.
         """
-        top = os.open(target, _DIRECTORY_FLAGS)
-        levels = [self._enter_directory(os.open(source, _DIRECTORY_FLAGS), os.dup(top), "")]
+        root_fd = os.open(target, _DIRECTORY_FLAGS)
+        levels = [self._enter_directory(os.open(source, _DIRECTORY_FLAGS), os.dup(root_fd), "")]
         while levels:
             level = levels[-1]
             if level.names:
-                child = self._copy_entry(level, level.names.pop(), top)
+                child = self._copy_entry(level, level.names.pop(), root_fd)
                 if child is not None:
                     levels.append(child)
                 continue
@@ -65,13 +65,13 @@ class Copier:
             os.close(level.source)
             os.close(level.target)
             levels.pop()
-        os.close(top)
+        os.close(root_fd)
 
     def _enter_directory(self, source: int, target: int, path: str) -> _DirectoryFrame:
         self.used_bytes += os.fstat(source).st_blocks * _BLOCK
         return _DirectoryFrame(source, target, os.listdir(source), path)
 
-    def _copy_entry(self, level: _DirectoryFrame, name: str, top: int) -> _DirectoryFrame | None:
+    def _copy_entry(self, level: _DirectoryFrame, name: str, root_fd: int) -> _DirectoryFrame | None:
         """Copies one entry. A directory is created and returned for the caller to descend into."""
         path = os.path.join(level.path, name)
         try:
@@ -83,7 +83,7 @@ class Copier:
                     source, os.open(name, _DIRECTORY_FLAGS, dir_fd=level.target), path
                 )
             if stat.S_ISREG(file_stat.st_mode):
-                self._copy_file(level, name, path, top)
+                self._copy_file(level, name, path, root_fd)
             elif stat.S_ISLNK(file_stat.st_mode):
                 os.symlink(os.readlink(name, dir_fd=level.source), name, dir_fd=level.target)
                 _copy_owner_and_times(file_stat, name, level.target)
@@ -95,7 +95,7 @@ class Copier:
                 raise
         return None
 
-    def _copy_file(self, level: _DirectoryFrame, name: str, path: str, top: int) -> None:
+    def _copy_file(self, level: _DirectoryFrame, name: str, path: str, root_fd: int) -> None:
         source = _open_regular_file(name, level.source)
         if source is None:
             return
@@ -103,7 +103,7 @@ class Copier:
             file_stat = os.fstat(source)
             key = (file_stat.st_dev, file_stat.st_ino)
             if file_stat.st_nlink > 1 and key in self._hard_link_paths:
-                os.link(self._hard_link_paths[key], name, src_dir_fd=top, dst_dir_fd=level.target)
+                os.link(self._hard_link_paths[key], name, src_dir_fd=root_fd, dst_dir_fd=level.target)
                 return
             if self.used_bytes + file_stat.st_blocks * _BLOCK > self.max_bytes:
                 raise OSError(errno.ENOSPC, f"the files exceed the {self.max_bytes} bytes that are available")
@@ -153,10 +153,10 @@ def _copy_data(source: int, target: int, size: int) -> None:
         os.lseek(source, position, os.SEEK_SET)
         os.lseek(target, position, os.SEEK_SET)
         while position < end:
-            copied = os.sendfile(target, source, None, min(end - position, _CHUNK_SIZE))
-            if not copied:
+            copied_bytes = os.sendfile(target, source, None, min(end - position, _CHUNK_SIZE))
+            if not copied_bytes:
                 return  # The file was truncated meanwhile.
-            position += copied
+            position += copied_bytes
 
 
 def _copy_metadata(source: int, target: int) -> None:
@@ -188,8 +188,8 @@ def main() -> None:
         copier.copy_tree(source, target)
         directory = os.open(target, _DIRECTORY_FLAGS)
         if ctypes.CDLL(None, use_errno=True).syncfs(directory) != 0:
-            number = ctypes.get_errno()
-            raise OSError(number, os.strerror(number), target)
+            errno_value = ctypes.get_errno()
+            raise OSError(errno_value, os.strerror(errno_value), target)
     except OSError as error:
         # File names in a volume are private, so the error omits them.
         sys.exit(f"{error.strerror}")

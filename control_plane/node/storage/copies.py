@@ -59,14 +59,14 @@ class Copies:
 
         Raises: OSError, CommandError.
         """
-        unfinished = []
+        unfinished_names = []
         for entry in os.listdir(self._volume_directories.path):
             name = entry.removeprefix(directories.UNFINISHED_PREFIX)
             if name != entry and name.startswith(SNAPSHOT):
                 await directories.remove_tree(os.path.join(self._volume_directories.path, entry))
             elif name != entry and name.startswith(directories.PREFIX):
-                unfinished.append(name)
-        return unfinished
+                unfinished_names.append(name)
+        return unfinished_names
 
     async def start_clone(self, name: str, size: int, origin: str, free_bytes: int) -> None:
         """Copies a volume or snapshot under a temporary name.
@@ -103,8 +103,8 @@ class Copies:
 
         Raises: OSError, CommandError.
         """
-        if existing := self.snapshots.get(name):
-            return existing
+        if existing_snapshot := self.snapshots.get(name):
+            return existing_snapshot
         async with self._staging_directory(name, volume) as path:
             data = os.path.join(path, "data")
             os.mkdir(data, 0o700)
@@ -122,12 +122,12 @@ class Copies:
         """
         if not name.startswith(SNAPSHOT) or "/" in name:
             return  # The name comes from an API object, and could otherwise select an unfinished clone.
-        staging = self._staging_path(name)
+        staging_path = self._staging_path(name)
         if name in self.snapshots:
             self._volume_directories.check_not_being_copied(name)
-            os.rename(os.path.join(self._volume_directories.path, name), staging)
+            os.rename(os.path.join(self._volume_directories.path, name), staging_path)
             del self.snapshots[name]
-        await directories.remove_tree(staging)
+        await directories.remove_tree(staging_path)
 
     def _staging_path(self, name: str) -> str:
         return os.path.join(self._volume_directories.path, f"{directories.UNFINISHED_PREFIX}{name}")

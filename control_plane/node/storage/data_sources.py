@@ -31,8 +31,12 @@ async def resolve_data_source(client: rest.Client, claim: meta.Object, source: d
         snapshot = await _get_or_none(client, data_sources.SNAPSHOTS, source.name, meta.namespace_of(claim))
         if snapshot is None:
             raise UnusableSource(f"{prefix}error getting snapshot {source.name} from api server: not found")
-        bound = (snapshot.get("status") or {}).get("boundVolumeSnapshotContentName")
-        content = await _get_or_none(client, data_sources.SNAPSHOT_CONTENTS, str(bound)) if bound else None
+        bound_content_name = (snapshot.get("status") or {}).get("boundVolumeSnapshotContentName")
+        content = (
+            await _get_or_none(client, data_sources.SNAPSHOT_CONTENTS, str(bound_content_name))
+            if bound_content_name
+            else None
+        )
         reason = data_sources.restore_error(claim, snapshot, content, DRIVER)
         if reason or content is None:
             raise UnusableSource(f"{prefix}{reason}")
@@ -42,8 +46,12 @@ async def resolve_data_source(client: rest.Client, claim: meta.Object, source: d
     if source_pvc is None:
         description = f'PVC {source.name} (namespace "{meta.namespace_of(claim)}")'
         raise UnusableSource(f"{prefix}error getting {description} from api server: not found")
-    bound = source_pvc["spec"].get("volumeName")
-    volume = await _get_or_none(client, PERSISTENT_VOLUMES, str(bound)) if bound else None
+    bound_content_name = source_pvc["spec"].get("volumeName")
+    volume = (
+        await _get_or_none(client, PERSISTENT_VOLUMES, str(bound_content_name))
+        if bound_content_name
+        else None
+    )
     reason = data_sources.clone_error(claim, source_pvc, volume, DRIVER)
     if reason or volume is None:
         raise UnusableSource(f"{prefix}{reason}")

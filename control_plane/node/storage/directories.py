@@ -129,8 +129,8 @@ class VolumeDirectories:
             path = self.volume_path(name)
         except FileNotFoundError:
             return
-        if point := find_mount_point(name):
-            raise VolumeInUse(f"{name} is still mounted at {point}")
+        if mount_point := find_mount_point(name):
+            raise VolumeInUse(f"{name} is still mounted at {mount_point}")
         self.check_not_being_copied(name)
         project = project_quota.project_id(path) if self.quotas_enforced else 0
         await remove_tree(path)
@@ -168,19 +168,19 @@ class VolumeDirectories:
         Raises: OSError.
         """
         stats = os.statvfs(self.path)
-        free = stats.f_bavail * stats.f_frsize
+        free_bytes = stats.f_bavail * stats.f_frsize
         total = (stats.f_blocks - stats.f_bfree + stats.f_bavail) * stats.f_frsize
-        unreserved = total - sum(sizes.values())
+        unreserved_bytes = total - sum(sizes.values())
         if not self.quotas_enforced:
-            return max(0, min(free, unreserved))
-        promised = 0
+            return max(0, min(free_bytes, unreserved_bytes))
+        promised_bytes = 0
         for name, size in sizes.items():
             try:
                 project = project_quota.project_id(self.volume_path(name))
             except FileNotFoundError:
                 continue
-            promised += max(0, size - (project_quota.used_bytes(self.path, project) if project else 0))
-        return max(0, min(free - promised, unreserved))
+            promised_bytes += max(0, size - (project_quota.used_bytes(self.path, project) if project else 0))
+        return max(0, min(free_bytes - promised_bytes, unreserved_bytes))
 
 
 async def remove_tree(path: str) -> None:
@@ -212,4 +212,4 @@ def _is_volume_name(name: str) -> bool:
 
 def find_mount_point(name: str) -> str:
     """Returns where a volume or one of its subdirectories is mounted, or an empty string."""
-    return next((point for root, point in mounts.roots() if f"/{name}/" in f"{root}/"), "")
+    return next((mount_point for root, mount_point in mounts.roots() if f"/{name}/" in f"{root}/"), "")

@@ -170,13 +170,15 @@ class Driver:
     def _get_plugin_capabilities(
         self, _: csi.GetPluginCapabilitiesRequest
     ) -> csi.GetPluginCapabilitiesResponse:
-        expansion = csi.PluginCapability.VolumeExpansion
-        supported = [
-            csi.PluginCapability(service=_Service(type=kind))
-            for kind in (_Service.CONTROLLER_SERVICE, _Service.VOLUME_ACCESSIBILITY_CONSTRAINTS)
+        expansion_type = csi.PluginCapability.VolumeExpansion
+        supported_capabilities = [
+            csi.PluginCapability(service=_Service(type=capability))
+            for capability in (_Service.CONTROLLER_SERVICE, _Service.VOLUME_ACCESSIBILITY_CONSTRAINTS)
         ]
-        supported.append(csi.PluginCapability(volume_expansion=expansion(type=expansion.ONLINE)))
-        return csi.GetPluginCapabilitiesResponse(capabilities=supported)
+        supported_capabilities.append(
+            csi.PluginCapability(volume_expansion=expansion_type(type=expansion_type.ONLINE))
+        )
+        return csi.GetPluginCapabilitiesResponse(capabilities=supported_capabilities)
 
     # ---- node
 
@@ -184,9 +186,11 @@ class Driver:
         return csi.NodeGetInfoResponse(node_id=self._node_name, accessible_topology=self._topology)
 
     def _node_get_capabilities(self, _: csi.NodeGetCapabilitiesRequest) -> csi.NodeGetCapabilitiesResponse:
-        kinds = (_Node.GET_VOLUME_STATS, _Node.SINGLE_NODE_MULTI_WRITER)
-        supported = [csi.NodeServiceCapability(rpc=_Node(type=kind)) for kind in kinds]
-        return csi.NodeGetCapabilitiesResponse(capabilities=supported)
+        capabilities = (_Node.GET_VOLUME_STATS, _Node.SINGLE_NODE_MULTI_WRITER)
+        supported_capabilities = [
+            csi.NodeServiceCapability(rpc=_Node(type=capability)) for capability in capabilities
+        ]
+        return csi.NodeGetCapabilitiesResponse(capabilities=supported_capabilities)
 
     def _node_publish_volume(self, request: csi.NodePublishVolumeRequest) -> csi.NodePublishVolumeResponse:
         _check_capabilities(request.volume_capability)
@@ -195,16 +199,18 @@ class Driver:
         if target not in mounts.mount_points_below(target):
             mounts.mount(source, target, "", mounts.MS_BIND)
         if request.readonly:
-            preserved = os.statvfs(target).f_flag & _PRESERVED_MOUNT_FLAGS
-            mounts.mount("", target, "", mounts.MS_REMOUNT | mounts.MS_BIND | mounts.MS_RDONLY | preserved)
+            preserved_flags = os.statvfs(target).f_flag & _PRESERVED_MOUNT_FLAGS
+            mounts.mount(
+                "", target, "", mounts.MS_REMOUNT | mounts.MS_BIND | mounts.MS_RDONLY | preserved_flags
+            )
         return csi.NodePublishVolumeResponse()
 
     def _node_unpublish_volume(
         self, request: csi.NodeUnpublishVolumeRequest
     ) -> csi.NodeUnpublishVolumeResponse:
         target = request.target_path
-        for point in mounts.mount_points_below(target):
-            mounts.unmount(point)
+        for mount_point in mounts.mount_points_below(target):
+            mounts.unmount(mount_point)
         if os.path.isdir(target):
             os.rmdir(target)
         return csi.NodeUnpublishVolumeResponse()
@@ -237,22 +243,24 @@ class Driver:
     def _controller_get_capabilities(
         self, _: csi.ControllerGetCapabilitiesRequest
     ) -> csi.ControllerGetCapabilitiesResponse:
-        kinds = (
+        capabilities = (
             _Controller.CREATE_DELETE_VOLUME,
             _Controller.GET_CAPACITY,
             _Controller.CLONE_VOLUME,
             _Controller.EXPAND_VOLUME,
             _Controller.SINGLE_NODE_MULTI_WRITER,
         )
-        supported = [csi.ControllerServiceCapability(rpc=_Controller(type=kind)) for kind in kinds]
-        return csi.ControllerGetCapabilitiesResponse(capabilities=supported)
+        supported_capabilities = [
+            csi.ControllerServiceCapability(rpc=_Controller(type=capability)) for capability in capabilities
+        ]
+        return csi.ControllerGetCapabilitiesResponse(capabilities=supported_capabilities)
 
     async def _create_volume(self, request: csi.CreateVolumeRequest) -> csi.CreateVolumeResponse:
         _check_capabilities(*request.volume_capabilities)
         if request.parameters:
             raise RpcError(Code.INVALID_ARGUMENT, "volume parameters are not supported")
-        requisite = request.accessibility_requirements.requisite
-        if requisite and self._topology not in requisite:
+        requisite_topologies = request.accessibility_requirements.requisite
+        if requisite_topologies and self._topology not in requisite_topologies:
             raise RpcError(
                 Code.RESOURCE_EXHAUSTED,
                 f"node {self._node_name} does not satisfy the volume's topology requirements",
@@ -260,7 +268,7 @@ class Driver:
         size = request.capacity_range.required_bytes or request.capacity_range.limit_bytes
         if size <= 0:
             raise RpcError(Code.INVALID_ARGUMENT, "the volume's size is missing")
-        if size > (free := self._volume_directories.available_bytes(self._get_volume_sizes())):
+        if size > (free_bytes := self._volume_directories.available_bytes(self._get_volume_sizes())):
             raise RpcError(
                 Code.RESOURCE_EXHAUSTED, f"{self._node_name} has no free capacity for {size} bytes"
             )
@@ -268,7 +276,7 @@ class Driver:
         if request.HasField("volume_content_source"):
             source = request.volume_content_source
             origin = source.volume.volume_id or source.snapshot.snapshot_id
-            await self._copy_manager.start_clone(request.name, size, origin, free)
+            await self._copy_manager.start_clone(request.name, size, origin, free_bytes)
             self._copy_manager.finish_clone(request.name)
             volume.content_source.CopyFrom(source)
         else:
@@ -283,10 +291,10 @@ class Driver:
         self, request: csi.ControllerExpandVolumeRequest
     ) -> csi.ControllerExpandVolumeResponse:
         size = request.capacity_range.required_bytes
-        increase = size - self._get_volume_sizes().get(request.volume_id, 0)
-        if increase > self._volume_directories.available_bytes(self._get_volume_sizes()):
+        size_increase = size - self._get_volume_sizes().get(request.volume_id, 0)
+        if size_increase > self._volume_directories.available_bytes(self._get_volume_sizes()):
             raise RpcError(
-                Code.OUT_OF_RANGE, f"{self._node_name} has no free capacity for {increase} more bytes"
+                Code.OUT_OF_RANGE, f"{self._node_name} has no free capacity for {size_increase} more bytes"
             )
         self._volume_directories.resize(request.volume_id, size)
         return csi.ControllerExpandVolumeResponse(capacity_bytes=size)
@@ -305,7 +313,7 @@ class Driver:
         self._volume_directories.volume_path(request.volume_id)
         if problem := _unsupported_reason(request.volume_capabilities):
             return csi.ValidateVolumeCapabilitiesResponse(message=problem)
-        confirmed = csi.ValidateVolumeCapabilitiesResponse.Confirmed(
+        confirmation = csi.ValidateVolumeCapabilitiesResponse.Confirmed(
             volume_capabilities=request.volume_capabilities
         )
-        return csi.ValidateVolumeCapabilitiesResponse(confirmed=confirmed)
+        return csi.ValidateVolumeCapabilitiesResponse(confirmed=confirmation)

@@ -59,8 +59,8 @@ def _quotactl(descriptor: int, command: int, project: int, data: ctypes.Array[ct
     Raises: OSError.
     """
     if _libc.syscall(_QUOTACTL_FD, descriptor, command << 8 | _PROJECT_QUOTA_TYPE, project, data) != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, f"quotactl: {os.strerror(number)}")
+        errno_value = ctypes.get_errno()
+        raise OSError(errno_value, f"quotactl: {os.strerror(errno_value)}")
 
 
 def is_quota_enforced(directory: str) -> bool:
@@ -97,10 +97,10 @@ def unused_project_id(name: str, in_use: set[int]) -> int:
 
     Raises: OSError when all are taken.
     """
-    begin = zlib.crc32(name.encode()) % len(_PROJECT_IDS)
-    for number in itertools.chain(_PROJECT_IDS[begin:], _PROJECT_IDS[:begin]):
-        if number not in in_use:
-            return number
+    start_index = zlib.crc32(name.encode()) % len(_PROJECT_IDS)
+    for project_id in itertools.chain(_PROJECT_IDS[start_index:], _PROJECT_IDS[:start_index]):
+        if project_id not in in_use:
+            return project_id
     raise OSError(errno.ENOSPC, f"all {len(_PROJECT_IDS)} project quota IDs are in use", name)
 
 

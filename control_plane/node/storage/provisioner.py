@@ -207,8 +207,11 @@ class Provisioner:
         text = f'External provisioner is provisioning volume for claim "{key}"'
         self._recorder.event(claim, "Normal", "Provisioning", text)
         size = quantity.value(pvc_matching.requested_storage(claim))
-        if (free := self._volume_directories.available_bytes(self.volume_sizes())) < size:
-            text = f"the requested {size} bytes exceed the {free} that {self._node_name} has left for volumes"
+        if (free_bytes := self._volume_directories.available_bytes(self.volume_sizes())) < size:
+            text = (
+                f"the requested {size} bytes exceed the {free_bytes} "
+                f"that {self._node_name} has left for volumes"
+            )
             self._recorder.event(claim, "Warning", "ProvisioningFailed", text)
             if origin:
                 return _NO_SPACE_RETRY
@@ -217,7 +220,7 @@ class Provisioner:
         with self._reserve_capacity(name, size):
             try:
                 if origin:
-                    await self._copy_manager.start_clone(name, size, origin, free)
+                    await self._copy_manager.start_clone(name, size, origin, free_bytes)
                 else:
                     self._volume_directories.create_volume(name, size)
             except (OSError, subprocesses.CommandError) as error:
@@ -226,7 +229,7 @@ class Provisioner:
                     return _NO_SPACE_RETRY
                 raise TimeoutError(f"{name} cannot be created: {error}") from error
             try:
-                created = await self._client.create(
+                created_pv = await self._client.create(
                     PERSISTENT_VOLUMES, provisioning_rules.build_pv(claim, storage_class, self._node_name)
                 )
             except errors.StatusError as error:
@@ -235,7 +238,7 @@ class Provisioner:
                 return None
             if origin:
                 self._copy_manager.finish_clone(name)
-            self._pv_informer.cache_own_write(created)
+            self._pv_informer.cache_own_write(created_pv)
         self._recorder.event(
             claim, "Normal", "ProvisioningSucceeded", f"Successfully provisioned volume {name}"
         )
@@ -273,11 +276,11 @@ class Provisioner:
     async def _expand_volume(self, name: str, volume: meta.Object, claim: meta.Object) -> float | None:
         requested_bytes = pvc_matching.requested_storage(claim)
         size = quantity.value(requested_bytes)
-        increase = size - provisioning_rules.capacity_bytes(volume)
-        if (free := self._volume_directories.available_bytes(self.volume_sizes())) < increase:
+        size_increase = size - provisioning_rules.capacity_bytes(volume)
+        if (free_bytes := self._volume_directories.available_bytes(self.volume_sizes())) < size_increase:
             text = (
-                f"the additional {increase} bytes exceed the "
-                f"{free} that {self._node_name} has left for volumes"
+                f"the additional {size_increase} bytes exceed the "
+                f"{free_bytes} that {self._node_name} has left for volumes"
             )
             self._recorder.event(claim, "Warning", "VolumeResizeFailed", text)
             return _NO_SPACE_RETRY
@@ -306,16 +309,18 @@ class Provisioner:
         )
 
     async def _remove_finalizer(self, name: str, volume: meta.Object, claim: meta.Object) -> None:
-        remaining = [finalizer for finalizer in _finalizers(volume) if finalizer != node_storage.FINALIZER]
-        await self._patch_pv(volume, {"metadata": {"finalizers": remaining}})
+        remaining_finalizers = [
+            finalizer for finalizer in _finalizers(volume) if finalizer != node_storage.FINALIZER
+        ]
+        await self._patch_pv(volume, {"metadata": {"finalizers": remaining_finalizers}})
 
     async def _patch_pv(self, volume: meta.Object, patch: meta.Object) -> None:
         """Patches a PersistentVolume only if it has not changed since it was read."""
         metadata = {**patch.get("metadata", {}), "resourceVersion": meta.resource_version_of(volume)}
-        changed = await self._client.patch(
+        updated_pv = await self._client.patch(
             PERSISTENT_VOLUMES, meta.name_of(volume), {**patch, "metadata": metadata}
         )
-        self._pv_informer.cache_own_write(changed)
+        self._pv_informer.cache_own_write(updated_pv)
 
     # ---- and its end
 

@@ -42,8 +42,8 @@ def strip_pvc_for_cache(node: str, claim: meta.Object) -> meta.Object:
     """Strips a PVC for caching. PVCs for other nodes keep only their identity."""
     metadata = meta.metadata(claim)
     if selected_node(claim) == node:
-        stripped = {key: value for key, value in metadata.items() if key != "managedFields"}
-        return {**claim, "metadata": stripped}
+        stripped_metadata = {key: value for key, value in metadata.items() if key != "managedFields"}
+        return {**claim, "metadata": stripped_metadata}
     return {
         "metadata": {key: metadata.get(key) for key in ("name", "namespace", "uid", "resourceVersion")},
     }
@@ -71,14 +71,14 @@ def next_provisioning_step(
         # Keep the directory of a bound PVC whose PersistentVolume is not cached yet or was lost.
         is_bound = claim is not None and claim["spec"].get("volumeName")
         return "sweep" if has_folder and not is_bound else ""
-    is_held = FINALIZER in (meta.metadata(volume).get("finalizers") or ())
+    has_finalizer = FINALIZER in (meta.metadata(volume).get("finalizers") or ())
     if volume["spec"].get("persistentVolumeReclaimPolicy") != "Delete":
-        if is_held:
+        if has_finalizer:
             return "let go"
     elif (volume.get("status") or {}).get("phase") == "Released":
-        if is_held or not meta.is_deleting(volume):
+        if has_finalizer or not meta.is_deleting(volume):
             return "remove"
-    elif not is_held and not meta.is_deleting(volume):
+    elif not has_finalizer and not meta.is_deleting(volume):
         return "hold"
     if claim is None or not pvc_matching.is_claimed_by(volume, claim) or meta.is_deleting(claim):
         return ""
@@ -90,8 +90,11 @@ def next_provisioning_step(
 def _is_pvc_capacity_stale(claim: meta.Object, volume: meta.Object) -> bool:
     """Whether the PVC's status lacks an expansion. The binder sets only the initial capacity."""
     status = claim.get("status") or {}
-    reported = str((status.get("capacity") or {}).get("storage") or "0")
-    return status.get("phase") == "Bound" and quantity.compare(pvc_matching.pv_capacity(volume), reported) > 0
+    reported_capacity = str((status.get("capacity") or {}).get("storage") or "0")
+    return (
+        status.get("phase") == "Bound"
+        and quantity.compare(pvc_matching.pv_capacity(volume), reported_capacity) > 0
+    )
 
 
 def unsupported_reason(claim: meta.Object) -> str:
@@ -99,9 +102,9 @@ def unsupported_reason(claim: meta.Object) -> str:
     spec = claim["spec"]
     if (spec.get("volumeMode") or "Filesystem") != "Filesystem":
         return f"volumeMode {spec['volumeMode']} is not supported, because volumes are directories"
-    unsupported = set(spec.get("accessModes") or ()) - _ACCESS_MODES
-    if unsupported:
-        modes = ", ".join(sorted(unsupported))
+    unsupported_modes = set(spec.get("accessModes") or ()) - _ACCESS_MODES
+    if unsupported_modes:
+        modes = ", ".join(sorted(unsupported_modes))
         return f"access mode {modes} is not supported, because each volume is on one node"
     for field in ("selector", "volumeAttributesClassName"):
         if spec.get(field):

@@ -39,16 +39,16 @@ def next_snapshot_step(content: meta.Object) -> Step:
     if spec.get("driver") != DRIVER:
         return ""
     annotations = meta.annotations_of(content)
-    is_noted = bool(spec["source"].get("snapshotHandle"))
-    is_free = is_noted and not spec["volumeSnapshotRef"].get("uid")
-    may_go = BEING_CREATED not in annotations and (BEING_DELETED in annotations or is_free)
-    if meta.is_deleting(content) and may_go:
+    has_handle = bool(spec["source"].get("snapshotHandle"))
+    is_free = has_handle and not spec["volumeSnapshotRef"].get("uid")
+    can_delete = BEING_CREATED not in annotations and (BEING_DELETED in annotations or is_free)
+    if meta.is_deleting(content) and can_delete:
         if spec["deletionPolicy"] == "Delete" and status.get("snapshotHandle"):
             return "delete"
         return "let go" if CONTENT_BOUND_FINALIZER in (meta.metadata(content).get("finalizers") or ()) else ""
     if status.get("readyToUse") and BEING_CREATED not in annotations:
         return ""
-    return "look" if is_noted else "take"
+    return "look" if has_handle else "take"
 
 
 def ready_status_patch(name: str, snapshot: copies.Snapshot) -> meta.Object:
@@ -185,13 +185,15 @@ class Snapshotter:
                 "SnapshotContentCheckandUpdateFailed",
                 f"Failed to check and update snapshot content: {detail}",
             )
-        current = self._content_informer.lister.get(meta.name_of(content)) or content
-        if ((current.get("status") or {}).get("error") or {}).get("message") != text:
-            self._recorder.event(current, "Warning", reason, text)
+        current_content = self._content_informer.lister.get(meta.name_of(content)) or content
+        if ((current_content.get("status") or {}).get("error") or {}).get("message") != text:
+            self._recorder.event(current_content, "Warning", reason, text)
             status_error = {"time": meta.format_time(self._clock.now()), "message": text}
-            current = await self._patch_status(current, {"readyToUse": False, "error": status_error})
-        if BEING_CREATED in meta.annotations_of(current):
-            await self._patch_metadata(current, {"annotations": {BEING_CREATED: None}})
+            current_content = await self._patch_status(
+                current_content, {"readyToUse": False, "error": status_error}
+            )
+        if BEING_CREATED in meta.annotations_of(current_content):
+            await self._patch_metadata(current_content, {"annotations": {BEING_CREATED: None}})
 
     async def _patch_status(self, content: meta.Object, status: meta.Object) -> meta.Object:
         return self._cache_content(

@@ -22,9 +22,9 @@ class AllocatedDevices:
 
     def put(self, uid: str, allocation: Object | None) -> None:
         """Replaces a ResourceClaim's allocation. None removes it."""
-        before = self._allocation_by_claim.pop(uid, None)
-        if before is not None:
-            self._apply_allocation(before, -1)
+        old_allocation = self._allocation_by_claim.pop(uid, None)
+        if old_allocation is not None:
+            self._apply_allocation(old_allocation, -1)
         if allocation is not None:
             self._allocation_by_claim[uid] = allocation
             self._apply_allocation(allocation, 1)
@@ -43,11 +43,11 @@ class AllocatedDevices:
             count = self.share_counts if result.get("shareID") else self.exclusive_devices
             count[device] += sign
             for name, text in (result.get("consumedCapacity") or {}).items():
-                consumed, key = (
+                consumed_capacity, key = (
                     self.consumed_capacity.setdefault(device, {}),
                     qualified_name(name, device.driver),
                 )
-                consumed[key] = consumed.get(key, Fraction()) + sign * quantity.parse(text)
+                consumed_capacity[key] = consumed_capacity.get(key, Fraction()) + sign * quantity.parse(text)
             if not count[device]:
                 del count[device]
                 self.consumed_capacity.pop(device, None)

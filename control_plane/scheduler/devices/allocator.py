@@ -86,17 +86,17 @@ class AllocationSearch:
                 else CANNOT_ALLOCATE
             )
 
-    def _allocate_from_request(self, number: int) -> bool:
+    def _allocate_from_request(self, request_index: int) -> bool:
         """Allocates devices for this request and all later ones."""
-        if number == len(self._claim_requests.requests):
+        if request_index == len(self._claim_requests.requests):
             return True
-        request = self._claim_requests.requests[number]
+        request = self._claim_requests.requests[request_index]
         for subrequest in request.alternatives:
             candidates = self._matching_devices(request.claim, subrequest)
             count = subrequest.count or len(candidates)
             if 0 < count <= min(
                 len(candidates), MAX_DEVICES_PER_CLAIM - len(self.chosen_devices[request.claim])
-            ) and self._pick_devices(number, subrequest, candidates, 0, count):
+            ) and self._pick_devices(request_index, subrequest, candidates, 0, count):
                 return True
             # The search has now considered every device.
             for device in candidates:
@@ -104,16 +104,16 @@ class AllocationSearch:
         return False
 
     def _pick_devices(
-        self, number: int, subrequest: SubRequest, candidates: list[Device], start: int, count: int
+        self, request_index: int, subrequest: SubRequest, candidates: list[Device], start: int, count: int
     ) -> bool:
         """Picks ``count`` more candidates from index ``start`` on, since their order does not matter."""
         if not count:
-            return self._allocate_from_request(number + 1)
+            return self._allocate_from_request(request_index + 1)
         self._deadline.check()
-        claim = self._claim_requests.requests[number].claim
+        claim = self._claim_requests.requests[request_index].claim
         for position in range(start, len(candidates) - count + 1):
             if self._try_allocate(claim, subrequest, candidates[position]):
-                if self._pick_devices(number, subrequest, candidates, position + 1, count - 1):
+                if self._pick_devices(request_index, subrequest, candidates, position + 1, count - 1):
                     return True
                 self._undo_last_allocation(claim)
         return False
@@ -127,14 +127,14 @@ class AllocationSearch:
 
         Raises: InvalidRequest.
         """
-        cached = self._candidates_by_request.get(id(subrequest))
-        if cached is None:
-            cached = []
+        cached_candidates = self._candidates_by_request.get(id(subrequest))
+        if cached_candidates is None:
+            cached_candidates = []
             for pool_devices in self._node_devices:
                 if not pool_devices.problem:
                     for device in pool_devices.devices:
                         if result := _selector_result(device, subrequest):
-                            cached.append(device)
+                            cached_candidates.append(device)
                             self._has_selector_errors |= result is not True
                 elif not subrequest.count:
                     meta = self._claim_requests.claims[claim]["metadata"]
@@ -144,19 +144,21 @@ class AllocationSearch:
                         f"but resource pool {pool_devices.pool.name} is currently {pool_devices.problem}"
                     )
             if not subrequest.count:
-                for device in cached:
+                for device in cached_candidates:
                     _raise_selector_error(device, subrequest)
-                cached = [
+                cached_candidates = [
                     device
-                    for device in cached
+                    for device in cached_candidates
                     if capacity.consumed_capacity(device, subrequest.capacity) is not None
                 ]
             elif not subrequest.admin:
-                cached = [
-                    device for device in cached if device.id not in self._allocated_devices.exclusive_devices
+                cached_candidates = [
+                    device
+                    for device in cached_candidates
+                    if device.id not in self._allocated_devices.exclusive_devices
                 ]
-            self._candidates_by_request[id(subrequest)] = cached
-        return cached
+            self._candidates_by_request[id(subrequest)] = cached_candidates
+        return cached_candidates
 
     def _is_in_use(self, claim: int, subrequest: SubRequest, device: Device) -> bool:
         users = self._claims_by_device.get(device.id, ())
@@ -180,10 +182,10 @@ class AllocationSearch:
             return False
         amounts: capacity.Amounts = {}
         if device.shared or subrequest.capacity:
-            possible = capacity.consumed_capacity(device, subrequest.capacity)
-            if possible is None or (device.shared and not self._has_capacity(device, possible)):
+            capacity_share = capacity.consumed_capacity(device, subrequest.capacity)
+            if capacity_share is None or (device.shared and not self._has_capacity(device, capacity_share)):
                 return False
-            amounts = possible if device.shared else {}
+            amounts = capacity_share if device.shared else {}
         if not self._meets_constraints(claim, subrequest, device):
             return False
         # A shared device that is already in use consumes no further counters.
@@ -204,9 +206,9 @@ class AllocationSearch:
 
     def _undo_last_allocation(self, claim: int) -> None:
         """Undoes the claim's most recent device allocation."""
-        last = self.chosen_devices[claim].pop()
-        device = last.device
-        for key, _ in self._constraint_attributes(claim, last.wish, device):
+        last_choice = self.chosen_devices[claim].pop()
+        device = last_choice.device
+        for key, _ in self._constraint_attributes(claim, last_choice.wish, device):
             self._constraint_values[key].pop()
         holders: dict[DeviceId, list[Any]] = (
             self._shares_by_device if device.shared else self._claims_by_device
@@ -214,17 +216,17 @@ class AllocationSearch:
         holders[device.id].pop()
         if not holders[device.id]:
             del holders[device.id]
-        if last.counted:
-            remaining = self._counters_by_pool[self._pool_by_device[device.id].name]
+        if last_choice.counted:
+            remaining_counters = self._counters_by_pool[self._pool_by_device[device.id].name]
             for name, amount in device.counters.items():
-                remaining[name] += amount
+                remaining_counters[name] += amount
 
     def _has_capacity(self, device: Device, amounts: capacity.Amounts) -> bool:
-        pending: Counter[str] = Counter()
-        for share in self._shares_by_device.get(device.id, ()):
-            pending.update(share)
+        pending_capacity: Counter[str] = Counter()
+        for capacity_share in self._shares_by_device.get(device.id, ()):
+            pending_capacity.update(capacity_share)
         return all(
-            pending[name] + amount
+            pending_capacity[name] + amount
             <= self._allocated_devices.remaining_capacity(device.id, name, device.capacity[name][1]["value"])
             for name, amount in amounts.items()
         )
@@ -232,22 +234,22 @@ class AllocationSearch:
     def _try_consume_counters(self, device: Device) -> bool:
         """Deducts the device's consumption from the pool's counters if enough is left."""
         pool = self._pool_by_device[device.id]
-        remaining = self._counters_by_pool.get(pool.name)
-        if remaining is None:
-            remaining = self._counters_by_pool[pool.name] = self._remaining_counters(pool)
-        if any(remaining[name] < amount for name, amount in device.counters.items()):
+        remaining_counters = self._counters_by_pool.get(pool.name)
+        if remaining_counters is None:
+            remaining_counters = self._counters_by_pool[pool.name] = self._remaining_counters(pool)
+        if any(remaining_counters[name] < amount for name, amount in device.counters.items()):
             return False
         for name, amount in device.counters.items():
-            remaining[name] -= amount
+            remaining_counters[name] -= amount
         return True
 
     def _remaining_counters(self, pool: Pool) -> dict[tuple[str, str], Fraction]:
-        remaining = dict(pool.counters)
+        remaining_counters = dict(pool.counters)
         for device in pool.consumers:
             if self._allocated_devices.is_used(device.id):
                 for name, amount in device.counters.items():
-                    remaining[name] -= amount
-        return remaining
+                    remaining_counters[name] -= amount
+        return remaining_counters
 
     # --- constraints
 
@@ -263,9 +265,13 @@ class AllocationSearch:
 
     def _meets_constraints(self, claim: int, subrequest: SubRequest, device: Device) -> bool:
         for key, value in self._constraint_attributes(claim, subrequest, device):
-            previous = self._constraint_values.get(key) or ()
-            distinct = self._claim_requests.constraints[claim][key[1]].distinct
-            if value is None or (value in previous if distinct else previous and value != previous[0]):
+            previous_values = self._constraint_values.get(key) or ()
+            must_be_distinct = self._claim_requests.constraints[claim][key[1]].distinct
+            if value is None or (
+                value in previous_values
+                if must_be_distinct
+                else previous_values and value != previous_values[0]
+            ):
                 return False
         return True
 

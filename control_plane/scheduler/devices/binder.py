@@ -164,8 +164,8 @@ class DeviceBinder:
 
     def _cached_claim(self, claim: Object) -> Object | None:
         """Returns the latest known version of a claim, or None if it was deleted or replaced."""
-        cached = self._claim_informer.lister.get_by_key(key_of(claim))
-        return cached if cached is not None and uid_of(cached) == uid_of(claim) else None
+        cached_claim = self._claim_informer.lister.get_by_key(key_of(claim))
+        return cached_claim if cached_claim is not None and uid_of(cached_claim) == uid_of(claim) else None
 
     async def bind(
         self, plan: DevicePlan, info: PodInfo, still_wanted: Callable[[], bool], timeout: float
@@ -192,14 +192,14 @@ class DeviceBinder:
     async def _create_extended_resource_claim(self, claim: Object, plan: DevicePlan, info: PodInfo) -> Object:
         """Creates the ResourceClaim for extended resources and records it in the pod's status."""
         meta = {key: value for key, value in metadata(claim).items() if key != "uid"}
-        created = await self._client.create(RESOURCE_CLAIMS, {**claim, "metadata": meta})
-        self._claim_informer.cache_own_write(created)
-        claim_status = {"resourceClaimName": name_of(created), "requestMappings": list(plan.mappings)}
+        created_claim = await self._client.create(RESOURCE_CLAIMS, {**claim, "metadata": meta})
+        self._claim_informer.cache_own_write(created_claim)
+        claim_status = {"resourceClaimName": name_of(created_claim), "requestMappings": list(plan.mappings)}
         patch = {"metadata": {"uid": info.uid}, "status": {"extendedResourceClaimStatus": claim_status}}
         await self._client.patch(
             PODS, info.name, patch, info.namespace, patch_type=STRATEGIC, subresource="status"
         )
-        return created
+        return created_claim
 
     def _claims_of(self, info: PodInfo) -> list[Object]:
         return [*self.devices.claims_of(info), *self._claim_informer.lister.by_index(_BY_POD, info.uid)]
@@ -241,8 +241,8 @@ class DeviceBinder:
         if allocation is not None:
             finalizers = metadata(claim).get("finalizers") or []
             if FINALIZER not in finalizers:
-                with_finalizer = with_metadata(claim, finalizers=[*finalizers, FINALIZER])
-                claim = await self._client.update(RESOURCE_CLAIMS, with_finalizer)
+                updated_claim = with_metadata(claim, finalizers=[*finalizers, FINALIZER])
+                claim = await self._client.update(RESOURCE_CLAIMS, updated_claim)
             status["allocation"] = {**allocation, "allocationTimestamp": format_time(self._clock.now())}
         status["reservedFor"] = [
             *(status.get("reservedFor") or ()),
@@ -266,8 +266,8 @@ class DeviceBinder:
                     "cannot clean up a ResourceClaim of pod %s/%s: %s", info.namespace, info.name, error
                 )
         for claim, _ in plan.claims:
-            current = self._claim_informer.lister.get_by_key(key_of(claim))
-            if current is None or not resource_claims.is_reserved_for(info.pod, current):
+            current_claim = self._claim_informer.lister.get_by_key(key_of(claim))
+            if current_claim is None or not resource_claims.is_reserved_for(info.pod, current_claim):
                 continue
             entry = {"$patch": "delete", "uid": info.uid}
             patch = {"metadata": {"uid": uid_of(claim)}, "status": {"reservedFor": [entry]}}

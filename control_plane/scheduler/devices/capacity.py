@@ -42,20 +42,20 @@ def format_amounts(device: Device, amounts: Amounts) -> dict[str, str]:
     }
 
 
-def _round_up_to_policy(requested: Fraction | None, capacity: Object) -> Fraction | None:
+def _round_up_to_policy(requested_amount: Fraction | None, capacity: Object) -> Fraction | None:
     """Rounds a request up to a valid amount, or returns None if it exceeds the policy's maximum."""
     policy = capacity.get("requestPolicy") or {}
-    if requested is None:
+    if requested_amount is None:
         return quantity.parse(policy.get("default") or capacity["value"])
     values = [quantity.parse(value) for value in policy.get("validValues") or ()]
     if values:
-        return next((value for value in values if value >= requested), None)
-    allowed = policy.get("validRange") or {}
-    minimum = quantity.parse(allowed.get("min") or "0")
-    amount = max(requested, minimum)
-    if allowed.get("step"):
-        step = quantity.parse(allowed["step"])
+        return next((value for value in values if value >= requested_amount), None)
+    valid_range = policy.get("validRange") or {}
+    minimum = quantity.parse(valid_range.get("min") or "0")
+    amount = max(requested_amount, minimum)
+    if valid_range.get("step"):
+        step = quantity.parse(valid_range["step"])
         amount = minimum + math.ceil((amount - minimum) / step) * step
-    if allowed.get("max") and amount > quantity.parse(allowed["max"]):
+    if valid_range.get("max") and amount > quantity.parse(valid_range["max"]):
         return None
     return amount

@@ -204,29 +204,31 @@ class Devices:
         self, info: PodInfo, table: NodeTable, args: DynamicResourcesArgs
     ) -> dict[str, Mask]:
         """Returns the nodes on which the pod's claims are unavailable or unallocatable, by reason."""
-        claimed = self.dra_extended_resources(info)
-        if not info.resource_claims and not claimed:
+        extended_resources = self.dra_extended_resources(info)
+        if not info.resource_claims and not extended_resources:
             return {}
-        unavailable = np.zeros(len(table.live_rows_mask), dtype=np.bool_)
-        reasons: dict[str, Mask] = {CLAIM_NOT_AVAILABLE: unavailable}
+        unavailable_mask = np.zeros(len(table.live_rows_mask), dtype=np.bool_)
+        reasons: dict[str, Mask] = {CLAIM_NOT_AVAILABLE: unavailable_mask}
         if self.unschedulable_reason(info):
-            return {CANNOT_ALLOCATE: ~unavailable}
-        if claimed and self._list_stale_claims(info.uid):
-            return {STALE_EXTENDED_CLAIM: ~unavailable}
+            return {CANNOT_ALLOCATE: ~unavailable_mask}
+        if extended_resources and self._list_stale_claims(info.uid):
+            return {STALE_EXTENDED_CLAIM: ~unavailable_mask}
         for claim in self.claims_of(info):
             if (allocation := self._effective_allocation(info, claim)) is not None:
-                unavailable |= self._unavailable_nodes(claim, allocation, table, args)
-        orders: dict[frozenset[str], device_requests.ClaimRequests | str] = {}
+                unavailable_mask |= self._unavailable_nodes(claim, allocation, table, args)
+        requests_cache: dict[frozenset[str], device_requests.ClaimRequests | str] = {}
         deadline = Deadline(self._timer, args.filter_timeout_seconds)
         for row in table.row_by_node_name.values():
-            if unavailable[row]:
+            if unavailable_mask[row]:
                 continue
-            dra_resources = frozenset(name for name in claimed if has_no_device_plugin(table, name, row))
-            if dra_resources not in orders:
-                orders[dra_resources] = self._requests_to_allocate(
-                    info, {name: claimed[name] for name in dra_resources}
+            dra_resources = frozenset(
+                name for name in extended_resources if has_no_device_plugin(table, name, row)
+            )
+            if dra_resources not in requests_cache:
+                requests_cache[dra_resources] = self._requests_to_allocate(
+                    info, {name: extended_resources[name] for name in dra_resources}
                 )[0]
-            to_allocate = orders[dra_resources]
+            to_allocate = requests_cache[dra_resources]
             if isinstance(to_allocate, str) or not to_allocate.requests:
                 continue
             try:
@@ -259,9 +261,9 @@ class Devices:
         parts = self.slices.devices_for_node(table.nodes[row] or {}, table.static_fields_version)
         if not parts and to_allocate.requests:
             raise AllocationFailed(CANNOT_ALLOCATE)
-        search = AllocationSearch(to_allocate, parts, self.allocated_devices, deadline)
-        search.run()
-        return search
+        allocation_search = AllocationSearch(to_allocate, parts, self.allocated_devices, deadline)
+        allocation_search.run()
+        return allocation_search
 
     def plan_allocations(
         self, info: PodInfo, table: NodeTable, row: int, args: DynamicResourcesArgs
@@ -275,17 +277,21 @@ class Devices:
             for name, device_class in self.dra_extended_resources(info).items()
             if has_no_device_plugin(table, name, row)
         }
-        to_allocate, new, mappings = self._requests_to_allocate(info, dra_resources)
+        to_allocate, new_claims, mappings = self._requests_to_allocate(info, dra_resources)
         if isinstance(to_allocate, str):
             raise AllocationFailed(to_allocate)
-        search = self._run_allocator(
+        allocation_search = self._run_allocator(
             to_allocate, table, row, Deadline(self._timer, args.filter_timeout_seconds)
         )
         allocations = {
-            uid_of(claim): device_requests.build_allocation(claim, picks, table.node_names[row])
-            for claim, picks in zip(to_allocate.claims, search.chosen_devices, strict=True)
+            uid_of(claim): device_requests.build_allocation(claim, chosen_devices, table.node_names[row])
+            for claim, chosen_devices in zip(
+                to_allocate.claims, allocation_search.chosen_devices, strict=True
+            )
         }
-        claims = {uid_of(claim): claim for claim in (*self.claims_of(info), *([new] if new else []))}
+        claims = {
+            uid_of(claim): claim for claim in (*self.claims_of(info), *([new_claims] if new_claims else []))
+        }
         return DevicePlan(
             tuple(
                 (claim, allocations.get(uid) or self._group_allocation(info, claim))
@@ -303,25 +309,27 @@ class Devices:
 
         All scores are zero if there are no alternatives. A node whose search times out gains no points.
         """
-        points = np.zeros(len(table.live_rows_mask), dtype=np.int64)
+        scores = np.zeros(len(table.live_rows_mask), dtype=np.int64)
         claims = list(self.claims_of(info)) if info.resource_claims else []
         if not any(device_requests.has_alternatives(claim) for claim in claims):
-            return points
+            return scores
         to_allocate = self._requests_to_allocate(info, {})[0]
         if isinstance(to_allocate, str):
-            return points
+            return scores
         for claim in claims:
             results = (resource_claims.allocation_of(claim) or {}).get("devices", {}).get("results", ())
-            points += device_requests.alternatives_score(claim, {result["request"] for result in results})
+            scores += device_requests.alternatives_score(claim, {result["request"] for result in results})
         deadline = Deadline(self._timer, args.filter_timeout_seconds)
         for row in np.flatnonzero(feasible) if to_allocate.requests else ():
             try:
-                per_claim = self._run_allocator(to_allocate, table, int(row), deadline).chosen_devices
+                devices_per_claim = self._run_allocator(to_allocate, table, int(row), deadline).chosen_devices
             except AllocationFailed:
                 continue
-            for claim, picks in zip(to_allocate.claims, per_claim, strict=True):
-                points[row] += device_requests.alternatives_score(claim, {pick.wish.name for pick in picks})
-        return points
+            for claim, chosen_devices in zip(to_allocate.claims, devices_per_claim, strict=True):
+                scores[row] += device_requests.alternatives_score(
+                    claim, {chosen_device.wish.name for chosen_device in chosen_devices}
+                )
+        return scores
 
     # --- allocated claims
 
@@ -329,15 +337,17 @@ class Devices:
         self, claim: Object, allocation: Object, table: NodeTable, args: DynamicResourcesArgs
     ) -> Mask:
         selector = allocation.get("nodeSelector")
-        available = np.full(len(table.live_rows_mask), selector is None, dtype=np.bool_)
+        available_mask = np.full(len(table.live_rows_mask), selector is None, dtype=np.bool_)
         for term in (selector or {}).get("nodeSelectorTerms") or ():
-            available |= node_matching.selector_term_mask(term, table)
+            available_mask |= node_matching.selector_term_mask(term, table)
         state = check_binding_conditions(claim)
-        since = allocation.get("allocationTimestamp")
-        if state is None and since:
-            timed_out = self._now() - parse_time(since) > timedelta(seconds=args.binding_timeout_seconds)
+        allocated_at = allocation.get("allocationTimestamp")
+        if state is None and allocated_at:
+            timed_out = self._now() - parse_time(allocated_at) > timedelta(
+                seconds=args.binding_timeout_seconds
+            )
             state = "device binding timeout" if timed_out else None
-        return available | True if state else ~available
+        return available_mask | True if state else ~available_mask
 
     def find_claim_to_deallocate(
         self, info: PodInfo, table: NodeTable, args: DynamicResourcesArgs
@@ -372,9 +382,11 @@ def check_binding_conditions(claim: Object) -> str | None:
             continue
         device = by_device.get(_device_key(result), {})
         for name in result.get("bindingFailureConditions") or ():
-            failed = get_condition(device, name) or {}
-            if failed.get("status") == "True":
-                detail = f"reason={failed.get('reason')}, message={failed.get('message')!r}"
+            failure_condition = get_condition(device, name) or {}
+            if failure_condition.get("status") == "True":
+                detail = (
+                    f"reason={failure_condition.get('reason')}, message={failure_condition.get('message')!r}"
+                )
                 return f"claim {name_of(claim)} binding failed: {detail}"
         if not all(is_condition_true(device, name) for name in result["bindingConditions"]):
             return None

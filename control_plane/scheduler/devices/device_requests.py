@@ -127,7 +127,7 @@ def _parse_sub_request(
         request=request,
         count=0 if spec.get("allocationMode") == "All" else int(spec.get("count") or 1),
         admin=bool(spec.get("adminAccess")),
-        selectors=tuple((f"{source}: selector #{number}", text) for source, number, text in all_selectors),
+        selectors=tuple((f"{source}: selector #{index}", text) for source, index, text in all_selectors),
         tolerations=spec.get("tolerations") or (),
         capacity=(spec.get("capacity") or {}).get("requests") or {},
         device_class=device_class,
@@ -143,7 +143,7 @@ def _selector_expressions(spec: Object) -> list[tuple[int, str]]:
 
 def build_allocation(claim: Object, picks: Sequence[ChosenDevice], node: str) -> Object:
     """Builds the ``status.allocation`` of a ResourceClaim."""
-    devices: Object = {"results": [_allocation_result(pick) for pick in picks]}
+    devices: Object = {"results": [_allocation_result(chosen_device) for chosen_device in picks]}
     config = _allocation_config(claim, picks)
     if config:
         devices["config"] = config
@@ -154,8 +154,8 @@ def build_allocation(claim: Object, picks: Sequence[ChosenDevice], node: str) ->
     return result
 
 
-def _allocation_result(pick: ChosenDevice) -> Object:
-    device, subrequest = pick.device, pick.wish
+def _allocation_result(chosen_device: ChosenDevice) -> Object:
+    device, subrequest = chosen_device.device, chosen_device.wish
     result: Object = {
         "request": subrequest.name,
         "driver": device.id.driver,
@@ -168,18 +168,18 @@ def _allocation_result(pick: ChosenDevice) -> Object:
         result["tolerations"] = subrequest.tolerations
     if device.shared:
         result["shareID"] = new_uid()
-        if pick.amounts:
-            result["consumedCapacity"] = capacity.format_amounts(device, pick.amounts)
+        if chosen_device.amounts:
+            result["consumedCapacity"] = capacity.format_amounts(device, chosen_device.amounts)
     for field in ("bindingConditions", "bindingFailureConditions"):
         if device.spec.get(field):
             result[field] = device.spec[field]
     return result
 
 
-def _allocation_config(claim: Object, picks: Sequence[ChosenDevice]) -> list[Object]:
+def _allocation_config(claim: Object, chosen_devices: Sequence[ChosenDevice]) -> list[Object]:
     """Collects the configuration for the chosen devices: each class's once, then the claim's own."""
     spec = claim["spec"].get("devices") or {}
-    by_name = {pick.wish.name: pick.wish for pick in picks}
+    by_name = {chosen_device.wish.name: chosen_device.wish for chosen_device in chosen_devices}
     classes: dict[str, list[SubRequest]] = {}
     for subrequest in by_name.values():
         classes.setdefault(name_of(subrequest.device_class), []).append(subrequest)
@@ -196,12 +196,12 @@ def _allocation_config(claim: Object, picks: Sequence[ChosenDevice]) -> list[Obj
     configs = []
     for source, requests, item in entries:
         entry = {"source": source, "opaque": item["opaque"]}
-        covered = {
+        covered_requests = {
             subrequest.request
             for subrequest in by_name.values()
             if {subrequest.request, subrequest.name}.intersection(requests)
         }
-        if requests and len(covered) < len(spec["requests"]):
+        if requests and len(covered_requests) < len(spec["requests"]):
             entry["requests"] = requests
         configs.append(entry)
     return configs
@@ -224,12 +224,12 @@ def alternatives_score(claim: Object, chosen_names: Container[str]) -> int:
     )
 
 
-def _node_selector(picks: Sequence[ChosenDevice], node: str) -> v1.NodeSelector | None:
+def _node_selector(chosen_devices: Sequence[ChosenDevice], node: str) -> v1.NodeSelector | None:
     """Returns the selector for the nodes that can use the devices, or None if all nodes can."""
     term: Object = {}
-    for pick in picks:
-        node_access = pick.device.place
-        if node_access.get("nodeName") or pick.device.spec.get("bindsToNode"):
+    for chosen_device in chosen_devices:
+        node_access = chosen_device.device.place
+        if node_access.get("nodeName") or chosen_device.device.spec.get("bindsToNode"):
             by_node_name: v1.NodeSelectorRequirement = {
                 "key": "metadata.name",
                 "operator": "In",
@@ -238,7 +238,9 @@ def _node_selector(picks: Sequence[ChosenDevice], node: str) -> v1.NodeSelector 
             return {"nodeSelectorTerms": [{"matchFields": [by_node_name]}]}
         for selector_term in (node_access.get("nodeSelector") or {}).get("nodeSelectorTerms") or ():
             for field in ("matchFields", "matchExpressions"):
-                existing = term.setdefault(field, [])
-                existing += [item for item in selector_term.get(field) or () if item not in existing]
+                existing_requirements = term.setdefault(field, [])
+                existing_requirements += [
+                    item for item in selector_term.get(field) or () if item not in existing_requirements
+                ]
     term = {field: items for field, items in term.items() if items}
     return {"nodeSelectorTerms": [cast("v1.NodeSelectorTerm", term)]} if term else None

@@ -56,7 +56,7 @@ def build_extended_requests(pod: v1.Pod, classes: Mapping[str, Object]) -> Exten
     spec = pod["spec"]
     inits = len(spec.get("initContainers") or ())
     containers = [*(spec.get("initContainers") or ()), *spec["containers"]]
-    brief = [
+    short_lived_flags = [
         index < inits and container.get("restartPolicy") != "Always"
         for index, container in enumerate(containers)
     ]
@@ -64,12 +64,12 @@ def build_extended_requests(pod: v1.Pod, classes: Mapping[str, Object]) -> Exten
     mappings: list[v1.ContainerExtendedResourceRequest] = []
     for resource, device_class in sorted(classes.items()):
         long_running: dict[int, Object] = {}
-        extra: dict[int, Object] = {}
+        short_lived_requests: dict[int, Object] = {}
         users: list[tuple[int, Object]] = []
-        for index in sorted(range(len(containers)), key=brief.__getitem__):
+        for index in sorted(range(len(containers)), key=short_lived_flags.__getitem__):
             container_requests = (containers[index].get("resources") or {}).get("requests") or {}
             count = quantity.value(str(container_requests.get(resource) or "0"))
-            for position, other_request in long_running.items() if brief[index] else ():
+            for position, other_request in long_running.items() if short_lived_flags[index] else ():
                 if position > index and count > 0:
                     users.append((index, other_request))
                     count -= other_request["exactly"]["count"]
@@ -82,18 +82,24 @@ def build_extended_requests(pod: v1.Pod, classes: Mapping[str, Object]) -> Exten
                         "count": count,
                     },
                 }
-                (extra if brief[index] else long_running)[index] = new_request
+                (short_lived_requests if short_lived_flags[index] else long_running)[index] = new_request
                 users.append((index, new_request))
         # Init containers run one at a time, so the largest extra request is enough for all.
-        largest = max(extra.values(), key=lambda item: int(item["exactly"]["count"]), default=None)
-        requests += [*([largest] if largest is not None else []), *long_running.values()]
+        largest_request = max(
+            short_lived_requests.values(), key=lambda item: int(item["exactly"]["count"]), default=None
+        )
+        requests += [*([largest_request] if largest_request is not None else []), *long_running.values()]
         for index, request in users:
-            effective = largest if largest is not None and request in extra.values() else request
+            effective_request = (
+                largest_request
+                if largest_request is not None and request in short_lived_requests.values()
+                else request
+            )
             mappings.append(
                 {
                     "containerName": containers[index]["name"],
                     "resourceName": resource,
-                    "requestName": effective["name"],
+                    "requestName": effective_request["name"],
                 }
             )
     return ExtendedRequests(sorted(requests, key=lambda item: str(item["name"])), mappings)

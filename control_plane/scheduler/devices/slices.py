@@ -57,10 +57,10 @@ class Device(msgspec.Struct, eq=False):
 
     def matches_selector(self, expression: str) -> bool | str:
         """Returns whether a CEL selector matches, or an error message. The result is cached."""
-        cached = self._selected.get(expression)
-        if cached is None:
-            cached = self._selected[expression] = self._evaluate_selector(expression)
-        return cached
+        cached_match = self._selected.get(expression)
+        if cached_match is None:
+            cached_match = self._selected[expression] = self._evaluate_selector(expression)
+        return cached_match
 
     def _evaluate_selector(self, expression: str) -> bool | str:
         # Imported late so that clusters without devices never load CEL.
@@ -97,10 +97,10 @@ class NodeDevices(msgspec.Struct, frozen=True):
     problem: str
 
 
-def _parse_counters(sets: Iterable[Object], name: str) -> Counters:
+def _parse_counters(counter_sets: Iterable[Object], name: str) -> Counters:
     return {
         (counter_set[name], counter): quantity.parse(value["value"])
-        for counter_set in sets
+        for counter_set in counter_sets
         for counter, value in (counter_set.get("counters") or {}).items()
     }
 
@@ -116,7 +116,7 @@ def _is_available_on_node(node_access: Object, node: v1.Node) -> bool:
 def read_devices(slice_: Object, rules: Iterable[Object] = ()) -> tuple[Device, ...]:
     spec = slice_["spec"]
     driver, pool = spec["driver"], spec["pool"]["name"]
-    parsed = []
+    parsed_devices = []
     for device in spec.get("devices") or ():
         id_ = DeviceId(driver, pool, device["name"])
         taints = [rule["spec"]["taint"] for rule in rules if device_taints.rule_selects_device(rule, *id_)]
@@ -125,7 +125,7 @@ def read_devices(slice_: Object, rules: Iterable[Object] = ()) -> tuple[Device, 
             sorted((device.get(field) or {}).items(), key=lambda item: "/" in item[0])
             for field in ("attributes", "capacity")
         )
-        parsed.append(
+        parsed_devices.append(
             Device(
                 id=id_,
                 spec=device,
@@ -141,7 +141,7 @@ def read_devices(slice_: Object, rules: Iterable[Object] = ()) -> tuple[Device, 
                 shared=bool(device.get("allowMultipleAllocations")),
             )
         )
-    return tuple(parsed)
+    return tuple(parsed_devices)
 
 
 class Slices:
@@ -176,36 +176,40 @@ class Slices:
             self._devices_by_node.clear()
             self._node_table_version, self._is_cache_current = version, True
         name = name_of(node)
-        cached = self._devices_by_node.get(name)
-        if cached is None:
-            cached = self._devices_by_node[name] = self._compute_node_devices(node)
-        return cached
+        cached_devices = self._devices_by_node.get(name)
+        if cached_devices is None:
+            cached_devices = self._devices_by_node[name] = self._compute_node_devices(node)
+        return cached_devices
 
     def _gather_pools(self) -> None:
         rules = tuple(self._list_device_taint_rules())
-        newest: dict[tuple[str, str], list[Object]] = {}
+        newest_slices: dict[tuple[str, str], list[Object]] = {}
         for resource_slice in self._list_resource_slices():
             spec = resource_slice["spec"]
-            pool_slices = newest.setdefault((spec["driver"], spec["pool"]["name"]), [])
-            ahead = _pool_generation(resource_slice) - _pool_generation(pool_slices[0]) if pool_slices else 0
-            if ahead > 0:
+            pool_slices = newest_slices.setdefault((spec["driver"], spec["pool"]["name"]), [])
+            generation_delta = (
+                _pool_generation(resource_slice) - _pool_generation(pool_slices[0]) if pool_slices else 0
+            )
+            if generation_delta > 0:
                 pool_slices.clear()
-            if ahead >= 0:
+            if generation_delta >= 0:
                 pool_slices.append(resource_slice)
-        parsed = {}
+        parsed_devices = {}
         pools: list[tuple[bool, tuple[str, str], list[tuple[Object, tuple[Device, ...]]]]] = []
-        for (driver, name), members in newest.items():
+        for (driver, name), members in newest_slices.items():
             parts = []
             for resource_slice in sorted(members, key=name_of):
-                stamp = uid_of(resource_slice), resource_version_of(resource_slice)
+                slice_version = uid_of(resource_slice), resource_version_of(resource_slice)
                 known_devices = self._parsed_slices.get(key_of(resource_slice))
-                if known_devices is None or known_devices[0] != stamp:
-                    known_devices = stamp, read_devices(resource_slice, rules)
-                parsed[key_of(resource_slice)] = known_devices
+                if known_devices is None or known_devices[0] != slice_version:
+                    known_devices = slice_version, read_devices(resource_slice, rules)
+                parsed_devices[key_of(resource_slice)] = known_devices
                 parts.append((resource_slice, known_devices[1]))
-            slow = any(device.spec.get("bindingConditions") for _, devices in parts for device in devices)
-            pools.append((slow, (driver, name), parts))
-        self._parsed_slices = parsed
+            has_binding_conditions = any(
+                device.spec.get("bindingConditions") for _, devices in parts for device in devices
+            )
+            pools.append((has_binding_conditions, (driver, name), parts))
+        self._parsed_slices = parsed_devices
         self._node_local_pools, self._multi_node_pools = {}, []
         for number, (_, pool_id, parts) in enumerate(sorted(pools, key=lambda pool: pool[:2])):
             pool = _build_pool("/".join(pool_id), parts)
@@ -215,16 +219,16 @@ class Slices:
                 target.append((number, pool, devices))
 
     def _compute_node_devices(self, node: v1.Node) -> tuple[NodeDevices, ...]:
-        accessible: dict[int, tuple[Pool, list[Device]]] = {}
-        for number, pool, devices in (
+        accessible_pools: dict[int, tuple[Pool, list[Device]]] = {}
+        for pool_index, pool, devices in (
             *self._node_local_pools.get(name_of(node), ()),
             *self._multi_node_pools,
         ):
-            on_node = [device for device in devices if _is_available_on_node(device.place, node)]
-            if on_node:
-                accessible.setdefault(number, (pool, []))[1].extend(on_node)
+            node_devices = [device for device in devices if _is_available_on_node(device.place, node)]
+            if node_devices:
+                accessible_pools.setdefault(pool_index, (pool, []))[1].extend(node_devices)
         result = []
-        for _, (pool, all_devices) in sorted(accessible.items(), key=lambda item: item[0]):
+        for _, (pool, all_devices) in sorted(accessible_pools.items(), key=lambda item: item[0]):
             has_duplicates = len({device.id for device in all_devices}) < len(all_devices)
             result.append(
                 NodeDevices(
@@ -239,10 +243,12 @@ def _pool_generation(resource_slice: Object) -> int:
 
 
 def _build_pool(name: str, parts: Sequence[tuple[Object, tuple[Device, ...]]]) -> Pool:
-    sets = [counter_set for slice_, _ in parts for counter_set in slice_["spec"].get("sharedCounters") or ()]
-    counters = _parse_counters(sets, "name")
+    counter_sets = [
+        counter_set for slice_, _ in parts for counter_set in slice_["spec"].get("sharedCounters") or ()
+    ]
+    counters = _parse_counters(counter_sets, "name")
     consumers = [device for _, devices in parts for device in devices if device.counters]
-    names = [counter_set["name"] for counter_set in sets]
+    names = [counter_set["name"] for counter_set in counter_sets]
     counters_exist = all(device.counters.keys() <= counters.keys() for device in consumers)
     problem = "" if counters_exist and len(set(names)) == len(names) else INVALID_POOL
     if len(parts) != int(parts[0][0]["spec"]["pool"].get("resourceSliceCount") or 0):

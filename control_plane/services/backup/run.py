@@ -55,16 +55,16 @@ async def try_acquire_lease(client: Client, machine: str, now: datetime.datetime
     }
     try:
         try:
-            existing = await client.get(LEASES, LEASE, record.NAMESPACE)
+            existing_lease = await client.get(LEASES, LEASE, record.NAMESPACE)
         except errors.StatusError as error:
             if not errors.is_not_found(error):
                 raise
             await client.create(LEASES, lease, record.NAMESPACE)
             return True
-        acquired_at = (existing.get("spec") or {}).get("acquireTime")
+        acquired_at = (existing_lease.get("spec") or {}).get("acquireTime")
         if acquired_at and abs(now - meta.parse_time(acquired_at)) < LEASE_WINDOW:
             return False
-        await client.update(LEASES, {**existing, "spec": spec})
+        await client.update(LEASES, {**existing_lease, "spec": spec})
         return True
     except errors.StatusError as error:
         if errors.is_conflict(error) or errors.is_already_exists(error):
@@ -147,7 +147,7 @@ async def _record_warning_event(
     client: Client, settings: Settings, now: datetime.datetime, reason: str
 ) -> None:
     """Records a warning Event on this machine's Node."""
-    time = meta.format_time(now)
+    timestamp = meta.format_time(now)
     event: Object = {
         "apiVersion": "v1",
         "kind": "Event",
@@ -157,8 +157,8 @@ async def _record_warning_event(
         "reason": "BackupFailed",
         "message": f"The scheduled backup failed: {reason}"[:1024],
         "source": {"component": LEASE, "host": settings.machine},
-        "firstTimestamp": time,
-        "lastTimestamp": time,
+        "firstTimestamp": timestamp,
+        "lastTimestamp": timestamp,
         "count": 1,
     }
     try:

@@ -63,8 +63,8 @@ def save(datastore: str, etcd: Etcd, target: Path) -> None:
 def _verify_snapshot(file: Path) -> None:
     """Reads every object, so that a damaged copy never replaces a good backup. Raises: SnapshotError."""
     try:
-        with entries.open_datastore(file) as stored:
-            for _ in stored:
+        with entries.open_datastore(file) as stored_entries:
+            for _ in stored_entries:
                 pass
     except entries.Damaged as error:
         raise SnapshotError(f"the copy is damaged: {error}") from error
@@ -74,9 +74,9 @@ def _save_sqlite(path: str, target: Path) -> None:
     try:
         with (
             closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as source,
-            closing(sqlite3.connect(target)) as copy,
+            closing(sqlite3.connect(target)) as target_db,
         ):
-            source.backup(copy)
+            source.backup(target_db)
     except sqlite3.Error as error:
         raise SnapshotError(f"{path}: {error}") from error
 
@@ -109,14 +109,14 @@ def _save_etcd(server: str, etcd: Etcd, target: Path) -> None:
 
 def _receive_snapshot(response: http.client.HTTPResponse, target: Path) -> None:
     """Writes the stream, one chunk per line. The last is the checksum for ``etcdctl snapshot restore``."""
-    total, last = hashlib.sha256(), b""
+    total, trailing_bytes = hashlib.sha256(), b""
     with target.open("wb") as file:
         for text in response:
             line = msgspec.json.decode(text, type=_Line)
             if line.result is None:
                 raise SnapshotError(f"{line.error}")
-            total.update(last)
-            last = base64.b64decode(line.result.blob)
-            file.write(last)
-    if last != total.digest():
+            total.update(trailing_bytes)
+            trailing_bytes = base64.b64decode(line.result.blob)
+            file.write(trailing_bytes)
+    if trailing_bytes != total.digest():
         raise SnapshotError("the snapshot was interrupted")

@@ -35,17 +35,17 @@ def decide_scaling(
     cluster: Cluster, request: Request, before: Mapping[str, float], now: datetime
 ) -> Decision:
     """Decides how to scale. ``before`` is the previous decision's ``since``."""
-    unready = sum(not is_condition_true(node, "Ready") for node in cluster.nodes)
-    if unready > max(_OK_UNREADY_COUNT, _MAX_UNREADY_FRACTION * len(cluster.nodes)):
+    unready_count = sum(not is_condition_true(node, "Ready") for node in cluster.nodes)
+    if unready_count > max(_OK_UNREADY_COUNT, _MAX_UNREADY_FRACTION * len(cluster.nodes)):
         return Decision(healthy=False)
     simulation = Simulation(cluster)
     cutoff = request.options.expendable_pods_priority_cutoff
-    growth = scale_up.plan_scale_up(simulation, cluster, request.pools, cutoff, now)
-    if growth.sizes:
-        return Decision(growth=growth)
+    scale_up_plan = scale_up.plan_scale_up(simulation, cluster, request.pools, cutoff, now)
+    if scale_up_plan.sizes:
+        return Decision(growth=scale_up_plan)
     scale_down_plan = scale_down.find_unneeded_nodes(simulation, cluster, request, before, now.timestamp())
     return Decision(
-        growth=growth,
+        growth=scale_up_plan,
         shrinking=scale_down_plan,
         removed=scale_down.select_nodes_to_remove(scale_down_plan, request, now.timestamp()),
     )
@@ -57,10 +57,10 @@ def to_response(decision: Decision, request: Request) -> Response:
         return Response(problem="too many nodes are not ready, so pools are not scaled")
     sizes = {pool.name: len(pool.nodes) for pool in request.pools}
     count = len(decision.growth.helped)
-    first = next((f"{info.namespace}/{info.name}" for info in decision.growth.helped), "")
+    first_pod = next((f"{info.namespace}/{info.name}" for info in decision.growth.helped), "")
     suffix = f" and {count - 1} more" if count > 1 else ""
     reasons = {
-        name: f"{sizes[name]} -> {size} machines, for {first}{suffix}"
+        name: f"{sizes[name]} -> {size} machines, for {first_pod}{suffix}"
         for name, size in decision.growth.sizes.items()
     }
     reasons |= {

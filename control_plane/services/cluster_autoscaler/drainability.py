@@ -30,15 +30,15 @@ def needs_no_rescheduling(pod: v1.Pod, options: Options) -> bool:
 def blocking_reason(pod: v1.Pod, options: Options, *, has_budget: bool) -> str:
     """Returns why the pod blocks its node's removal, or an empty string."""
     name = f"{namespace_of(pod)}/{name_of(pod)}"
-    safe = annotations_of(pod).get(SAFE_TO_EVICT_ANNOTATION)
-    if safe == "true":
+    safe_to_evict = annotations_of(pod).get(SAFE_TO_EVICT_ANNOTATION)
+    if safe_to_evict == "true":
         return ""
     owner = controller_of(pod)
     if owner is None or owner["kind"] not in _REPLICATED:
         return f"{name} is not replicated"
     if options.skip_nodes_with_system_pods and namespace_of(pod) == "kube-system" and not has_budget:
         return f"{name} is a kube-system pod without a PodDisruptionBudget"
-    if safe == "false":
+    if safe_to_evict == "false":
         return f"{name} has the annotation {SAFE_TO_EVICT_ANNOTATION}: false"
     if options.skip_nodes_with_local_storage and (volume := _blocking_local_volume(pod)):
         return f"{name} has local storage: {volume}"
@@ -47,11 +47,11 @@ def blocking_reason(pod: v1.Pod, options: Options, *, has_budget: bool) -> str:
 
 def _blocking_local_volume(pod: v1.Pod) -> str:
     """The first volume whose data would be lost and that the pod does not name as safe."""
-    safe = {name.strip() for name in annotations_of(pod).get(SAFE_VOLUMES_ANNOTATION, "").split(",")}
+    safe_volumes = {name.strip() for name in annotations_of(pod).get(SAFE_VOLUMES_ANNOTATION, "").split(",")}
     for volume in pod["spec"].get("volumes") or ():
-        local = "hostPath" in volume or (
+        is_local = "hostPath" in volume or (
             "emptyDir" in volume and (volume["emptyDir"] or {}).get("medium") != "Memory"
         )
-        if local and volume["name"] not in safe:
+        if is_local and volume["name"] not in safe_volumes:
             return str(volume["name"])
     return ""

@@ -31,14 +31,14 @@ _MAX_PODS = 200
 
 def unschedulable_pods(pods: Sequence[v1.Pod]) -> list[v1.Pod]:
     """Pods that the scheduler has found no node for, the oldest first."""
-    pending = [
+    pending_pods = [
         pod
         for pod in pods
         if not pod["spec"].get("nodeName")
         and (pod.get("status") or {}).get("phase", "Pending") == "Pending"
         and "deletionTimestamp" not in pod["metadata"]
     ]
-    return sorted(pending, key=lambda pod: str(pod["metadata"].get("creationTimestamp")))[:_MAX_PODS]
+    return sorted(pending_pods, key=lambda pod: str(pod["metadata"].get("creationTimestamp")))[:_MAX_PODS]
 
 
 def explain_pending_pods(cluster: Cluster) -> Reasons:

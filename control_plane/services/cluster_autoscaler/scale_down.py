@@ -50,32 +50,32 @@ def find_unneeded_nodes(
     pods: dict[str, list[v1.Pod]] = {}
     for pod in cluster.pods:
         pods.setdefault(str(pod["spec"].get("nodeName") or ""), []).append(pod)
-    removable = {pool.name: len(pool.nodes) - pool.min for pool in request.pools}
+    removable_by_pool = {pool.name: len(pool.nodes) - pool.min for pool in request.pools}
     candidates = [
         (_node_utilization(simulation, name), name, pool)
         for pool in request.pools
         for name in pool.nodes
         if name in nodes
     ]
-    with_volumes = {labels_of(volume).get(NODE_LABEL) for volume in cluster.volumes.list_pvs()}
-    unneeded, unremovable = [], {}
+    volume_nodes = {labels_of(volume).get(NODE_LABEL) for volume in cluster.volumes.list_pvs()}
+    unneeded_nodes, unremovable_nodes = [], {}
     for utilization, name, pool in sorted(candidates, key=lambda item: item[:2]):
-        moving = [
+        pods_to_move = [
             pod for pod in pods.get(name, ()) if not drainability.needs_no_rescheduling(pod, request.options)
         ]
         reason = (
             _exclusion_reason(nodes[name], utilization, request.options)
-            or ("has persistent volumes on its disk" if name in with_volumes else "")
-            or _min_size_reason(pool, removable)
-            or _eviction_block_reason(moving, pdbs, request.options)
-            or _simulate_node_removal(simulation, nodes[name], moving)
+            or ("has persistent volumes on its disk" if name in volume_nodes else "")
+            or _min_size_reason(pool, removable_by_pool)
+            or _eviction_block_reason(pods_to_move, pdbs, request.options)
+            or _simulate_node_removal(simulation, nodes[name], pods_to_move)
         )
         if reason:
-            unremovable[name] = reason
+            unremovable_nodes[name] = reason
             continue
-        removable[pool.name] -= 1
-        unneeded.append(UnneededNode(name, before.get(name, now), utilization, tuple(moving)))
-    return ScaleDownPlan(tuple(unneeded), unremovable)
+        removable_by_pool[pool.name] -= 1
+        unneeded_nodes.append(UnneededNode(name, before.get(name, now), utilization, tuple(pods_to_move)))
+    return ScaleDownPlan(tuple(unneeded_nodes), unremovable_nodes)
 
 
 def select_nodes_to_remove(plan: ScaleDownPlan, request: Request, now: float) -> tuple[UnneededNode, ...]:
@@ -84,11 +84,11 @@ def select_nodes_to_remove(plan: ScaleDownPlan, request: Request, now: float) ->
     too_early = request.since_add is not None and request.since_add < options.scale_down_delay_after_add
     if too_early or not options.scale_down_enabled:
         return ()
-    expired = [
+    expired_nodes = [
         candidate for candidate in plan.unneeded if now - candidate.since >= options.scale_down_unneeded_time
     ]
-    empty = [candidate for candidate in expired if not candidate.pods]
-    return tuple(empty[:_MAX_EMPTY_BULK_DELETE] or expired[:1])
+    empty_nodes = [candidate for candidate in expired_nodes if not candidate.pods]
+    return tuple(empty_nodes[:_MAX_EMPTY_BULK_DELETE] or expired_nodes[:1])
 
 
 def _node_utilization(simulation: Simulation, name: str) -> float:
@@ -113,42 +113,42 @@ def _exclusion_reason(node: v1.Node, utilization: float, options: Options) -> st
     return ""
 
 
-def _min_size_reason(pool: Pool, removable: Mapping[str, int]) -> str:
-    return "" if removable[pool.name] > 0 else f"pool {pool.name} is at its minimum size, {pool.min}"
+def _min_size_reason(pool: Pool, removable_by_pool: Mapping[str, int]) -> str:
+    return "" if removable_by_pool[pool.name] > 0 else f"pool {pool.name} is at its minimum size, {pool.min}"
 
 
-def _eviction_block_reason(moving: Sequence[v1.Pod], pdbs: Sequence[PdbState], options: Options) -> str:
+def _eviction_block_reason(pods_to_move: Sequence[v1.Pod], pdbs: Sequence[PdbState], options: Options) -> str:
     """Returns why the pods cannot be evicted. If they can, charges the evictions to their PDBs."""
-    remaining = [msgspec.structs.replace(pdb) for pdb in pdbs]
-    for pod in moving:
+    pdb_copies = [msgspec.structs.replace(pdb) for pdb in pdbs]
+    for pod in pods_to_move:
         info = parse(pod)
-        covering = [pdb for pdb in remaining if pdb.covers_pod(info)]
-        if reason := drainability.blocking_reason(pod, options, has_budget=bool(covering)):
+        covering_pdbs = [pdb for pdb in pdb_copies if pdb.covers_pod(info)]
+        if reason := drainability.blocking_reason(pod, options, has_budget=bool(covering_pdbs)):
             return reason
-        for pdb in covering:
+        for pdb in covering_pdbs:
             pdb.allowed -= 1
             if pdb.allowed < 0:
                 return (
                     f"{info.namespace}/{info.name} has a PodDisruptionBudget that does not allow its eviction"
                 )
-    for pdb, after in zip(pdbs, remaining, strict=True):
-        pdb.allowed = after.allowed
+    for pdb, pdb_copy in zip(pdbs, pdb_copies, strict=True):
+        pdb.allowed = pdb_copy.allowed
     return ""
 
 
-def _simulate_node_removal(simulation: Simulation, node: v1.Node, moving: Sequence[v1.Pod]) -> str:
+def _simulate_node_removal(simulation: Simulation, node: v1.Node, pods_to_move: Sequence[v1.Pod]) -> str:
     """Simulates removing the node and rescheduling its pods. Rolls back if a pod does not fit."""
     table, name = simulation.table, name_of(node)
     table.remove_node(name)
-    placed: list[PodInfo] = []
-    for pod in moving:
+    placed_pods: list[PodInfo] = []
+    for pod in pods_to_move:
         info = parse({**pod, "spec": {**pod["spec"], "nodeName": ""}})
         table.remove_pod(info.uid)
         if not simulation.place_pod(info):
-            simulation.remove_pods(placed)
+            simulation.remove_pods(placed_pods)
             table.set_node(node)
-            for moving_pod in moving:
+            for moving_pod in pods_to_move:
                 table.add_pod(parse(moving_pod), name)
             return f"{info.namespace}/{info.name} does not fit on any other node"
-        placed.append(info)
+        placed_pods.append(info)
     return ""

@@ -45,15 +45,15 @@ def triggers_scale_up(pod: v1.Pod, cutoff: int, now: datetime) -> bool:
     spec, status = pod["spec"], pod.get("status") or {}
     if spec.get("nodeName") or is_deleting(pod) or status.get("nominatedNodeName"):
         return False
-    scheduled = get_condition(pod, "PodScheduled") or {}
-    if scheduled.get("status") != "False" or scheduled.get("reason") != "Unschedulable":
+    scheduled_condition = get_condition(pod, "PodScheduled") or {}
+    if scheduled_condition.get("status") != "False" or scheduled_condition.get("reason") != "Unschedulable":
         return False
     return int(spec.get("priority") or 0) >= cutoff and _pod_age_seconds(pod, now) >= _scale_up_delay(pod)
 
 
 def _pod_age_seconds(pod: v1.Pod, now: datetime) -> float:
-    created = pod["metadata"].get("creationTimestamp")
-    return (now - parse_time(created)).total_seconds() if created else float("inf")
+    created_at = pod["metadata"].get("creationTimestamp")
+    return (now - parse_time(created_at)).total_seconds() if created_at else float("inf")
 
 
 def _scale_up_delay(pod: v1.Pod) -> float:
@@ -67,34 +67,34 @@ def plan_scale_up(
     simulation: Simulation, cluster: Cluster, pools: Sequence[Pool], cutoff: int, now: datetime
 ) -> ScaleUpPlan:
     """Plans a scale-up. Pods that fit on existing nodes stay in the simulation; trial nodes do not."""
-    pending = [parse(pod) for pod in cluster.pods if triggers_scale_up(pod, cutoff, now)]
-    pending.sort(key=lambda info: (-info.priority, info.namespace, info.name))
+    pending_pods = [parse(pod) for pod in cluster.pods if triggers_scale_up(pod, cutoff, now)]
+    pending_pods.sort(key=lambda info: (-info.priority, info.namespace, info.name))
     # Some pods fit by now, and the scheduler is about to bind them.
-    unplaced = [info for info in pending if not simulation.place_pod(info)]
-    if not unplaced:
+    unplaced_pods = [info for info in pending_pods if not simulation.place_pod(info)]
+    if not unplaced_pods:
         return ScaleUpPlan()
     options = {pool.name: option for pool in pools if (option := _expansion_option(pool, cluster))}
     sizes: dict[str, int] = {}
-    helped: list[PodInfo] = []
-    while unplaced and options:
+    helped_pods: list[PodInfo] = []
+    while unplaced_pods and options:
         trials: list[tuple[tuple[float, float], int, ScaleUpTrial]] = []
         for option in options.values():
-            trial = ScaleUpTrial(simulation, option, cluster)
-            trial.run(unplaced)
-            if trial.placed_pods and trial.uses_new_nodes():
-                trials.append((trial.wasted_fractions(), len(trials), trial))
-            trial.roll_back()
+            scale_up_trial = ScaleUpTrial(simulation, option, cluster)
+            scale_up_trial.run(unplaced_pods)
+            if scale_up_trial.placed_pods and scale_up_trial.uses_new_nodes():
+                trials.append((scale_up_trial.wasted_fractions(), len(trials), scale_up_trial))
+            scale_up_trial.roll_back()
         if not trials:
             break
-        *_, best = min(trials)
-        placed_uids = {info.uid for info in best.placed_pods}
-        helped += best.placed_pods
-        unplaced = [info for info in unplaced if info.uid not in placed_uids]
-        pool = best.expansion_option.pool
-        sizes[pool.name] = best.required_pool_size()
+        *_, best_trial = min(trials)
+        placed_uids = {info.uid for info in best_trial.placed_pods}
+        helped_pods += best_trial.placed_pods
+        unplaced_pods = [info for info in unplaced_pods if info.uid not in placed_uids]
+        pool = best_trial.expansion_option.pool
+        sizes[pool.name] = best_trial.required_pool_size()
         del options[pool.name]
     return ScaleUpPlan(
-        sizes, tuple(helped), tuple(_no_scale_up_reasons(simulation, cluster, pools, unplaced))
+        sizes, tuple(helped_pods), tuple(_no_scale_up_reasons(simulation, cluster, pools, unplaced_pods))
     )
 
 
@@ -127,19 +127,19 @@ class ScaleUpTrial:
         self._daemon_set_pods: list[PodInfo] = []
 
     def run(self, pods: Sequence[PodInfo]) -> None:
-        hopeless: set[bytes] = set()
+        unschedulable_kinds: set[bytes] = set()
         for info in pods:
-            independent = not (
+            is_independent = not (
                 info.affinity or info.anti_affinity or info.spread or info.ports or info.claims
             )
-            if independent and info.kind in hopeless:
+            if is_independent and info.kind in unschedulable_kinds:
                 continue
             name = self._simulation.place_pod(info) or self._place_on_new_node(info)
             if name:
                 self.placed_pods.append(info)
                 self._used_node_names.add(name)
-            elif independent:
-                hopeless.add(info.kind)
+            elif is_independent:
+                unschedulable_kinds.add(info.kind)
 
     def _place_on_new_node(self, info: PodInfo) -> str:
         """Places the pod on a new node, unless an empty node was already added in the same zone."""
@@ -167,10 +167,10 @@ class ScaleUpTrial:
 
     def required_pool_size(self) -> int:
         """How large the pool has to be."""
-        last = max(
+        last_used_number = max(
             number for number, name in enumerate(self._added_nodes, start=1) if name in self._used_node_names
         )
-        return len(self.expansion_option.pool.nodes) + last
+        return len(self.expansion_option.pool.nodes) + last_used_number
 
     def wasted_fractions(self) -> tuple[float, float]:
         """Returns the unused fractions of the new nodes' CPU and memory."""
@@ -194,14 +194,14 @@ def _node_zone(node: v1.Node) -> str:
 
 
 def _no_scale_up_reasons(
-    simulation: Simulation, cluster: Cluster, pools: Sequence[Pool], unplaced: Sequence[PodInfo]
+    simulation: Simulation, cluster: Cluster, pools: Sequence[Pool], unplaced_pods: Sequence[PodInfo]
 ) -> Iterator[tuple[PodInfo, str]]:
     """Yields each remaining pod with the reasons why it did not trigger a scale-up.
 
     Source: processors/status/eventing_scale_up_processor.go (ReasonsMessage).
     """
     cache: dict[bytes, str] = {}
-    for info in unplaced:
+    for info in unplaced_pods:
         if info.kind not in cache:
             reasons: Counter[str] = Counter()
             for pool in pools:

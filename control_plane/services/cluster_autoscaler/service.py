@@ -77,8 +77,10 @@ class Service:
         decision = decisions.decide_scaling(cluster, request, self._unneeded_since, now)
         self._unneeded_since = decision.unneeded_since
         if request.write:
-            for involved, kind, reason, message in status.decision_events(request, decision, cluster.nodes):
-                self._recorder.event(involved, kind, reason, message)
+            for involved_object, event_type, reason, message in status.decision_events(
+                request, decision, cluster.nodes
+            ):
+                self._recorder.event(involved_object, event_type, reason, message)
             try:
                 await self._write_status_config_map(cluster.nodes, request, decision, now)
             except (StatusError, Unavailable) as error:
@@ -93,15 +95,18 @@ class Service:
         now: datetime.datetime,
     ) -> None:
         try:
-            before = await self._client.get(CONFIG_MAPS, status.NAME, status.NAMESPACE)
+            old_config_map = await self._client.get(CONFIG_MAPS, status.NAME, status.NAMESPACE)
         except StatusError as error:
             if not is_not_found(error):
                 raise
-            new = status.build_status_config_map(nodes, request, decision, now, None)
-            await self._client.create(CONFIG_MAPS, new, status.NAMESPACE)
+            new_config_map = status.build_status_config_map(nodes, request, decision, now, None)
+            await self._client.create(CONFIG_MAPS, new_config_map, status.NAMESPACE)
             return
-        new = status.build_status_config_map(nodes, request, decision, now, before)
-        patch = {"metadata": {"annotations": new["metadata"]["annotations"]}, "data": new["data"]}
+        new_config_map = status.build_status_config_map(nodes, request, decision, now, old_config_map)
+        patch = {
+            "metadata": {"annotations": new_config_map["metadata"]["annotations"]},
+            "data": new_config_map["data"],
+        }
         await self._client.patch(CONFIG_MAPS, status.NAME, patch, status.NAMESPACE)
 
 

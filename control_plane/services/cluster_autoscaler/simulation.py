@@ -44,9 +44,9 @@ class Simulation:
         for node in cluster.nodes:
             self.table.set_node(node)
         for pod in cluster.pods:
-            expected = pod["spec"].get("nodeName") or (pod.get("status") or {}).get("nominatedNodeName")
-            if expected and not is_pod_terminated(pod):
-                self.table.add_pod(parse(pod), expected)
+            node_name = pod["spec"].get("nodeName") or (pod.get("status") or {}).get("nominatedNodeName")
+            if node_name and not is_pod_terminated(pod):
+                self.table.add_pod(parse(pod), node_name)
 
     def run_filters(self, info: PodInfo) -> FilterResult:
         """Runs the scheduler's filters for a pod."""
@@ -56,10 +56,10 @@ class Simulation:
         """Put a pod where it fits and return the node's name; empty when it fits nowhere."""
         if info.claims and self._scheduler_view.volumes.problem(info):
             return ""
-        fits = self.run_filters(info).fits
-        if not fits.any():
+        feasible_mask = self.run_filters(info).fits
+        if not feasible_mask.any():
             return ""
-        name = self.table.node_names[int(fits.argmax())]
+        name = self.table.node_names[int(feasible_mask.argmax())]
         self.table.add_pod(info, name)
         return name
 
@@ -86,9 +86,9 @@ class Simulation:
         for plugin in FILTERS:
             if plugin == "DynamicResources":
                 continue
-            for reason, failed in filters.FILTERS[plugin](self._scheduler_view, info).items():
+            for reason, failed_mask in filters.FILTERS[plugin](self._scheduler_view, info).items():
                 for name, row in self.table.row_by_node_name.items():
-                    if failed[row]:
+                    if failed_mask[row]:
                         failures[name].append(reason)
         return {name: tuple(reasons) for name, reasons in failures.items()}
 
@@ -99,21 +99,25 @@ class Simulation:
 
 def _volumes_with_new_node_capacity(cluster: Cluster) -> Volumes:
     """Returns the volumes, assuming that new nodes get the largest current local storage capacity."""
-    largest: dict[str, Object] = {}
+    largest_by_class: dict[str, Object] = {}
     for capacity in cluster.volumes.list_storage_capacities():
         if NODE_LABEL in ((capacity.get("nodeTopology") or {}).get("matchLabels") or {}):
-            current = largest.setdefault(capacity["storageClassName"], capacity)
-            if quantity.compare(capacity["capacity"], current["capacity"]) > 0:
-                largest[capacity["storageClassName"]] = capacity
-    if not largest:
+            largest_capacity = largest_by_class.setdefault(capacity["storageClassName"], capacity)
+            if quantity.compare(capacity["capacity"], largest_capacity["capacity"]) > 0:
+                largest_by_class[capacity["storageClassName"]] = capacity
+    if not largest_by_class:
         return cluster.volumes
     present_nodes = [name_of(node) for node in cluster.nodes]
     new_nodes_only = {"key": "kubernetes.io/hostname", "operator": "NotIn", "values": present_nodes}
-    assumed = [
-        {**capacity, "nodeTopology": {"matchExpressions": [new_nodes_only]}} for capacity in largest.values()
+    assumed_capacities = [
+        {**capacity, "nodeTopology": {"matchExpressions": [new_nodes_only]}}
+        for capacity in largest_by_class.values()
     ]
     volumes = copy.copy(cluster.volumes)
-    volumes.list_storage_capacities = lambda: (*cluster.volumes.list_storage_capacities(), *assumed)
+    volumes.list_storage_capacities = lambda: (
+        *cluster.volumes.list_storage_capacities(),
+        *assumed_capacities,
+    )
     return volumes
 
 

@@ -28,14 +28,16 @@ def build_status_config_map(
     nodes: Sequence[v1.Node], request: Request, decision: Decision, now: datetime, before: Object | None
 ) -> Object:
     """Builds the status ConfigMap. Transition times carry over from the current one, ``before``."""
-    parsed = yaml.safe_load(((before or {}).get("data") or {}).get("status") or "{}")
-    previous = parsed if isinstance(parsed, dict) else {}
-    groups = {group.get("name"): group for group in previous.get("nodeGroups") or ()}
+    parsed_status = yaml.safe_load(((before or {}).get("data") or {}).get("status") or "{}")
+    previous_status = parsed_status if isinstance(parsed_status, dict) else {}
+    groups = {group.get("name"): group for group in previous_status.get("nodeGroups") or ()}
     text = str(now)
     content = {
         "time": text,
         "autoscalerStatus": "Running",
-        "clusterWide": _build_conditions(nodes, None, decision, now, previous.get("clusterWide") or {}),
+        "clusterWide": _build_conditions(
+            nodes, None, decision, now, previous_status.get("clusterWide") or {}
+        ),
         "nodeGroups": [
             {"name": pool.name, **_build_conditions(nodes, pool, decision, now, groups.get(pool.name) or {})}
             for pool in request.pools
@@ -50,44 +52,50 @@ def build_status_config_map(
 
 
 def _build_conditions(
-    nodes: Sequence[v1.Node], pool: Pool | None, decision: Decision, now: datetime, before: dict[str, Any]
+    nodes: Sequence[v1.Node],
+    pool: Pool | None,
+    decision: Decision,
+    now: datetime,
+    old_conditions: dict[str, Any],
 ) -> dict[str, Any]:
     pool_nodes = [node for node in nodes if pool is None or name_of(node) in pool.nodes]
-    ready = sum(is_condition_true(node, "Ready") for node in pool_nodes)
-    missing = len(set(pool.nodes) - {name_of(node) for node in pool_nodes}) if pool else 0
-    unneeded = [
+    ready_count = sum(is_condition_true(node, "Ready") for node in pool_nodes)
+    missing_count = len(set(pool.nodes) - {name_of(node) for node in pool_nodes}) if pool else 0
+    unneeded_nodes = [
         candidate for candidate in decision.shrinking.unneeded if pool is None or candidate.name in pool.nodes
     ]
-    grows = bool(decision.growth.sizes) if pool is None else pool.name in decision.growth.sizes
+    is_scaling_up = bool(decision.growth.sizes) if pool is None else pool.name in decision.growth.sizes
     counts = {
         "registered": {
             "total": len(pool_nodes),
-            "ready": ready,
+            "ready": ready_count,
             "notStarted": 0,
-            "unready": {"total": len(pool_nodes) - ready, "resourceUnready": 0},
+            "unready": {"total": len(pool_nodes) - ready_count, "resourceUnready": 0},
         },
         "longUnregistered": 0,
-        "unregistered": missing,
+        "unregistered": missing_count,
     }
     bounds = (
         {"cloudProviderTarget": len(pool.nodes), "minSize": pool.min, "maxSize": pool.max} if pool else {}
     )
-    up = "InProgress" if grows else "Backoff" if pool and pool.paused else "NoActivity"
+    scale_up_status = "InProgress" if is_scaling_up else "Backoff" if pool and pool.paused else "NoActivity"
     conditions: dict[str, dict[str, Any]] = {
         "health": {
             "status": "Healthy" if decision.healthy else "Unhealthy",
             "nodeCounts": counts,
             **bounds,
         },
-        "scaleUp": {"status": up},
+        "scaleUp": {"status": scale_up_status},
         "scaleDown": {
-            "status": "CandidatesPresent" if unneeded else "NoCandidates",
-            **({"candidates": len(unneeded)} if unneeded else {}),
+            "status": "CandidatesPresent" if unneeded_nodes else "NoCandidates",
+            **({"candidates": len(unneeded_nodes)} if unneeded_nodes else {}),
         },
     }
     for name, condition in conditions.items():
-        previous = before.get(name) or {}
-        unchanged_since = previous.get("status") == condition["status"] and previous.get("lastTransitionTime")
+        previous_condition = old_conditions.get(name) or {}
+        unchanged_since = previous_condition.get("status") == condition["status"] and previous_condition.get(
+            "lastTransitionTime"
+        )
         condition["lastProbeTime"] = format_time(now)
         condition["lastTransitionTime"] = str(unchanged_since or format_time(now))
     return conditions
@@ -95,25 +103,25 @@ def _build_conditions(
 
 def decision_events(request: Request, decision: Decision, nodes: Sequence[v1.Node]) -> Iterator[Event]:
     """Yields the Events to record on pods, nodes and the ConfigMap."""
-    growth = decision.growth
+    scale_up_plan = decision.growth
     pools = {pool.name: pool for pool in request.pools}
     groups = [
         f"{{{name} {len(pools[name].nodes)}->{size} (max: {pools[name].max})}}"
-        for name, size in growth.sizes.items()
+        for name, size in scale_up_plan.sizes.items()
     ]
-    for info in growth.helped:
+    for info in scale_up_plan.helped:
         yield (
             _with_type_meta("Pod", info.pod),
             "Normal",
             "TriggeredScaleUp",
             f"pod triggered scale-up: [{' '.join(groups)}]",
         )
-    for name, size in growth.sizes.items():
+    for name, size in scale_up_plan.sizes.items():
         pool = pools[name]
         text = f"Scale-up: setting group {name} size to {size} instead of {len(pool.nodes)} (max: {pool.max})"
         yield REFERENCE, "Normal", "ScaledUpGroup", text
-    if not growth.sizes:
-        for info, reason in growth.left:
+    if not scale_up_plan.sizes:
+        for info, reason in scale_up_plan.left:
             yield (
                 _with_type_meta("Pod", info.pod),
                 "Normal",
@@ -140,8 +148,10 @@ def _scale_down_events(node: v1.Node, pods: Sequence[v1.Pod], utilization: float
     if not pods:
         yield REFERENCE, "Normal", "ScaleDownEmpty", f'Scale-down: removing empty node "{name}"'
         return
-    moved = ",".join(f"{namespace_of(pod)}/{name_of(pod)}" for pod in pods)
-    text = f"Scale-down: removing node {name}, utilization: {utilization:.2f}, pods to reschedule: {moved}"
+    moved_pods = ",".join(f"{namespace_of(pod)}/{name_of(pod)}" for pod in pods)
+    text = (
+        f"Scale-down: removing node {name}, utilization: {utilization:.2f}, pods to reschedule: {moved_pods}"
+    )
     yield REFERENCE, "Normal", "ScaleDown", text
 
 

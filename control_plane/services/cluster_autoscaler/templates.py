@@ -23,14 +23,16 @@ UNKNOWN_SIZE_REASON = (
 
 def find_node_template(pool: Pool, nodes: Sequence[v1.Node]) -> tuple[Object, v1.Node] | None:
     """Returns a new machine's allocatable resources and a similar Node, or None if they are unknown."""
-    ready = [node for node in nodes if is_condition_true(node, "Ready")]
-    pool_nodes = [node for node in ready if name_of(node) in pool.nodes]
-    kind = pool.coming[0].labels.get(_TYPE) if pool.coming else None
-    similar = pool_nodes or [node for node in ready if kind and labels_of(node).get(_TYPE) == kind]
-    if similar:
-        return similar[0]["status"]["allocatable"], similar[0]
-    if pool.allocatable and ready:
-        return {**ready[0]["status"]["allocatable"], **pool.allocatable}, ready[0]
+    ready_nodes = [node for node in nodes if is_condition_true(node, "Ready")]
+    pool_nodes = [node for node in ready_nodes if name_of(node) in pool.nodes]
+    instance_type = pool.coming[0].labels.get(_TYPE) if pool.coming else None
+    similar_nodes = pool_nodes or [
+        node for node in ready_nodes if instance_type and labels_of(node).get(_TYPE) == instance_type
+    ]
+    if similar_nodes:
+        return similar_nodes[0]["status"]["allocatable"], similar_nodes[0]
+    if pool.allocatable and ready_nodes:
+        return {**ready_nodes[0]["status"]["allocatable"], **pool.allocatable}, ready_nodes[0]
     return None
 
 

@@ -143,9 +143,9 @@ def parse_cluster_dns_addresses(values: Values) -> tuple[str, ...]:
 
 def upstream_servers(values: Values) -> tuple[str, ...]:
     """The servers of --resolv-conf, except addresses that lead back to cluster DNS. Raises UsageError."""
-    listening = values.get_string_list("bind-address") if values.get_int("port") == 53 else ()
+    listen_addresses = values.get_string_list("bind-address") if values.get_int("port") == 53 else ()
     return read_resolv_conf(
-        values.get_string("resolv-conf"), frozenset((*listening, *parse_cluster_dns_addresses(values)))
+        values.get_string("resolv-conf"), frozenset((*listen_addresses, *parse_cluster_dns_addresses(values)))
     )
 
 
@@ -179,7 +179,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
     if not addresses:
         raise UsageError("--bind-address is required: set the addresses to listen on")
     clock = RealClock()
-    fixed, name_servers = parse_client_networks(values), parse_cluster_dns_addresses(values)
+    client_networks, name_servers = parse_client_networks(values), parse_cluster_dns_addresses(values)
     servers = values.get_string_list("upstream-servers") or upstream_servers(values)
     forwarder = Forwarder(servers, clock, overrides=parse_overrides(values))
     async with Client(config, f"cluster-dns/{GIT_VERSION}") as client:
@@ -188,10 +188,12 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
         zone = Zone(values.get_string("cluster-domain"), listers.zone_sources(), name_servers)
         responder = Responder(zone, forwarder.forward, ready=lambda: listers.has_synced, forwarder=forwarder)
         listers.register_cache_invalidation(responder)
-        access = AccessList(fixed)
-        server = DnsServer(responder, access)
+        access_list = AccessList(client_networks)
+        server = DnsServer(responder, access_list)
         nodes = informers.informer(NODES, transform=trim_node_fields)
-        nodes.on_change(lambda _: access.replace_networks([*fixed, *_node_networks(nodes.lister.list())]))
+        nodes.on_change(
+            lambda _: access_list.replace_networks([*client_networks, *_node_networks(nodes.lister.list())])
+        )
         port = values.get_int("port")
         instance = Instance(
             service="kube-dns",

@@ -56,14 +56,14 @@ def read_resolv_conf(path: str, own_addresses: frozenset[str]) -> tuple[str, ...
         raise UsageError(f"cannot read {path} (--resolv-conf): {error.strerror}") from error
     fields = [line.split() for line in lines]
     servers = [line[1] for line in fields if len(line) >= 2 and line[0] == "nameserver"]
-    usable = tuple(server for server in servers if _is_other_server(server, own_addresses))
-    if not usable:
+    usable_servers = tuple(server for server in servers if _is_other_server(server, own_addresses))
+    if not usable_servers:
         log.warning(
             "%s has no name server other than cluster DNS itself, so external names will not resolve; "
             "add one there, or pass another file as --resolv-conf",
             path,
         )
-    return usable
+    return usable_servers
 
 
 def _is_other_server(server: str, own_addresses: frozenset[str]) -> bool:
@@ -145,34 +145,34 @@ class Forwarder:
         if reply is _FAILURE:
             return None
         header = struct.pack("!6H", 0, 0x8000, 1, reply.answers, reply.authorities, 0)
-        wire = b"".join((header, question, reply.before, *reply.addresses, reply.after))
+        wire_bytes = b"".join((header, question, reply.before, *reply.addresses, reply.after))
         try:
-            decoded = dns.message.from_wire(wire)
+            decoded_message = dns.message.from_wire(wire_bytes)
         except dns.exception.DNSException as error:
             log.info("invalid response for %s: %s", query.question[0].name, error)
             return None
         response = dns.message.make_response(query, recursion_available=True)
         response.set_rcode(dns.rcode.Rcode.make(reply.rcode))
-        response.answer, response.authority = decoded.answer, decoded.authority
+        response.answer, response.authority = decoded_message.answer, decoded_message.authority
         return response
 
     async def resolve(self, question: bytes) -> tuple[float, query_transport.Reply]:
         """Returns the expiry time and the reply for an encoded question. Without a reply, it is SERVFAIL."""
         key = query_transport.lowercase_question(question)
-        cached = self._reply_cache.get(key)
-        if cached is not None and cached[0] > self._clock.monotonic():
-            return cached
+        cached_entry = self._reply_cache.get(key)
+        if cached_entry is not None and cached_entry[0] > self._clock.monotonic():
+            return cached_entry
         reply = self._dns_overrides.static_host_reply(question) or await self._query_upstreams(question)
         ttl = _FAILURE_TTL
         if reply.rcode in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN):
             ttl = min(_MAX_TTL, reply.ttl) if reply.answers else _DENIAL_TTL
-        if replaced := self._reply_cache.pop(key, None):
-            self._cache_bytes -= len(key) + replaced[1].size
+        if replaced_entry := self._reply_cache.pop(key, None):
+            self._cache_bytes -= len(key) + replaced_entry[1].size
         entry = self._reply_cache[key] = (self._clock.monotonic() + ttl, reply)
         self._cache_bytes += len(key) + reply.size
         while len(self._reply_cache) > limits.DNS_CACHE_ENTRIES or self._cache_bytes > limits.DNS_CACHE_BYTES:
-            key, (_, oldest) = self._reply_cache.popitem(last=False)
-            self._cache_bytes -= len(key) + oldest.size
+            key, (_, oldest_entry) = self._reply_cache.popitem(last=False)
+            self._cache_bytes -= len(key) + oldest_entry.size
         return entry
 
     async def _query_upstreams(self, question: bytes) -> query_transport.Reply:

@@ -40,9 +40,11 @@ class Overrides:
             self._add_record(host, A if address.version == 4 else AAAA, address.packed)
             self._add_record(address.reverse_pointer, PTR, _encode_domain(host))
 
-    def _add_record(self, name: str, kind: int, data: bytes) -> None:
-        record = struct.pack("!HHHIH", _QUESTION_NAME, kind, 1, _TTL, len(data)) + data
-        self._static_host_records.setdefault(_encode_domain(name), {}).setdefault(kind, []).append(record)
+    def _add_record(self, name: str, record_type: int, data: bytes) -> None:
+        record = struct.pack("!HHHIH", _QUESTION_NAME, record_type, 1, _TTL, len(data)) + data
+        self._static_host_records.setdefault(_encode_domain(name), {}).setdefault(record_type, []).append(
+            record
+        )
 
     def stub_domain_servers(self, question: bytes) -> list[str]:
         """Return the servers of the longest stub domain that contains an encoded question's name."""

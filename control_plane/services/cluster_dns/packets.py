@@ -83,8 +83,10 @@ class Response(msgspec.Struct, frozen=True):
         """Builds the packet. The addresses are rotated randomly because clients use the first."""
         if not self.addresses:
             return query[:2] + self.head + self.tail
-        first = int(random.random() * len(self.addresses))
-        return b"".join((query[:2], self.head, *self.addresses[first:], *self.addresses[:first], self.tail))
+        first_index = int(random.random() * len(self.addresses))
+        return b"".join(
+            (query[:2], self.head, *self.addresses[first_index:], *self.addresses[:first_index], self.tail)
+        )
 
 
 def parse(wire: bytes) -> AddressQuery | None:
@@ -125,18 +127,23 @@ class Encoder:
 
     def encode_addresses(self, query: AddressQuery, records: Sequence[Record], limit: int) -> Response:
         """Encodes address records. Above ``limit`` bytes, the response is empty and has the TC flag."""
-        number, family = _FAMILIES[query.kind]
+        record_type, family = _FAMILIES[query.kind]
         length = 4 if family == socket.AF_INET else 16
-        tail = _RESPONSE_OPT if query.edns else b""
-        if _HEADER_BYTES + len(query.question) + len(records) * (_RECORD.size + length) + len(tail) > limit:
-            return Response("NOERROR", _encode_header_and_question(query, _TRUNCATED, 0, 0), (), tail)
-        encoded = [
-            _RECORD.pack(_POINTER | _HEADER_BYTES, number, 1, record.ttl, length)
+        opt_record = _RESPONSE_OPT if query.edns else b""
+        if (
+            _HEADER_BYTES + len(query.question) + len(records) * (_RECORD.size + length) + len(opt_record)
+            > limit
+        ):
+            return Response("NOERROR", _encode_header_and_question(query, _TRUNCATED, 0, 0), (), opt_record)
+        encoded_records = [
+            _RECORD.pack(_POINTER | _HEADER_BYTES, record_type, 1, record.ttl, length)
             + socket.inet_pton(family, record.value)
             for record in records
         ]
-        random.shuffle(encoded)
-        return Response("NOERROR", _encode_header_and_question(query, 0, len(records), 0), encoded, tail)
+        random.shuffle(encoded_records)
+        return Response(
+            "NOERROR", _encode_header_and_question(query, 0, len(records), 0), encoded_records, opt_record
+        )
 
     def encode_negative_response(self, query: AddressQuery, *, exists: bool) -> Response:
         """Encodes a NODATA response if the name exists, and NXDOMAIN otherwise."""
@@ -145,31 +152,39 @@ class Encoder:
             _RECORD.pack(_POINTER | zone_offset, 6, 1, self._soa_record.ttl, len(self._soa_data))
             + self._soa_data
         )
-        head = _encode_header_and_question(query, 0 if exists else _NXDOMAIN, 0, 1) + soa
-        return Response("NOERROR" if exists else "NXDOMAIN", head, (), _RESPONSE_OPT if query.edns else b"")
+        header_bytes = _encode_header_and_question(query, 0 if exists else _NXDOMAIN, 0, 1) + soa
+        return Response(
+            "NOERROR" if exists else "NXDOMAIN", header_bytes, (), _RESPONSE_OPT if query.edns else b""
+        )
 
 
 def encode_forwarded_reply(query: AddressQuery, reply: Reply, limit: int) -> Response:
     """Encodes an upstream server's reply. Above ``limit`` bytes, it has no records and the TC flag."""
     flags = _RECURSIVE | query.recursion_desired << 8 | reply.rcode
-    tail = _RESPONSE_OPT if query.edns else b""
-    if _HEADER_BYTES + len(query.question) + reply.size + len(tail) > limit:
+    opt_record = _RESPONSE_OPT if query.edns else b""
+    if _HEADER_BYTES + len(query.question) + reply.size + len(opt_record) > limit:
         flags, reply = flags | _TRUNCATED, Reply(reply.rcode)
-    head = _FLAGS_AND_COUNTS.pack(flags, 1, reply.answers, reply.authorities, query.edns) + query.question
-    return Response(_RCODES[reply.rcode], head + reply.before, reply.addresses, reply.after + tail)
+    header_bytes = (
+        _FLAGS_AND_COUNTS.pack(flags, 1, reply.answers, reply.authorities, query.edns) + query.question
+    )
+    return Response(
+        _RCODES[reply.rcode], header_bytes + reply.before, reply.addresses, reply.after + opt_record
+    )
 
 
-def _encode_header_and_question(query: AddressQuery, flags: int, answers: int, authorities: int) -> bytes:
+def _encode_header_and_question(
+    query: AddressQuery, flags: int, answer_count: int, authority_count: int
+) -> bytes:
     flags |= _AUTHORITATIVE | query.recursion_desired << 8
-    return _FLAGS_AND_COUNTS.pack(flags, 1, answers, authorities, query.edns) + query.question
+    return _FLAGS_AND_COUNTS.pack(flags, 1, answer_count, authority_count, query.edns) + query.question
 
 
 def split_at_address_records(message: dns.message.Message, wire: bytes, rcode: str) -> Response:
     """Finds the address records in ``wire``, which dnspython encoded, so that their order can change."""
-    unsplit = Response(rcode, wire[2:])
+    unsplit_response = Response(rcode, wire[2:])
     records = message.answer[-1] if message.answer else None
     if records is None or len(records) < 2 or records.rdtype not in (dns.rdatatype.A, dns.rdatatype.AAAA):
-        return unsplit
+        return unsplit_response
     data = {item.to_digestable() for item in records}
     length = len(next(iter(data)))
     fields = _RECORD.pack(0, records.rdtype, records.rdclass, records.ttl, length)[2:]
@@ -177,8 +192,8 @@ def split_at_address_records(message: dns.message.Message, wire: bytes, rcode: s
     end = start + len(data) * size
     address_records = [wire[offset : offset + size] for offset in range(start, end, size)]
     if start < 0 or {item[2:] for item in address_records} != {fields + item for item in data}:
-        return unsplit
+        return unsplit_response
     # Only records whose names are pointers can move, because no other name points into them.
     if any(item[0] < _POINTER >> 8 for item in address_records):
-        return unsplit
+        return unsplit_response
     return Response(rcode, wire[2:start], address_records, wire[end:])

@@ -85,12 +85,12 @@ class QueryMetrics(Collector):
         }
         response_sizes = {proto: _Histogram(_SIZES) for proto in request_sizes}
         for key, (count, query_bytes, response_bytes) in list(self._totals_by_labels.items()):
-            tcp, query_type, rcode, cached, query_bucket, response_bucket = key
-            proto = "tcp" if tcp else "udp"
+            is_tcp, query_type, rcode, is_cached, query_bucket, response_bucket = key
+            proto = "tcp" if is_tcp else "udp"
             requests[proto, query_type] += count
             responses[rcode,] += count
-            if cached:
-                hits[cached,] += count
+            if is_cached:
+                hits[is_cached,] += count
             request_sizes[proto,].add(query_bucket, count, query_bytes)
             response_sizes[proto,].add(response_bucket, count, response_bytes)
         durations = _Histogram(_SECONDS)
@@ -116,8 +116,8 @@ class QueryMetrics(Collector):
         yield _build_counter_metric("cache_hits", "Responses from the cache.", ("type",), hits)
         yield _build_counter_metric("cache_misses", "Responses that were not in the cache.", (), {(): misses})
         entries = GaugeMetricFamily("coredns_cache_entries", "Cached responses.", labels=[*_SERVER, "type"])
-        for kind, count in self._get_cache_entry_counts().items():
-            entries.add_metric([*_SERVER.values(), kind], count)
+        for type_label, count in self._get_cache_entry_counts().items():
+            entries.add_metric([*_SERVER.values(), type_label], count)
         yield entries
 
 
@@ -135,7 +135,7 @@ def _build_histogram_metric(
 ) -> Metric:
     family = HistogramMetricFamily(f"coredns_{name}", text, labels=[*_SERVER, *labels])
     for label_values, histogram in values.items():
-        bounds = [*(f"{bound:g}" for bound in histogram.bucket_bounds), "+Inf"]
+        bounds = [*(f"{upper_bound:g}" for upper_bound in histogram.bucket_bounds), "+Inf"]
         buckets = list(zip(bounds, itertools.accumulate(histogram.bucket_counts), strict=True))
         family.add_metric([*_SERVER.values(), *label_values], buckets, histogram.observed_sum)
     return family

@@ -65,18 +65,22 @@ async def query_server(
     question: bytes, server: tuple[str, int], timeout: float, sockets: IdleSockets
 ) -> Reply:
     """Sends an encoded question section. Raises: OSError if there is no valid response in time."""
-    idle = sockets.setdefault(server, set())
+    idle_sockets = sockets.setdefault(server, set())
     query = os.urandom(2) + _EDNS_HEADER + question + _OPT
-    wire = await (idle.pop() if idle else _Socket(server, idle)).send_query(query, question, timeout)
-    if wire[3] & 15 in _WITHOUT_EDNS:
+    wire_bytes = await (idle_sockets.pop() if idle_sockets else _Socket(server, idle_sockets)).send_query(
+        query, question, timeout
+    )
+    if wire_bytes[3] & 15 in _WITHOUT_EDNS:
         query = os.urandom(2) + _PLAIN_HEADER + question
-        wire = await (idle.pop() if idle else _Socket(server, idle)).send_query(query, question, timeout)
-    if wire[2] & 2:  # truncated
+        wire_bytes = await (idle_sockets.pop() if idle_sockets else _Socket(server, idle_sockets)).send_query(
+            query, question, timeout
+        )
+    if wire_bytes[2] & 2:  # truncated
         async with asyncio.timeout(timeout):
-            wire = await _query_over_tcp(query, server)
-        if not _is_response_to_query(wire, query, question):
+            wire_bytes = await _query_over_tcp(query, server)
+        if not _is_response_to_query(wire_bytes, query, question):
             raise MalformedResponse("the response belongs to another query")
-    return parse(wire, len(question))
+    return parse(wire_bytes, len(question))
 
 
 def lowercase_question(question: bytes) -> bytes:
@@ -89,22 +93,22 @@ def parse(wire: bytes, question_bytes: int) -> Reply:
 
     Raises: MalformedResponse.
     """
-    first = position = run_start = run_end = _HEADER_BYTES + question_bytes
+    records_start = position = run_start = run_end = _HEADER_BYTES + question_bytes
     addresses: list[bytes] = []
     ttls = []
     try:
-        questions, answers, authorities = _COUNTS.unpack_from(wire, 4)
-        if not questions:
+        question_count, answer_count, authority_count = _COUNTS.unpack_from(wire, 4)
+        if not question_count:
             return Reply(wire[3] & 15)
-        for index in range(answers + authorities):
+        for index in range(answer_count + authority_count):
             start, fields = position, _skip_name(wire, position)
-            kind, _, ttl, length = _RECORD.unpack_from(wire, fields)
+            record_type, _, ttl, length = _RECORD.unpack_from(wire, fields)
             position = fields + _RECORD.size + length
-            if index >= answers:
+            if index >= answer_count:
                 continue
             ttls.append(ttl)
             # Only records whose names are pointers can move, because no other name points into them.
-            if wire[start] >= _POINTER and (kind, length) in _ADDRESSES:
+            if wire[start] >= _POINTER and (record_type, length) in _ADDRESSES:
                 if not addresses or start != run_end or not wire.startswith(addresses[0][:6], start):
                     addresses, run_start = [], start
                 addresses.append(wire[start:position])
@@ -113,28 +117,37 @@ def parse(wire: bytes, question_bytes: int) -> Reply:
         raise MalformedResponse("the response ends inside a record") from error
     if position > len(wire):
         raise MalformedResponse("the response ends inside a record")
-    before, after = wire[first:run_start], wire[run_end:position]
+    leading_bytes, trailing_bytes = wire[records_start:run_start], wire[run_end:position]
     ttl = min(ttls) if ttls else 0
-    return Reply(wire[3] & 15, answers, authorities, ttl, before, tuple(addresses), after, position - first)
+    return Reply(
+        wire[3] & 15,
+        answer_count,
+        authority_count,
+        ttl,
+        leading_bytes,
+        tuple(addresses),
+        trailing_bytes,
+        position - records_start,
+    )
 
 
-def _skip_name(wire: bytes, position: int) -> int:
-    while 0 < (length := wire[position]) < 64:
+def _skip_name(wire_bytes: bytes, position: int) -> int:
+    while 0 < (length := wire_bytes[position]) < 64:
         position += 1 + length
     if not length:
         return position + 1
-    if not _HEADER_BYTES <= (length - _POINTER << 8) + wire[position + 1] < position:
+    if not _HEADER_BYTES <= (length - _POINTER << 8) + wire_bytes[position + 1] < position:
         raise MalformedResponse("the response has an invalid name")
     return position + 2
 
 
-def _is_response_to_query(wire: bytes, query: bytes, question: bytes) -> bool:
-    if len(wire) < _HEADER_BYTES or wire[:2] != query[:2] or wire[2] & 0xF8 != 0x80:
+def _is_response_to_query(wire_bytes: bytes, query: bytes, question: bytes) -> bool:
+    if len(wire_bytes) < _HEADER_BYTES or wire_bytes[:2] != query[:2] or wire_bytes[2] & 0xF8 != 0x80:
         return False
-    if wire[4:6] != b"\0\1":
-        return wire[4:6] == b"\0\0" and wire[3] & 15 in _ERRORS
-    echoed = wire[_HEADER_BYTES : _HEADER_BYTES + len(question)]
-    return echoed == question or lowercase_question(echoed) == lowercase_question(question)
+    if wire_bytes[4:6] != b"\0\1":
+        return wire_bytes[4:6] == b"\0\0" and wire_bytes[3] & 15 in _ERRORS
+    echoed_question = wire_bytes[_HEADER_BYTES : _HEADER_BYTES + len(question)]
+    return echoed_question == question or lowercase_question(echoed_question) == lowercase_question(question)
 
 
 class _Socket:
@@ -178,7 +191,7 @@ class _Socket:
 
     def _receive_response(self) -> None:
         try:
-            wire = self._socket.recv(65535)
+            wire_bytes = self._socket.recv(65535)
         except BlockingIOError:
             return
         except OSError as error:
@@ -186,8 +199,8 @@ class _Socket:
             return
         if self._pending_query is not None:
             response, query, question = self._pending_query
-            if not response.done() and _is_response_to_query(wire, query, question):
-                response.set_result(wire)
+            if not response.done() and _is_response_to_query(wire_bytes, query, question):
+                response.set_result(wire_bytes)
                 return
         self._close_when_idle()  # Somebody else may know this port.
 

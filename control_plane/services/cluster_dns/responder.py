@@ -57,8 +57,8 @@ class Responder:
 
     def _cache_entry_counts(self) -> dict[str, int]:
         responses = [*self._cluster_cache.responses(), *self._forwarded_cache.responses()]
-        successes = sum(response.has_answers for response in responses)
-        return {"success": successes, "denial": len(responses) - successes}
+        success_count = sum(response.has_answers for response in responses)
+        return {"success": success_count, "denial": len(responses) - success_count}
 
     def invalidate_cluster_cache(self) -> None:
         """Drops the cached responses for cluster names."""
@@ -71,82 +71,94 @@ class Responder:
 
     async def respond(self, wire: bytes, *, tcp: bool) -> bytes | None:
         """The response, or None for a packet that gets none."""
-        started = time.monotonic()
+        start_time = time.monotonic()
         response = await self._build_uncached_response(wire, tcp)
         if response is not None:
-            self.metrics.observe_duration(time.monotonic() - started)
+            self.metrics.observe_duration(time.monotonic() - start_time)
         return response
 
-    async def _build_uncached_response(self, wire: bytes, tcp: bool) -> bytes | None:
-        lookup = packets.parse(wire)
-        if lookup is not None and self._forwarder is not None and not self._zone.contains_name(lookup.name):
-            expires, reply = await self._forwarder.resolve(lookup.question)
-            relayed = packets.encode_forwarded_reply(
-                lookup, reply, packets.MAX_TCP if tcp else lookup.udp_limit
+    async def _build_uncached_response(self, wire_bytes: bytes, tcp: bool) -> bytes | None:
+        parsed_query = packets.parse(wire_bytes)
+        if (
+            parsed_query is not None
+            and self._forwarder is not None
+            and not self._zone.contains_name(parsed_query.name)
+        ):
+            expires, reply = await self._forwarder.resolve(parsed_query.question)
+            relayed_response = packets.encode_forwarded_reply(
+                parsed_query, reply, packets.MAX_TCP if tcp else parsed_query.udp_limit
             )
-            self._forwarded_cache.put(wire, tcp, relayed, expires=expires)
-            return self.metrics.count_response(wire, relayed.build_packet(wire), relayed.rcode, tcp)
-        cached = self.immediate_response(wire, tcp=tcp)
-        if cached is not None:
-            return cached
-        if not _is_within_limits(wire):
-            return self._reject_malformed_query(wire, tcp)
+            self._forwarded_cache.put(wire_bytes, tcp, relayed_response, expires=expires)
+            return self.metrics.count_response(
+                wire_bytes, relayed_response.build_packet(wire_bytes), relayed_response.rcode, tcp
+            )
+        cached_response = self.immediate_response(wire_bytes, tcp=tcp)
+        if cached_response is not None:
+            return cached_response
+        if not _is_within_limits(wire_bytes):
+            return self._reject_malformed_query(wire_bytes, tcp)
         try:
-            query = dns.message.from_wire(wire)
+            query = dns.message.from_wire(wire_bytes)
         except dns.exception.DNSException:
-            return self._reject_malformed_query(wire, tcp)
+            return self._reject_malformed_query(wire_bytes, tcp)
         if query.flags & dns.flags.QR:
             return None
-        response, memo = await self._resolve_query(query, limits.RESPONSE_RECORDS if tcp else _UDP_RECORDS)
+        response, is_cacheable = await self._resolve_query(
+            query, limits.RESPONSE_RECORDS if tcp else _UDP_RECORDS
+        )
         rcode = dns.rcode.to_text(response.rcode())
-        data = self.metrics.count_response(wire, encode(query, response, tcp=tcp), rcode, tcp)
+        data = self.metrics.count_response(wire_bytes, encode(query, response, tcp=tcp), rcode, tcp)
         # Padding and cookies make each query unique, so such entries would only displace useful ones.
         if query.options:
             return data
-        if memo:
+        if is_cacheable:
             service = self._zone.service_key_for_name(query.question[0].name.to_text().lower())
             self._cluster_cache.put(
-                wire, tcp, packets.split_at_address_records(response, data, rcode), group=service
+                wire_bytes, tcp, packets.split_at_address_records(response, data, rcode), group=service
             )
         elif self._forwarder is not None and self._is_external_query(query):
             expires = self._forwarder.cache_expiry(query)
             self._forwarded_cache.put(
-                wire, tcp, packets.split_at_address_records(response, data, rcode), expires=expires
+                wire_bytes, tcp, packets.split_at_address_records(response, data, rcode), expires=expires
             )
         return data
 
-    def _reject_malformed_query(self, wire: bytes, tcp: bool) -> bytes | None:
-        response = _formerr_response(wire)
-        return None if response is None else self.metrics.count_response(wire, response, "FORMERR", tcp)
+    def _reject_malformed_query(self, wire_bytes: bytes, tcp: bool) -> bytes | None:
+        response = _formerr_response(wire_bytes)
+        return None if response is None else self.metrics.count_response(wire_bytes, response, "FORMERR", tcp)
 
     def cached_response(self, wire: bytes, *, tcp: bool) -> bytes | None:
         """The cached response, if there is one."""
-        cached = self._cluster_cache.get(wire, tcp)
-        if cached is None:
-            cached = self._forwarded_cache.get(wire, tcp)
-            if cached is None or self._forwarder is None or cached[1] <= self._forwarder.now():
+        cached_response = self._cluster_cache.get(wire, tcp)
+        if cached_response is None:
+            cached_response = self._forwarded_cache.get(wire, tcp)
+            if (
+                cached_response is None
+                or self._forwarder is None
+                or cached_response[1] <= self._forwarder.now()
+            ):
                 return None
-        response = cached[0]
+        response = cached_response[0]
         return self.metrics.count_response(
             wire, response.build_packet(wire), response.rcode, tcp, cached=True
         )
 
     def immediate_response(self, wire: bytes, *, tcp: bool) -> bytes | None:
         """The response if it is cached, or if this is an ordinary address lookup in the zone."""
-        if (cached := self.cached_response(wire, tcp=tcp)) is not None:
-            return cached
+        if (cached_response := self.cached_response(wire, tcp=tcp)) is not None:
+            return cached_response
         query = packets.parse(wire)
         if query is None or not self._zone.contains_name(query.name) or not self._is_ready():
             return None
-        answer = self._zone.lookup(query.name, query.kind)
+        zone_answer = self._zone.lookup(query.name, query.kind)
         limit = packets.MAX_TCP if tcp else query.udp_limit
-        if not answer.records:
-            response = self._response_encoder.encode_negative_response(query, exists=answer.exists)
-        elif answer.records[0].type != query.kind or (tcp and len(answer.records) > _TCP_ADDRESSES):
+        if not zone_answer.records:
+            response = self._response_encoder.encode_negative_response(query, exists=zone_answer.exists)
+        elif zone_answer.records[0].type != query.kind or (tcp and len(zone_answer.records) > _TCP_ADDRESSES):
             return None
         else:
             try:
-                response = self._response_encoder.encode_addresses(query, answer.records, limit)
+                response = self._response_encoder.encode_addresses(query, zone_answer.records, limit)
             except OSError:  # an address in an unusual notation
                 return None
         if response.size_bytes + 2 > limit:
@@ -176,74 +188,78 @@ class Responder:
         if question.rdclass != dns.rdataclass.IN:
             return _response_with_rcode(query, dns.rcode.REFUSED), False
         name = question.name.to_text().lower()
-        kind = dns.rdatatype.to_text(question.rdtype)
+        record_type = dns.rdatatype.to_text(question.rdtype)
         if self._zone.contains_name(name):
             if not self._is_ready():
                 return _response_with_rcode(query, dns.rcode.SERVFAIL), False
-            answer = self._zone.lookup(name, kind)
-            if any(record.type == "CNAME" for record in answer.records) and kind in ("A", "AAAA"):
-                return await self._follow_external_name(query, answer, kind, max_records), False
-            has_multiple = len(answer.records) > 1
-            return self._authoritative_response(query, _limit_records(answer, max_records)), not has_multiple
-        if kind == "PTR" and self._is_ready():
-            reverse = self._zone.lookup_ptr(name)
-            if reverse is not None:
-                return self._authoritative_response(query, _limit_records(reverse, max_records)), True
-        forwarded = await self._forward_query(query)
-        if forwarded is None:
+            zone_answer = self._zone.lookup(name, record_type)
+            if any(record.type == "CNAME" for record in zone_answer.records) and record_type in ("A", "AAAA"):
+                return await self._follow_external_name(query, zone_answer, record_type, max_records), False
+            has_multiple_records = len(zone_answer.records) > 1
+            return self._authoritative_response(
+                query, _limit_records(zone_answer, max_records)
+            ), not has_multiple_records
+        if record_type == "PTR" and self._is_ready():
+            ptr_answer = self._zone.lookup_ptr(name)
+            if ptr_answer is not None:
+                return self._authoritative_response(query, _limit_records(ptr_answer, max_records)), True
+        forwarded_response = await self._forward_query(query)
+        if forwarded_response is None:
             return _response_with_rcode(query, dns.rcode.SERVFAIL), False
-        forwarded.id = query.id
-        forwarded.flags |= dns.flags.RA
-        return forwarded, False
+        forwarded_response.id = query.id
+        forwarded_response.flags |= dns.flags.RA
+        return forwarded_response, False
 
-    def _authoritative_response(self, query: dns.message.Message, answer: Answer) -> dns.message.Message:
-        response = _response_with_rcode(query, dns.rcode.NOERROR if answer.exists else dns.rcode.NXDOMAIN)
+    def _authoritative_response(self, query: dns.message.Message, zone_answer: Answer) -> dns.message.Message:
+        response = _response_with_rcode(
+            query, dns.rcode.NOERROR if zone_answer.exists else dns.rcode.NXDOMAIN
+        )
         response.flags |= dns.flags.AA
-        original = query.question[0].name
-        records = list(answer.records)
+        query_name = query.question[0].name
+        records = list(zone_answer.records)
         # Clients take the first address: shuffled, all endpoints of a headless Service get their share.
         random.shuffle(records)
-        _add_record_sets(response.answer, records, original)
-        _add_record_sets(response.additional, answer.additional, None)
-        if not answer.records:
+        _add_record_sets(response.answer, records, query_name)
+        _add_record_sets(response.additional, zone_answer.additional, None)
+        if not zone_answer.records:
             _add_record_sets(response.authority, [self._zone.soa_record()], None)
         return response
 
     async def _follow_external_name(
-        self, query: dns.message.Message, answer: Answer, kind: str, max_records: int
+        self, query: dns.message.Message, zone_answer: Answer, record_type: str, max_records: int
     ) -> dns.message.Message:
         """Answers for an ExternalName Service with the CNAME and its target's records."""
-        response = self._authoritative_response(query, answer)
-        target = next(record.value for record in answer.records if record.type == "CNAME")
+        response = self._authoritative_response(query, zone_answer)
+        target = next(record.value for record in zone_answer.records if record.type == "CNAME")
         visited = {query.question[0].name.to_text().lower()}
         while self._zone.contains_name(target.lower()):
             if target.lower() in visited or len(visited) > limits.CNAME_CHAIN:
                 return _response_with_rcode(query, dns.rcode.SERVFAIL)
             visited.add(target.lower())
-            records = _limit_records(self._zone.lookup(target.lower(), kind), max_records).records
+            records = _limit_records(self._zone.lookup(target.lower(), record_type), max_records).records
             _add_record_sets(response.answer, records, None)
             target = next((record.value for record in records if record.type == "CNAME"), "")
             if not target:
                 return response
-        forwarded = await self._forward_query(dns.message.make_query(target, kind))
-        if forwarded is not None:
-            response.answer.extend(forwarded.answer)
+        forwarded_response = await self._forward_query(dns.message.make_query(target, record_type))
+        if forwarded_response is not None:
+            response.answer.extend(forwarded_response.answer)
         return response
 
 
-def _is_within_limits(wire: bytes) -> bool:
+def _is_within_limits(wire_bytes: bytes) -> bool:
     """Checks the size and the counts in the header, before anything is parsed. Source: RFC 9619."""
-    if not _HEADER.size <= len(wire) <= limits.QUERY_BYTES:
+    if not _HEADER.size <= len(wire_bytes) <= limits.QUERY_BYTES:
         return False
-    _, _, questions, *records = _HEADER.unpack_from(wire)
-    return bool(questions <= 1 and sum(records) <= limits.QUERY_RECORDS)
+    _, _, question_count, *records = _HEADER.unpack_from(wire_bytes)
+    return bool(question_count <= 1 and sum(records) <= limits.QUERY_RECORDS)
 
 
-def _limit_records(answer: Answer, max_records: int) -> Answer:
-    if len(answer.records) <= max_records and len(answer.additional) <= max_records:
-        return answer
-    records = random.sample(answer.records, min(max_records, len(answer.records)))
-    return Answer(answer.exists, tuple(records), answer.additional[:max_records])
+def _limit_records(zone_answer: Answer, max_records: int) -> Answer:
+    if len(zone_answer.records) <= max_records and len(zone_answer.additional) <= max_records:
+        return zone_answer
+    records = random.sample(zone_answer.records, min(max_records, len(zone_answer.records)))
+    return Answer(zone_answer.exists, tuple(records), zone_answer.additional[:max_records])
 
 
 def _response_with_rcode(query: dns.message.Message, rcode: dns.rcode.Rcode) -> dns.message.Message:
@@ -259,12 +275,12 @@ def _add_record_sets(
     groups: dict[tuple[str, str], list[Record]] = {}
     for record in records:
         groups.setdefault((record.name, record.type), []).append(record)
-    for (owner, kind), items in groups.items():
+    for (owner, record_type), items in groups.items():
         owner_name = (
             name if name is not None and name.to_text().lower() == owner else dns.name.from_text(owner)
         )
         section.append(
-            dns.rrset.from_text_list(owner_name, items[0].ttl, "IN", kind, [i.value for i in items])
+            dns.rrset.from_text_list(owner_name, items[0].ttl, "IN", record_type, [i.value for i in items])
         )
 
 
@@ -276,13 +292,13 @@ def encode(query: dns.message.Message, response: dns.message.Message, *, tcp: bo
     try:
         return response.to_wire(max_size=limit)
     except dns.exception.TooBig:
-        truncated = _response_with_rcode(query, response.rcode())
-        truncated.flags |= dns.flags.TC | (response.flags & dns.flags.AA)
-        return truncated.to_wire(max_size=limit)
+        truncated_response = _response_with_rcode(query, response.rcode())
+        truncated_response.flags |= dns.flags.TC | (response.flags & dns.flags.AA)
+        return truncated_response.to_wire(max_size=limit)
 
 
-def _formerr_response(wire: bytes) -> bytes | None:
+def _formerr_response(wire_bytes: bytes) -> bytes | None:
     """Returns FORMERR, or None if the packet is a response or shorter than a header."""
-    if len(wire) < _HEADER.size or wire[2] & 0x80:
+    if len(wire_bytes) < _HEADER.size or wire_bytes[2] & 0x80:
         return None
-    return wire[:2] + bytes((0x80 | (wire[2] & 0x79), 0x81)) + bytes(8)
+    return wire_bytes[:2] + bytes((0x80 | (wire_bytes[2] & 0x79), 0x81)) + bytes(8)

@@ -30,14 +30,14 @@ class AccessList:
         self._allowed_by_address: dict[str, bool] = {}
 
     def is_address_allowed(self, address: str) -> bool:
-        cached = self._allowed_by_address.get(address)
-        if cached is None:
+        is_allowed = self._allowed_by_address.get(address)
+        if is_allowed is None:
             ip = ipaddress.ip_address(address.partition("%")[0])
-            cached = ip.is_loopback or any(ip in network for network in self._allowed_networks)
+            is_allowed = ip.is_loopback or any(ip in network for network in self._allowed_networks)
             if len(self._allowed_by_address) > 10_000:
                 self._allowed_by_address.clear()
-            self._allowed_by_address[address] = cached
-        return cached
+            self._allowed_by_address[address] = is_allowed
+        return is_allowed
 
     def replace_networks(self, networks: Sequence[Network]) -> None:
         self._allowed_networks = tuple(networks)
@@ -78,9 +78,9 @@ class _Udp(asyncio.DatagramProtocol):
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
         if self._transport is None or not self._server.access_list.is_address_allowed(addr[0]):
             return
-        cached = self._server.immediate_response(data)
-        if cached is not None:
-            self._transport.sendto(cached, addr)
+        cached_response = self._server.immediate_response(data)
+        if cached_response is not None:
+            self._transport.sendto(cached_response, addr)
         else:
             self._server.start_udp_query_task(self._transport, data, addr)
 

@@ -76,9 +76,11 @@ def endpoints_of(slices: Iterable[Object]) -> tuple[Endpoint, ...]:
             if (endpoint.get("conditions") or {}).get("ready") is False:
                 continue
             for ip in endpoint.get("addresses") or ():
-                existing = by_ip.get(ip)
-                merged = tuple(dict.fromkeys((*existing.ports, *ports))) if existing else ports
-                by_ip[ip] = Endpoint(ip, endpoint.get("hostname") or dashed_ip(ip), merged)
+                existing_endpoint = by_ip.get(ip)
+                merged_ports = (
+                    tuple(dict.fromkeys((*existing_endpoint.ports, *ports))) if existing_endpoint else ports
+                )
+                by_ip[ip] = Endpoint(ip, endpoint.get("hostname") or dashed_ip(ip), merged_ports)
     return tuple(by_ip.values())
 
 
@@ -117,8 +119,8 @@ class Zone:
 
     def lookup(self, name: str, kind: str) -> Answer:
         """Looks up the records of a name in the zone."""
-        relative = name.removesuffix(f"{self.domain}.").strip(".")
-        labels = relative.split(".") if relative else []
+        relative_name = name.removesuffix(f"{self.domain}.").strip(".")
+        labels = relative_name.split(".") if relative_name else []
         if not labels:
             return self._lookup_apex(name, kind)
         match labels:
@@ -142,16 +144,16 @@ class Zone:
                 return self._lookup_service(name, kind, prefix, service, namespace)
         return NXDOMAIN
 
-    def _lookup_apex(self, name: str, kind: str) -> Answer:
-        if kind == "SOA":
+    def _lookup_apex(self, name: str, record_type: str) -> Answer:
+        if record_type == "SOA":
             return Answer(True, (self.soa_record(),))
-        if kind == "NS":
+        if record_type == "NS":
             server = f"ns.dns.{self.domain}."
-            glue = tuple(Record(server, address_record_type(ip), ip) for ip in self._name_servers)
-            return Answer(True, (Record(name, "NS", server),), glue)
+            glue_records = tuple(Record(server, address_record_type(ip), ip) for ip in self._name_servers)
+            return Answer(True, (Record(name, "NS", server),), glue_records)
         return NODATA
 
-    def _lookup_pod(self, name: str, kind: str, address: str, namespace: str) -> Answer:
+    def _lookup_pod(self, name: str, record_type: str, address: str, namespace: str) -> Answer:
         if not self._lister_sources.namespace_exists(namespace):
             return NXDOMAIN
         text = address.replace("-", ".") if address.count("-") == 3 else address.replace("-", ":")
@@ -159,27 +161,29 @@ class Zone:
             ip = str(ipaddress.ip_address(text))
         except ValueError:
             return NXDOMAIN
-        return _answer_with_type(kind, [Record(name, address_record_type(ip), ip)])
+        return _answer_with_type(record_type, [Record(name, address_record_type(ip), ip)])
 
     def _lookup_service(
-        self, name: str, kind: str, prefix: list[str], service_name: str, namespace: str
+        self, name: str, record_type: str, prefix: list[str], service_name: str, namespace: str
     ) -> Answer:
         service = self._lister_sources.service(namespace, service_name)
         if service is None:
             return NXDOMAIN
         spec = service["spec"]
-        base = f"{service_name}.{namespace}.svc.{self.domain}."
+        service_domain = f"{service_name}.{namespace}.svc.{self.domain}."
         if spec.get("type") == "ExternalName":
             return (
                 Answer(True, (Record(name, "CNAME", f"{spec['externalName'].rstrip('.')}."),))
                 if not prefix
                 else NXDOMAIN
             )
-        headless = spec.get("clusterIP") in ("None", "", None)
+        is_headless = spec.get("clusterIP") in ("None", "", None)
         if len(prefix) == 2 and prefix[0].startswith("_") and prefix[1].startswith("_"):
-            return self._lookup_srv(name, kind, service, base, headless, prefix[0][1:], prefix[1][1:])
+            return self._lookup_srv(
+                name, record_type, service, service_domain, is_headless, prefix[0][1:], prefix[1][1:]
+            )
         if not prefix:
-            return self._lookup_service_addresses(name, kind, service, base, headless)
+            return self._lookup_service_addresses(name, record_type, service, service_domain, is_headless)
         if len(prefix) == 1:
             endpoints = [
                 item
@@ -189,62 +193,69 @@ class Zone:
             if not endpoints:
                 return NXDOMAIN
             return _answer_with_type(
-                kind, [Record(name, address_record_type(item.ip), item.ip) for item in endpoints]
+                record_type, [Record(name, address_record_type(item.ip), item.ip) for item in endpoints]
             )
         return NXDOMAIN
 
     def _lookup_service_addresses(
-        self, name: str, kind: str, service: Object, base: str, headless: bool
+        self, name: str, record_type: str, service: Object, service_domain: str, is_headless: bool
     ) -> Answer:
-        if kind == "SRV":
-            return self._lookup_srv(name, kind, service, base, headless, "*", "*")
-        if not headless:
+        if record_type == "SRV":
+            return self._lookup_srv(name, record_type, service, service_domain, is_headless, "*", "*")
+        if not is_headless:
             spec = service["spec"]
             ips = spec.get("clusterIPs") or [spec["clusterIP"]]
-            return _answer_with_type(kind, [Record(name, address_record_type(ip), ip) for ip in ips])
+            return _answer_with_type(record_type, [Record(name, address_record_type(ip), ip) for ip in ips])
         endpoints = endpoints_of(self._lister_sources.slices(namespace_of(service), name_of(service)))
         if not endpoints:
             # A headless Service without endpoints has no records at all.
             return NXDOMAIN
         return _answer_with_type(
-            kind, [Record(name, address_record_type(item.ip), item.ip) for item in endpoints]
+            record_type, [Record(name, address_record_type(item.ip), item.ip) for item in endpoints]
         )
 
     def _lookup_srv(
-        self, name: str, kind: str, service: Object, base: str, headless: bool, port: str, protocol: str
+        self,
+        name: str,
+        record_type: str,
+        service: Object,
+        service_domain: str,
+        is_headless: bool,
+        port: str,
+        protocol: str,
     ) -> Answer:
         records: list[Record] = []
-        additional: list[Record] = []
-        if headless:
+        additional_records: list[Record] = []
+        if is_headless:
             # The endpoints of a slice share one tuple of ports, which is searched once.
-            numbers: dict[int, list[int]] = {}
+            ports_by_id: dict[int, list[int]] = {}
             for endpoint in endpoints_of(
                 self._lister_sources.slices(namespace_of(service), name_of(service))
             ):
-                target = f"{endpoint.hostname}.{base}"
-                if id(endpoint.ports) not in numbers:
-                    numbers[id(endpoint.ports)] = [
+                target = f"{endpoint.hostname}.{service_domain}"
+                if id(endpoint.ports) not in ports_by_id:
+                    ports_by_id[id(endpoint.ports)] = [
                         number
                         for port_name, port_protocol, number in endpoint.ports
                         if _matches_label_or_wildcard(port, port_name)
                         and _matches_label_or_wildcard(protocol, port_protocol)
                     ]
-                for number in numbers[id(endpoint.ports)][: limits.RESPONSE_RECORDS - len(records)]:
+                for number in ports_by_id[id(endpoint.ports)][: limits.RESPONSE_RECORDS - len(records)]:
                     records.append(Record(name, "SRV", f"0 100 {number} {target}"))
-                additional.append(Record(target, address_record_type(endpoint.ip), endpoint.ip))
+                additional_records.append(Record(target, address_record_type(endpoint.ip), endpoint.ip))
         else:
             for item in service["spec"].get("ports") or ():
                 if _matches_label_or_wildcard(port, item.get("name") or "") and _matches_label_or_wildcard(
                     protocol, (item.get("protocol") or "TCP").lower()
                 ):
-                    records.append(Record(name, "SRV", f"0 100 {item['port']} {base}"))
+                    records.append(Record(name, "SRV", f"0 100 {item['port']} {service_domain}"))
             ips = service["spec"].get("clusterIPs") or [service["spec"]["clusterIP"]]
-            additional.extend(Record(base, address_record_type(ip), ip) for ip in ips)
+            additional_records.extend(Record(service_domain, address_record_type(ip), ip) for ip in ips)
         if not records:
             return NXDOMAIN
-        if kind not in ("SRV", "ANY"):
+        if record_type not in ("SRV", "ANY"):
             return NODATA
-        return Answer(True, tuple(records), tuple(additional))
+        return Answer(True, tuple(records), tuple(additional_records))
 
     def lookup_ptr(self, name: str) -> Answer | None:
         """PTR for an address of a Service or a headless endpoint; None if the address is not the
@@ -263,8 +274,8 @@ class Zone:
                 continue
             for endpoint in endpoints_of([item]):
                 if endpoint.ip == ip:
-                    base = f"{service_name}.{namespace_of(item)}.svc.{self.domain}."
-                    records.append(Record(name, "PTR", f"{endpoint.hostname}.{base}"))
+                    service_domain = f"{service_name}.{namespace_of(item)}.svc.{self.domain}."
+                    records.append(Record(name, "PTR", f"{endpoint.hostname}.{service_domain}"))
         return Answer(True, tuple(dict.fromkeys(records))) if records else None
 
 
@@ -272,8 +283,8 @@ def _matches_label_or_wildcard(pattern: str, value: str) -> bool:
     return pattern in ("*", "any") or pattern == value
 
 
-def _answer_with_type(kind: str, records: Iterable[Record]) -> Answer:
-    return Answer(True, tuple(record for record in records if kind in (record.type, "ANY")))
+def _answer_with_type(record_type: str, records: Iterable[Record]) -> Answer:
+    return Answer(True, tuple(record for record in records if record_type in (record.type, "ANY")))
 
 
 def address_from_reverse_name(name: str) -> str | None:

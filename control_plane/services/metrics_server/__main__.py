@@ -79,14 +79,14 @@ def strip_unused_fields(obj: Object) -> Object:
     """Strips a Node or Pod down to its name, labels and kubelet address."""
     meta = obj.get("metadata") or {}
     status = obj.get("status") or {}
-    slimmed: Object = {
+    slim_obj: Object = {
         "metadata": {
             key: meta[key] for key in ("name", "namespace", "labels", "resourceVersion") if key in meta
         }
     }
     if "addresses" in status:
-        slimmed["status"] = {key: status.get(key) for key in ("addresses", "daemonEndpoints", "conditions")}
-    return slimmed
+        slim_obj["status"] = {key: status.get(key) for key in ("addresses", "daemonEndpoints", "conditions")}
+    return slim_obj
 
 
 def kubelet_settings(values: Values, config: ClientConfig) -> KubeletSettings:
@@ -122,9 +122,9 @@ async def run_scrape_loop(
     """Scrapes the kubelets every ``resolution`` seconds until cancelled."""
     await nodes.wait_for_sync()
     while True:
-        started = clock.monotonic()
+        start_time = clock.monotonic()
         storage.store_batches(await scraper.scrape(nodes.lister.list()))
-        await clock.sleep(max(0.0, started + resolution - clock.monotonic()))
+        await clock.sleep(max(0.0, start_time + resolution - clock.monotonic()))
 
 
 class StoragePoints:
@@ -137,8 +137,8 @@ class StoragePoints:
         family = GaugeMetricFamily(
             "metrics_server_storage_points", "Number of metrics points stored.", labels=["type"]
         )
-        for kind, count in self._storage.series_counts():
-            family.add_metric([kind], count)
+        for type_label, count in self._storage.series_counts():
+            family.add_metric([type_label], count)
         return [family]
 
 

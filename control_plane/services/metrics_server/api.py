@@ -152,12 +152,12 @@ class MetricsApi:
             raise not_found(metrics_request.resource, metrics_request.name)
         result = build(item)
         if result is None:
-            full = (
+            full_name = (
                 f"{metrics_request.namespace}/{metrics_request.name}"
                 if metrics_request.namespace
                 else metrics_request.name
             )
-            raise not_found(metrics_request.resource, full, GROUP)
+            raise not_found(metrics_request.resource, full_name, GROUP)
         return result
 
     def _list_metrics(self, metrics_request: _MetricsRequest, query: Mapping[str, Sequence[str]]) -> Object:
@@ -203,10 +203,10 @@ class MetricsApi:
             {"name": name, "usage": _usage_quantities(usage.cpu, usage.memory)}
             for name, usage in containers.items()
         ]
-        earliest = min(containers.values(), key=lambda usage: usage.taken)
-        return self._build_metrics_object("PodMetrics", pod, earliest, {"containers": entries})
+        earliest_usage = min(containers.values(), key=lambda usage: usage.taken)
+        return self._build_metrics_object("PodMetrics", pod, earliest_usage, {"containers": entries})
 
-    def _build_metrics_object(self, kind: str, obj: Object, usage: Usage, measured: Object) -> Object:
+    def _build_metrics_object(self, kind: str, obj: Object, usage: Usage, usage_fields: Object) -> Object:
         metadata: Object = {"name": name_of(obj), "creationTimestamp": format_time(self._clock.now())}
         if namespace_of(obj):
             metadata["namespace"] = namespace_of(obj)
@@ -218,7 +218,7 @@ class MetricsApi:
             "metadata": metadata,
             "timestamp": format_time(datetime.fromtimestamp(usage.taken, UTC)),
             "window": format_duration(round(usage.window, 3)),
-            **measured,
+            **usage_fields,
         }
 
 
@@ -240,8 +240,8 @@ def build_table(items: Iterable[Object], include: str) -> Object:
         if include == "Object":
             row["object"] = item
         elif include != "None":
-            kind = {"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1"}
-            row["object"] = {**kind, "metadata": item["metadata"]}
+            type_meta = {"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1"}
+            row["object"] = {**type_meta, "metadata": item["metadata"]}
         rows.append(row)
     columns = [("Name", "name", "Name of the resource"), ("cpu", "quantity", ""), ("memory", "quantity", "")]
     return {
@@ -249,8 +249,8 @@ def build_table(items: Iterable[Object], include: str) -> Object:
         "apiVersion": "meta.k8s.io/v1",
         "metadata": {},
         "columnDefinitions": [
-            {"name": name, "type": "string", "format": form, "description": text, "priority": 0}
-            for name, form, text in (*columns, ("Window", "duration", ""))
+            {"name": name, "type": "string", "format": column_format, "description": text, "priority": 0}
+            for name, column_format, text in (*columns, ("Window", "duration", ""))
         ],
         "rows": rows,
     }

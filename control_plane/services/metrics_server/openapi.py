@@ -80,8 +80,8 @@ def _openapi_schemas(reference: str) -> dict[str, Any]:
 
 def _openapi_paths(reference: str, *, v3: bool) -> dict[str, Any]:
     paths: dict[str, Any] = {}
-    for kind, (collection, single) in _PATHS.items():
-        for path, response_kind, action in ((collection, f"{kind}List", "list"), (single, kind, "get")):
+    for kind, (collection, item_path) in _PATHS.items():
+        for path, response_kind, action in ((collection, f"{kind}List", "list"), (item_path, kind, "get")):
             schema = {"schema": {"$ref": f"{reference}{_PREFIX}.{response_kind}"}}
             content = {"content": {"application/json": schema}} if v3 else schema
             paths[path] = {

@@ -64,8 +64,8 @@ def parse(text: str, now: float) -> Batch:
     """
     node: dict[str, tuple[float, float]] = {}
     containers: dict[tuple[ObjectKey, str], dict[str, tuple[float, float]]] = {}
-    for name, labels, value, stamp in _SAMPLE.findall(text):
-        timestamp = int(stamp) / 1000 if stamp else now
+    for name, labels, value, timestamp_text in _SAMPLE.findall(text):
+        timestamp = int(timestamp_text) / 1000 if timestamp_text else now
         if name in (_NODE_CPU, _NODE_MEMORY):
             node[name] = float(value), timestamp
         elif name in (_CPU, _MEMORY, _STARTED):
@@ -76,9 +76,11 @@ def parse(text: str, now: float) -> Batch:
         raise NoMetrics(f"no {_NODE_CPU} or {_NODE_MEMORY}")
     pods: dict[ObjectKey, dict[str, Point]] = {}
     for (pod, container), samples in containers.items():
-        point = _build_point(samples.get(_CPU), samples.get(_MEMORY), samples.get(_STARTED, (0.0, now))[0])
-        if point is not None:
-            pods.setdefault(pod, {})[container] = point
+        metrics_point = _build_point(
+            samples.get(_CPU), samples.get(_MEMORY), samples.get(_STARTED, (0.0, now))[0]
+        )
+        if metrics_point is not None:
+            pods.setdefault(pod, {})[container] = metrics_point
     node_point = _build_point(node[_NODE_CPU], node[_NODE_MEMORY], 0.0)
     if node_point is None:
         raise NoMetrics("the node reports no memory usage")
@@ -86,12 +88,12 @@ def parse(text: str, now: float) -> Batch:
 
 
 def _build_point(
-    cpu: tuple[float, float] | None, memory: tuple[float, float] | None, started: float
+    cpu: tuple[float, float] | None, memory: tuple[float, float] | None, start_time: float
 ) -> Point | None:
     """Builds a sample, or returns None if there is no memory usage because the container is stopped."""
     if cpu is None or memory is None or not memory[0]:
         return None
-    return Point(started, cpu[1], cpu[0], int(memory[0]))
+    return Point(start_time, cpu[1], cpu[0], int(memory[0]))
 
 
 class Scraper:
@@ -118,15 +120,22 @@ class Scraper:
     async def close(self) -> None:
         await self._close_unused_clients(set())
 
-    async def _close_unused_clients(self, active: set[str]) -> None:
-        for server in self._clients_by_url.keys() - active:
+    async def _close_unused_clients(self, active_urls: set[str]) -> None:
+        for server in self._clients_by_url.keys() - active_urls:
             await self._clients_by_url.pop(server).close()
 
     def _kubelet_url(self, node: Object) -> str:
         """Returns the kubelet's URL, or an empty string if the Node has no address yet."""
         status = node.get("status") or {}
         addresses = {item["type"]: item["address"] for item in reversed(status.get("addresses") or ())}
-        address = next((addresses[kind] for kind in self._settings.address_types if kind in addresses), "")
+        address = next(
+            (
+                addresses[address_type]
+                for address_type in self._settings.address_types
+                if address_type in addresses
+            ),
+            "",
+        )
         reported_port = ((status.get("daemonEndpoints") or {}).get("kubeletEndpoint") or {}).get("Port")
         port = reported_port if reported_port and self._settings.use_node_status_port else self._settings.port
         host = f"[{address}]" if ":" in address else address
@@ -141,7 +150,7 @@ class Scraper:
             config = msgspec.structs.replace(self._settings.config, server=server, server_name="")
             client = self._clients_by_url[server] = Client(config, "metrics-server")
         async with self._concurrency_limit:
-            started = self._clock.monotonic()
+            start_time = self._clock.monotonic()
             try:
                 text = await client.raw("GET", "/metrics/resource", timeout=self._timeout_seconds)
                 batch = parse(text.decode(), self._clock.now().timestamp())
@@ -150,6 +159,6 @@ class Scraper:
                 _requests.labels("false").inc()
                 return None
             finally:
-                _durations.labels(node).observe(self._clock.monotonic() - started)
+                _durations.labels(node).observe(self._clock.monotonic() - start_time)
             _requests.labels("true").inc()
             return batch

@@ -58,23 +58,34 @@ class _Series(NamedTuple):
     previous: Point | None
 
     def usage(self) -> Usage | None:
-        last, previous = self
-        if previous is None or last.started < previous.started or last.cpu < previous.cpu:
+        last_point, previous_point = self
+        if (
+            previous_point is None
+            or last_point.started < previous_point.started
+            or last_point.cpu < previous_point.cpu
+        ):
             return None
-        window = last.taken - previous.taken
-        return Usage(last.taken, window, (last.cpu - previous.cpu) / window, last.memory)
+        window = last_point.taken - previous_point.taken
+        return Usage(
+            last_point.taken, window, (last_point.cpu - previous_point.cpu) / window, last_point.memory
+        )
 
 
-def _add_point(point: Point, series: _Series | None, resolution: float) -> _Series:
+def _add_point(metrics_point: Point, series: _Series | None, resolution: float) -> _Series:
     """Adds a sample. A restart resets the series, and a sample that is not newer replaces the last."""
-    if _FRESH <= point.taken - point.started < resolution:
-        return _Series(point, Point(point.started, point.started, 0.0, point.memory))
-    if series is None or point.started >= series.last.taken:
-        return _Series(point, None)
-    if point.taken > series.last.taken:
-        return _Series(point, series.last)
-    previous = series.previous
-    return _Series(point, previous if previous is not None and previous.taken < point.taken else None)
+    if _FRESH <= metrics_point.taken - metrics_point.started < resolution:
+        return _Series(
+            metrics_point, Point(metrics_point.started, metrics_point.started, 0.0, metrics_point.memory)
+        )
+    if series is None or metrics_point.started >= series.last.taken:
+        return _Series(metrics_point, None)
+    if metrics_point.taken > series.last.taken:
+        return _Series(metrics_point, series.last)
+    previous_point = series.previous
+    return _Series(
+        metrics_point,
+        previous_point if previous_point is not None and previous_point.taken < metrics_point.taken else None,
+    )
 
 
 class Storage:
@@ -99,10 +110,10 @@ class Storage:
         pods: dict[ObjectKey, dict[str, _Series]] = {}
         for batch in batches.values():
             for key, containers in batch.pods.items():
-                previous = self._series_by_pod.get(key, {})
+                previous_series = self._series_by_pod.get(key, {})
                 pods[key] = {
-                    name: _add_point(point, previous.get(name), self._resolution_seconds)
-                    for name, point in containers.items()
+                    name: _add_point(metrics_point, previous_series.get(name), self._resolution_seconds)
+                    for name, metrics_point in containers.items()
                 }
         self._series_by_pod = pods
 

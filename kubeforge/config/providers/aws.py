@@ -28,20 +28,20 @@ def _tag_error(key: str, value: str) -> str:
 
 
 def _validate_existing_network(settings: cloud.CloudSettings) -> interface.Problems:
-    existing, mode = settings.existing, settings.access.mode
-    if not re.fullmatch(r"vpc-[0-9a-f]+", existing.network_id):
-        yield "existing.vpc", f"{existing.network_id} is not a VPC ID such as {_NETWORK}"
+    existing_network, mode = settings.existing, settings.access.mode
+    if not re.fullmatch(r"vpc-[0-9a-f]+", existing_network.network_id):
+        yield "existing.vpc", f"{existing_network.network_id} is not a VPC ID such as {_NETWORK}"
     yield from interface.validate_subnet_names(settings, re.compile(r"subnet-[0-9a-f]+"), _SUBNET)
     yield from interface.validate_security_group_names(
         settings, re.compile(r"sg-[0-9a-f]+"), "sg-0123456789abcdef0"
     )
     if not settings.zones:
         yield "zones", "name the zones of the subnets in cloud.existing, in the same order"
-    for kind, needless in (("private", "public"), ("public", "private")):
-        count = len(getattr(existing, kind))
-        if mode != needless and settings.zones and count != len(settings.zones):
+    for subnet_type, unneeded_kind in (("private", "public"), ("public", "private")):
+        count = len(getattr(existing_network, subnet_type))
+        if mode != unneeded_kind and settings.zones and count != len(settings.zones):
             yield (
-                f"existing.{kind}",
+                f"existing.{subnet_type}",
                 f"access.mode {mode} needs one for each of the {len(settings.zones)} zones, "
                 f"and there are {count}",
             )

@@ -63,8 +63,8 @@ def image_reference(name: str) -> dict[str, str]:
 
     Raises: ValueError.
     """
-    for beginning, field in _IMAGES.items():
-        if name.lower().startswith(beginning):
+    for prefix, field in _IMAGES.items():
+        if name.lower().startswith(prefix):
             return {field: name}
     parts = name.split(":")
     if len(parts) != 4 or not all(parts):
@@ -93,12 +93,12 @@ def _validate_cloud_settings(settings: cloud.CloudSettings) -> interface.Problem
         except ValueError as error:
             yield "image", str(error)
     else:
-        too_small = f"GiB is smaller than Azure's Debian image; set disk to {_IMAGE_DISK} or more"
+        too_small_message = f"GiB is smaller than Azure's Debian image; set disk to {_IMAGE_DISK} or more"
         if settings.control_plane.disk < _IMAGE_DISK:
-            yield "control_plane.disk", f"{settings.control_plane.disk} {too_small}"
+            yield "control_plane.disk", f"{settings.control_plane.disk} {too_small_message}"
         for pool in settings.pools:
             if not pool.image and pool.disk < _IMAGE_DISK:
-                yield "pools", f"pool {pool.name}: a disk of {pool.disk} {too_small}"
+                yield "pools", f"pool {pool.name}: a disk of {pool.disk} {too_small_message}"
     dns = settings.dns
     if dns.name and dns.zone:
         try:

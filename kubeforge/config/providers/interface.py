@@ -131,8 +131,8 @@ def render_ini(section: str, values: Mapping[str, Any]) -> str:
 
 
 def validate_subnet_names(settings: cloud.CloudSettings, pattern: re.Pattern[str], form: str) -> Problems:
-    for kind in ("private", "public"):
-        yield from _validate_resource_names(settings, kind, pattern, form)
+    for subnet_type in ("private", "public"):
+        yield from _validate_resource_names(settings, subnet_type, pattern, form)
 
 
 def validate_security_group_names(
@@ -142,24 +142,24 @@ def validate_security_group_names(
 
 
 def _validate_resource_names(
-    settings: cloud.CloudSettings, kind: str, pattern: re.Pattern[str], form: str
+    settings: cloud.CloudSettings, subnet_type: str, pattern: re.Pattern[str], expected_format: str
 ) -> Problems:
-    for name in getattr(settings.existing, kind):
+    for name in getattr(settings.existing, subnet_type):
         if not pattern.fullmatch(name):
-            yield f"existing.{kind}", f"{name}: expected {form}"
+            yield f"existing.{subnet_type}", f"{name}: expected {expected_format}"
 
 
 def validate_regional_subnet_count(
     settings: cloud.CloudSettings, provider: str, form: str, *, zones: int = 1
 ) -> Problems:
     """Check the subnet count in a cloud with regional subnets: one, or one for each of `zones`."""
-    existing = settings.existing
-    for kind in ("private", "public"):
-        if len(getattr(existing, kind)) not in (0, 1, zones):
+    existing_network = settings.existing
+    for subnet_type in ("private", "public"):
+        if len(getattr(existing_network, subnet_type)) not in (0, 1, zones):
             per_zone_hint = "" if zones == 1 else f", or one for each of the {zones} zones"
             yield (
-                f"existing.{kind}",
+                f"existing.{subnet_type}",
                 f"takes one subnet{per_zone_hint}, because in {provider} a subnet spans all zones",
             )
-    if not existing.private and not existing.public:
+    if not existing_network.private and not existing_network.public:
         yield "existing.private", f"the machines need a subnet; set it to {form}"

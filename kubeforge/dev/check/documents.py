@@ -90,8 +90,8 @@ def read(source: ManifestText) -> Iterator[Manifest | Finding]:
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     results = [
         item
-        for document, before in _split_documents(text)
-        for item in _parse_document(source, document, before)
+        for document, line_offset in _split_documents(text)
+        for item in _parse_document(source, document, line_offset)
     ]
     # Directories also contain YAML files that are not manifests.
     if source.named or any(isinstance(item, Manifest) for item in results) or _API_VERSION_LINE.search(text):
@@ -100,21 +100,21 @@ def read(source: ManifestText) -> Iterator[Manifest | Finding]:
 
 def _split_documents(text: str) -> Iterator[tuple[str, int]]:
     """Each document that is not empty, and the number of lines before it."""
-    start = before = 0
+    start = line_offset = 0
     for separator in (*_SEPARATOR.finditer(text), None):
         document = text[start : separator.start() if separator else len(text)]
         if _CONTENT.search(document):
-            yield document, before
+            yield document, line_offset
         if separator:
-            before += text.count("\n", start, separator.end())
+            line_offset += text.count("\n", start, separator.end())
             start = separator.end()
 
 
-def _parse_document(source: ManifestText, part: str, before: int) -> Iterator[Manifest | Finding]:
+def _parse_document(source: ManifestText, part: str, line_offset: int) -> Iterator[Manifest | Finding]:
     path = _document_path(source, part)
 
     def syntax_finding(line: int, message: str) -> Finding:
-        line_number = 1 if source.rendered else before + line
+        line_number = 1 if source.rendered else line_offset + line
         return Finding(path=path, line=line_number, rule="syntax", message=message)
 
     if part.lstrip().startswith("{"):
@@ -135,25 +135,26 @@ def _parse_document(source: ManifestText, part: str, before: int) -> Iterator[Ma
     for duplicate in yamltext.duplicate_key_messages(data):
         line, _, message = duplicate.removeprefix("line ").partition(": ")
         yield syntax_finding(int(line), message)
-    yield from _expand_list_items(source, part, before, value, syntax_finding)
+    yield from _expand_list_items(source, part, line_offset, value, syntax_finding)
 
 
 def _expand_list_items(
-    source: ManifestText, part: str, before: int, value: Object, syntax_finding: Any
+    source: ManifestText, part: str, line_offset: int, value: Object, syntax_finding: Any
 ) -> Iterator[Manifest | Finding]:
     items = value.get("items", ())
     is_list = str(value.get("kind")).endswith("List") and (items is None or isinstance(items, list))
     for index, obj in enumerate(items or ()) if is_list else [(-1, value)]:
         item_path = "" if index < 0 else f"items[{index}]"
         mapping = obj if isinstance(obj, dict) else {}
-        missing = [name for name in ("apiVersion", "kind") if not isinstance(mapping.get(name), str)]
-        if missing:
+        missing_fields = [name for name in ("apiVersion", "kind") if not isinstance(mapping.get(name), str)]
+        if missing_fields:
             prefix = f"{item_path}: " if item_path else ""
             yield syntax_finding(
-                _first_content_line(part), f"{prefix}not a manifest: it has no {' and no '.join(missing)}"
+                _first_content_line(part),
+                f"{prefix}not a manifest: it has no {' and no '.join(missing_fields)}",
             )
         else:
-            yield Manifest(source, part, before, obj, item_path)
+            yield Manifest(source, part, line_offset, obj, item_path)
 
 
 def _document_path(source: ManifestText, part: str) -> str:
@@ -165,9 +166,9 @@ def _document_path(source: ManifestText, part: str) -> str:
 def _syntax_error_details(error: ValueError, part: str) -> tuple[int, str]:
     """Return the line and message of a syntax error."""
     cause = error.__cause__
-    mark = getattr(cause, "problem_mark", None) or getattr(cause, "context_mark", None)
+    error_mark = getattr(cause, "problem_mark", None) or getattr(cause, "context_mark", None)
     lines = part.split("\n")
-    line = min(mark.line + 1, len(lines)) if mark else _first_content_line(part)
+    line = min(error_mark.line + 1, len(lines)) if error_mark else _first_content_line(part)
     if _TAB.match(lines[line - 1]):
         return line, "this line is indented with a tab; YAML allows only spaces"
     return line, str(getattr(cause, "problem", None) or error).removeprefix("yaml: ")

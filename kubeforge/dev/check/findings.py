@@ -36,20 +36,20 @@ def findings_for(manifest: Manifest, response: ServerResponse) -> Iterator[Findi
         )
 
     if response.unknown:
-        kind = f'no kind "{manifest.kind}" in version "{manifest.object["apiVersion"]}"'
+        kind_text = f'no kind "{manifest.kind}" in version "{manifest.object["apiVersion"]}"'
         if response.others:
             yield build_finding(
-                "unknown-kind", f"{kind}: it is served in {', '.join(response.others)}", "apiVersion"
+                "unknown-kind", f"{kind_text}: it is served in {', '.join(response.others)}", "apiVersion"
             )
         elif response.similar:
-            yield build_finding("unknown-kind", f"{kind}: did you mean {response.similar}?", "kind")
+            yield build_finding("unknown-kind", f"{kind_text}: did you mean {response.similar}?", "kind")
         elif not is_custom_group(str(manifest.object["apiVersion"])):
             yield build_finding(
-                "unknown-kind", f"{kind}: this version of Kubernetes does not serve it", "kind"
+                "unknown-kind", f"{kind_text}: this version of Kubernetes does not serve it", "kind"
             )
         else:
             hint = "add its CustomResourceDefinition to the checked files"
-            yield build_finding("unknown-kind", f"{kind}: {hint}", "kind")
+            yield build_finding("unknown-kind", f"{kind_text}: {hint}", "kind")
         return
     for warning in response.warnings:
         if _POD_SECURITY in warning:
@@ -70,15 +70,15 @@ def _error_causes(error: StatusError) -> Iterator[tuple[str, str, str]]:
             field = str(cause.get("field") or "")
             yield "invalid", field, f"{field}: {cause.get('message')}" if field else str(cause.get("message"))
         return
-    _, strict, details = error.message.partition(_STRICT)
-    unknown = _UNKNOWN_FIELD.findall(details) if strict else []
-    if unknown:
-        for field in unknown:
+    _, strict_marker, details = error.message.partition(_STRICT)
+    unknown_fields = _UNKNOWN_FIELD.findall(details) if strict_marker else []
+    if unknown_fields:
+        for field in unknown_fields:
             yield "unknown-field", field, f'unknown field "{field}"'
         return
-    unmarshal = _UNMARSHAL.search(error.message)
-    if unmarshal is not None:
-        actual, field, expected = unmarshal.groups()
-        yield "type", field or "", f"{field or 'the object'}: {actual} where {expected} is expected"
+    unmarshal_match = _UNMARSHAL.search(error.message)
+    if unmarshal_match is not None:
+        actual_type, field, expected_type = unmarshal_match.groups()
+        yield "type", field or "", f"{field or 'the object'}: {actual_type} where {expected_type} is expected"
         return
     yield (error.reason or "refused").lower(), "", error.message

@@ -51,9 +51,9 @@ def _ingress_problems(item: Object, services: dict[ObjectKey, Object]) -> Iterat
         yield field, f"the class {name} is served only if the setting gateway.classes lists it"
     if any(not entry.get("secretName") for entry in spec.get("tls") or ()):
         yield "spec.tls", "a tls entry without secretName needs the setting gateway.default_certificate"
-    replaced = {} if name in ("", ingress.CLASS) else {ingress.ALSO_SERVES: name}
+    class_annotations = {} if name in ("", ingress.CLASS) else {ingress.ALSO_SERVES: name}
     ingress_class = {
-        "metadata": {"name": name, "annotations": replaced},
+        "metadata": {"name": name, "annotations": class_annotations},
         "spec": {"controller": ingress.CONTROLLER},
     }
     for problem in ingress.compile_ingresses(

@@ -122,8 +122,8 @@ def _format_sarif(report: Report) -> str:
         }
         for finding in report.findings
     ]
-    described = [{"id": rule, "shortDescription": {"text": _RULES.get(rule, rule)}} for rule in rules]
-    driver = {"name": "kubeforge", "version": __version__, "rules": described}
+    rule_descriptors = [{"id": rule, "shortDescription": {"text": _RULES.get(rule, rule)}} for rule in rules]
+    driver = {"name": "kubeforge", "version": __version__, "rules": rule_descriptors}
     document = {
         "$schema": _SARIF,
         "version": "2.1.0",

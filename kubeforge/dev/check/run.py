@@ -26,29 +26,29 @@ def check(paths: Sequence[Path]) -> Report:
     started_at = time.monotonic()
     sources.require_paths(paths)
     with ThreadPoolExecutor(1) as pool, contextlib.ExitStack() as stack:
-        starting = pool.submit(launch.start, launch.Options(nodes=0))
-        stack.callback(_stop_cluster, starting)
+        cluster_future = pool.submit(launch.start, launch.Options(nodes=0))
+        stack.callback(_stop_cluster, cluster_future)
         manifests, all_findings = _read_manifests(paths)
-        kubeconfig = starting.result().kubeconfig
+        kubeconfig = cluster_future.result().kubeconfig
         responses = asyncio.run(server.submit_manifests(kubeconfig, manifests)) if manifests else []
     for manifest, response in zip(manifests, responses, strict=True):
         all_findings += findings.findings_for(manifest, response)
     all_findings += ingresses.ingress_findings(
         [item for item, result in zip(manifests, responses, strict=True) if not result.error]
     )
-    order = {
+    path_order = {
         path: index for index, path in enumerate(dict.fromkeys(finding.path for finding in all_findings))
     }
     return Report(
         objects=tuple((manifest.path, manifest.display_name) for manifest in manifests),
-        findings=tuple(sorted(all_findings, key=lambda finding: (order[finding.path], finding.line))),
+        findings=tuple(sorted(all_findings, key=lambda finding: (path_order[finding.path], finding.line))),
         seconds=time.monotonic() - started_at,
     )
 
 
-def _stop_cluster(starting: Future[launch.RunningCluster]) -> None:
-    if starting.exception() is None:
-        starting.result().stop()
+def _stop_cluster(cluster_future: Future[launch.RunningCluster]) -> None:
+    if cluster_future.exception() is None:
+        cluster_future.result().stop()
 
 
 def _read_manifests(paths: Sequence[Path]) -> tuple[list[documents.Manifest], list[Finding]]:

@@ -120,12 +120,14 @@ class _Server:
         await self._wait_for_crds_established(
             [manifests[index] for index in crds if responses[index].error is None]
         )
-        declared = {manifests[index].name for index in namespaces if manifests[index].name}
+        declared_namespaces = {manifests[index].name for index in namespaces if manifests[index].name}
         used_namespaces = {"default", *(manifest.namespace for manifest in manifests if manifest.namespace)}
-        await self._create_namespaces(used_namespaces - declared)  # before policies can reject them
+        await self._create_namespaces(
+            used_namespaces - declared_namespaces
+        )  # before policies can reject them
         await send_batch(indexes_of_kinds(*_POLICIES), real=True)
         await send_batch(namespaces, real=True)
-        await self._create_namespaces(declared)
+        await self._create_namespaces(declared_namespaces)
         await send_batch(indexes_of_kinds(*_REFERENCED_KINDS, *_policy_param_kinds(manifests)), real=True)
         await send_batch((index for index in range(len(manifests)) if index not in responses), real=False)
         return [responses[index] for index in range(len(manifests))]
@@ -150,12 +152,12 @@ class _Server:
 
     async def _wait_for_crds_established(self, crds: Sequence[Manifest]) -> None:
         """Wait until the kinds of these CRDs are served."""
-        missing = {kind for manifest in crds for kind in _crd_served_kinds(manifest.object)}
+        missing_kinds = {kind for manifest in crds for kind in _crd_served_kinds(manifest.object)}
         deadline = time.monotonic() + _CRD_TIMEOUT_SECONDS
-        while missing and time.monotonic() < deadline:
+        while missing_kinds and time.monotonic() < deadline:
             await self._discover_kinds()
-            missing -= self._resources_by_kind.keys()
-            if missing:
+            missing_kinds -= self._resources_by_kind.keys()
+            if missing_kinds:
                 await asyncio.sleep(_POLL)
 
     async def _create_namespaces(self, names: Iterable[str]) -> None:
@@ -196,12 +198,18 @@ class _Server:
         """Suggests served kinds. A custom group's kind is unrelated to others of the same name."""
         group = api_version.rpartition("/")[0].lower()
         is_custom = is_custom_group(api_version)
-        related = [kind for kind in self._resources_by_kind.values() if kind.group == group or not is_custom]
-        names = {item.kind.lower(): item.kind for item in related if item.group == group}
+        related_kinds = [
+            kind for kind in self._resources_by_kind.values() if kind.group == group or not is_custom
+        ]
+        names = {item.kind.lower(): item.kind for item in related_kinds if item.group == group}
         # A custom group often has similar kinds, whose CRDs may not all be among the files.
-        close = difflib.get_close_matches(kind[:100].lower(), names, n=1, cutoff=1.0 if is_custom else 0.8)
-        other_versions = tuple(item.api_version for item in related if item.kind == kind)
-        return ServerResponse(unknown=True, others=other_versions, similar=names[close[0]] if close else "")
+        close_matches = difflib.get_close_matches(
+            kind[:100].lower(), names, n=1, cutoff=1.0 if is_custom else 0.8
+        )
+        other_versions = tuple(item.api_version for item in related_kinds if item.kind == kind)
+        return ServerResponse(
+            unknown=True, others=other_versions, similar=names[close_matches[0]] if close_matches else ""
+        )
 
     def _with_warn_label(self, namespace: Object) -> Object:
         """Add a Pod Security `warn` label to a namespace, because `enforce` ignores pod templates."""

@@ -88,8 +88,8 @@ def _read_directory(path: Path) -> Iterator[ManifestText | Finding]:
     if kustomization:
         if not _COMPONENT.search((path / kustomization).read_bytes()):  # nor can a Kustomize component
             use_kustomize = shutil.which("kubectl") is None and shutil.which("kustomize") is not None
-            program, verb = ("kustomize", "build") if use_kustomize else ("kubectl", "kustomize")
-            yield _render_with_tool(program, [verb, str(path)], path / kustomization)
+            program, subcommand = ("kustomize", "build") if use_kustomize else ("kubectl", "kustomize")
+            yield _render_with_tool(program, [subcommand, str(path)], path / kustomization)
         return
     for name in names:
         child = path / name
@@ -112,7 +112,7 @@ def _render_with_tool(
     if shutil.which(program) is None:
         return _error_finding(path, f"cannot be rendered: {program} is not on the PATH")
     try:
-        completed = subprocess.run(
+        process = subprocess.run(
             [program, *arguments],
             capture_output=True,
             stdin=subprocess.DEVNULL,
@@ -120,13 +120,13 @@ def _render_with_tool(
         )
     except subprocess.TimeoutExpired:
         return _error_finding(path, f"{program} took longer than {_RENDER_TIMEOUT_SECONDS} seconds")
-    if completed.returncode:
-        lines = completed.stderr.decode(errors="replace").split("\n")
+    if process.returncode:
+        lines = process.stderr.decode(errors="replace").split("\n")
         detail = " ".join(
             line.strip() for line in lines if line.strip() and not line.startswith("Use --debug")
         )
         return _error_finding(path, f"{program}: {detail.removeprefix('Error: ').removeprefix('error: ')}")
-    return ManifestText(path=str(path), data=completed.stdout, rendered=True, chart=chart)
+    return ManifestText(path=str(path), data=process.stdout, rendered=True, chart=chart)
 
 
 def _error_finding(path: Path, message: str) -> Finding:

@@ -48,12 +48,12 @@ def import_corefile(text: str) -> Imported:
 
 def add(text: str, result: Imported) -> None:
     """Add a Corefile to an import. It describes the running cluster, so its DNS settings take precedence."""
-    imported = import_corefile(text)
+    imported_settings = import_corefile(text)
     for path in ("dns.upstream_servers", "cluster_domain"):
-        if imported.get(path) and result.get(path) not in (None, imported.get(path)):
+        if imported_settings.get(path) and result.get(path) not in (None, imported_settings.get(path)):
             result.unsupported[f"{path} {result.get(path)}"] = "replaced by the Corefile's value"
-    result.settings = deep_merge(result.settings, imported.settings)
-    result.unsupported |= imported.unsupported
+    result.settings = deep_merge(result.settings, imported_settings.settings)
+    result.unsupported |= imported_settings.unsupported
 
 
 def add_config_map(config_map: Any, result: Imported) -> None:
@@ -69,24 +69,24 @@ def _parse_corefile(text: str) -> list[_Directive]:
     Raises: ValueError.
     """
     blocks: list[list[_Directive]] = [[]]
-    line, continues = 1, False
+    line, line_continues = 1, False
     for token in _TOKEN.findall(text):
         block = blocks[-1]
         if token == "\n":
-            continues = continues and block[-1].words[-1].endswith(",")
+            line_continues = line_continues and block[-1].words[-1].endswith(",")
         elif token == "{" and block and len(blocks) < _MAX_DEPTH:
             blocks.append(block[-1].block)
-            continues = False
+            line_continues = False
         elif token == "}" and len(blocks) > 1:
             blocks.pop()
-            continues = False
+            line_continues = False
         elif token in ("{", "}"):
             raise ValueError(f"line {line} has an unexpected {token}")
         elif not token.startswith("#"):
-            if not continues:
+            if not line_continues:
                 block.append(_Directive(line, [], []))
             block[-1].words.append(token.strip('"'))
-            continues = True
+            line_continues = True
         line += token.count("\n")
     if len(blocks) > 1:
         raise ValueError(f"the block that starts on line {blocks[-2][-1].line} is not closed")
@@ -131,8 +131,12 @@ def _import_server_block(server: _Directive, result: Imported) -> Iterator[tuple
         except ValueError as error:
             yield directive, str(error)
             continue
-        uncached = result.get("cluster_domain") or "cluster.local"
-        built_in = (*_BUILT_IN, f"cache disable success {uncached}", f"cache disable denial {uncached}")
+        uncached_domain = result.get("cluster_domain") or "cluster.local"
+        built_in = (
+            *_BUILT_IN,
+            f"cache disable success {uncached_domain}",
+            f"cache disable denial {uncached_domain}",
+        )
         yield from ((option, "") for option in options if " ".join([plugin, *option.words]) not in built_in)
 
 
@@ -166,10 +170,10 @@ def _import_forward(zones: list[str], arguments: list[str], result: Imported) ->
     settings = result.settings.setdefault("dns", {})
     for domain in domains:
         if domain == ".":
-            existing = settings.setdefault("upstream_servers", servers)
+            existing_servers = settings.setdefault("upstream_servers", servers)
         else:
-            existing = settings.setdefault("stub_domains", {}).setdefault(domain, servers)
-        if existing != servers:
+            existing_servers = settings.setdefault("stub_domains", {}).setdefault(domain, servers)
+        if existing_servers != servers:
             raise ValueError(f"an earlier directive already forwards {domain}")
 
 

@@ -110,8 +110,10 @@ def _import_as_setting(result: Imported, component: str, argument: Argument) -> 
 
 def import_arguments(result: Imported, component: str, arguments: Iterable[Argument]) -> None:
     """Add arguments to `component_flags`, or to the settings that stand for them."""
-    remaining = [argument for argument in arguments if not _import_as_setting(result, component, argument)]
-    for name, argument in supported_arguments(component, remaining).items():
-        existing = result.settings.setdefault("component_flags", {}).setdefault(component, {})
-        if existing.setdefault(name, argument.value) != argument.value:
+    remaining_args = [
+        argument for argument in arguments if not _import_as_setting(result, component, argument)
+    ]
+    for name, argument in supported_arguments(component, remaining_args).items():
+        existing_flags = result.settings.setdefault("component_flags", {}).setdefault(component, {})
+        if existing_flags.setdefault(name, argument.value) != argument.value:
             argument.reject("the flag already has another value, and applies to the whole cluster")

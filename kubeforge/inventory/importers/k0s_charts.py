@@ -11,19 +11,21 @@ from kubeforge.inventory.importers.tracking import TrackedValue
 
 def addons(helm: TrackedValue) -> list[Settings]:
     """Return the add-ons in the order in which k0s installs them. Raises: errors.ConfigError."""
-    public = {}
+    public_repositories = {}
     for repository in helm["repositories"].items():
         if any(repository[key] for key in ("username", "certFile", "caFile")):
             repository.reject("add this private repository with `helm repo add`")
         else:
-            public[str(repository["name"].value)] = repository
+            public_repositories[str(repository["name"].value)] = repository
     charts = [chart for chart in helm["charts"].items() if chart["name"] and chart["chartname"]]
-    return [_chart_to_addon(chart, public) for chart in sorted(charts, key=_install_order_key)]
+    return [_chart_to_addon(chart, public_repositories) for chart in sorted(charts, key=_install_order_key)]
 
 
 def _install_order_key(chart: TrackedValue) -> tuple[int, str]:
-    order = chart["order"]
-    return order.read_scalar() if isinstance(order.value, int) else 0, chart["name"].read_text()
+    install_order = chart["order"]
+    return install_order.read_scalar() if isinstance(install_order.value, int) else 0, chart[
+        "name"
+    ].read_text()
 
 
 def _chart_to_addon(chart: TrackedValue, repositories: dict[str, TrackedValue]) -> Settings:

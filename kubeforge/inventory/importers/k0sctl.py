@@ -36,7 +36,7 @@ _ADVICE = {
 def convert(documents: Sequence[Any]) -> Imported:
     """Import a k0sctl file. The k0s configuration is either embedded or a separate document."""
     result = Imported(groups={"control_plane": {}, "workers": {}})
-    tracked: list[TrackedValue] = []
+    tracked_values: list[TrackedValue] = []
     machines = []
     for number, content in enumerate(documents, start=1):
         document = TrackedValue(content)
@@ -45,7 +45,7 @@ def convert(documents: Sequence[Any]) -> Imported:
             if document:
                 result.unsupported[f"document {number} ({kind or 'no kind'})"] = "list it under addons"
             continue
-        tracked.append(document)
+        tracked_values.append(document)
         document["apiVersion"].read_text()
         if kind.lower() == "clusterconfig":
             _import_k0s_config(document, result)
@@ -56,11 +56,11 @@ def convert(documents: Sequence[Any]) -> Imported:
             if host["reset"].read_boolean():
                 host.reject("k0sctl removes this machine, because it has reset: true")
             else:
-                machines.append(_import_host(host, result, tracked))
+                machines.append(_import_host(host, result, tracked_values))
     kubelet.import_flags(machines, result)
     if len(result.groups["control_plane"]) > 1 and result.settings.pop("datastore", None):
         result.unsupported["spec.storage.type"] = "several control-plane machines need etcd"
-    for document in tracked:
+    for document in tracked_values:
         result.record_unread_values(document, _ADVICE)
     return result
 
@@ -101,38 +101,40 @@ def _import_network(network: TrackedValue, result: Imported) -> None:
         put(result.settings, "network.mode", "routes" if mode == "bird" else "vxlan")
         if network["calico.wireguard"].read_boolean():
             put(result.settings, "network.encryption", "wireguard")
-    balancing = network["controlPlaneLoadBalancing"]
-    if balancing["enabled"].read_boolean():
-        balancing["type"].accept_if_one_of("Keepalived")
-        for instance in balancing["keepalived.vrrpInstances"].items():
+    balancer_config = network["controlPlaneLoadBalancing"]
+    if balancer_config["enabled"].read_boolean():
+        balancer_config["type"].accept_if_one_of("Keepalived")
+        for instance in balancer_config["keepalived.vrrpInstances"].items():
             result.copy_scalar_setting("api.vip_interface", instance["interface"])
             for address in instance["virtualIPs"].items():
                 result.set_setting("api.vip", address.read_text().partition("/")[0], address)
 
 
-def _import_host(host: TrackedValue, result: Imported, tracked: list[TrackedValue]) -> kubelet.Machine:
-    """Import a machine. Its command lines are added to `tracked`."""
+def _import_host(host: TrackedValue, result: Imported, tracked_values: list[TrackedValue]) -> kubelet.Machine:
+    """Import a machine. Its command lines are added to `tracked_values`."""
     role = host["role"].read_scalar(only=_ROLES) or "worker"
     variables = _connection_variables(host["ssh"] or host["openSSH"])
     put(variables, "kubeforge_address", host["privateAddress"].read_text())
-    install = TrackedValue(flags.parse_command_line(host["installFlags"]), host["installFlags"].name)
-    extra = TrackedValue(
-        flags.parse_command_line(install["kubelet-extra-args"]), install["kubelet-extra-args"].name
+    install_flags = TrackedValue(flags.parse_command_line(host["installFlags"]), host["installFlags"].name)
+    extra_args = TrackedValue(
+        flags.parse_command_line(install_flags["kubelet-extra-args"]),
+        install_flags["kubelet-extra-args"].name,
     )
-    tracked += [install, extra]
-    kubelet.add_labels(variables, install["labels"].read_comma_separated())
-    kubelet.add_taints(variables, install["taints"].read_comma_separated())
+    tracked_values += [install_flags, extra_args]
+    kubelet.add_labels(variables, install_flags["labels"].read_comma_separated())
+    kubelet.add_taints(variables, install_flags["taints"].read_comma_separated())
     if role == "single":
         put(result.settings, "datastore", "sqlite")
     if role == "single" or (
-        role == "controller+worker" and host["noTaints"].read_boolean() | install["no-taints"].read_boolean()
+        role == "controller+worker"
+        and host["noTaints"].read_boolean() | install_flags["no-taints"].read_boolean()
     ):
         variables.setdefault("kubeforge_node_taints", [])
-    elif role == "controller+worker" or (role == "controller" and install["taints"]):
+    elif role == "controller+worker" or (role == "controller" and install_flags["taints"]):
         kubelet.add_taints(variables, [format_taint(model.CONTROL_PLANE_TAINT)])
     group, prefix = ("workers", "w") if role == "worker" else ("control_plane", "cp")
     result.add_machine(group, host["hostname"], prefix, variables)
-    return variables, flags.read(extra)
+    return variables, flags.read(extra_args)
 
 
 def _connection_variables(ssh: TrackedValue) -> dict[str, Any]:

@@ -60,7 +60,7 @@ def import_k3s_hosts(hosts: Mapping[str, Host]) -> Imported:
     result = Imported(groups={"control_plane": {}, "workers": {}})
     servers = [name for name, host in hosts.items() if host.is_server]
     server_addresses = {*servers, *(hosts[name].connection.get("ansible_host") for name in servers)}
-    tracked: list[TrackedValue] = []
+    tracked_values: list[TrackedValue] = []
     machines = []
     for name, host in sorted(hosts.items(), key=lambda item: not item[1].is_server):
         role, other_role = ("server", "agent") if host.is_server else ("agent", "server")
@@ -75,7 +75,7 @@ def import_k3s_hosts(hosts: Mapping[str, Host]) -> Imported:
                     entry.read_whole_value()
         if host.variables["api_endpoint"].read_text() not in server_addresses:
             result.copy_scalar_setting("api.host", host.variables["api_endpoint"])
-        tracked += [host.variables, *options, *_import_shared_options(host.variables, result)]
+        tracked_values += [host.variables, *options, *_import_shared_options(host.variables, result)]
         if host.is_server:
             _import_server_options(options, result)
         machines.append(_import_machine(name, host, options, result))
@@ -83,7 +83,7 @@ def import_k3s_hosts(hosts: Mapping[str, Host]) -> Imported:
     result.settings = deep_merge(_DEFAULTS, result.settings)
     result.settings.setdefault("network", dict(_BACKENDS["vxlan"]))
     result.settings.setdefault("datastore", "sqlite" if len(servers) == 1 else "etcd")
-    for document in tracked:
+    for document in tracked_values:
         result.record_unread_values(document, _ADVICE)
     return result
 
@@ -140,9 +140,9 @@ def _import_server_options(sources: list[TrackedValue], result: Imported) -> Non
         ):
             if options[key].read_boolean():
                 put(result.settings, setting, value)
-        disabled = options["disable"].read_comma_separated()
-        has_service_lb &= "servicelb" not in disabled
-        for name in disabled:
+        disabled_components = options["disable"].read_comma_separated()
+        has_service_lb &= "servicelb" not in disabled_components
+        for name in disabled_components:
             if name in _DISABLE:
                 put(result.settings, *_DISABLE[name])
             elif name != "servicelb":

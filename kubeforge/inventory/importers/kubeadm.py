@@ -98,7 +98,7 @@ def import_documents(documents: Sequence[Any]) -> Imported:
     for variables, _ in machines:
         if "kubeforge_address" in variables:
             variables.setdefault("ansible_host", variables["kubeforge_address"].partition(",")[0])
-    for document in (entry for of_kind in by_kind.values() for entry in of_kind):
+    for document in (entry for kind_documents in by_kind.values() for entry in kind_documents):
         document["kind"].read_text()
         document["apiVersion"].read_text()
         result.record_unread_values(document, _ADVICE)

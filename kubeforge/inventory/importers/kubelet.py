@@ -115,10 +115,10 @@ def add_taints(variables: dict[str, Any], taints: Iterable[str]) -> None:
 
 def import_flags(machines: Sequence[Machine], result: Imported) -> None:
     """Import kubelet flags. A flag becomes cluster-wide only if every machine has it."""
-    remaining = [_import_machine_flags(variables, args, result) for variables, args in machines]
-    pairs = [{(item.name, item.value) for item in args} for args in remaining]
+    remaining_args = [_import_machine_flags(variables, args, result) for variables, args in machines]
+    pairs = [{(item.name, item.value) for item in args} for args in remaining_args]
     common_flags = set.intersection(*pairs) if pairs else set()
-    for argument in (item for args in remaining for item in args):
+    for argument in (item for args in remaining_args for item in args):
         if (argument.name, argument.value) in common_flags:
             flags.import_arguments(result, "kubelet", [argument])
         else:
@@ -129,25 +129,25 @@ def _import_machine_flags(
     variables: dict[str, Any], args: list[flags.Argument], result: Imported
 ) -> list[flags.Argument]:
     """Turn flags into variables of the machine, and return those that have no such variable."""
-    unmapped, remaining = [], []
+    unmapped_args, remaining_args = [], []
     for argument in args:
         if argument.name == "node-labels":
             add_labels(variables, argument.value.split(","))
         elif argument.name == "register-with-taints":
             add_taints(variables, argument.value.split(","))
         elif argument.name != "node-ip":
-            unmapped.append(argument)
+            unmapped_args.append(argument)
         elif variables.setdefault("kubeforge_address", argument.value) != argument.value:
             argument.reject("the machine already has another address")
     kubelet_settings: Settings = {}
-    for name, argument in flags.supported_arguments("kubelet", unmapped).items():
+    for name, argument in flags.supported_arguments("kubelet", unmapped_args).items():
         fields = TrackedValue(
             command_line.to_configuration_fields(command_line.FLAG_SET.parse([f"--{name}={argument.value}"]))
         )
         kubelet_settings = deep_merge(kubelet_settings, import_configuration(fields, result))
         if not fields or any(fields.unread_values()):
-            remaining.append(argument)
+            remaining_args.append(argument)
     if kubelet_settings:
         # Ansible replaces a variable of the group with the machine's, instead of merging them.
         variables["kubelet"] = deep_merge(result.variables.get("kubelet", {}), kubelet_settings)
-    return remaining
+    return remaining_args

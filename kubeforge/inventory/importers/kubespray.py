@@ -118,8 +118,8 @@ def _import_networks(variables: TrackedValue, result: Imported) -> None:
     for setting, name, default in _NETWORKS:
         cidr = variables[name].read_text()
         if is_dual:
-            first = cidr or getattr(schema.ClusterSettings(), setting)
-            cidr = f"{first},{variables[f'{name}_ipv6'].read_text() or default}"
+            first_cidr = cidr or getattr(schema.ClusterSettings(), setting)
+            cidr = f"{first_cidr},{variables[f'{name}_ipv6'].read_text() or default}"
         put(result.settings, setting, cidr)
     if is_dual:
         put(
@@ -133,10 +133,10 @@ def _import_networks(variables: TrackedValue, result: Imported) -> None:
 
 
 def _import_component_flags(variables: TrackedValue, result: Imported) -> None:
-    single = list(_FLAGS)
+    flag_mappings = list(_FLAGS)
     if variables["kube_oidc_auth"].read_boolean():
-        single += [(name, "kube-apiserver", flag, "") for name, flag in _OIDC.items()]
-    for name, component, flag, default in single:
+        flag_mappings += [(name, "kube-apiserver", flag, "") for name, flag in _OIDC.items()]
+    for name, component, flag, default in flag_mappings:
         if (value := variables[name].read_text()) not in ("", default):
             flags.import_arguments(result, component, [flags.Argument(flag, value, variables[name])])
     for name, component in _EXTRA_FLAGS.items():
@@ -145,8 +145,8 @@ def _import_component_flags(variables: TrackedValue, result: Imported) -> None:
 
 def _import_api_address(variables: TrackedValue, result: Imported) -> None:
     """Import the API's address. Kubespray's sample also names kube-vip's address as the load balancer."""
-    balancer = variables["loadbalancer_apiserver"]
-    address = balancer["address"].read_text()
+    load_balancer = variables["loadbalancer_apiserver"]
+    address = load_balancer["address"].read_text()
     if variables["kube_vip_enabled"].read_boolean() and address in ("", variables["kube_vip_address"].value):
         result.copy_scalar_setting("api.vip", variables["kube_vip_address"])
         result.copy_scalar_setting("api.vip_interface", variables["kube_vip_interface"])
@@ -155,9 +155,11 @@ def _import_api_address(variables: TrackedValue, result: Imported) -> None:
     if address:
         host = variables["apiserver_loadbalancer_domain_name"].read_text()
         put(result.settings, "api.host", host or (None if result.get("api.vip") else address))
-        result.copy_scalar_setting("api.port", balancer["port"])
+        result.copy_scalar_setting("api.port", load_balancer["port"])
         if host and not result.get("api.vip"):
-            balancer["address"].reject(f"KubeForge does not edit /etc/hosts, so {host} must resolve in DNS")
+            load_balancer["address"].reject(
+                f"KubeForge does not edit /etc/hosts, so {host} must resolve in DNS"
+            )
 
 
 def _import_metallb(variables: TrackedValue, result: Imported) -> None:
@@ -179,8 +181,8 @@ def _import_metallb(variables: TrackedValue, result: Imported) -> None:
     put(result.settings, "metal_load_balancer.pools", pools)
     names = list(config["address_pools"].entries())
     if config["layer2"]:
-        for announced in config["layer2"].items():
-            announced.accept_if_one_of(*names)
+        for layer2_pool in config["layer2"].items():
+            layer2_pool.accept_if_one_of(*names)
         config["layer3"].reject("all pools are announced on layer 2; set network.bgp to use BGP instead")
         return
     peers = []

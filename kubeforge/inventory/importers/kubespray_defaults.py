@@ -91,6 +91,6 @@ def is_sample_default(name: str, variables: Mapping[str, Any]) -> bool:
     if name == "kubeadm_patches":
         return isinstance(value, Mapping) and value.get("enabled") is False
     return any(
-        name.startswith(prefix) and as_text(variables.get(switch)) in unused
-        for prefix, (switch, unused) in _FEATURES.items()
+        name.startswith(prefix) and as_text(variables.get(feature_switch)) in unused_value
+        for prefix, (feature_switch, unused_value) in _FEATURES.items()
     )

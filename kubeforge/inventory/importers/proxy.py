@@ -12,8 +12,8 @@ def import_proxy_settings(
     result: Imported, http: TrackedValue, https: TrackedValue, *no_proxy: TrackedValue
 ) -> None:
     for setting, source in (("url", http), ("https_url", https)):
-        scheme, _, rest = source.read_text().rpartition("://")
-        userinfo, _, host = rest.rpartition("@")
+        scheme, _, address = source.read_text().rpartition("://")
+        userinfo, _, host = address.rpartition("@")
         username, _, password = userinfo.partition(":")
         url = f"{scheme or 'http'}://{host}"
         if host and not scheme.startswith("socks"):

@@ -34,10 +34,10 @@ class Imported(msgspec.Struct, kw_only=True):
 
     def set_setting(self, path: str, value: Any, source: TrackedValue) -> None:
         """Set a setting. If it already has another value, that one stays and `source` is listed."""
-        existing = self.get(path)
-        if existing is None:
+        existing_value = self.get(path)
+        if existing_value is None:
             put(self.settings, path, value)
-        elif not is_empty(value) and existing != value and str(existing) != str(value):
+        elif not is_empty(value) and existing_value != value and str(existing_value) != str(value):
             source.reject(f"{path} already has another value, and applies to the whole cluster")
 
     def copy_scalar_setting(self, path: str, source: TrackedValue, *, only: Collection[Any] = ()) -> None:
@@ -72,8 +72,8 @@ class Imported(msgspec.Struct, kw_only=True):
         if self.unsupported:
             lines += ["#", "# Not imported, because KubeForge has no equivalent:"]
             for line in self.unsupported_lines():
-                printable = "".join(char if char.isprintable() else " " for char in line)
-                lines += textwrap.wrap(printable, 105, initial_indent="#   ", subsequent_indent="#     ")
+                printable_line = "".join(char if char.isprintable() else " " for char in line)
+                lines += textwrap.wrap(printable_line, 105, initial_indent="#   ", subsequent_indent="#     ")
         children = {name: {"hosts": hosts} for name, hosts in self.groups.items() if hosts}
         name = {"name": self.settings["name"]} if "name" in self.settings else {}
         settings = name | {"software": {"source": "upstream"}} | self.settings
@@ -103,19 +103,21 @@ def put(settings: Settings, path: str, value: Any) -> None:
     """Set `a.b.c` in nested mappings, unless the value is empty."""
     if is_empty(value):
         return
-    *parents, last = path.split(".")
+    *parents, last_key = path.split(".")
     for key in parents:
         settings = settings.setdefault(key, {})
-    settings[last] = value
+    settings[last_key] = value
 
 
 def deep_merge(base: Mapping[str, Any], overrides: Mapping[str, Any]) -> Settings:
     """Merge two nested mappings. `overrides` takes precedence."""
     result = dict(base)
     for key, value in overrides.items():
-        current = result.get(key)
+        current_value = result.get(key)
         result[key] = (
-            deep_merge(current, value) if isinstance(current, dict) and isinstance(value, dict) else value
+            deep_merge(current_value, value)
+            if isinstance(current_value, dict) and isinstance(value, dict)
+            else value
         )
     return result
 

@@ -103,10 +103,10 @@ class TrackedValue:
 
     def read_boolean(self, *, default: bool = False) -> bool:
         """Read a boolean in any of Ansible's spellings."""
-        word = as_text(self.value).lower()
-        if word in _BOOLEANS:
+        text = as_text(self.value).lower()
+        if text in _BOOLEANS:
             self.read_whole_value()
-        return _BOOLEANS.get(word, default)
+        return _BOOLEANS.get(text, default)
 
     def read_strings(self) -> list[str]:
         """Read a list of strings, or a single string."""

@@ -26,10 +26,10 @@ _REQUIRED_RBAC_NAMES = ("kubeforge-machines", "kubeforge:machines", "kubeforge:k
 
 
 def _required_rbac_objects(inventory: model.Inventory) -> list[meta.Object]:
-    rendered = manifests.render(
+    rendered_objects = manifests.render(
         resources.path("templates/addons"), manifests.template_values(inventory, b"", "", "")
     )
-    return [obj for obj in rendered if meta.name_of(obj) in _REQUIRED_RBAC_NAMES]
+    return [obj for obj in rendered_objects if meta.name_of(obj) in _REQUIRED_RBAC_NAMES]
 
 
 async def read_kube_proxy_fields(api: rest.Client) -> dict[str, Any]:
@@ -55,10 +55,10 @@ async def apply_adoption_changes(api: rest.Client, inventory: model.Inventory, p
         await builtin_objects.apply_object(api, obj)
     if proxy:
         affinity = copy.deepcopy(proxy["affinity"] or {})
-        required = affinity.setdefault("nodeAffinity", {}).setdefault(
+        required_affinity = affinity.setdefault("nodeAffinity", {}).setdefault(
             "requiredDuringSchedulingIgnoredDuringExecution", {}
         )
-        for term in required.setdefault("nodeSelectorTerms", [{}]):
+        for term in required_affinity.setdefault("nodeSelectorTerms", [{}]):
             term.setdefault("matchExpressions", []).append({"key": LABEL, "operator": "DoesNotExist"})
         await _patch_kube_proxy(api, {"type": "OnDelete"}, affinity)
 

@@ -73,18 +73,22 @@ def assess_cluster(surveys: Sequence[machines.Survey], cluster: objects.Objects)
     """Assess a cluster. At least one of `surveys` is a node with an API server."""
     findings = Findings()
     by_name = {meta.name_of(node): node for node in cluster.nodes}
-    servers = [survey for survey in surveys if control_plane.API in survey.programs]
+    servers = [machine_survey for machine_survey in surveys if control_plane.API in machine_survey.programs]
     _check_machines(surveys, by_name, findings)
     _check_api_objects(cluster, findings)
-    converted, files = control_plane.convert_to_settings(surveys, findings)
-    with_kubelet = [
-        survey for survey in surveys if "kubelet" in survey.programs and survey.machine.name in by_name
+    converted_settings, files = control_plane.convert_to_settings(surveys, findings)
+    kubelet_surveys = [
+        machine_survey
+        for machine_survey in surveys
+        if "kubelet" in machine_survey.programs and machine_survey.machine.name in by_name
     ]
-    of_nodes, kubelets = nodes.kubelet_settings(with_kubelet, findings)
-    if flags := of_nodes.pop("flags"):
-        converted["component_flags"]["kubelet"] = flags
+    node_settings, kubelets = nodes.kubelet_settings(kubelet_surveys, findings)
+    if flags := node_settings.pop("flags"):
+        converted_settings["component_flags"]["kubelet"] = flags
     name = re.sub("[^a-z0-9]+", "-", str(cluster.kubeadm.get("clusterName", "")).lower())[:63].strip("-")
-    plugins = converted["component_flags"].get(control_plane.API, {}).get("enable-admission-plugins", "")
+    plugins = (
+        converted_settings["component_flags"].get(control_plane.API, {}).get("enable-admission-plugins", "")
+    )
     settings = {
         "name": name or "kubernetes",
         "api": _derive_api_settings(servers, cluster, findings),
@@ -93,34 +97,42 @@ def assess_cluster(surveys: Sequence[machines.Survey], cluster: objects.Objects)
         "manage_firewall": False,
         "metrics_server": False,
         "node_storage": {"enabled": False},
-        **of_nodes,
-        **nodes.image_settings(of_nodes["container_runtime"]["endpoint"], plugins, findings),
-        **nodes.proxy_settings(cluster.proxy, converted.get("pod_cidr"), converted["service_cidr"], findings),
-        **converted,
+        **node_settings,
+        **nodes.image_settings(node_settings["container_runtime"]["endpoint"], plugins, findings),
+        **nodes.proxy_settings(
+            cluster.proxy, converted_settings.get("pod_cidr"), converted_settings["service_cidr"], findings
+        ),
+        **converted_settings,
     }
     if "pod_cidr" not in settings:
         settings["pod_cidr"] = _unused_pod_cidr(settings["service_cidr"])
         findings.notes.add("the cluster has no podSubnet, so pod_cidr is only a placeholder")
-    elif _has_too_few_node_cidrs(converted, len(by_name)):
+    elif _has_too_few_node_cidrs(converted_settings, len(by_name)):
         # Some Ready nodes have no podCIDR, so the CNI plugin assigns addresses without them.
-        controller_flags = converted["component_flags"].setdefault(control_plane.CONTROLLERS, {})
+        controller_flags = converted_settings["component_flags"].setdefault(control_plane.CONTROLLERS, {})
         if controller_flags.get("allocate-node-cidrs") != "false":
             controller_flags["allocate-node-cidrs"] = "false"
             findings.notes.add("the podSubnet has no podCIDR left for some nodes, so no more are allocated")
-    oldest = min(
+    oldest_minor = min(
         software.parse_version(server.programs[control_plane.API].version or "1.0")[1] for server in servers
     )
-    members = [survey.programs["etcd"].version for survey in surveys if "etcd" in survey.programs]
+    members = [
+        machine_survey.programs["etcd"].version
+        for machine_survey in surveys
+        if "etcd" in machine_survey.programs
+    ]
     return Assessment(
         inventory=_render_inventory(surveys, by_name, settings, kubelets),
         pki=keys.collect_pki_files(surveys, findings) | files,
         etcd_version=max(members, key=software.parse_version, default=""),
         etcd_directories={
-            survey.machine.name: survey.etcd_directory for survey in surveys if survey.etcd_directory
+            machine_survey.machine.name: machine_survey.etcd_directory
+            for machine_survey in surveys
+            if machine_survey.etcd_directory
         },
         blockers=findings.blockers.render(),
         notes=findings.notes.render(),
-        risks=list(version_skew.apiserver_skew_risks(oldest, _SUPPORTED_MINOR_VERSION[1])),
+        risks=list(version_skew.apiserver_skew_risks(oldest_minor, _SUPPORTED_MINOR_VERSION[1])),
     )
 
 
@@ -147,38 +159,44 @@ def _has_too_few_node_cidrs(settings: dict[str, Any], node_count: int) -> bool:
 def _check_machines(
     surveys: Sequence[machines.Survey], by_name: dict[str, meta.Object], findings: Findings
 ) -> None:
-    with_kubelet = {survey.machine.name for survey in surveys if "kubelet" in survey.programs}
+    kubelet_machines = {
+        machine_survey.machine.name for machine_survey in surveys if "kubelet" in machine_survey.programs
+    }
     for name, node in by_name.items():
-        if name not in with_kubelet:
+        if name not in kubelet_machines:
             text = "no machine of this node's name runs kubelet.service; start it, or delete the Node"
             findings.blockers.add(text, name)
         elif not verify.node_info(node).ready:
             findings.blockers.add("the node is not Ready; repair or remove it first", name)
-    for survey in surveys:
-        name = survey.machine.name
-        if 0 < len(survey.programs.keys() & set(upstream.CONTROL_PLANE)) < len(upstream.CONTROL_PLANE):
+    for machine_survey in surveys:
+        name = machine_survey.machine.name
+        if (
+            0
+            < len(machine_survey.programs.keys() & set(upstream.CONTROL_PLANE))
+            < len(upstream.CONTROL_PLANE)
+        ):
             text = f"{machines.MANIFESTS} has only a part of the control plane; put the other manifests back"
             findings.blockers.add(text, name)
-        for component, program in survey.programs.items():
+        for component, component_info in machine_survey.programs.items():
             if (
                 component != "etcd"
                 and not upstream.OLDEST_VERSION
-                <= software.parse_version(program.version)[:2]
+                <= software.parse_version(component_info.version)[:2]
                 <= _SUPPORTED_MINOR_VERSION
             ):
                 findings.blockers.add(
-                    f"{component} has version {program.version or 'unknown'}, and only "
+                    f"{component} has version {component_info.version or 'unknown'}, and only "
                     f"1.{upstream.OLDEST_VERSION[1]} to 1.{_SUPPORTED_MINOR_VERSION[1]} can be adopted; "
                     "upgrade the cluster",
                     name,
                 )
-        if survey.has_renewal_timer:
+        if machine_survey.has_renewal_timer:
             text = f"{machines.RENEWAL_TIMER} would run kubeadm on KubeForge's certificates; disable it"
             findings.notes.add(text, name)
-        if survey.has_kubelet_ip_filter:
+        if machine_survey.has_kubelet_ip_filter:
             text = "kubelet.service is replaced; to keep its IPAddressDeny and IPAddressAllow, use a drop-in"
             findings.notes.add(text, name)
-        for manifest in survey.static_pods:
+        for manifest in machine_survey.static_pods:
             if re.match(r"(etcd|kube-(apiserver|controller-manager|scheduler))\b", manifest):
                 findings.blockers.add(
                     f"the kubelet would start {machines.MANIFESTS}/{manifest}; move it away", name
@@ -190,29 +208,31 @@ def _check_machines(
 def _check_api_objects(cluster: objects.Objects, findings: Findings) -> None:
     for resource in cluster.unserved:
         findings.blockers.add(f"KubeForge does not serve {resource}; stop using it, and turn it off")
-    for kind in sorted(cluster.volumes.keys() - _SUPPORTED_VOLUME_TYPES):
+    for volume_type in sorted(cluster.volumes.keys() - _SUPPORTED_VOLUME_TYPES):
         findings.blockers.add(
-            f"{cluster.volumes[kind]} has an in-tree {kind} volume; move it to a CSI driver"
+            f"{cluster.volumes[volume_type]} has an in-tree {volume_type} volume; move it to a CSI driver"
         )
 
 
 def _derive_api_settings(
     servers: Sequence[machines.Survey], cluster: objects.Objects, findings: Findings
 ) -> dict[str, Any]:
-    first = servers[0].programs[control_plane.API]
+    first_api_server = servers[0].programs[control_plane.API]
     endpoint = cluster.kubeadm.get("controlPlaneEndpoint") or families.bracket_ipv6(
-        first.flag_value("advertise-address")
+        first_api_server.flag_value("advertise-address")
     )
     url = urllib.parse.urlsplit(f"//{endpoint}")
     if machines.is_loopback(url.hostname):
         # Each node has its own proxy there, but the admin host and machines that join later have none.
         findings.notes.add(f"the controlPlaneEndpoint {endpoint} is a proxy on each node, which is not used")
-        url = urllib.parse.urlsplit(f"//{families.bracket_ipv6(first.flag_value('advertise-address'))}")
+        url = urllib.parse.urlsplit(
+            f"//{families.bracket_ipv6(first_api_server.flag_value('advertise-address'))}"
+        )
     for server in servers:
-        advertised = server.programs[control_plane.API].flag_value("advertise-address")
-        if advertised != server.machine.address:
+        api_address = server.programs[control_plane.API].flag_value("advertise-address")
+        if api_address != server.machine.address:
             text = (
-                f"the API server advertises {advertised}, which is not the node's InternalIP; set the "
+                f"the API server advertises {api_address}, which is not the node's InternalIP; set the "
                 f"kubelet's --node-ip to it, or --advertise-address to {server.machine.address}"
             )
             findings.blockers.add(text, server.machine.name)
@@ -222,7 +242,7 @@ def _derive_api_settings(
             "for high availability, replace api.host with api.vip after the adoption"
         )
     names = {name for server in servers for name in keys.api_server_sans(server.programs[control_plane.API])}
-    port = url.port or int(first.flag_value("secure-port", "6443"))
+    port = url.port or int(first_api_server.flag_value("secure-port", "6443"))
     return {"host": url.hostname, "port": port, "extra_sans": sorted(names)}
 
 
@@ -233,29 +253,29 @@ def _render_inventory(
     kubelets: dict[str, dict[str, Any]],
 ) -> str:
     groups: dict[str, dict[str, Any]] = {"control_plane": {}, "workers": {}, "etcd": {}}
-    common = yaml.safe_load(Counter(map(yaml.safe_dump, kubelets.values())).most_common(1)[0][0])
-    for survey in surveys:
-        machine, node = survey.machine, by_name.get(survey.machine.name)
+    common_settings = yaml.safe_load(Counter(map(yaml.safe_dump, kubelets.values())).most_common(1)[0][0])
+    for machine_survey in surveys:
+        machine, node = machine_survey.machine, by_name.get(machine_survey.machine.name)
         host = {
             key: value
             for key, value in machine.variables.items()
             if key.startswith("ansible_") and key not in connection.SECRETS
         }
         host["kubeforge_address"] = ",".join(internal_addresses(node)) if node else machine.address
-        if kubelets.get(machine.name, common) != common:
+        if kubelets.get(machine.name, common_settings) != common_settings:
             host["kubelet"] = kubelets[machine.name]
         if node:
-            groups["control_plane" if control_plane.API in survey.programs else "workers"][machine.name] = (
-                host
-            )
-        if "etcd" in survey.programs:
+            groups["control_plane" if control_plane.API in machine_survey.programs else "workers"][
+                machine.name
+            ] = host
+        if "etcd" in machine_survey.programs:
             groups["etcd"][machine.name] = {} if node else host
     if groups["etcd"].keys() == groups["control_plane"].keys():
         del groups["etcd"]
     children = {group: {"hosts": hosts} for group, hosts in groups.items() if hosts}
-    content = {"all": {"vars": {"kubeforge": settings, "kubelet": common}, "children": children}}
-    head = "# Written by `kubeforge adopt --plan`. See docs/adopt.md for what you can change, and when.\n"
-    return head + yaml.safe_dump(msgspec.to_builtins(content), sort_keys=False, width=110)
+    content = {"all": {"vars": {"kubeforge": settings, "kubelet": common_settings}, "children": children}}
+    header = "# Written by `kubeforge adopt --plan`. See docs/adopt.md for what you can change, and when.\n"
+    return header + yaml.safe_dump(msgspec.to_builtins(content), sort_keys=False, width=110)
 
 
 def unsafe_inventory_differences(
@@ -283,38 +303,43 @@ def unsafe_inventory_differences(
             )
             > 1
         ):
-            original = derived.settings.component_flags.get(component, {}).get(flag)
-            remedy = f"set it to {original}" if original else "remove it"
+            original_value = derived.settings.component_flags.get(component, {}).get(flag)
+            remedy = f"set it to {original_value}" if original_value else "remove it"
             yield f"{component} --{flag} must stay as it was read until --finish; {remedy}"
     for group in model.GROUPS:
-        declared, actual = (
-            {f"{m.name} ({m.address})" for m in getattr(candidate, group)}
+        declared_machines, actual_machines = (
+            {f"{machine.name} ({machine.address})" for machine in getattr(candidate, group)}
             for candidate in (user_inventory, derived)
         )
-        if declared != actual:
-            names = ", ".join(sorted(actual)) or "no machines"
+        if declared_machines != actual_machines:
+            names = ", ".join(sorted(actual_machines)) or "no machines"
             yield f"the group {group} differs from the cluster; list exactly: {names}"
     yield from _etcd_version_problems(user_inventory.settings.software.versions.etcd, etcd_version)
 
 
-def _etcd_version_problems(configured: str, running: str) -> Iterator[str]:
-    minor, supported = software.parse_version(running)[:2], software.etcd_versions()
-    if not running:
+def _etcd_version_problems(configured_version: str, running_version: str) -> Iterator[str]:
+    minor, supported_versions = software.parse_version(running_version)[:2], software.etcd_versions()
+    if not running_version:
         return  # Another blocker says that etcd was not found.
-    if minor not in supported:
-        remedy = "upgrade etcd" if minor < min(supported) else "use a newer KubeForge"
-        oldest, newest = (".".join(map(str, version)) for version in (min(supported), max(supported)))
-        yield f"the cluster has etcd {running}, and KubeForge supports {oldest} to {newest}; {remedy}"
+    if minor not in supported_versions:
+        remedy = "upgrade etcd" if minor < min(supported_versions) else "use a newer KubeForge"
+        oldest_version, newest_version = (
+            ".".join(map(str, version)) for version in (min(supported_versions), max(supported_versions))
+        )
+        yield (
+            f"the cluster has etcd {running_version}, and KubeForge "
+            f"supports {oldest_version} to {newest_version}; {remedy}"
+        )
     elif (
-        software.parse_version(running) > software.parse_version(configured)
-        or minor != software.parse_version(configured)[:2]
+        software.parse_version(running_version) > software.parse_version(configured_version)
+        or minor != software.parse_version(configured_version)[:2]
     ):
-        is_newer = software.parse_version(running) > software.parse_version(configured)
+        is_newer = software.parse_version(running_version) > software.parse_version(configured_version)
         reason = "is older than the cluster's" if is_newer else "would make --undo impossible from"
-        version = max(running, supported[minor], key=software.parse_version)
+        version = max(running_version, supported_versions[minor], key=software.parse_version)
         remedy = f"set software.versions.etcd to {version}"
-        if version != supported[minor]:
+        if version != supported_versions[minor]:
             remedy += (
                 f", and software.checksums.etcd-{version}-amd64 (or arm64) from its release's SHA256SUMS"
             )
-        yield f"etcd {configured} {reason} {running}; {remedy}"
+        yield f"etcd {configured_version} {reason} {running_version}; {remedy}"

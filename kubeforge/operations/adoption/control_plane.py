@@ -73,12 +73,12 @@ def single_valued_flags(name: str, program: machines.Program, findings: Findings
     known_flags = component_flags.TABLES[name].flags if name in component_flags.TABLES else {}
     result = {}
     for flag, values in program.flags.items():
-        kind = known_flags[flag].type if flag in known_flags else "string"
-        if kind == "pairs" and len(values) > 1:
+        flag_type = known_flags[flag].type if flag in known_flags else "string"
+        if flag_type == "pairs" and len(values) > 1:
             findings.blockers.add(
                 f"{name} --{flag} is given several times, which an inventory cannot express; keep only one"
             )
-        result[flag] = ",".join(values) if kind in ("strings", "map") else values[-1]
+        result[flag] = ",".join(values) if flag_type in ("strings", "map") else values[-1]
     return result
 
 
@@ -116,16 +116,16 @@ def _shared_flags_and_files(
     name: str, surveys: Sequence[machines.Survey], findings: Findings
 ) -> tuple[dict[str, str], dict[str, bytes]]:
     """Return the flags and files of a component, which must be the same on all machines."""
-    per_machine = []
-    for survey in surveys:
-        if not (program := survey.programs.get(name)):
+    machine_flags = []
+    for machine_survey in surveys:
+        if not (component_info := machine_survey.programs.get(name)):
             continue
-        flags = single_valued_flags(name, program, findings)
+        flags = single_valued_flags(name, component_info, findings)
         flags = {
             flag: value for flag, value in flags.items() if flag not in _FLAGS_SET_BY_ROLES[name].split()
         }
         for flag in ("bind-address", "listen-metrics-urls"):
-            if survey.machine.address in flags.get(flag, ""):
+            if machine_survey.machine.address in flags.get(flag, ""):
                 del flags[flag]
                 findings.notes.add(
                     f"{name} --{flag} names the machine's address and gets our default instead"
@@ -133,19 +133,19 @@ def _shared_flags_and_files(
         if name == API and machines.is_loopback(flags.get("bind-address")):
             del flags["bind-address"]
             findings.notes.add(f"{name} listens only on localhost, and will listen on all addresses")
-        for variable in program.environment:
+        for variable in component_info.environment:
             findings.notes.add(f"the environment variable {variable} of {name} has no counterpart")
-        for sidecar in program.sidecars:
+        for sidecar in component_info.sidecars:
             findings.blockers.add(f"the container {sidecar} would stop with {name}; move it to its own pod")
-        per_machine.append((flags, program.files))
-    for flag in sorted({flag for flags, _ in per_machine for flag in flags}):
+        machine_flags.append((flags, component_info.files))
+    for flag in sorted({flag for flags, _ in machine_flags for flag in flags}):
         variants = {
             (flags.get(flag), *map(files.get, machines.flag_paths(flag, flags.get(flag, ""))))
-            for flags, files in per_machine
+            for flags, files in machine_flags
         }
         if len(variants) > 1:
             findings.blockers.add(f"{name} --{flag} or its file differs between machines; make it the same")
-    return per_machine[0] if per_machine else ({}, {})
+    return machine_flags[0] if machine_flags else ({}, {})
 
 
 def convert_to_settings(
@@ -154,9 +154,9 @@ def convert_to_settings(
     """Return the settings, and the files for the state's `pki` directory."""
     by_component = {name: _shared_flags_and_files(name, surveys, findings) for name in _FLAGS_SET_BY_ROLES}
     ca = next(
-        survey.programs[API].flag_file_content("client-ca-file")
-        for survey in surveys
-        if API in survey.programs
+        machine_survey.programs[API].flag_file_content("client-ca-file")
+        for machine_survey in surveys
+        if API in machine_survey.programs
     )
     settings, files = _api_server_settings(*by_component[API], ca, findings)
     settings |= _controller_manager_settings(by_component[CONTROLLERS][0]) | _scheduler_settings(
@@ -193,8 +193,11 @@ def _api_server_settings(
             "--etcd-servers-overrides"
         )
     if content := flag_files.get(flags.get("encryption-provider-config", "")):
-        if converted := keys.encryption_keys(content):
-            settings["encryption_at_rest"], files["encryption.key"] = converted[0], converted[1].encode()
+        if converted_keys := keys.encryption_keys(content):
+            settings["encryption_at_rest"], files["encryption.key"] = (
+                converted_keys[0],
+                converted_keys[1].encode(),
+            )
             del flags["encryption-provider-config"]
         else:
             findings.notes.add(
@@ -213,16 +216,16 @@ def _api_server_settings(
     if flag_files.get(flags.get("kubelet-certificate-authority", "")) == ca:
         flags["kubelet-certificate-authority"] = _CA  # so that it follows a rotation
     for flag, value in flags.items():
-        moved = {}
+        moved_paths = {}
         for path in machines.flag_paths(flag, value):
             if path in flag_files and path != _CA:
-                moved[path] = _import_referenced_file(path, flag_files, files)
+                moved_paths[path] = _import_referenced_file(path, flag_files, files)
                 findings.notes.add(
                     f"{path} is copied to pki/{states.ADOPTED_DIRECTORY}{path} in the state directory; "
                     "edit it there"
                 )
-        flags[flag] = moved.get(value) or "".join(
-            moved.get(segment, segment) for segment in re.split("([,:])", value)
+        flags[flag] = moved_paths.get(value) or "".join(
+            moved_paths.get(segment, segment) for segment in re.split("([,:])", value)
         )
     return settings, files
 
@@ -235,10 +238,10 @@ def _import_referenced_file(path: str, flag_files: Mapping[str, bytes], files: d
     name = f"{states.ADOPTED_DIRECTORY}/{posixpath.normpath(path).lstrip('/')}"
     if name not in files:
         files[name] = flag_files[path]
-        for referenced in machines.referenced_paths(path, flag_files[path]) & flag_files.keys():
-            moved = _import_referenced_file(referenced, flag_files, files).encode()
-            pattern = rb"(?<![\w/.-])" + re.escape(referenced.encode()) + rb"(?![\w/.-])"
-            files[name] = moved.join(re.split(pattern, files[name]))
+        for referenced_path in machines.referenced_paths(path, flag_files[path]) & flag_files.keys():
+            new_path = _import_referenced_file(referenced_path, flag_files, files).encode()
+            pattern = rb"(?<![\w/.-])" + re.escape(referenced_path.encode()) + rb"(?![\w/.-])"
+            files[name] = new_path.join(re.split(pattern, files[name]))
     return f"/etc/kubernetes/pki/{name}"
 
 
@@ -269,10 +272,12 @@ def _scheduler_settings(
 
 def _etcd_settings(surveys: Sequence[machines.Survey], findings: Findings) -> dict[str, Any]:
     """Check the members, and choose the release of their minor version so that `--undo` stays possible."""
-    members = [survey for survey in surveys if "etcd" in survey.programs]
-    for survey in members:
-        _check_etcd_member(survey, findings)
-    minors = {software.parse_version(survey.programs["etcd"].version)[:2] for survey in members}
+    members = [machine_survey for machine_survey in surveys if "etcd" in machine_survey.programs]
+    for machine_survey in members:
+        _check_etcd_member(machine_survey, findings)
+    minors = {
+        software.parse_version(machine_survey.programs["etcd"].version)[:2] for machine_survey in members
+    }
     if not minors:
         findings.blockers.add(
             "no machine runs etcd as a static pod or as etcd.service; if it runs in a container, move it "
@@ -284,30 +289,36 @@ def _etcd_settings(surveys: Sequence[machines.Survey], findings: Findings) -> di
     return {} if version == software.Versions().etcd else {"versions": {"etcd": version}}
 
 
-def _check_etcd_member(survey: machines.Survey, findings: Findings) -> None:
-    name, program = survey.machine.name, survey.programs["etcd"]
+def _check_etcd_member(machine_survey: machines.Survey, findings: Findings) -> None:
+    name, component_info = machine_survey.machine.name, machine_survey.programs["etcd"]
     # If the API server advertises another address, the remedy for that settles etcd's too.
-    advertised = survey.programs[API].flag_value("advertise-address") if API in survey.programs else ""
-    hosts = [families.bracket_ipv6(address) for address in (survey.machine.address, advertised) if address]
-    peer, actual = f"https://{hosts[0]}:2380", "initial-advertise-peer-urls"
-    if program.flag_value(actual).rstrip("/") not in [f"https://{host}:2380" for host in hosts]:
+    advertised_address = (
+        machine_survey.programs[API].flag_value("advertise-address") if API in machine_survey.programs else ""
+    )
+    hosts = [
+        families.bracket_ipv6(address)
+        for address in (machine_survey.machine.address, advertised_address)
+        if address
+    ]
+    peer, flag_name = f"https://{hosts[0]}:2380", "initial-advertise-peer-urls"
+    if component_info.flag_value(flag_name).rstrip("/") not in [f"https://{host}:2380" for host in hosts]:
         findings.blockers.add(
-            f"etcd runs with --{actual}={program.flag_value(actual)}, "
+            f"etcd runs with --{flag_name}={component_info.flag_value(flag_name)}, "
             f"and KubeForge needs {peer}; change the flag, "
             "and the member's URL with etcdctl member update",
             name,
         )
-    listeners = {url.rstrip("/") for url in program.flag_value("listen-client-urls").split(",") if url}
+    listeners = {url.rstrip("/") for url in component_info.flag_value("listen-client-urls").split(",") if url}
     if listeners and listeners.isdisjoint(f"https://{host}:2379" for host in (*hosts, "0.0.0.0", "[::]")):
         text = f"our API servers use etcd at https://{hosts[0]}:2379; add that to etcd's --listen-client-urls"
         findings.blockers.add(text, name)
-    if program.flag_value("wal-dir"):
+    if component_info.flag_value("wal-dir"):
         text = (
             "etcd has a separate --wal-dir; stop it, move that to member/wal in its data, and remove the flag"
         )
         findings.blockers.add(text, name)
-    if directory := survey.etcd_directory:
-        if survey.is_etcd_path_occupied:
+    if directory := machine_survey.etcd_directory:
+        if machine_survey.is_etcd_path_occupied:
             text = f"etcd's data is in {directory}, and {machines.ETCD_DATA} must become a link to it; "
             findings.blockers.add(f"{text}move away or unmount what is there now", name)
         else:

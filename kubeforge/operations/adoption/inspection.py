@@ -46,34 +46,39 @@ def inspect_cluster(
     user_inventory = source if isinstance(source, model.Inventory) else None
     entry = source if isinstance(source, model.Machine) else source.control_plane[0]
     with tempfile.TemporaryDirectory(prefix="kubeforge-adopt-") as directory:
-        scratch = states.ClusterState(Path(directory))
-        hosts = known_hosts or scratch.known_hosts
+        scratch_state = states.ClusterState(Path(directory))
+        hosts = known_hosts or scratch_state.known_hosts
 
         def survey_machine(machine: model.Machine) -> machines.Survey:
             progress(machine.name, "reading its configuration")
             return machines.survey_machine(machine, hosts)
 
-        first = survey_machine(entry)
+        first_survey = survey_machine(entry)
         progress("", "reading the API")
-        cluster = objects.read(first, scratch)
-        members = user_inventory.machines if user_inventory else tuple(_discover_machines(first, cluster))
+        cluster = objects.read(first_survey, scratch_state)
+        members = (
+            user_inventory.machines if user_inventory else tuple(_discover_machines(first_survey, cluster))
+        )
         with futures.ThreadPoolExecutor(max_workers=32) as pool:
             surveys = list(pool.map(survey_machine, members))
         names = [meta.name_of(node) for node in cluster.nodes]
         if not any(
-            {"kubelet", "kube-apiserver"} <= survey.programs.keys() and survey.machine.name in names
-            for survey in surveys
+            {"kubelet", "kube-apiserver"} <= machine_survey.programs.keys()
+            and machine_survey.machine.name in names
+            for machine_survey in surveys
         ):
             problem = "no control-plane machine has a running kubelet and the name of a node"
             raise errors.MachineError([problem], hint=f"the nodes are: {', '.join(names[:20])}")
-        assessed = assessment.assess_cluster(surveys, cluster)
-        derived, blockers = inventory_problems(assessed, user_inventory if compare else None, scratch.root)
-        if derived:
-            inventory = user_inventory if user_inventory and compare else derived
+        assessment_result = assessment.assess_cluster(surveys, cluster)
+        derived_inventory, blockers = inventory_problems(
+            assessment_result, user_inventory if compare else None, scratch_state.root
+        )
+        if derived_inventory:
+            inventory = user_inventory if user_inventory and compare else derived_inventory
             blockers += _run_preflight_checks(
-                inventory, read_machine_facts(user_inventory or derived, hosts, progress)
+                inventory, read_machine_facts(user_inventory or derived_inventory, hosts, progress)
             )
-    return msgspec.structs.replace(assessed, blockers=assessed.blockers + blockers)
+    return msgspec.structs.replace(assessment_result, blockers=assessment_result.blockers + blockers)
 
 
 def inventory_problems(
@@ -85,13 +90,15 @@ def inventory_problems(
     """
     path = directory / "inventory.yml"
     states.write_atomic(path, assessed.inventory)
-    derived, problems = load.load_with_problems(path)
+    derived_inventory, problems = load.load_with_problems(path)
     if problems and user_inventory is None:
         # Other blockers, such as an unsupported flag, tend to be the cause of these errors.
         lines = [] if assessed.blockers else problems
         return None, [line.replace(f"{directory}/", "the derived ") for line in lines]
-    return derived, list(
-        assessment.unsafe_inventory_differences(user_inventory or derived, derived, assessed.etcd_version)
+    return derived_inventory, list(
+        assessment.unsafe_inventory_differences(
+            user_inventory or derived_inventory, derived_inventory, assessed.etcd_version
+        )
     )
 
 
@@ -99,15 +106,15 @@ def read_machine_facts(
     inventory: model.Inventory, known_hosts: Path, progress: Progress
 ) -> dict[str, facts.Facts]:
     """Return the facts of all machines. Raises: errors.MachineError if one is unreachable."""
-    facts_by_machine, unreachable = preflight.gather_all_facts(inventory, known_hosts, progress)
-    if unreachable:
-        raise errors.MachineError(list(map(str, unreachable)), hint=unreachable[0].hint)
+    facts_by_machine, unreachable_errors = preflight.gather_all_facts(inventory, known_hosts, progress)
+    if unreachable_errors:
+        raise errors.MachineError(list(map(str, unreachable_errors)), hint=unreachable_errors[0].hint)
     return facts_by_machine
 
 
-def _discover_machines(first: machines.Survey, cluster: objects.Objects) -> Iterator[model.Machine]:
+def _discover_machines(first_survey: machines.Survey, cluster: objects.Objects) -> Iterator[model.Machine]:
     """Yield the nodes and the external etcd machines, with the SSH settings of the first machine."""
-    server = first.programs["kube-apiserver"]
+    server = first_survey.programs["kube-apiserver"]
     names = {
         node_ips[0]: meta.name_of(node)
         for node in cluster.nodes
@@ -124,23 +131,27 @@ def _discover_machines(first: machines.Survey, cluster: objects.Objects) -> Iter
                     [problem], hint="list the machines in an inventory, and use -i"
                 ) from error
     for address, name in names.items():
-        host = first.machine.ssh_host if address == server.flag_value("advertise-address") else address
-        variables = {**first.machine.variables, "ansible_host": host}
+        host = first_survey.machine.ssh_host if address == server.flag_value("advertise-address") else address
+        variables = {**first_survey.machine.variables, "ansible_host": host}
         yield model.Machine(name=name, address=address, groups=(), variables=variables)
 
 
 def _run_preflight_checks(inventory: model.Inventory, facts_by_machine: dict[str, facts.Facts]) -> list[str]:
     """Run the checks of `up`, without objecting to the cluster that is adopted."""
-    filtered = {
+    filtered_facts = {
         name: msgspec.structs.replace(
-            fact,
+            machine_facts,
             authorities=frozenset(),
-            foreign=tuple(installation for installation in fact.foreign if installation.what != "kubeadm"),
+            foreign=tuple(
+                installation for installation in machine_facts.foreign if installation.what != "kubeadm"
+            ),
             settings=(),
             listeners=tuple(
-                listener for listener in fact.listeners if listener.process not in _REPLACED_COMPONENTS
+                listener
+                for listener in machine_facts.listeners
+                if listener.process not in _REPLACED_COMPONENTS
             ),
         )
-        for name, fact in facts_by_machine.items()
+        for name, machine_facts in facts_by_machine.items()
     }
-    return checks.problems(inventory, filtered)
+    return checks.problems(inventory, filtered_facts)

@@ -30,10 +30,12 @@ def collect_pki_files(surveys: Sequence[machines.Survey], findings: Findings) ->
     """Return the files for the state's `pki` directory."""
 
     def programs_named(name: str) -> list[machines.Program]:
-        return [survey.programs[name] for survey in surveys if name in survey.programs]
+        return [
+            machine_survey.programs[name] for machine_survey in surveys if name in machine_survey.programs
+        ]
 
     def shared_flag_file_content(name: str, flag: str) -> bytes:
-        contents = [program.flag_file_content(flag) for program in programs_named(name)]
+        contents = [component_info.flag_file_content(flag) for component_info in programs_named(name)]
         if len({content.strip() for content in contents}) > 1:
             findings.blockers.add(f"the file of {name} --{flag} differs between machines; make it the same")
         return next(iter(contents), b"")
@@ -44,8 +46,8 @@ def collect_pki_files(surveys: Sequence[machines.Survey], findings: Findings) ->
             return files  # Another blocker says that etcd was not found.
         key = max(
             (
-                program.files.get(machines.ca_key_path(program.flag_value(flag)), b"")
-                for program in programs_named(name)
+                component_info.files.get(machines.ca_key_path(component_info.flag_value(flag)), b"")
+                for component_info in programs_named(name)
             ),
             default=b"",
         )
@@ -71,8 +73,8 @@ def collect_pki_files(surveys: Sequence[machines.Survey], findings: Findings) ->
             "tokens of the other service account keys stay valid until: kubeforge rotate service-accounts"
         )
     for server in programs_named("kube-apiserver"):
-        serving = _serving_certificate(server)
-        if not serving or not any(certificates.is_issued_by(serving, ca) for ca in ca_certs):
+        serving_cert = _serving_certificate(server)
+        if not serving_cert or not any(certificates.is_issued_by(serving_cert, ca) for ca in ca_certs):
             findings.blockers.add(
                 "the API server's certificate is not from the cluster's CA, which would reissue it; serve it "
                 "with --tls-sni-cert-key instead, and set --tls-cert-file to one from that CA"
@@ -81,16 +83,18 @@ def collect_pki_files(surveys: Sequence[machines.Survey], findings: Findings) ->
 
 
 def _other_service_account_keys(
-    servers: Sequence[machines.Program], signing: bytes, findings: Findings
+    servers: Sequence[machines.Program], signing_key: bytes, findings: Findings
 ) -> bytes:
     """Return the public keys (PEM) that verify tokens in addition to the signing key."""
-    trusted = b"\n".join(
+    trusted_pem = b"\n".join(
         server.files.get(path, b"")
         for server in servers
         for path in server.flags.get("service-account-key-file", ())
     )
     try:
-        keys = {_public_key(block[0]) for block in _PEM_BLOCK.finditer(trusted)} - {_public_key(signing)}
+        keys = {_public_key(block[0]) for block in _PEM_BLOCK.finditer(trusted_pem)} - {
+            _public_key(signing_key)
+        }
     except (ValueError, TypeError):
         findings.blockers.add(
             "the service account keys are not readable PEM files; set --service-account-signing-key-file and "
@@ -118,8 +122,8 @@ def _serving_certificate(server: machines.Program) -> x509.Certificate | None:
 
 def api_server_sans(server: machines.Program) -> tuple[str, ...]:
     """Return the SANs of the serving certificate, which existing kubeconfigs may use."""
-    serving = _serving_certificate(server)
-    return certificates.subject_of(serving).sans if serving else ()
+    serving_cert = _serving_certificate(server)
+    return certificates.subject_of(serving_cert).sans if serving_cert else ()
 
 
 def encryption_keys(content: bytes) -> tuple[str, str] | None:

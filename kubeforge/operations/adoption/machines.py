@@ -114,14 +114,14 @@ def read(machine: model.Machine, shell: Shell) -> Survey:
     units = _read_files(shell, [f"{UNITS}/kubelet.service", f"{UNITS}/*.wants/{RENEWAL_TIMER}"])
     directory = programs["etcd"].flag_value("data-dir").rstrip("/") if "etcd" in programs else ETCD_DATA
     script = _ETCD_DIRECTORY_SCRIPT.format(actual=shlex.quote(directory), usual=shlex.quote(ETCD_DATA))
-    usual_path = shell(script).strip() if directory != ETCD_DATA else ""
+    default_path = shell(script).strip() if directory != ETCD_DATA else ""
     return Survey(
         machine=machine,
         programs=programs,
         static_pods=tuple(map(posixpath.basename, files)),
         admin_kubeconfig=kubeconfig,
-        etcd_directory=directory if usual_path else "",
-        is_etcd_path_occupied=usual_path == "occupied",
+        etcd_directory=directory if default_path else "",
+        is_etcd_path_occupied=default_path == "occupied",
         has_renewal_timer=any(path.endswith(RENEWAL_TIMER) for path in units),
         has_kubelet_ip_filter=b"\nIPAddressDeny=" in units.get(f"{UNITS}/kubelet.service", b""),
     )
@@ -130,20 +130,20 @@ def read(machine: model.Machine, shell: Shell) -> Survey:
 def parse_mapping(content: bytes | str) -> dict[str, Any]:
     """Return a YAML or JSON mapping. Other content, such as a certificate, gives an empty one."""
     try:
-        parsed = yaml.safe_load(content)
+        parsed_document = yaml.safe_load(content)
     except (yaml.YAMLError, ValueError):
         return {}
-    return parsed if isinstance(parsed, dict) else {}
+    return parsed_document if isinstance(parsed_document, dict) else {}
 
 
 def parse_flags(arguments: Sequence[str]) -> dict[str, list[str]]:
     """Parse `--name=value`, `--name value` and `--name`."""
     flags: dict[str, list[str]] = {}
-    for argument, following in zip(arguments, [*arguments[1:], "-"], strict=False):
+    for argument, next_argument in zip(arguments, [*arguments[1:], "-"], strict=False):
         if argument.startswith("-"):
             name, equals, value = argument.lstrip("-").partition("=")
             if not equals:
-                value = "true" if following.startswith("-") else following
+                value = "true" if next_argument.startswith("-") else next_argument
             flags.setdefault(name.replace("_", "-"), []).append(value)
     return flags
 
@@ -240,21 +240,23 @@ def _read_systemd_unit(shell: Shell, output: str) -> Program:
 
 
 def _read_referenced_files(
-    shell: Shell, flags: Mapping[str, list[str]], on_host: Callable[[str], str]
+    shell: Shell, flags: Mapping[str, list[str]], host_path_of: Callable[[str], str]
 ) -> dict[str, bytes]:
     """Read the files that flags name, the keys of CAs, and the files that those files name."""
     flag_files = [
         (name, path) for name, values in flags.items() for value in values for path in flag_paths(name, value)
     ]
-    pending = {path for name, path in flag_files if name != "audit-log-path"}
-    pending |= {ca_key_path(path) for name, path in flag_files if name.endswith("ca-file")}
+    pending_paths = {path for name, path in flag_files if name != "audit-log-path"}
+    pending_paths |= {ca_key_path(path) for name, path in flag_files if name.endswith("ca-file")}
     files: dict[str, bytes] = {}
-    while pending:
-        contents = _read_files(shell, [shlex.quote(on_host(path)) for path in sorted(pending)])
-        new = {path: contents[on_host(path)] for path in pending if on_host(path) in contents}
-        files |= new
-        pending = {
-            reference for path, content in new.items() for reference in referenced_paths(path, content)
+    while pending_paths:
+        contents = _read_files(shell, [shlex.quote(host_path_of(path)) for path in sorted(pending_paths)])
+        new_files = {
+            path: contents[host_path_of(path)] for path in pending_paths if host_path_of(path) in contents
+        }
+        files |= new_files
+        pending_paths = {
+            reference for path, content in new_files.items() for reference in referenced_paths(path, content)
         } - files.keys()
     return files
 

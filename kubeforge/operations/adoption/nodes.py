@@ -54,31 +54,31 @@ _PROXY_ZEROS: dict[str, tuple[str, ...]] = {
 """kube-proxy's fields in which false or zero is not the same as unset."""
 
 
-def _without_unset_values(value: Mapping[str, Any], unset: tuple[Any, ...]) -> dict[str, Any]:
+def _without_unset_values(value: Mapping[str, Any], unset_values: tuple[Any, ...]) -> dict[str, Any]:
     """Drop the zero values that kubeadm writes for fields that nobody has set."""
-    cleaned = {
-        key: _without_unset_values(item, unset) if isinstance(item, dict) else item
+    cleaned_config = {
+        key: _without_unset_values(item, unset_values) if isinstance(item, dict) else item
         for key, item in value.items()
     }
-    return {key: item for key, item in cleaned.items() if item not in unset}
+    return {key: item for key, item in cleaned_config.items() if item not in unset_values}
 
 
 def _deep_merge(base: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
-    nested = [
+    nested_keys = [
         key for key in overrides if isinstance(overrides[key], dict) and isinstance(base.get(key), dict)
     ]
-    return {**base, **overrides, **{key: _deep_merge(base[key], overrides[key]) for key in nested}}
+    return {**base, **overrides, **{key: _deep_merge(base[key], overrides[key]) for key in nested_keys}}
 
 
 def _effective_kubelet_configuration(
-    survey: machines.Survey, findings: Findings
+    machine_survey: machines.Survey, findings: Findings
 ) -> tuple[dict[str, Any], dict[str, str]]:
     """Return the effective KubeletConfiguration, and the flags that have no field in it."""
-    program = survey.programs["kubelet"]
-    config = machines.parse_mapping(program.flag_file_content("config"))
-    for path in sorted(program.files.keys() - {program.flag_value("config")}):
-        config = _deep_merge(config, machines.parse_mapping(program.files[path]))
-    flags = control_plane.single_valued_flags("kubelet", program, findings)
+    component_info = machine_survey.programs["kubelet"]
+    config = machines.parse_mapping(component_info.flag_file_content("config"))
+    for path in sorted(component_info.files.keys() - {component_info.flag_value("config")}):
+        config = _deep_merge(config, machines.parse_mapping(component_info.files[path]))
+    flags = control_plane.single_valued_flags("kubelet", component_info, findings)
     flags = {name: value for name, value in flags.items() if name not in _FLAGS_SET_BY_ROLES}
     fields = [
         f"--{flag.name}={flags.pop(flag.name)}"
@@ -93,10 +93,10 @@ def _effective_kubelet_configuration(
             findings.notes.add(f"the kubelet's feature gate {warning}")
     except (UsageError, ValueError) as error:
         text = f"the kubelet's configuration is not supported: {error}; change it, and restart the kubelet"
-        findings.blockers.add(text, survey.machine.name)
+        findings.blockers.add(text, machine_survey.machine.name)
     config["logging"] = _without_unset_values(config.get("logging") or {}, (*_UNSET, 0, "0"))
-    turned_off = {key: config[key] for key in _EMPTY_MEANS_OFF if config.get(key) is not None}
-    return _without_unset_values(config, _UNSET) | turned_off, flags
+    disabled_settings = {key: config[key] for key in _EMPTY_MEANS_OFF if config.get(key) is not None}
+    return _without_unset_values(config, _UNSET) | disabled_settings, flags
 
 
 def _cluster_flags(configs: Sequence[dict[str, Any]]) -> dict[str, str]:
@@ -118,10 +118,12 @@ def kubelet_settings(
 ) -> tuple[dict[str, Any], dict[str, dict[str, Any]]]:
     """Return the cluster's settings, and the `kubelet` variable of each node."""
     node_settings, variables, all_flags = [], {}, {}
-    configurations = [_effective_kubelet_configuration(survey, findings) for survey in surveys]
+    configurations = [
+        _effective_kubelet_configuration(machine_survey, findings) for machine_survey in surveys
+    ]
     overrides = _cluster_flags([config for config, _ in configurations])
-    for survey, (config, node_flags) in zip(surveys, configurations, strict=True):
-        all_flags[survey.machine.name] = node_flags
+    for machine_survey, (config, node_flags) in zip(surveys, configurations, strict=True):
+        all_flags[machine_survey.machine.name] = node_flags
         control_plane.check("kubelet", node_flags, findings)
         servers = config.pop("clusterDNS", [])
         config = {key: value for key, value in config.items() if _CLUSTER_FLAGS.get(key) not in overrides}
@@ -136,18 +138,18 @@ def kubelet_settings(
                 "container_runtime": {"endpoint": f"unix://{socket}".replace("///var/run/", "///run/")},
             }
         )
-        variables[survey.machine.name] = _kubelet_host_variable(survey, config, findings)
+        variables[machine_survey.machine.name] = _kubelet_host_variable(machine_survey, config, findings)
         for key in (key for key in node_settings[0] if node_settings[0][key] != node_settings[-1][key]):
             text = (
                 f"the kubelet differs from {surveys[0].machine.name}'s in {key}: {node_settings[-1][key]}; "
                 "make it the same"
             )
-            findings.blockers.add(text, survey.machine.name)
-    common = dict(sorted(set.intersection(*(set(flags.items()) for flags in all_flags.values()))))
+            findings.blockers.add(text, machine_survey.machine.name)
+    common_flags = dict(sorted(set.intersection(*(set(flags.items()) for flags in all_flags.values()))))
     for name, flags in all_flags.items():
-        if specific := {flag: value for flag, value in flags.items() if flag not in common}:
-            variables[name]["flags"] = specific
-    settings = node_settings[0] | {"flags": common | overrides}
+        if specific_flags := {flag: value for flag, value in flags.items() if flag not in common_flags}:
+            variables[name]["flags"] = specific_flags
+    settings = node_settings[0] | {"flags": common_flags | overrides}
     return settings, variables
 
 
@@ -166,13 +168,13 @@ def image_settings(runtime_endpoint: str, admission_plugins: str, findings: Find
 
 
 def _kubelet_host_variable(
-    survey: machines.Survey, config: dict[str, Any], findings: Findings
+    machine_survey: machines.Survey, config: dict[str, Any], findings: Findings
 ) -> dict[str, Any]:
     if "evictionHard" in config and not config.get("mergeDefaultEvictionSettings"):
         # Upstream drops the thresholds that are not given, while our setting would add them.
         defaults = kubelet_configuration.KubeletConfiguration().eviction_hard
         config["evictionHard"] = dict.fromkeys(defaults, "0%") | config["evictionHard"]
-    if control_plane.API in survey.programs:
+    if control_plane.API in machine_survey.programs:
         # Our default reservation could leave too little for the pods that already run.
         config["kubeReserved"] = {"memory": "0"} | config.get("kubeReserved", {})
     if "reservedMemory" in config:
@@ -191,9 +193,9 @@ def _kubelet_host_variable(
             text = f"the kubelet's {key} has no counterpart, because KubeForge sets it"
             if key in ("staticPodPath", "port"):
                 text += f"; change it to {_KUBEFORGE_VALUES[key][0]}, and restart the kubelet"
-                findings.blockers.add(text, survey.machine.name)
+                findings.blockers.add(text, machine_survey.machine.name)
             else:
-                findings.notes.add(text, survey.machine.name)
+                findings.notes.add(text, machine_survey.machine.name)
     return result
 
 
@@ -208,23 +210,25 @@ def proxy_settings(
         return {"kube_proxy": False}
     findings = findings or Findings()
     mode = config.get("mode") or "iptables"
-    cleaned = _without_unset_values(config, (*_UNSET, 0, "0"))
+    cleaned_config = _without_unset_values(config, (*_UNSET, 0, "0"))
     for key in ("apiVersion", "kind", "clientConnection", "hostnameOverride", "mode", "clusterCIDR"):
-        cleaned.pop(key, None)
+        cleaned_config.pop(key, None)
     for section, fields in _PROXY_ZEROS.items():
         for field in fields:
             if (value := (config.get(section) or {}).get(field)) is not None:
-                cleaned.setdefault(section, {})[field] = value
+                cleaned_config.setdefault(section, {})[field] = value
     if config.get("oomScoreAdj") == 0:
-        cleaned["oomScoreAdj"] = 0
+        cleaned_config["oomScoreAdj"] = 0
     if mode == "ipvs":
-        cleaned.setdefault("ipvs", {}).setdefault("strictARP", False)  # The role would turn it on.
-    for gate, is_on in (config.get("featureGates") or {}).items():
-        if problem := control_plane.flag_problem("kube-proxy", "feature-gates", f"{gate}={is_on}"):
+        cleaned_config.setdefault("ipvs", {}).setdefault("strictARP", False)  # The role would turn it on.
+    for gate, is_enabled in (config.get("featureGates") or {}).items():
+        if problem := control_plane.flag_problem("kube-proxy", "feature-gates", f"{gate}={is_enabled}"):
             findings.blockers.add(f"kube-proxy: {problem}; remove the gate from the ConfigMap kube-proxy")
     cluster_cidr = control_plane.canonical_cidrs(config.get("clusterCIDR") or "")
     if cluster_cidr != pod_cidr:
-        cleaned["clusterCIDR"] = cluster_cidr
+        cleaned_config["clusterCIDR"] = cluster_cidr
     if not cluster_cidr and ":" in service_cidr:
-        cleaned["bindAddress"] = "::"  # Without a CIDR, our kube-proxy takes the IP families from this.
-    return {"proxy_mode": mode, "proxy_config": cleaned}
+        cleaned_config["bindAddress"] = (
+            "::"  # Without a CIDR, our kube-proxy takes the IP families from this.
+        )
+    return {"proxy_mode": mode, "proxy_config": cleaned_config}

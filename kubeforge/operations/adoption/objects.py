@@ -115,17 +115,19 @@ async def _read_objects(api: rest.Client) -> Objects:
 
     volumes: dict[str, str] = {}
     async for pod in _list_all(api, resources.PODS):
-        kinds = [key for volume in pod["spec"].get("volumes") or () for key in volume if key != "name"]
-        volumes |= dict.fromkeys(kinds, f"pod {meta.namespace_of(pod)}/{meta.name_of(pod)}")
+        volume_types = [key for volume in pod["spec"].get("volumes") or () for key in volume if key != "name"]
+        volumes |= dict.fromkeys(volume_types, f"pod {meta.namespace_of(pod)}/{meta.name_of(pod)}")
     async for volume in _list_all(api, resources.PERSISTENT_VOLUMES):
-        kinds = [
+        volume_types = [
             key
             for key, source in volume["spec"].items()
             if isinstance(source, dict) and key not in _NON_SOURCE_PV_FIELDS
         ]
         if volume["spec"].get("volumeMode") == "Block" and volume["spec"].get("claimRef"):
-            kinds = ["raw iscsi" if kind == "iscsi" else kind for kind in kinds]
-        volumes |= dict.fromkeys(kinds, f"PersistentVolume {meta.name_of(volume)}")
+            volume_types = [
+                "raw iscsi" if volume_type == "iscsi" else volume_type for volume_type in volume_types
+            ]
+        volumes |= dict.fromkeys(volume_types, f"PersistentVolume {meta.name_of(volume)}")
     services = [service async for service in _list_all(api, _API_SERVICES)]
     has_proxy = await find_kube_system_object(api, resources.DAEMON_SETS, "kube-proxy")
     return Objects(

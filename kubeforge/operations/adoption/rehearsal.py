@@ -26,16 +26,18 @@ def rehearsal_from_surveys(
 ) -> runner.Rehearsal:
     """Return the rehearsal for machines that have been read. Raises: errors.MachineError."""
     servers = [
-        (survey.machine, server) for survey in surveys if (server := survey.programs.get("kube-apiserver"))
+        (machine_survey.machine, server)
+        for machine_survey in surveys
+        if (server := machine_survey.programs.get("kube-apiserver"))
     ]
     if not servers:
         raise errors.MachineError(["no control-plane machine runs kube-apiserver as a static pod"])
-    _, first = servers[0]
+    _, first_survey = servers[0]
     return configuration.build_rehearsal(
         inventory,
         [(machine, _snapshot_source(server)) for machine, server in servers],
-        root_ca=first.flag_file_content("client-ca-file"),
-        encryption_config=first.flag_file_content("encryption-provider-config"),
+        root_ca=first_survey.flag_file_content("client-ca-file"),
+        encryption_config=first_survey.flag_file_content("encryption-provider-config"),
         adoption=True,
     )
 

@@ -59,11 +59,11 @@ def begin_adoption(
 
 def require_all_machines_converted(inventory: model.Inventory, progress: record.Record) -> None:
     """Raises: errors.StateError if a machine still runs a previous component."""
-    if missing := [
+    if missing_waves := [
         _wave_name(wave) for wave in plan_waves(inventory) if _wave_name(wave) not in progress.done
     ]:
         raise errors.StateError(
-            f"the adoption has not converted {missing[0]} yet", hint="run: kubeforge adopt"
+            f"the adoption has not converted {missing_waves[0]} yet", hint="run: kubeforge adopt"
         )
 
 
@@ -84,17 +84,17 @@ class Adoption:
         self._set_direction("adopt")
         stages = [self._build_stage("prepare", self._install_and_back_up)]
         for phase in PHASES:
-            pending = [
+            pending_waves = [
                 wave
                 for wave in plan_waves(self._inventory)
                 if wave.kind == phase and _wave_name(wave) not in self._adoption_record.done
             ]
-            if pending:
+            if pending_waves:
                 stages.append(
                     self._build_stage(
                         phase,
                         functools.partial(
-                            self._roll_out_waves, pending, self._convert_wave, self._revert_wave
+                            self._roll_out_waves, pending_waves, self._convert_wave, self._revert_wave
                         ),
                     )
                 )
@@ -104,15 +104,15 @@ class Adoption:
     def undo(self) -> None:
         """Restore the previous components in reverse order, and remove KubeForge."""
         self._set_direction("undo")
-        started = [
+        started_waves = [
             Wave(step.split()[0], (step.split()[1],)) for step in reversed(self._adoption_record.started)
         ]
         stages = [
             self._build_stage(
-                phase, functools.partial(self._roll_out_waves, pending, self._revert_wave, None)
+                phase, functools.partial(self._roll_out_waves, pending_waves, self._revert_wave, None)
             )
             for phase in reversed(PHASES)
-            if (pending := [wave for wave in started if wave.kind == phase])
+            if (pending_waves := [wave for wave in started_waves if wave.kind == phase])
         ]
         pipeline.run(
             self._context, self._inventory, (*stages, self._build_stage("remove", self._remove_kubeforge))
@@ -130,9 +130,9 @@ class Adoption:
         self._publish_state()
 
     @staticmethod
-    def _build_stage(name: str, work: Callable[[], None]) -> pipeline.Stage:
+    def _build_stage(name: str, operation: Callable[[], None]) -> pipeline.Stage:
         def run_stage(context: pipeline.Context, outcome: pipeline.Outcome) -> pipeline.Outcome:
-            work()
+            operation()
             return outcome
 
         return pipeline.Stage(name, run_stage, lambda outcome: "")
@@ -216,22 +216,28 @@ class Adoption:
             prefix = inventory.settings.component_flags.get("kube-apiserver", {}).get(
                 "etcd-prefix", "/registry"
             )
-            with restore_preparation.open_backup(backup) as saved:
-                outdated = list(storage_version_migration.find_outdated_objects(saved.found, prefix))
-            self._report_step("", f"rewriting {len(outdated)} objects that are stored in old API versions")
-            objects.call_as_admin(state, lambda api: storage_version_migration.rewrite_objects(api, outdated))
+            with restore_preparation.open_backup(backup) as saved_backup:
+                outdated_objects = list(
+                    storage_version_migration.find_outdated_objects(saved_backup.found, prefix)
+                )
+            self._report_step(
+                "", f"rewriting {len(outdated_objects)} objects that are stored in old API versions"
+            )
+            objects.call_as_admin(
+                state, lambda api: storage_version_migration.rewrite_objects(api, outdated_objects)
+            )
             objects.call_as_admin(
                 state, lambda api: api_changes.apply_adoption_changes(api, inventory, progress.proxy)
             )
 
     def _roll_out_waves(
-        self, pending: Sequence[Wave], change: rollout.Change, revert: rollout.Change | None
+        self, pending_waves: Sequence[Wave], change: rollout.Change, revert: rollout.Change | None
     ) -> None:
-        kubelets = [wave.machines[0] for wave in pending if wave.kind == "node"]
-        description = f"the phase {pending[0].kind}"
+        kubelets = [wave.machines[0] for wave in pending_waves if wave.kind == "node"]
+        description = f"the phase {pending_waves[0].kind}"
         rollout.run(
             self._cluster_state,
-            pending,
+            pending_waves,
             change,
             self._report_step,
             description,

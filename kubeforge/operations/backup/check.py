@@ -24,48 +24,50 @@ def describe_backup(backup: restore_preparation.Contents) -> Iterator[str]:
     except (entries.Damaged, KeyError, TypeError, yaml.YAMLError):
         manifest = archive.Manifest()  # not a KubeForge cluster
     release_text = f", by KubeForge {manifest.release}" if manifest.release else ""
-    name, time = manifest.cluster or "without a name", manifest.time or "undated"
-    yield f"{backup.file} is intact: cluster {name}, {time}{release_text}"
-    count = encrypted = 0
+    name, backup_time = manifest.cluster or "without a name", manifest.time or "undated"
+    yield f"{backup.file} is intact: cluster {name}, {backup_time}{release_text}"
+    count = encrypted_count = 0
     for _, value in backup.found:
         count += 1
-        encrypted += value.startswith(encryption_at_rest.ENCRYPTED_PREFIX)
+        encrypted_count += value.startswith(encryption_at_rest.ENCRYPTED_PREFIX)
     yield f"{count} objects from the datastore {entries.datastore_kind(backup.backup.data)}"
-    yield _describe_encryption(backup, encrypted)
+    yield _describe_encryption(backup, encrypted_count)
 
 
 def _manifest_from_snapshot(backup: restore_preparation.Contents) -> archive.Manifest:
     """Derive a manifest from the objects of a bare datastore snapshot."""
-    unencrypted = {
+    unencrypted_values = {
         key: value
         for key, value in backup.found
         if (key == _KUBEADM_CONFIG_KEY or key.startswith(_LEASES))
         and not value.startswith(encryption_at_rest.ENCRYPTED_PREFIX)
     }
     name = ""
-    if configuration := unencrypted.pop(_KUBEADM_CONFIG_KEY, b""):
+    if configuration := unencrypted_values.pop(_KUBEADM_CONFIG_KEY, b""):
         name = yaml.safe_load(entries.decode(configuration)["data"]["ClusterConfiguration"])["clusterName"]
-    times = [
-        (entries.decode(value).get("spec") or {}).get("renewTime") or "" for value in unencrypted.values()
+    renew_times = [
+        (entries.decode(value).get("spec") or {}).get("renewTime") or ""
+        for value in unencrypted_values.values()
     ]
-    return archive.Manifest(cluster=name, time=max(times, default="").partition(".")[0])
+    return archive.Manifest(cluster=name, time=max(renew_times, default="").partition(".")[0])
 
 
-def _describe_encryption(backup: restore_preparation.Contents, encrypted: int) -> str:
-    if not encrypted:
+def _describe_encryption(backup: restore_preparation.Contents, encrypted_count: int) -> str:
+    if not encrypted_count:
         return "Nothing in it is encrypted"
     if not backup.backup.keys:
-        message = f"{encrypted} objects are encrypted, and the backup does not contain their keys"
+        message = f"{encrypted_count} objects are encrypted, and the backup does not contain their keys"
         return f"{message}; keep the cluster's state directory too"
     if not encryption.read_passphrase():
         return (
-            f"{encrypted} objects are encrypted, and the backup contains their keys, protected by a "
+            f"{encrypted_count} objects are encrypted, and the backup contains their keys, protected by a "
             f"passphrase. To test the keys, {encryption.HINT}"
         )
     keys = backup.keys()
-    closed = sum(keys.decrypt(key, value) is None for key, value in backup.found)
-    if closed:
+    undecryptable_count = sum(keys.decrypt(key, value) is None for key, value in backup.found)
+    if undecryptable_count:
         raise restore_preparation.InvalidBackup(
-            f"{closed} of {encrypted} encrypted objects cannot be decrypted with the backup's keys"
+            f"{undecryptable_count} of {encrypted_count} encrypted "
+            "objects cannot be decrypted with the backup's keys"
         )
-    return f"{encrypted} objects are encrypted, and can be decrypted with the keys in the backup"
+    return f"{encrypted_count} objects are encrypted, and can be decrypted with the keys in the backup"

@@ -70,14 +70,14 @@ def etcd_health_problems(
 
     With `has_known_cause`, such as expired certificates, members that do not work are no reason to recover.
     """
-    reachable = {name: report for name, report in reports.items() if report is not None}
-    if not reachable:
+    reachable_reports = {name: report for name, report in reports.items() if report is not None}
+    if not reachable_reports:
         return
-    without_quorum = [name for name, report in reachable.items() if not report.has_quorum]
-    if len(without_quorum) == len(reachable) and has_known_cause:
+    cut_off_names = [name for name, report in reachable_reports.items() if not report.has_quorum]
+    if len(cut_off_names) == len(reachable_reports) and has_known_cause:
         yield "etcd is unavailable until that is fixed."
-    elif len(without_quorum) == len(reachable) and 2 * sum(
-        report.has_data for report in reachable.values()
+    elif len(cut_off_names) == len(reachable_reports) and 2 * sum(
+        report.has_data for report in reachable_reports.values()
     ) > len(reports):
         states = "; ".join(f"{name}: {describe_member(report)}" for name, report in reports.items())
         yield (
@@ -85,21 +85,22 @@ def etcd_health_problems(
             "See `kubeforge logs -u etcd`, and check that the members reach each other on port 2380. "
             "`kubeforge up` starts members that are stopped."
         )
-    elif len(without_quorum) == len(reachable):
-        running = sum(report.index is not None for report in reachable.values())
+    elif len(cut_off_names) == len(reachable_reports):
+        running_count = sum(report.index is not None for report in reachable_reports.values())
         yield (
-            f"etcd has lost quorum: {running} of {len(reports)} members respond, and the API cannot be used. "
-            f"Bring members back, or, if they are lost for good: {_recovery_advice(reachable)}"
+            f"etcd has lost quorum: {running_count} of {len(reports)} "
+            "members respond, and the API cannot be used. "
+            f"Bring members back, or, if they are lost for good: {_recovery_advice(reachable_reports)}"
         )
-    elif without_quorum:
-        yield f"etcd has quorum, but without {', '.join(without_quorum)}. See `kubeforge logs -u etcd`."
-    for alarm in sorted({alarm for report in reachable.values() for alarm in report.alarms}):
+    elif cut_off_names:
+        yield f"etcd has quorum, but without {', '.join(cut_off_names)}. See `kubeforge logs -u etcd`."
+    for alarm in sorted({alarm for report in reachable_reports.values() for alarm in report.alarms}):
         yield _ALARMS.get(alarm, f"etcd has raised the alarm {alarm}.")
 
 
-def _recovery_advice(reachable: Mapping[str, Report]) -> str:
-    survives = any(report.has_data for report in reachable.values())
-    return "kubeforge recover-etcd" if survives else "restore a backup into a new cluster"
+def _recovery_advice(reachable_reports: Mapping[str, Report]) -> str:
+    has_data = any(report.has_data for report in reachable_reports.values())
+    return "kubeforge recover-etcd" if has_data else "restore a backup into a new cluster"
 
 
 def describe_member(report: Report | None) -> str:
@@ -123,11 +124,14 @@ def choose_survivor(reports: Mapping[str, Report | None], requested: str = "") -
             f"{requested} is not an etcd member", hint=f"the members: {', '.join(reports)}"
         )
     holders = {name: report for name, report in reports.items() if report and report.has_data}
-    if working := [name for name, report in holders.items() if report.has_quorum]:
-        if len(working) == 1 == holders[working[0]].members and requested in ("", *working):
-            return working[0]
+    if working_members := [name for name, report in holders.items() if report.has_quorum]:
+        if len(working_members) == 1 == holders[working_members[0]].members and requested in (
+            "",
+            *working_members,
+        ):
+            return working_members[0]
         raise errors.VerifyError(
-            f"etcd has quorum on {', '.join(working)}: there is nothing to recover",
+            f"etcd has quorum on {', '.join(working_members)}: there is nothing to recover",
             hint="`kubeforge up` replaces a lost member, and `kubeforge remove` takes one out",
         )
     if requested and requested not in holders:

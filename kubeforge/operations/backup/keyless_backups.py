@@ -73,9 +73,9 @@ def all_dependent_backups(inventory: model.Inventory, state: states.ClusterState
 def save_encryption_key_copy(state: states.ClusterState, now: datetime.datetime) -> Path:
     """Copy the key next to the state directory, where it outlives the cluster. Return the copy."""
     content = state.encryption_config_file.read_bytes()
-    for existing in state.root.parent.glob(f"{state.root.name}.encryption-*.yaml"):
-        if existing.read_bytes() == content:
-            return existing
+    for existing_file in state.root.parent.glob(f"{state.root.name}.encryption-*.yaml"):
+        if existing_file.read_bytes() == content:
+            return existing_file
     path = state.root.with_name(f"{state.root.name}.encryption-{now:%Y%m%d-%H%M%S}.yaml")
     states.write_atomic(path, content)
     return path

@@ -30,8 +30,8 @@ TIMEOUT = 60.0
 
 def local_directory(inventory: model.Inventory) -> Path | None:
     """Return the backup directory on the admin host, or None if `backup.target` is elsewhere."""
-    configured = inventory.settings.backup.admin_host_directory
-    return inventory.path.parent / Path(configured).expanduser() if configured else None
+    configured_directory = inventory.settings.backup.admin_host_directory
+    return inventory.path.parent / Path(configured_directory).expanduser() if configured_directory else None
 
 
 def missing_backups(
@@ -39,8 +39,8 @@ def missing_backups(
 ) -> dict[str, str]:
     """Return those of the newest `keep` backups that are not `local_names`, each with its machine."""
     machines = {name: machine for machine, names in by_machine.items() for name in names}
-    newest = retention.backups_of(cluster, {*local_names, *machines})[-keep:]
-    return {name: machines[name] for name in newest if name not in local_names}
+    newest_backups = retention.backups_of(cluster, {*local_names, *machines})[-keep:]
+    return {name: machines[name] for name in newest_backups if name not in local_names}
 
 
 def fetch_new_backups(inventory: model.Inventory, state: states.ClusterState) -> tuple[list[str], list[str]]:
@@ -105,15 +105,15 @@ def open_local_backup(name: str, inventory: model.Inventory, state: states.Clust
             yield path
             return
     settings = inventory.settings.backup
-    with tempfile.TemporaryDirectory(prefix="backup-", dir=archive.scratch_directory()) as scratch:
-        target = Path(scratch, "backup.tar")
-        machine, _, path_there = name.partition(":")
+    with tempfile.TemporaryDirectory(prefix="backup-", dir=archive.scratch_directory()) as scratch_dir:
+        target = Path(scratch_dir, "backup.tar")
+        machine, _, remote_path = name.partition(":")
         store = _target_bucket(settings)
         if store and "/" not in (object_name := name.removeprefix(store.url(""))):
             with _convert_storage_errors():
                 store.get(object_name, target)
-        elif path_there.startswith("/") and inventory.find_machine(machine):
-            _download_from_machine(inventory, state, machine, path_there, target)
+        elif remote_path.startswith("/") and inventory.find_machine(machine):
+            _download_from_machine(inventory, state, machine, remote_path, target)
         else:
             raise errors.ConfigError([f"the file {name} does not exist"], hint="see: kubeforge backup --list")
         yield target
@@ -189,10 +189,10 @@ def _download_from_machine(
         temp_path = Path(directory, "part")
         try:
             with ssh.connect(machine, state.known_hosts) as client, temp_path.open("xb") as output:
-                running = framing.Command(client, command, TIMEOUT)
-                running.send(password, last=True)
-                shutil.copyfileobj(running.stdout, output, 1 << 20)
-                code, stderr = running.wait_for_exit()
+                remote_command = framing.Command(client, command, TIMEOUT)
+                remote_command.send(password, last=True)
+                shutil.copyfileobj(remote_command.stdout, output, 1 << 20)
+                code, stderr = remote_command.wait_for_exit()
         except ssh.Unreachable as error:
             raise restore_preparation.InvalidBackup(str(error), hint=error.hint) from error
         except (OSError, EOFError, paramiko.SSHException) as error:

@@ -91,9 +91,9 @@ def _previous_datastore_machines(inventory: model.Inventory, state: states.Clust
         return []
     if state.is_new_cluster or state.uninitialized_marker.exists():
         return []
-    recorded = members.read(state).values()
-    etcd = [member.name for member in recorded if "etcd" in member.roles]
-    return etcd or [member.name for member in recorded if "control_plane" in member.roles]
+    recorded_members = members.read(state).values()
+    etcd = [member.name for member in recorded_members if "etcd" in member.roles]
+    return etcd or [member.name for member in recorded_members if "control_plane" in member.roles]
 
 
 def _is_api_empty(state: states.ClusterState) -> bool:

@@ -51,7 +51,7 @@ def open_backup(file: Path, name: str = "") -> Iterator[Contents]:
         with contextlib.ExitStack() as stack:
             try:
                 backup = stack.enter_context(archive.open_backup(file))
-                stored = stack.enter_context(entries.open_datastore(backup.data))
+                stored_entries = stack.enter_context(entries.open_datastore(backup.data))
             except OSError as error:
                 raise InvalidBackup(
                     f"{name} cannot be read: {error.strerror}",
@@ -60,7 +60,7 @@ def open_backup(file: Path, name: str = "") -> Iterator[Contents]:
                         "set TMPDIR to use another directory"
                     ),
                 ) from error
-            yield Contents(name, backup, stored)
+            yield Contents(name, backup, stored_entries)
     except entries.Damaged as error:  # entries are read lazily, so damage can appear later
         raise InvalidBackup(f"{name} is not an intact backup: {error}", hint="use another backup") from error
 
@@ -99,7 +99,7 @@ def plan_adaptation(
             (f"{contents.file} is a backup of {store}, but this cluster's datastore is {settings.datastore}"),
             hint=f"restore it into a cluster with `datastore: {store}`",
         )
-    custom = "encryption-provider-config" in settings.component_flags.get("kube-apiserver", {})
+    has_custom_encryption = "encryption-provider-config" in settings.component_flags.get("kube-apiserver", {})
     managed_keys = (
         keys.Keys(state.encryption_config_file.read_text())
         if state.encryption_config_file.exists()
@@ -110,8 +110,8 @@ def plan_adaptation(
         nodes=frozenset(machine.name for machine in inventory.cluster),
         pod_cidr=settings.pod_cidr.first,
         service_cidr=settings.service_cidr.first,
-        keys=given if custom and given else managed_keys,
-        custom_encryption=custom,
+        keys=given if has_custom_encryption and given else managed_keys,
+        custom_encryption=has_custom_encryption,
         live=live or {},
         taints={machine.name: inventory.node_taints(machine) for machine in inventory.cluster},
     )
@@ -126,10 +126,10 @@ def plan_adaptation(
             f"{contents.file} cannot be restored into this cluster: {'; '.join(adaptation.problems)}",
             hint="create the new cluster with the old one's `service_cidr`",
         )
-    if custom:
-        notes = list(adaptation.notes)
+    if has_custom_encryption:
+        warnings = list(adaptation.notes)
         if given or adaptation.foreign:
-            notes.append(
+            warnings.append(
                 "the file in the API servers' encryption-provider-config flag must contain the keys in "
                 + (
                     "the --keys file"
@@ -138,13 +138,13 @@ def plan_adaptation(
                 )
             )
         if without_unreadable:
-            notes.append("--without-unreadable has no effect with a custom encryption-provider-config")
-        return msgspec.structs.replace(adaptation, notes=tuple(notes))
+            warnings.append("--without-unreadable has no effect with a custom encryption-provider-config")
+        return msgspec.structs.replace(adaptation, notes=tuple(warnings))
     if not adaptation.unreadable:
         return adaptation
     if without_unreadable:
-        left_out: dict[str, bytes | None] = dict.fromkeys(adaptation.unreadable)
-        return msgspec.structs.replace(adaptation, changes={**adaptation.changes, **left_out})
+        omitted_entries: dict[str, bytes | None] = dict.fromkeys(adaptation.unreadable)
+        return msgspec.structs.replace(adaptation, changes={**adaptation.changes, **omitted_entries})
     raise InvalidBackup(
         (
             f"{len(adaptation.unreadable)} encrypted objects in {contents.file} cannot be read, because the "

@@ -27,9 +27,9 @@ def to_stored_form(live: Object) -> Object:
 
 def restore_for_same_cluster(saved: Object, live: Object | None) -> Object:
     """Return the saved Node, with another podCIDR if the machine has joined again since."""
-    now = {name: live["spec"][name] for name in _CIDRS if name in live["spec"]} if live else {}
+    live_cidrs = {name: live["spec"][name] for name in _CIDRS if name in live["spec"]} if live else {}
     spec = saved.get("spec") or {}
-    return saved if now.items() <= spec.items() else {**saved, "spec": spec | now}
+    return saved if live_cidrs.items() <= spec.items() else {**saved, "spec": spec | live_cidrs}
 
 
 def restore_for_other_cluster(
@@ -64,8 +64,8 @@ def restore_for_other_cluster(
 
 def dropped_node_settings(saved: Object, new: Object | None) -> Iterator[str]:
     """Yield what users had set on the saved Node and may want on the new one."""
-    name, now = saved["metadata"]["name"], (new or {}).get("spec") or {}
-    current_taints = {_format_taint(taint) for taint in now.get("taints") or ()}
+    name, new_spec = saved["metadata"]["name"], (new or {}).get("spec") or {}
+    current_taints = {_format_taint(taint) for taint in new_spec.get("taints") or ()}
     if lost_taints := [
         text for taint in _custom_taints(saved) if (text := _format_taint(taint)) not in current_taints
     ]:
@@ -73,7 +73,7 @@ def dropped_node_settings(saved: Object, new: Object | None) -> Iterator[str]:
             f"{name} lacks the old node's taints; "
             f"to set them: kubectl taint node {name} {' '.join(lost_taints)}"
         )
-    if (saved.get("spec") or {}).get("unschedulable") and not now.get("unschedulable"):
+    if (saved.get("spec") or {}).get("unschedulable") and not new_spec.get("unschedulable"):
         yield f"{name} was cordoned in the old cluster, and is not here"
 
 

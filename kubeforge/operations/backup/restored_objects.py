@@ -90,9 +90,9 @@ def _decrypt_entry(entry: Entry, candidates: Sequence[keys.Keys]) -> bytes | Non
     return next((plaintext for candidate in candidates if (plaintext := candidate.decrypt(*entry))), None)
 
 
-def _read_object(stored: entries.Entries, key: str, candidates: Sequence[keys.Keys]) -> Object | None:
+def _read_object(stored_entries: entries.Entries, key: str, candidates: Sequence[keys.Keys]) -> Object | None:
     """Return the object at `key`, or None if it is missing or cannot be decrypted."""
-    plaintext = next((_decrypt_entry(entry, candidates) for entry in stored if entry[0] == key), None)
+    plaintext = next((_decrypt_entry(entry, candidates) for entry in stored_entries if entry[0] == key), None)
     return entries.decode(plaintext) if plaintext else None
 
 
@@ -108,16 +108,16 @@ def adapt_backup(stored: entries.Entries, target: Cluster, old: keys.Keys) -> Ad
     Raises: entries.Damaged.
     """
     candidates = (target.keys, old)
-    work = _Adapter(target, ca_certificates(stored, candidates))
+    adapter = _Adapter(target, ca_certificates(stored, candidates))
     changes: dict[str, bytes | None] = {}
-    unreadable: list[str] = []
+    unreadable_keys: list[str] = []
     encrypted_by_kms: list[str] = []
     node_entry: Entry = (_NODES, b"")
     for entry in stored:
         key, value = entry
         if key.startswith(_NODES):
             node_entry = entry
-        if work.is_obsolete(key):
+        if adapter.is_obsolete(key):
             changes[key] = None
             continue
         plaintext = target.keys.decrypt(key, value)
@@ -125,44 +125,45 @@ def adapt_backup(stored: entries.Entries, target: Cluster, old: keys.Keys) -> Ad
         if plaintext is None:
             plaintext = old.decrypt(key, value)
         if plaintext is None:
-            (encrypted_by_kms if value.startswith(_KMS) else unreadable).append(key)
-        elif (new := work.adapt_value(key, plaintext)) is None:
+            (encrypted_by_kms if value.startswith(_KMS) else unreadable_keys).append(key)
+        elif (new_value := adapter.adapt_value(key, plaintext)) is None:
             changes[key] = None
-        elif new != plaintext or has_old_key:
-            changes[key] = target.encrypt(entry, key, new)
-    encrypted = (*unreadable, *encrypted_by_kms)
+        elif new_value != plaintext or has_old_key:
+            changes[key] = target.encrypt(entry, key, new_value)
+    encrypted_keys = (*unreadable_keys, *encrypted_by_kms)
     # A node that had to register again could get a podCIDR other than the one that its machine uses.
     # If Nodes cannot be decrypted here, the API server may reject unencrypted ones, so none is added.
-    if not any(key.startswith(_NODES) for key in encrypted):
-        for name in target.nodes & target.live.keys() - work.restored_nodes:
+    if not any(key.startswith(_NODES) for key in encrypted_keys):
+        for name in target.nodes & target.live.keys() - adapter.restored_nodes:
             node = entries.encode(nodes.to_stored_form(target.live[name]), b"\n")
             changes[_NODES + name] = target.encrypt(node_entry, _NODES + name, node)
-    work.notes += _undecryptable_warnings(encrypted)
-    if work.removed_nodes:
-        work.notes.append(
-            f"omitted with their pods, because they are not in the inventory: {', '.join(work.removed_nodes)}"
+    adapter.notes += _undecryptable_warnings(encrypted_keys)
+    if adapter.removed_nodes:
+        adapter.notes.append(
+            "omitted with their pods, because they are not in "
+            f"the inventory: {', '.join(adapter.removed_nodes)}"
         )
-    work.notes += restored_volumes.node_local_volume_warnings(
-        work.persistent_volumes, target.nodes, foreign=work.is_other_cluster
+    adapter.notes += restored_volumes.node_local_volume_warnings(
+        adapter.persistent_volumes, target.nodes, foreign=adapter.is_other_cluster
     )
     return Adaptation(
-        notes=tuple(work.notes),
+        notes=tuple(adapter.notes),
         changes=changes,
-        unreadable=tuple(unreadable),
+        unreadable=tuple(unreadable_keys),
         problems=tuple(_compatibility_problems(stored, target, candidates)),
-        foreign=work.is_other_cluster,
+        foreign=adapter.is_other_cluster,
     )
 
 
-def _undecryptable_warnings(encrypted: Sequence[str]) -> Iterable[str]:
+def _undecryptable_warnings(encrypted_keys: Sequence[str]) -> Iterable[str]:
     """Yield warnings about the entries that no available key decrypts."""
-    if encrypted:
-        resources = {"nodes" if key.startswith(_NODES) else key.split("/")[2] for key in encrypted}
+    if encrypted_keys:
+        resources = {"nodes" if key.startswith(_NODES) else key.split("/")[2] for key in encrypted_keys}
         yield (
             "these resources have objects that restore cannot decrypt, so it does not check or adapt them: "
             + ", ".join(sorted(resources))
         )
-    if _ROOT_CA_KEY in encrypted:
+    if _ROOT_CA_KEY in encrypted_keys:
         yield (
             "the backup's CA certificate is encrypted, so the backup is treated as this cluster's; "
             "for another cluster's backup, pass its encryption configuration with --keys"
@@ -170,9 +171,9 @@ def _undecryptable_warnings(encrypted: Sequence[str]) -> Iterable[str]:
 
 
 def _compatibility_problems(
-    stored: entries.Entries, target: Cluster, candidates: Sequence[keys.Keys]
+    stored_entries: entries.Entries, target: Cluster, candidates: Sequence[keys.Keys]
 ) -> Iterable[str]:
-    service = _read_object(stored, "/registry/services/specs/default/kubernetes", candidates)
+    service = _read_object(stored_entries, "/registry/services/specs/default/kubernetes", candidates)
     address = service["spec"].get("clusterIP", "") if service else ""
     if address and ipaddress.ip_address(address) not in target.service_cidr:
         yield (
@@ -220,10 +221,10 @@ class _Adapter:
         if rule is None:
             return plaintext
         obj = entries.decode(plaintext)
-        new = rule(obj)
-        if new is None:
+        new_obj = rule(obj)
+        if new_obj is None:
             return None
-        return plaintext if new is obj else entries.encode(new, plaintext)
+        return plaintext if new_obj is obj else entries.encode(new_obj, plaintext)
 
     def _adapt_pod(self, pod: Object) -> Object | None:
         node = pod["spec"].get("nodeName")
@@ -241,11 +242,11 @@ class _Adapter:
         self.restored_nodes.add(name)
         if not self.is_other_cluster:
             return nodes.restore_for_same_cluster(node, target.live.get(name))
-        new = nodes.restore_for_other_cluster(
+        new_obj = nodes.restore_for_other_cluster(
             node, target.live.get(name), target.taints.get(name), target.pod_cidr
         )
-        self.notes += nodes.dropped_node_settings(node, new)
-        return new
+        self.notes += nodes.dropped_node_settings(node, new_obj)
+        return new_obj
 
     def _adapt_config_map(self, config_map: Object) -> Object | None:
         if _CREDENTIAL in (config_map["metadata"].get("labels") or {}):
@@ -264,8 +265,8 @@ class _Adapter:
         return {**secret, "data": {name: data[name] for name in data if name not in ("token", "ca.crt")}}
 
     def _adapt_ca_bundles(self, obj: Object) -> Object:
-        new = self._with_updated_ca_bundles(obj)
-        return obj if new == obj else dict(new)
+        new_obj = self._with_updated_ca_bundles(obj)
+        return obj if new_obj == obj else dict(new_obj)
 
     def _with_updated_ca_bundles(self, value: Any) -> Any:
         if isinstance(value, dict):
@@ -279,7 +280,7 @@ class _Adapter:
 
     def _add_new_ca_to_bundle(self, bundle: str) -> str:
         """Add the new CA to a bundle that has the old one, which still signs certificates in Secrets."""
-        bundled = split_certificates(base64.b64decode(bundle).decode(errors="replace"))
-        if not set(bundled) & set(self._old_ca_certificates):
+        bundled_certs = split_certificates(base64.b64decode(bundle).decode(errors="replace"))
+        if not set(bundled_certs) & set(self._old_ca_certificates):
             return bundle
-        return base64.b64encode("\n".join((*self._new_ca_certificates, *bundled, "")).encode()).decode()
+        return base64.b64encode("\n".join((*self._new_ca_certificates, *bundled_certs, "")).encode()).decode()

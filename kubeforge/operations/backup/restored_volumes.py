@@ -14,9 +14,9 @@ _MAX_NAMES_SHOWN = 10
 
 def _pinned_nodes(volume: Object) -> tuple[str, ...]:
     """Return the nodes that a volume is tied to by name, or none if others can use it too."""
-    required = ((volume.get("spec") or {}).get("nodeAffinity") or {}).get("required") or {}
+    required_affinity = ((volume.get("spec") or {}).get("nodeAffinity") or {}).get("required") or {}
     names: set[str] = set()
-    for term in required.get("nodeSelectorTerms") or ():
+    for term in required_affinity.get("nodeSelectorTerms") or ():
         rules = (*(term.get("matchExpressions") or ()), *(term.get("matchFields") or ()))
         node_lists = [
             rule["values"] for rule in rules if rule["key"] in _NODE_KEYS and rule["operator"] == "In"

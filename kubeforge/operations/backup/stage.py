@@ -135,12 +135,12 @@ def restore_datastore(
     """
     names = [machine.name for machine in datastore_machines(inventory)]
     with tempfile.TemporaryDirectory(prefix="restore.", dir=state.root) as directory:
-        changed = Path(directory, "changes")
-        states.write_atomic(changed, msgspec.json.encode(changes))
+        changes_path = Path(directory, "changes")
+        states.write_atomic(changes_path, msgspec.json.encode(changes))
         arguments = _playbook_arguments(
             inventory,
             kubeforge_data_file=str(data.resolve()),
-            kubeforge_data_changes=str(changed),
+            kubeforge_data_changes=str(changes_path),
             kubeforge_data_revision=revision_after_restore(),
             kubeforge_holders=names,
         )

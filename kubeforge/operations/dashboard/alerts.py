@@ -49,32 +49,36 @@ def _node_alerts(nodes: Sequence[Row], machines: Mapping[str, Row]) -> Iterator[
 
 def _pod_alerts(pods: Sequence[Row]) -> Iterator[Row]:
     """Yield pod alerts, grouping pods with the same problem in one namespace."""
-    unscheduled = [pod for pod in pods if not pod["node"] and pod["tone"] == "warn"]
-    if unscheduled:
+    unscheduled_pods = [pod for pod in pods if not pod["node"] and pod["tone"] == "warn"]
+    if unscheduled_pods:
         names = (
-            f"{unscheduled[0]['namespace']}/{unscheduled[0]['name']}"
-            if len(unscheduled) == 1
-            else f"{len(unscheduled)} pods"
+            f"{unscheduled_pods[0]['namespace']}/{unscheduled_pods[0]['name']}"
+            if len(unscheduled_pods) == 1
+            else f"{len(unscheduled_pods)} pods"
         )
         yield {"tone": "warn", "text": f"{names} cannot be scheduled", "page": "pending"}
-    unhealthy = [pod for pod in pods if pod["tone"] in ("bad", "warn") and pod not in unscheduled]
-    counts = Counter((pod["tone"], pod["namespace"], pod["state"]) for pod in unhealthy)
-    for (tone, namespace, state), count in counts.most_common():
-        first = next(
-            o for o in unhealthy if (o["tone"], o["namespace"], o["state"]) == (tone, namespace, state)
+    unhealthy_pods = [pod for pod in pods if pod["tone"] in ("bad", "warn") and pod not in unscheduled_pods]
+    counts = Counter((pod["tone"], pod["namespace"], pod["state"]) for pod in unhealthy_pods)
+    for (severity, namespace, state), count in counts.most_common():
+        first_pod = next(
+            pod
+            for pod in unhealthy_pods
+            if (pod["tone"], pod["namespace"], pod["state"]) == (severity, namespace, state)
         )
-        subject = first["name"] if count == 1 else f"{count} pods"
+        subject = first_pod["name"] if count == 1 else f"{count} pods"
         state = "not ready" if state == "Running" else state
-        yield {"tone": tone, "text": f"{namespace}/{subject}: {state}", "page": "pods"}
+        yield {"tone": severity, "text": f"{namespace}/{subject}: {state}", "page": "pods"}
 
 
 def _certificate_alerts(certificates: Sequence[Row], now: float) -> Iterator[Row]:
     for certificate in certificates:
-        remaining = certificate["ends"] - now
-        if remaining < EXPIRY_WARNING_SECONDS and not certificate["renewed"]:
-            expiry_text = "has expired" if remaining < 0 else f"expires in {remaining / 86400:.0f} days"
-            tone = "bad" if remaining < EXPIRY_WARNING_SECONDS / 4 else "warn"
-            yield {"tone": tone, "text": f"{certificate['what']} {expiry_text}", "page": "maintenance"}
+        remaining_seconds = certificate["ends"] - now
+        if remaining_seconds < EXPIRY_WARNING_SECONDS and not certificate["renewed"]:
+            expiry_text = (
+                "has expired" if remaining_seconds < 0 else f"expires in {remaining_seconds / 86400:.0f} days"
+            )
+            severity = "bad" if remaining_seconds < EXPIRY_WARNING_SECONDS / 4 else "warn"
+            yield {"tone": severity, "text": f"{certificate['what']} {expiry_text}", "page": "maintenance"}
 
 
 def _backup_alerts(backup: Row) -> Iterator[Row]:

@@ -103,9 +103,9 @@ class Cluster:
         self._informers_synced = True
         self._bump_revision()
 
-    async def _run_periodically(self, seconds: float, work: Callable[[], Awaitable[None]]) -> None:
+    async def _run_periodically(self, seconds: float, operation: Callable[[], Awaitable[None]]) -> None:
         while True:
-            await work()
+            await operation()
             await asyncio.sleep(seconds)
 
     # -- polling
@@ -115,7 +115,7 @@ class Cluster:
         problem = ""
         try:
             await api.raw("GET", "/readyz", timeout=HEALTH_POLL_SECONDS)
-            last = await record.read_last_backup(api)
+            last_backup = await record.read_last_backup(api)
             now = time.time()
             credentials = await users.list_credentials(api, rows.to_datetime(now))
             self._user_credentials = [
@@ -126,7 +126,7 @@ class Cluster:
                 }
                 for credential in credentials
             ]
-            self._backup_row = {"known": True} | (msgspec.to_builtins(last) if last else {})
+            self._backup_row = {"known": True} | (msgspec.to_builtins(last_backup) if last_backup else {})
         except rest.Unavailable as error:
             problem = f"The API is unavailable: {admin_client.failure_reason(error)}"
         except api_errors.StatusError as error:
@@ -138,9 +138,9 @@ class Cluster:
     async def _sample_usage(self, api: rest.Client) -> None:
         """Sample node and pod usage. Without the metrics API, the charts stay empty."""
         usages: list[dict[str, tuple[float, float]]] = []
-        for kind in ("nodes", "pods"):
+        for resource in ("nodes", "pods"):
             try:
-                response = await api.raw("GET", f"{_METRICS}/{kind}", timeout=SAMPLE_SECONDS)
+                response = await api.raw("GET", f"{_METRICS}/{resource}", timeout=SAMPLE_SECONDS)
             except (rest.Unavailable, api_errors.StatusError):
                 return
             usages.append(rows.parse_usage(msgspec.json.decode(response)))
@@ -161,23 +161,25 @@ class Cluster:
         """Ask all machines over SSH, as `kubeforge status` does."""
         loop = asyncio.get_running_loop()
         try:
-            connected = provisioning.with_connections(self._inventory, self._state)
+            connected_inventory = provisioning.with_connections(self._inventory, self._state)
         except errors.KubeforgeError:
             return
-        with futures.ThreadPoolExecutor(max_workers=min(16, len(connected.machines))) as pool:
+        with futures.ThreadPoolExecutor(max_workers=min(16, len(connected_inventory.machines))) as pool:
             in_flight = {
-                machine.name: loop.run_in_executor(pool, machine_status.read, connected, machine, self._state)
-                for machine in connected.machines
+                machine.name: loop.run_in_executor(
+                    pool, machine_status.read, connected_inventory, machine, self._state
+                )
+                for machine in connected_inventory.machines
             }
             statuses = {name: await future for name, future in in_flight.items()}
         self._machine_rows = {
             name: {
-                "problem": reported.problem,
-                "down": reported.down,
-                "count": reported.count,
-                "release": reported.release,
+                "problem": reported_status.problem,
+                "down": reported_status.down,
+                "count": reported_status.count,
+                "release": reported_status.release,
             }
-            for name, reported in statuses.items()
+            for name, reported_status in statuses.items()
         }
         self._certificate_rows = [
             {
@@ -186,8 +188,8 @@ class Cluster:
                 "renewed": expiry.renewed,
                 "authority": expiry.authority,
             }
-            for reported in statuses.values()
-            for expiry in reported.endings
+            for reported_status in statuses.values()
+            for expiry in reported_status.endings
         ]
         self._bump_revision()
 
@@ -266,9 +268,9 @@ class Cluster:
             for node_object in node_objects
         ]
         names = [node["name"] for node in nodes]
-        current = members.read(self._state)
+        current_members = members.read(self._state)
         differences = (
-            list(removal_plan.membership_differences(self._inventory, current, names))
+            list(removal_plan.membership_differences(self._inventory, current_members, names))
             if self._informers_synced
             else []
         )

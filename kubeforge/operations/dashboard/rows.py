@@ -65,17 +65,21 @@ def pod_requests(pod: Object) -> tuple[float, float]:
         init_request = container_requests(container)
         if container.get("restartPolicy") == "Always":
             sidecars = [total + right for total, right in zip(sidecars, init_request, strict=True)]
-            init_peak = [max(peak, right) for peak, right in zip(init_peak, sidecars, strict=True)]
+            init_peak = [
+                max(peak_amount, right) for peak_amount, right in zip(init_peak, sidecars, strict=True)
+            ]
         else:
             init_peak = [
-                max(peak, sidecar + right)
-                for peak, sidecar, right in zip(init_peak, sidecars, init_request, strict=True)
+                max(peak_amount, sidecar + right)
+                for peak_amount, sidecar, right in zip(init_peak, sidecars, init_request, strict=True)
             ]
     overhead = spec.get("overhead") or {}
-    extra = (parse_cores(overhead.get("cpu")), float(quantity.value(overhead.get("memory") or 0)))
+    pod_overhead = (parse_cores(overhead.get("cpu")), float(quantity.value(overhead.get("memory") or 0)))
     cpu, memory = (
-        max(top, sidecar + main) + added
-        for top, sidecar, main, added in zip(init_peak, sidecars, total, extra, strict=True)
+        max(init_amount, sidecar + main_amount) + overhead_amount
+        for init_amount, sidecar, main_amount, overhead_amount in zip(
+            init_peak, sidecars, total, pod_overhead, strict=True
+        )
     )
     return cpu, memory
 
@@ -88,22 +92,22 @@ def _pod_status(pod: Object) -> tuple[str, str]:
     statuses = [*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())]
     for container_status in statuses:
         state = container_status.get("state") or {}
-        waiting_state, terminated = state.get("waiting") or {}, state.get("terminated") or {}
+        waiting_state, terminated_state = state.get("waiting") or {}, state.get("terminated") or {}
         if waiting_state.get("reason") not in (None, "ContainerCreating", "PodInitializing"):
             return waiting_state["reason"], waiting_state.get("message", "")
-        if terminated and terminated.get("exitCode") and status.get("phase") != "Succeeded":
-            return terminated.get("reason") or "Error", terminated.get(
+        if terminated_state and terminated_state.get("exitCode") and status.get("phase") != "Succeeded":
+            return terminated_state.get("reason") or "Error", terminated_state.get(
                 "message"
-            ) or f"exit code {terminated['exitCode']}"
+            ) or f"exit code {terminated_state['exitCode']}"
     if status.get("reason"):
         return status["reason"], status.get("message", "")
     phase = status.get("phase", "Pending")
     if phase == "Pending" and pod["spec"].get("nodeName"):
         return next(
             (
-                r
+                reason
                 for status in statuses
-                if (r := ((status.get("state") or {}).get("waiting") or {}).get("reason"))
+                if (reason := ((status.get("state") or {}).get("waiting") or {}).get("reason"))
             ),
             "ContainerCreating",
         ), ""
@@ -112,18 +116,22 @@ def _pod_status(pod: Object) -> tuple[str, str]:
 
 def pod_row(obj: Object, usage: tuple[float, float] | None, now: float) -> Row:
     metadata, status = obj["metadata"], obj.get("status") or {}
-    word, reason = _pod_status(obj)
+    status_text, reason = _pod_status(obj)
     statuses = status.get("containerStatuses") or ()
-    ready = sum(bool(status.get("ready")) for status in statuses)
+    ready_count = sum(bool(status.get("ready")) for status in statuses)
     count = len(obj["spec"].get("containers") or ())
-    created = to_unix_time(metadata.get("creationTimestamp"))
-    if word == "Completed":
-        tone = "done"
-    elif word == "Running":
-        tone = "ok" if ready == count else "warn"
+    created_at = to_unix_time(metadata.get("creationTimestamp"))
+    if status_text == "Completed":
+        severity = "done"
+    elif status_text == "Running":
+        severity = "ok" if ready_count == count else "warn"
     else:
-        tone = "busy" if word in _TRANSITIONAL_STATES and now - created < _STARTUP_GRACE_SECONDS else "warn"
-        tone = tone if word in _TRANSITIONAL_STATES else "bad"
+        severity = (
+            "busy"
+            if status_text in _TRANSITIONAL_STATES and now - created_at < _STARTUP_GRACE_SECONDS
+            else "warn"
+        )
+        severity = severity if status_text in _TRANSITIONAL_STATES else "bad"
     condition = _find_condition(obj, "PodScheduled")
     if condition.get("status") == "False":
         reason = condition.get("message", "")
@@ -133,12 +141,12 @@ def pod_row(obj: Object, usage: tuple[float, float] | None, now: float) -> Row:
         "namespace": metadata["namespace"],
         "name": metadata["name"],
         "node": obj["spec"].get("nodeName", ""),
-        "state": word,
-        "tone": tone,
+        "state": status_text,
+        "tone": severity,
         "why": reason,
-        "ready": f"{ready}/{count}",
+        "ready": f"{ready_count}/{count}",
         "restarts": sum(int(status.get("restartCount") or 0) for status in statuses),
-        "created": created,
+        "created": created_at,
         "finished": (obj.get("status") or {}).get("phase") in ("Succeeded", "Failed"),
         "asks": [cpu, memory],
         "uses": list(usage) if usage else None,
@@ -146,17 +154,17 @@ def pod_row(obj: Object, usage: tuple[float, float] | None, now: float) -> Row:
     }
 
 
-def _find_condition(obj: Object, kind: str) -> Mapping[str, str]:
+def _find_condition(obj: Object, condition_type: str) -> Mapping[str, str]:
     conditions = (obj.get("status") or {}).get("conditions") or ()
-    return next((condition for condition in conditions if condition.get("type") == kind), {})
+    return next((condition for condition in conditions if condition.get("type") == condition_type), {})
 
 
 def node_row(obj: Object, pods: Sequence[Row], usage: tuple[float, float] | None) -> Row:
     """Return a node's row. `pods` are the rows of its pods."""
     status = obj.get("status") or {}
-    ready = _find_condition(obj, "Ready")
+    ready_condition = _find_condition(obj, "Ready")
     allocatable = status.get("allocatable") or {}
-    running = [row for row in pods if not row["finished"]]
+    running_pods = [row for row in pods if not row["finished"]]
     pressures = [
         condition["type"]
         for condition in status.get("conditions") or ()
@@ -164,7 +172,7 @@ def node_row(obj: Object, pods: Sequence[Row], usage: tuple[float, float] | None
     ]
     roles = sorted(name.removeprefix(_ROLE) for name in labels_of(obj) if name.startswith(_ROLE))
     taints = obj["spec"].get("taints") or ()
-    is_ready = ready.get("status") == "True"
+    is_ready = ready_condition.get("status") == "True"
     return {
         "name": name_of(obj),
         "roles": roles or ["worker"],
@@ -172,7 +180,7 @@ def node_row(obj: Object, pods: Sequence[Row], usage: tuple[float, float] | None
         "tone": "bad" if not is_ready else "warn" if pressures else "ok",
         "why": ", ".join(pressures)
         if is_ready
-        else ready.get("message") or "it has not reported its status yet",
+        else ready_condition.get("message") or "it has not reported its status yet",
         "cordoned": bool(obj["spec"].get("unschedulable")),
         "taints": [
             f"{taint['key']}{'=' + taint['value'] if taint.get('value') else ''}:{taint['effect']}"
@@ -185,17 +193,17 @@ def node_row(obj: Object, pods: Sequence[Row], usage: tuple[float, float] | None
         ),
         "created": to_unix_time(obj["metadata"].get("creationTimestamp")),
         "has": [parse_cores(allocatable.get("cpu")), float(quantity.value(allocatable.get("memory") or 0))],
-        "asked": [sum(row["asks"][index] for row in running) for index in (0, 1)],
+        "asked": [sum(row["asks"][index] for row in running_pods) for index in (0, 1)],
         "uses": list(usage) if usage else None,
-        "pods": len(running),
+        "pods": len(running_pods),
         "room": quantity.value(allocatable.get("pods") or 0),
     }
 
 
 def event_row(obj: Object) -> Row:
-    involved = obj.get("regarding") or obj.get("involvedObject") or {}
+    involved_object = obj.get("regarding") or obj.get("involvedObject") or {}
     series = obj.get("series") or {}
-    last = (
+    last_seen = (
         series.get("lastObservedTime")
         or obj.get("deprecatedLastTimestamp")
         or obj.get("lastTimestamp")
@@ -203,12 +211,12 @@ def event_row(obj: Object) -> Row:
         or obj["metadata"].get("creationTimestamp")
     )
     return {
-        "time": to_unix_time(last),
+        "time": to_unix_time(last_seen),
         "type": obj.get("type", "Normal"),
         "reason": obj.get("reason", ""),
-        "kind": involved.get("kind", ""),
-        "namespace": involved.get("namespace", ""),
-        "name": involved.get("name", ""),
+        "kind": involved_object.get("kind", ""),
+        "namespace": involved_object.get("namespace", ""),
+        "name": involved_object.get("name", ""),
         "text": obj.get("note") or obj.get("message") or "",
         "count": series.get("count") or obj.get("deprecatedCount") or obj.get("count") or 1,
     }

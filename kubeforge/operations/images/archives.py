@@ -72,13 +72,13 @@ class Archive:
         if digest in self._generated_blobs:
             yield self._generated_blobs[digest]
             return
-        offset, remaining = self._blob_locations[digest]
-        while remaining:
-            data = os.pread(self._file_descriptor, min(CHUNK, remaining), offset)
+        offset, remaining_bytes = self._blob_locations[digest]
+        while remaining_bytes:
+            data = os.pread(self._file_descriptor, min(CHUNK, remaining_bytes), offset)
             if not data:
                 raise errors.BundleError(f"{self.path} is truncated")
             yield data
-            offset, remaining = offset + len(data), remaining - len(data)
+            offset, remaining_bytes = offset + len(data), remaining_bytes - len(data)
 
     def _read_json_blob(self, digest: str) -> Any:
         return json.loads(b"".join(self.blob_chunks(digest)))
@@ -140,11 +140,11 @@ class Archive:
         config = self._add_generated_blob(data, _CONFIG)
         layers = []
         for name, digest in zip(image["Layers"], json.loads(data)["rootfs"]["diff_ids"], strict=True):
-            location, kind = files[name], _LAYER
-            if packed := _detect_compression(os.pread(self._file_descriptor, 8, location[0])):
-                digest, kind = self._compute_digest(location), f"{_LAYER}+{packed}"
+            location, media_type = files[name], _LAYER
+            if compression := _detect_compression(os.pread(self._file_descriptor, 8, location[0])):
+                digest, media_type = self._compute_digest(location), f"{_LAYER}+{compression}"
             self._blob_locations[digest] = location
-            layers.append({"mediaType": kind, "digest": digest, "size": location[1]})
+            layers.append({"mediaType": media_type, "digest": digest, "size": location[1]})
         manifest = {"schemaVersion": 2, "mediaType": layout.MANIFEST_TYPE, "config": config, "layers": layers}
         descriptor = self._add_generated_blob(
             json.dumps(manifest, separators=(",", ":")).encode(), layout.MANIFEST_TYPE
@@ -152,34 +152,38 @@ class Archive:
         tags.setdefault(descriptor["digest"], []).extend(image.get("RepoTags") or [])
         return descriptor
 
-    def _add_generated_blob(self, data: bytes, kind: str) -> layout.Descriptor:
+    def _add_generated_blob(self, data: bytes, media_type: str) -> layout.Descriptor:
         digest = f"sha256:{hashlib.sha256(data).hexdigest()}"
         self._generated_blobs[digest] = data
-        return {"mediaType": kind, "digest": digest, "size": len(data)}
+        return {"mediaType": media_type, "digest": digest, "size": len(data)}
 
     def _compute_digest(self, location: tuple[int, int]) -> str:
-        checksum, (offset, remaining) = hashlib.sha256(), location
-        while remaining and (data := os.pread(self._file_descriptor, min(CHUNK, remaining), offset)):
+        checksum, (offset, remaining_bytes) = hashlib.sha256(), location
+        while remaining_bytes and (
+            data := os.pread(self._file_descriptor, min(CHUNK, remaining_bytes), offset)
+        ):
             checksum.update(data)
-            offset, remaining = offset + len(data), remaining - len(data)
+            offset, remaining_bytes = offset + len(data), remaining_bytes - len(data)
         return f"sha256:{checksum.hexdigest()}"
 
     def _has_blob(self, digest: str) -> bool:
         return digest in self._blob_locations or digest in self._generated_blobs
 
-    def _read_variants(self, top: layout.Descriptor) -> dict[str, Variant]:
-        if not self._has_blob(top["digest"]):
+    def _read_variants(self, root_descriptor: layout.Descriptor) -> dict[str, Variant]:
+        if not self._has_blob(root_descriptor["digest"]):
             return {}
-        value = self._read_json_blob(top["digest"])
+        value = self._read_json_blob(root_descriptor["digest"])
         if "manifests" not in value:
-            variant = self._build_variant((), top, value)
+            variant = self._build_variant((), root_descriptor, value)
             return dict([variant]) if variant else {}
         by_architecture: dict[str, Variant] = {}
         for child in value["manifests"]:
             if child.get("platform", {}).get("os") == "unknown" or not self._has_blob(child["digest"]):
                 continue  # an attestation, or a platform that was omitted
             manifest = self._read_json_blob(child["digest"])
-            if "manifests" not in manifest and (variant := self._build_variant((top,), child, manifest)):
+            if "manifests" not in manifest and (
+                variant := self._build_variant((root_descriptor,), child, manifest)
+            ):
                 by_architecture.setdefault(*variant)
         return by_architecture
 
@@ -250,28 +254,28 @@ def _file_locations(file: BinaryIO) -> Iterator[tuple[str, tuple[int, int]]]:
     yield from ((name, locations[target]) for name, target in links.items() if target in locations)
 
 
-def _detect_compression(head: bytes) -> str:
-    return next((name for magic, name in _COMPRESSION_MAGIC.items() if head.startswith(magic)), "")
+def _detect_compression(first_bytes: bytes) -> str:
+    return next((name for magic, name in _COMPRESSION_MAGIC.items() if first_bytes.startswith(magic)), "")
 
 
 @contextlib.contextmanager
 def _uncompressed_path(path: Path) -> Iterator[Path]:
     """Yield the archive's path, decompressing it to a temporary file if necessary."""
     with path.open("rb") as file:
-        program = _detect_compression(file.read(8))
-    if not program:
+        compression = _detect_compression(file.read(8))
+    if not compression:
         yield path
         return
-    if shutil.which(program) is None:
+    if shutil.which(compression) is None:
         raise errors.BundleError(
-            f"{path} is compressed with {program}, which is not installed on this computer",
-            hint=f"install the package {'xz-utils' if program == 'xz' else program}",
+            f"{path} is compressed with {compression}, which is not installed on this computer",
+            hint=f"install the package {'xz-utils' if compression == 'xz' else compression}",
         )
     with tempfile.NamedTemporaryFile(
         prefix="kubeforge-", suffix=".tar", dir=_temporary_directory()
     ) as tar_file:
         result = subprocess.run(
-            [program, "-dc", str(path)], stdout=tar_file, stderr=subprocess.PIPE, check=False
+            [compression, "-dc", str(path)], stdout=tar_file, stderr=subprocess.PIPE, check=False
         )
         if result.returncode:
             raise ValueError((result.stderr.decode(errors="replace").strip().splitlines() or ["damaged"])[-1])

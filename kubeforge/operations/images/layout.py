@@ -46,8 +46,8 @@ def tar_entry(name: str, size: int, chunks: Iterable[bytes]) -> Iterator[bytes]:
     info.size, info.mode = size, 0o644
     yield info.tobuf(tarfile.GNU_FORMAT)
     yield from chunks
-    if rest := size % _BLOCK:
-        yield bytes(_BLOCK - rest)
+    if remainder := size % _BLOCK:
+        yield bytes(_BLOCK - remainder)
 
 
 MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"

@@ -32,24 +32,28 @@ def image_rows(contents_by_node: Mapping[str, nodes.Contents]) -> tuple[Row, ...
     """Return the rows, omitting digest references to images that also have a tag."""
     by_name: dict[str, dict[str, nodes.NodeImage]] = {}
     for machine, contents in contents_by_node.items():
-        tagged = {node_image.digest for name, node_image in contents.images.items() if "@" not in name}
+        tagged_digests = {
+            node_image.digest for name, node_image in contents.images.items() if "@" not in name
+        }
         for name, node_image in contents.images.items():
-            if "@" not in name or node_image.digest not in tagged:
+            if "@" not in name or node_image.digest not in tagged_digests:
                 by_name.setdefault(name, {})[machine] = node_image
     use_counts = {machine: Counter(contents.used) for machine, contents in contents_by_node.items()}
     return tuple(
         Row(
             name=name,
-            size=max(node_image.size for node_image in held_by.values()),
-            machines=tuple(held_by),
-            containers=sum(use_counts[machine][node_image.digest] for machine, node_image in held_by.items()),
-            pinned=any(node_image.pinned for node_image in held_by.values()),
+            size=max(node_image.size for node_image in machine_rows.values()),
+            machines=tuple(machine_rows),
+            containers=sum(
+                use_counts[machine][node_image.digest] for machine, node_image in machine_rows.items()
+            ),
+            pinned=any(node_image.pinned for node_image in machine_rows.values()),
         )
-        for name, held_by in sorted(by_name.items())
+        for name, machine_rows in sorted(by_name.items())
     )
 
 
 def node_image_totals(contents: nodes.Contents) -> Total:
     sizes = {node_image.digest: node_image.size for node_image in contents.images.values()}
-    unused = sum(size for digest, size in sizes.items() if digest not in contents.used)
-    return Total(images=len(sizes), size=sum(sizes.values()), unused=unused)
+    unused_bytes = sum(size for digest, size in sizes.items() if digest not in contents.used)
+    return Total(images=len(sizes), size=sum(sizes.values()), unused=unused_bytes)

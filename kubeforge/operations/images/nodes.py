@@ -62,7 +62,7 @@ def parse(text: str) -> Contents:
     Source: containerd's `ctr images list`; its CRI names each image by its ID too.
     """
     header, images, blobs, containers = text.split(f"{_SECTION_SEPARATOR}\n")
-    architecture, pins = header.splitlines()
+    architecture, pin_support = header.splitlines()
     rows = [row for line in images.splitlines()[1:] if len(row := line.split()) > 4]
     configs = {row[2]: row[0] for row in rows if row[0].startswith("sha256:")}
     by_name = {
@@ -77,7 +77,7 @@ def parse(text: str) -> Contents:
     container_images = [row[1] for line in containers.splitlines()[1:] if len(row := line.split()) > 2]
     return Contents(
         architecture=oci.ARCHITECTURES.get(architecture, architecture),
-        pins=pins == "pins",
+        pins=pin_support == "pins",
         images={name: node_image for name, node_image in by_name.items() if not name.startswith("sha256:")},
         blobs=frozenset(blobs.split()),
         used=tuple(by_name[name].digest for name in container_images if name in by_name),
@@ -155,16 +155,16 @@ def _stream_root_script(
     client: paramiko.SSHClient,
     machine: model.Machine,
     script: str,
-    feed: Callable[[paramiko.Channel], None],
+    send_input: Callable[[paramiko.Channel], None],
 ) -> Iterator[bytes]:
     command, password = connection.wrap_as_root(machine, f"sh -c {shlex.quote(script)}")
     try:
-        running = framing.Command(client, command, TIMEOUT_SECONDS)
-        running.send(password)
-        feed(running.channel)
-        while chunk := running.stdout.read1(1 << 18):
+        remote_command = framing.Command(client, command, TIMEOUT_SECONDS)
+        remote_command.send(password)
+        send_input(remote_command.channel)
+        while chunk := remote_command.stdout.read1(1 << 18):
             yield chunk
-        code, problem = running.wait_for_exit()
+        code, problem = remote_command.wait_for_exit()
     except (OSError, EOFError, paramiko.SSHException) as error:
         if ssh.is_local_error(client, error):
             raise errors.BundleError(f"an image archive cannot be read: {error}") from error

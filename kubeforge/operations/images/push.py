@@ -43,10 +43,10 @@ class Upload(msgspec.Struct, frozen=True, kw_only=True):
 
 def architecture_problems(sources: Sequence[Source], architectures: Mapping[str, str]) -> Iterator[str]:
     """Yield an error for each image that lacks the architecture of some machines."""
-    available: dict[str, set[str]] = {}
+    available_architectures: dict[str, set[str]] = {}
     for _, image in sources:
-        available.setdefault(image.name, set()).update(image.variants)
-    for name, variants in available.items():
+        available_architectures.setdefault(image.name, set()).update(image.variants)
+    for name, variants in available_architectures.items():
         for architecture in sorted(set(architectures.values()) - variants):
             machines = [
                 machine_name
@@ -65,11 +65,13 @@ def _format_machines_with_verb(machines: Sequence[str]) -> str:
 def plan_upload(sources: Sequence[Source], contents: nodes.Contents) -> Upload:
     """Decide what to send to a node. If several images have the same name, the last wins."""
     architecture = contents.architecture
-    selected = {image.name: (archive, image) for archive, image in sources if architecture in image.variants}
+    selected_images = {
+        image.name: (archive, image) for archive, image in sources if architecture in image.variants
+    }
     names: list[str] = []
     index: list[layout.Descriptor] = []
     blobs: dict[archives.Blob, archives.Archive] = {}
-    for name, (archive, image) in selected.items():
+    for name, (archive, image) in selected_images.items():
         variant, digest = image.variants[architecture], str(image.descriptor["digest"])
         node_image = contents.images.get(name)
         if node_image and (node_image.digest == digest or node_image.config == variant.config):
@@ -140,13 +142,13 @@ def run(
                 raise
             upload = full_upload
             _import_images(client, machine, upload, progress)
-        pinned = {
+        pinned_names = {
             references.qualify_image_name_if_valid(name)
             for name in contents.images
             if contents.images[name].pinned
         }
-        if pin and (unpinned := [image.name for _, image in sources if image.name not in pinned]):
-            _pin_images(client, machine, unpinned)
+        if pin and (unpinned_names := [image.name for _, image in sources if image.name not in pinned_names]):
+            _pin_images(client, machine, unpinned_names)
         return PushResult(
             machine=machine.name,
             images=upload.names,

@@ -20,12 +20,12 @@ def fully_qualify_image_name(name: str) -> str:
         raise ValueError(f"{name!r} is not a valid image name")
     tag, digest = match["tag"], match["digest"]
     path = name.removesuffix(f"@{digest}").removesuffix(f":{tag}")
-    host, slash, rest = path.partition("/")
+    host, slash, image_path = path.partition("/")
     if not slash or not (re.search(r"[.:A-Z]", host) or host == "localhost"):
-        host, rest = "docker.io", path
+        host, image_path = "docker.io", path
     if host in ("docker.io", "index.docker.io"):
-        host, rest = "docker.io", rest if "/" in rest else f"library/{rest}"
-    return f"{host}/{rest}@{digest}" if digest else f"{host}/{rest}:{tag or 'latest'}"
+        host, image_path = "docker.io", image_path if "/" in image_path else f"library/{image_path}"
+    return f"{host}/{image_path}@{digest}" if digest else f"{host}/{image_path}:{tag or 'latest'}"
 
 
 def qualify_image_name_if_valid(name: str) -> str:

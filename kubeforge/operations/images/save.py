@@ -38,8 +38,10 @@ def pod_images(pods: Iterable[Object]) -> tuple[str, ...]:
     names: set[str] = set()
     for pod in pods:
         spec = pod.get("spec", {})
-        for kind in ("initContainers", "containers", "ephemeralContainers"):
-            names |= {str(container["image"]) for container in spec.get(kind) or () if container.get("image")}
+        for field in ("initContainers", "containers", "ephemeralContainers"):
+            names |= {
+                str(container["image"]) for container in spec.get(field) or () if container.get("image")
+            }
         names |= {
             str(volume["image"]["reference"])
             for volume in spec.get("volumes") or ()
@@ -66,9 +68,9 @@ def choose_image_sources(
                         machine=machine,
                     ),
                 )
-    available = {name for name, _ in by_key}
+    available_names = {name for name, _ in by_key}
     return tuple(by_key[key] for key in sorted(by_key)), tuple(
-        name for name in names if name not in available
+        name for name in names if name not in available_names
     )
 
 
@@ -89,12 +91,12 @@ class Writer:
         self, source: ImageSource, fetch: Callable[[str], Iterator[bytes]]
     ) -> layout.Descriptor:
         """Download an image for one architecture and return its descriptor."""
-        top = self._fetch_manifest(source.digest, fetch)
-        manifests = [top]
-        if "manifests" in top:
+        root_manifest = self._fetch_manifest(source.digest, fetch)
+        manifests = [root_manifest]
+        if "manifests" in root_manifest:
             children = [
                 child
-                for child in top["manifests"]
+                for child in root_manifest["manifests"]
                 if _matches_architecture(child.get("platform"), source.architecture)
             ]
             manifests = [self._fetch_manifest(child["digest"], fetch) for child in children[:1]]
@@ -111,17 +113,21 @@ class Writer:
                         )
                     )
                     self._written_blobs[descriptor["digest"]] = b""
-        kind = top.get("mediaType") or (layout.INDEX_TYPE if "manifests" in top else layout.MANIFEST_TYPE)
+        media_type = root_manifest.get("mediaType") or (
+            layout.INDEX_TYPE if "manifests" in root_manifest else layout.MANIFEST_TYPE
+        )
         size = len(self._written_blobs[source.digest])
-        return layout.with_image_name({"mediaType": kind, "digest": source.digest, "size": size}, source.name)
+        return layout.with_image_name(
+            {"mediaType": media_type, "digest": source.digest, "size": size}, source.name
+        )
 
     def finish_archive(self, images: Iterable[layout.Descriptor]) -> None:
         self.put(layout.oci_metadata_tar_entries(images))
         self.put([layout.END_OF_ARCHIVE])
 
-    def _fetch_manifest(self, digest: str, fetch: Callable[[str], Iterator[bytes]]) -> Any:
+    def _fetch_manifest(self, digest: str, fetch_blob: Callable[[str], Iterator[bytes]]) -> Any:
         if not (data := self._written_blobs.get(digest)):
-            data = b"".join(_limit_manifest_size(fetch(digest)))
+            data = b"".join(_limit_manifest_size(fetch_blob(digest)))
             self.put(
                 layout.blob_tar_entry(
                     digest, len(data), _verify_blob({"digest": digest, "size": len(data)}, [data])
@@ -176,24 +182,24 @@ def run(
     Raises: errors.MachineError, errors.BundleError.
     """
     by_name = {machine.name: machine for machine in machines}
-    temporary = target.with_name(f".{target.name}.{os.getpid()}")
+    temp_path = target.with_name(f".{target.name}.{os.getpid()}")
     index: dict[tuple[str, str], layout.Descriptor] = {}
     try:
-        with temporary.open("xb") as file:
+        with temp_path.open("xb") as file:
             writer = Writer(file)
             for name in dict.fromkeys(source.machine for source in wanted):
                 machine = by_name[name]
                 with ssh.connect(machine, state.known_hosts) as client:
                     for source in (source for source in wanted if source.machine == name):
                         progress(name, f"sending {source.name}")
-                        fetch = functools.partial(_fetch_blob, client, machine)
-                        index[source.name, source.digest] = writer.download_image(source, fetch)
+                        fetch_blob = functools.partial(_fetch_blob, client, machine)
+                        index[source.name, source.digest] = writer.download_image(source, fetch_blob)
             writer.finish_archive(index.values())
-        temporary.replace(target)
+        temp_path.replace(target)
     except ssh.Unreachable as error:
         raise errors.MachineError([str(error)], hint=error.hint) from error
     except OSError as error:
         raise errors.BundleError(f"{target}: {error.strerror or error}") from error
     finally:
-        temporary.unlink(missing_ok=True)
+        temp_path.unlink(missing_ok=True)
     return writer.size_bytes

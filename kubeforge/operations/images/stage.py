@@ -17,15 +17,15 @@ def archive_paths(inventory: model.Inventory) -> tuple[Path, ...]:
 
     Raises: errors.ConfigError if one is missing.
     """
-    resolved = [
+    resolved_paths = [
         inventory.path.parent / Path(archive).expanduser() for archive in inventory.settings.images.archives
     ]
-    if missing := [path for path in resolved if not path.is_file()]:
+    if missing_paths := [path for path in resolved_paths if not path.is_file()]:
         raise errors.ConfigError(
-            [f"{inventory.path}: images.archives: the file {path} does not exist" for path in missing],
+            [f"{inventory.path}: images.archives: the file {path} does not exist" for path in missing_paths],
             hint="create it with: kubeforge images save FILE",
         )
-    return tuple(resolved)
+    return tuple(resolved_paths)
 
 
 @contextlib.contextmanager

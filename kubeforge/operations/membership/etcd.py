@@ -46,12 +46,12 @@ def list_members(client: paramiko.SSHClient, machine: model.Machine) -> list[quo
                 "no member can be removed without quorum; bring machines back, or run: kubeforge recover-etcd"
             ),
         ) from error
-    healthy = {entry["endpoint"] for entry in json.loads(health) if entry["health"]}
+    healthy_endpoints = {entry["endpoint"] for entry in json.loads(health) if entry["health"]}
     return [
         quorum_check.EtcdMember(
             id=f"{entry['ID']:x}",
             name=entry.get("name", ""),
-            healthy=bool(healthy & set(entry.get("clientURLs", ()))),
+            healthy=bool(healthy_endpoints & set(entry.get("clientURLs", ()))),
             is_learner=entry.get("isLearner", False),
         )
         for entry in json.loads(member_list)["members"]
@@ -80,14 +80,14 @@ def remove(client: paramiko.SSHClient, machine: model.Machine, name: str) -> Non
 
     Raises: errors.VerifyError.
     """
-    for remaining in reversed(range(_TRIES)):
+    for attempts_left in reversed(range(_TRIES)):
         member = check(client, machine, name)
         if not member:
             return
         try:
             machines.as_root(client, machine, f"{_ETCDCTL} --command-timeout=20s member remove {member}")
         except ssh.Unreachable as error:
-            if not remaining:
+            if not attempts_left:
                 raise errors.VerifyError(
                     f"etcd refuses to remove {name}: {error.cause}", hint="run the same command again"
                 ) from error

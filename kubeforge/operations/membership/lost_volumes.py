@@ -23,12 +23,13 @@ def lost_volume_warnings(
     except volume_losses.VolumeListError:
         return  # the API server may be among what this run repairs; the kubelet reports the volumes later
     for machine in inventory.cluster:
-        expected = [volume for volume in volumes if volume.node == machine.name]
+        expected_volumes = [volume for volume in volumes if volume.node == machine.name]
         # A separate data disk survives a reinstallation.
-        on_disk = _volume_names(inventory, machine, state) if expected else []
-        if missing := [volume.title for volume in expected if volume.name not in on_disk]:
+        on_disk = _volume_names(inventory, machine, state) if expected_volumes else []
+        if missing_volumes := [volume.title for volume in expected_volumes if volume.name not in on_disk]:
             yield (
-                f"{machine.name} is a new machine, and the data of {', '.join(missing)} was on the old one. "
+                f"{machine.name} is a new machine, and the data of "
+                f"{', '.join(missing_volumes)} was on the old one. "
                 f"Restore it under {inventory.settings.node_storage.path}, or delete these PVCs and their "
                 "pods to start with empty volumes"
             )

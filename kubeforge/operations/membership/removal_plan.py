@@ -31,16 +31,22 @@ class Removals(msgspec.Struct, frozen=True, kw_only=True):
 
 def find_removals(inventory: model.Inventory, current: Members) -> Removals:
     """Compare the inventory with the members. In a cloud, the provider tracks the workers."""
-    desired = {machine.name: members.from_machine(inventory, machine) for machine in inventory.machines}
+    desired_members = {
+        machine.name: members.from_machine(inventory, machine) for machine in inventory.machines
+    }
     by_cloud = clouds.is_cloud_provider(inventory.settings)
-    removed, changed = [], []
+    removed_members, changed_members = [], []
     for name, member in current.items():
         is_user_provided = member.own or not by_cloud
-        if name not in desired and (is_user_provided or "control_plane" in member.roles):
-            removed.append(member)
-        elif name in desired and is_user_provided and _must_rejoin(member, desired[name], current):
-            changed.append(member)
-    return Removals(gone=tuple(removed), changed=tuple(changed))
+        if name not in desired_members and (is_user_provided or "control_plane" in member.roles):
+            removed_members.append(member)
+        elif (
+            name in desired_members
+            and is_user_provided
+            and _must_rejoin(member, desired_members[name], current)
+        ):
+            changed_members.append(member)
+    return Removals(gone=tuple(removed_members), changed=tuple(changed_members))
 
 
 def split_before_and_after_converge(
@@ -52,32 +58,39 @@ def split_before_and_after_converge(
     are removed last, so that their pods can move there.
     """
     removals = find_removals(inventory, current)
-    new = any(machine.name not in current for machine in inventory.cluster)
-    last = tuple(member for member in removals.gone if new and member.roles == ("workers",))
-    return tuple(member for member in removals.all_members if member not in last), last
+    has_new_machines = any(machine.name not in current for machine in inventory.cluster)
+    deferred_members = tuple(
+        member for member in removals.gone if has_new_machines and member.roles == ("workers",)
+    )
+    return tuple(
+        member for member in removals.all_members if member not in deferred_members
+    ), deferred_members
 
 
-def _must_rejoin(before: members.Member, after: members.Member, current: Members) -> bool:
-    if set(before.roles) - set(after.roles):
+def _must_rejoin(old_member: members.Member, new_member: members.Member, current_members: Members) -> bool:
+    if set(old_member.roles) - set(new_member.roles):
         return True
     # A sole control-plane machine holds all data, so it changes its address in place.
-    is_only_control_plane = [member for member in current.values() if "control_plane" in member.roles] == [
-        before
-    ]
-    return before.address != after.address and not is_only_control_plane
+    is_only_control_plane = [
+        member for member in current_members.values() if "control_plane" in member.roles
+    ] == [old_member]
+    return old_member.address != new_member.address and not is_only_control_plane
 
 
 def describe_removal(member: members.Member, inventory: model.Inventory) -> str:
     """Say in a few words what `up` does to a machine that leaves."""
-    after = inventory.find_machine(member.name)
-    if after is None and clouds.is_cloud_provider(inventory.settings) and not member.own:
+    new_machine = inventory.find_machine(member.name)
+    if new_machine is None and clouds.is_cloud_provider(inventory.settings) and not member.own:
         return "leaves the cluster: the settings no longer include it"
-    if after is None:
+    if new_machine is None:
         return "leaves the cluster: it is no longer in the inventory"
-    now = members.from_machine(inventory, after)
-    if member.address != now.address:
-        return f"leaves and rejoins: its address changed from {member.address} to {now.address}"
-    return f"leaves and rejoins: its role changed from {', '.join(member.roles)} to {', '.join(now.roles)}"
+    new_member = members.from_machine(inventory, new_machine)
+    if member.address != new_member.address:
+        return f"leaves and rejoins: its address changed from {member.address} to {new_member.address}"
+    return (
+        "leaves and rejoins: its role changed from "
+        f"{', '.join(member.roles)} to {', '.join(new_member.roles)}"
+    )
 
 
 def removal_problems(inventory: model.Inventory, current: Members) -> list[str]:
@@ -99,19 +112,21 @@ def removal_problems(inventory: model.Inventory, current: Members) -> list[str]:
             "revert all but one, run up, and then continue with the next"
         )
     for member in removals.changed:
-        after = inventory.find_machine(member.name)
+        new_machine = inventory.find_machine(member.name)
         if (
-            after
-            and "control_plane" in after.groups
-            and "etcd" in set(member.roles) - set(members.from_machine(inventory, after).roles)
+            new_machine
+            and "control_plane" in new_machine.groups
+            and "etcd" in set(member.roles) - set(members.from_machine(inventory, new_machine).roles)
         ):
             lines.append(
                 f"{member.name}: stacked etcd cannot move to dedicated machines; remove the group etcd"
             )
-    grows = len(holders) == 1 and len(inventory.etcd) > 1 and not clouds.is_cloud_provider(inventory.settings)
-    for member in datastore_members(current) if grows else ():
-        after = inventory.find_machine(member.name)
-        if after and after.address != member.address and member.name not in to_remove:
+    is_growing = (
+        len(holders) == 1 and len(inventory.etcd) > 1 and not clouds.is_cloud_provider(inventory.settings)
+    )
+    for member in datastore_members(current) if is_growing else ():
+        new_machine = inventory.find_machine(member.name)
+        if new_machine and new_machine.address != member.address and member.name not in to_remove:
             lines.append(
                 f"{member.name}: the only machine with the cluster's data cannot change its address while "
                 "etcd members are added; run up with the new address first, then add them"

@@ -37,18 +37,18 @@ def find_members(
 
     Raises: errors.ConfigError when one is not in the cluster.
     """
-    current = members.read(state)
-    if set(names) - set(current):
-        from_inventory = {
+    current_members = members.read(state)
+    if set(names) - set(current_members):
+        inventory_members = {
             machine.name: members.from_machine(inventory, machine) for machine in inventory.machines
         }
-        current = drain.list_node_members(state) | from_inventory | current
-    if missing := [name for name in names if name not in current]:
+        current_members = drain.list_node_members(state) | inventory_members | current_members
+    if missing_names := [name for name in names if name not in current_members]:
         raise errors.ConfigError(
-            [f"{name} is not in the cluster" for name in missing],
-            hint=f"its machines are {', '.join(sorted(current))}",
+            [f"{name} is not in the cluster" for name in missing_names],
+            hint=f"its machines are {', '.join(sorted(current_members))}",
         )
-    return tuple(current[name] for name in dict.fromkeys(names))
+    return tuple(current_members[name] for name in dict.fromkeys(names))
 
 
 def remove_machines(
@@ -84,33 +84,33 @@ def remove_machines(
                 controllers, etcd.list_members(client, etcd_machine)
             )
     provider = provisioning.provider(inventory, state)
-    notes: list[str] = []
+    warnings: list[str] = []
     for group in ([other_members] if other_members else []) + [[member] for member in controllers]:
         names = [member.name for member in group]
         with contextlib.ExitStack() as stack:
             member = group[0]
-            voter = (
+            voter_connection = (
                 stack.enter_context(_connect_to_remaining_member(inventory, state, to_remove))
                 if "etcd" in member.roles
                 else None
             )
-            if voter:
-                etcd.check(*voter, member.name)
+            if voter_connection:
+                etcd.check(*voter_connection, member.name)
             if not force:
                 drain.drain_nodes(inventory, state, names, progress, timeout=timeout, control_plane=True)
-            if voter:
+            if voter_connection:
                 progress(member.name, "leaving etcd")
-                etcd.remove(*voter, member.name)
-        provisioned = [member.name for member in group if not member.own]
-        deleted = [name for name in provisioned if provider and name not in rejoining]
-        wiped = [member for member in group if member.name not in deleted]
-        notes += _reset_machines(inventory, state, wiped, progress, force=force)
-        if provider and deleted:
-            provider.delete_machines(progress, deleted)
-        notes += local_volume_cleanup.delete_local_volumes(state, names)
+                etcd.remove(*voter_connection, member.name)
+        provisioned_names = [member.name for member in group if not member.own]
+        deleted_names = [name for name in provisioned_names if provider and name not in rejoining]
+        wiped_members = [member for member in group if member.name not in deleted_names]
+        warnings += _reset_machines(inventory, state, wiped_members, progress, force=force)
+        if provider and deleted_names:
+            provider.delete_machines(progress, deleted_names)
+        warnings += local_volume_cleanup.delete_local_volumes(state, names)
         drain.delete_nodes(state, names)
         members.remove_members(state, names)
-    return tuple(notes)
+    return tuple(warnings)
 
 
 @contextlib.contextmanager
@@ -121,14 +121,16 @@ def _connect_to_remaining_member(
 
     Raises: errors.VerifyError if none responds.
     """
-    current, names = members.read(state), {member.name for member in to_remove}
-    remaining = [
+    current_members, names = members.read(state), {member.name for member in to_remove}
+    remaining_machines = [
         machine
         for machine in inventory.etcd
-        if machine.name not in names and machine.name in current and "etcd" in current[machine.name].roles
+        if machine.name not in names
+        and machine.name in current_members
+        and "etcd" in current_members[machine.name].roles
     ]
     problems = []
-    for machine in remaining:
+    for machine in remaining_machines:
         with contextlib.ExitStack() as stack:
             try:
                 client = stack.enter_context(ssh.connect(machine, state.known_hosts))
@@ -158,23 +160,25 @@ def _reset_machines(
     Raises: errors.ConvergeError if a reachable machine cannot be reset, unless `force` is set.
     """
     fingerprint = identity.cluster_fingerprint(state)
-    machines, notes = [], []
+    machines, warnings = [], []
     for member in to_remove:
         machine = inventory.find_machine(member.name) or members.to_machine(member, inventory)
         try:
-            fact = preflight.gather_facts(machine, state.known_hosts)
+            machine_facts = preflight.gather_facts(machine, state.known_hosts)
         except ssh.Unreachable as error:
-            notes.append(
+            warnings.append(
                 f"{error}; KubeForge is still installed on it. If it comes back, run again: "
                 f"kubeforge remove {member.name}"
             )
             continue
-        if ownership.belongs_to_cluster(fact, fingerprint):
+        if ownership.belongs_to_cluster(machine_facts, fingerprint):
             # The machine's own record of its roles is still valid after the cluster has dropped it.
-            groups = tuple(fact.identity.role.split(", ")) if fact.identity else member.groups
+            groups = (
+                tuple(machine_facts.identity.role.split(", ")) if machine_facts.identity else member.groups
+            )
             machines.append(msgspec.structs.replace(machine, groups=groups))
     if not machines:
-        return notes
+        return warnings
     names = {machine.name for machine in machines}
     all_machines = (*(machine for machine in inventory.machines if machine.name not in names), *machines)
     full_inventory = msgspec.structs.replace(inventory, machines=all_machines)
@@ -185,5 +189,5 @@ def _reset_machines(
     except errors.ConvergeError as error:
         if not force:
             raise
-        notes.append(f"{error.message}; KubeForge is still installed on it")
-    return notes
+        warnings.append(f"{error.message}; KubeForge is still installed on it")
+    return warnings

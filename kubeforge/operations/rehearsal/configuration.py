@@ -105,7 +105,7 @@ def _unsafe_sysctls(inventory: model.Inventory, machine: model.Machine) -> list[
 def _component_flags_for(inventory: model.Inventory) -> dict[str, dict[str, str]]:
     settings = inventory.settings
     gates = ",".join(
-        f"{name}={str(enabled).lower()}" for name, enabled in sorted(settings.feature_gates.items())
+        f"{name}={str(is_enabled).lower()}" for name, is_enabled in sorted(settings.feature_gates.items())
     )
     masks = {4: settings.node_cidr_mask_size, 6: settings.node_cidr_mask_size_ipv6}
     suffixes = {version: f"-ipv{version}" * bool(settings.pod_cidr.second) for version in masks}

@@ -34,8 +34,8 @@ class SnapshotError(Exception):
     """The datastore gave no snapshot."""
 
 
-def _snapshot_header(form: str, size: int) -> bytes:
-    return json.dumps({"format": form, "size": size, "time": time.time()}).encode() + b"\n"
+def _snapshot_header(snapshot_format: str, size: int) -> bytes:
+    return json.dumps({"format": snapshot_format, "size": size, "time": time.time()}).encode() + b"\n"
 
 
 def _as_file_path(path_or_pem: str) -> str:
@@ -77,8 +77,8 @@ def _etcd_messages(endpoint: str, source: dict[str, Any]) -> Iterator[tuple[byte
                 if "result" not in message:
                     raise SnapshotError(str(message.get("error"))[:300])
                 result = message["result"]
-                remaining = result.get("remaining_bytes") or result.get("remainingBytes") or 0
-                yield base64.b64decode(result.get("blob") or ""), int(remaining)
+                remaining_bytes = result.get("remaining_bytes") or result.get("remainingBytes") or 0
+                yield base64.b64decode(result.get("blob") or ""), int(remaining_bytes)
             return
     raise SnapshotError("its JSON gateway is turned off (--enable-grpc-gateway)")
 
@@ -88,11 +88,11 @@ def _stream_etcd_snapshot(source: dict[str, Any]) -> Iterator[bytes]:
     for endpoint in source["endpoints"]:
         messages = _etcd_messages(endpoint, source)
         try:
-            first, remaining = next(messages)
+            first_chunk, remaining_bytes = next(messages)
         except (OSError, ValueError, StopIteration, SnapshotError, http.client.HTTPException) as error:
             problems.append(f"etcd at {endpoint}: {str(error) or type(error).__name__}")
             continue
-        yield _snapshot_header("etcd", len(first) + remaining) + first
+        yield _snapshot_header("etcd", len(first_chunk) + remaining_bytes) + first_chunk
         yield from (chunk for chunk, _ in messages)
         return
     raise SnapshotError("; ".join(problems))

@@ -15,23 +15,27 @@ _ALWAYS_OMITTED = "what only the machines know: containers, mounts, devices and 
 
 def format_report(report: protocol.Report) -> list[str]:
     """Return the report as text."""
-    verdict = "found destructive changes" if report.has_destructive_findings else "found nothing destructive"
-    result = [f"The rehearsal with {report.objects:,} objects, including {report.pods:,} pods, {verdict}."]
+    summary = "found destructive changes" if report.has_destructive_findings else "found nothing destructive"
+    result = [f"The rehearsal with {report.objects:,} objects, including {report.pods:,} pods, {summary}."]
     findings = (*report.findings, protocol.Finding("not-rehearsed", _ALWAYS_OMITTED))
     for severity, title, limit in _SECTIONS:
         section = [finding for finding in findings if finding.severity == severity]
         result += [title] if section else []
         for finding in section:
             names = [_escape_control_characters(name) for name in finding.objects[:limit]]
-            overflow = [f"and {len(finding.objects) - limit:,} more"] if len(finding.objects) > limit else []
+            overflow_lines = (
+                [f"and {len(finding.objects) - limit:,} more"] if len(finding.objects) > limit else []
+            )
             text = _escape_control_characters(finding.text)
             if severity == "destructive":
                 result += [
                     f"  {text}{':' if names else ''}",
-                    *(f"    {name}" for name in (*names, *overflow)),
+                    *(f"    {name}" for name in (*names, *overflow_lines)),
                 ]
             else:
-                result.append(" ".join([f"  {text}:", ", ".join(names), *overflow]) if names else f"  {text}")
+                result.append(
+                    " ".join([f"  {text}:", ", ".join(names), *overflow_lines]) if names else f"  {text}"
+                )
     return result
 
 

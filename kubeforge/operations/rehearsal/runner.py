@@ -57,18 +57,18 @@ def run(rehearsal: Rehearsal, known_hosts: Path, progress: Progress) -> protocol
                 continue
             while (message := _receive_message(process)).report is None:
                 progress("", message.progress)
-        omitted = (protocol.Finding("not-rehearsed", text) for text in rehearsal.not_rehearsed)
-        return msgspec.structs.replace(message.report, findings=(*message.report.findings, *omitted))
+        omitted_findings = (protocol.Finding("not-rehearsed", text) for text in rehearsal.not_rehearsed)
+        return msgspec.structs.replace(message.report, findings=(*message.report.findings, *omitted_findings))
     raise errors.MachineError(problems, hint="make etcd and SSH reachable, and run this again")
 
 
 def check_control_plane_packages() -> None:
     """Raise errors.DevError if this installation cannot run the control plane."""
-    missing = [name for module, name in PACKAGES.items() if importlib.util.find_spec(module) is None]
-    if missing:
+    missing_packages = [name for module, name in PACKAGES.items() if importlib.util.find_spec(module) is None]
+    if missing_packages:
         raise errors.DevError(
-            f"the rehearsal needs Python packages that are not installed: {', '.join(missing)}",
-            hint=f"install them with: {sys.executable} -m pip install {' '.join(missing)}",
+            f"the rehearsal needs Python packages that are not installed: {', '.join(missing_packages)}",
+            hint=f"install them with: {sys.executable} -m pip install {' '.join(missing_packages)}",
         )
 
 
@@ -109,14 +109,14 @@ def _write_to_stdin(process: subprocess.Popen[bytes], data: bytes) -> bool:
 def _feed_snapshot(
     process: subprocess.Popen[bytes], parts: Generator[bytes, None, None], progress: Progress
 ) -> None:
-    size, reported = 0, time.monotonic()
+    size, reported_at = 0, time.monotonic()
     with contextlib.closing(parts):
         for chunk in parts:
             if not _write_to_stdin(process, chunk):
                 return
             size += len(chunk)
-            if time.monotonic() - reported > _PROGRESS_SECONDS:
-                reported = time.monotonic()
+            if time.monotonic() - reported_at > _PROGRESS_SECONDS:
+                reported_at = time.monotonic()
                 progress("", f"received {size >> 20:,} MiB of the snapshot")
     assert process.stdin is not None
     process.stdin.close()

@@ -39,17 +39,17 @@ def stream_snapshot(
 
     Raises: errors.MachineError, also after the first part.
     """
-    program = resources.files("kubeforge.operations.rehearsal").joinpath("remote_program.py").read_text()
+    script = resources.files("kubeforge.operations.rehearsal").joinpath("remote_program.py").read_text()
     # The credentials are part of the input, because other users can read a command line.
-    call = f"\nmain(json.loads({msgspec.json.encode(source).decode()!r}))\n"
+    main_call = f"\nmain(json.loads({msgspec.json.encode(source).decode()!r}))\n"
     command, password = connection.wrap_as_root(machine, "/usr/bin/python3 -I -")
     try:
         with ssh.connect(machine, known_hosts) as client:
-            running = framing.Command(client, command, _TIMEOUT)
-            running.send(password + program + call, last=True)
-            while chunk := running.stdout.read(_CHUNK):
+            remote_command = framing.Command(client, command, _TIMEOUT)
+            remote_command.send(password + script + main_call, last=True)
+            while chunk := remote_command.stdout.read(_CHUNK):
                 yield chunk
-            code, output = running.wait_for_exit()
+            code, output = remote_command.wait_for_exit()
     except ssh.Unreachable as error:
         raise errors.MachineError([str(error)]) from error
     except (OSError, EOFError, paramiko.SSHException) as error:

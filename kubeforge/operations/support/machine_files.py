@@ -37,7 +37,7 @@ def redact_units(text: str, safe: Filter) -> str:
     return "".join(f"{safe_line}\n" for line in lines for safe_line in _redact_unit_line(line.strip(), safe))
 
 
-def _redact_unit_line(line: str, safe: Filter) -> Iterator[str]:
+def _redact_unit_line(line: str, value_filter: Filter) -> Iterator[str]:
     directive, _, value = line.partition("=")
     if _UNIT_FILE.fullmatch(line) or _DIRECTIVES.fullmatch(directive):
         yield line
@@ -47,24 +47,24 @@ def _redact_unit_line(line: str, safe: Filter) -> Iterator[str]:
         except ValueError:
             arguments = [value]
         if directive.startswith("Exec") or directive == "Environment":
-            yield f"{directive}=" + " \\\n  ".join(_redact_arguments(arguments, safe))
+            yield f"{directive}=" + " \\\n  ".join(_redact_arguments(arguments, value_filter))
         else:
             yield f"{directive}={MASK}"
-            safe.mask_value(arguments)
+            value_filter.mask_value(arguments)
 
 
-def _redact_arguments(arguments: list[str], safe: Filter) -> Iterator[str]:
+def _redact_arguments(arguments: list[str], value_filter: Filter) -> Iterator[str]:
     """Filters a command line or a list of variables."""
-    previous = ""
-    for word in arguments:
-        name, equals, value = word.partition("=")
+    previous_word = ""
+    for argument in arguments:
+        name, equals, value = argument.partition("=")
         if equals and re.fullmatch(r"--[a-z][a-z0-9-]*|[A-Z][A-Z0-9_]*", name):
-            yield f"{name}={safe.filter_text(name, value)}"
-        elif re.fullmatch(r"--[a-z][a-z-]*|-[a-zA-Z]", word):
-            yield word
+            yield f"{name}={value_filter.filter_text(name, value)}"
+        elif re.fullmatch(r"--[a-z][a-z-]*|-[a-zA-Z]", argument):
+            yield argument
         else:
-            yield safe.filter_text(previous, word.lstrip("-+!"))
-        previous = word if word.startswith("-") and not equals else ""
+            yield value_filter.filter_text(previous_word, argument.lstrip("-+!"))
+        previous_word = argument if argument.startswith("-") and not equals else ""
 
 
 def redact_config_files(text: str, safe: Filter) -> str:
@@ -74,7 +74,7 @@ def redact_config_files(text: str, safe: Filter) -> str:
     return "".join(f"==> {path} <==\n{_redact_file(path, content, safe)}\n" for path, content in files)
 
 
-def _redact_file(path: str, content: str, safe: Filter) -> str:
+def _redact_file(path: str, content: str, value_filter: Filter) -> str:
     lines = [line for line in content.splitlines() if line.strip() and not line.lstrip().startswith("#")]
     if path.endswith(".cfg"):
         return "".join(f"{line if _HAPROXY.match(line.strip()) else '    ' + MASK}\n" for line in lines)
@@ -85,4 +85,4 @@ def _redact_file(path: str, content: str, safe: Filter) -> str:
             data = tomllib.loads(content) if path.endswith(".toml") else yaml.safe_load(content)
     except (yaml.YAMLError, tomllib.TOMLDecodeError):
         return "This file is left out, because it cannot be parsed.\n"
-    return yaml.safe_dump(safe.filter_data(data), sort_keys=False)
+    return yaml.safe_dump(value_filter.filter_data(data), sort_keys=False)

@@ -55,8 +55,8 @@ def withheld_secrets(safe: safe_values.Filter) -> Iterator[str]:
         if "://" in value and "@" not in value:
             location = value.partition("://")[2].partition("/")[2]  # The host is shown anyway.
         elif "://" in value:
-            user, _, rest = value.partition("://")[2].rpartition("@")
-            location = f"{user} {rest.partition('/')[2]}"
+            user, _, host_part = value.partition("://")[2].rpartition("@")
+            location = f"{user} {host_part.partition('/')[2]}"
         for fragment in {value, *re.split(r"[\s:,=?&/]", location)}:
             if (
                 len(fragment) >= _MIN_WITHHELD_LENGTH
@@ -89,22 +89,22 @@ class Scrubber:
     """Removes the given secrets from text, also in their JSON, URL and base64 forms."""
 
     def __init__(self, secrets: Iterable[str]) -> None:
-        forms = {
-            form
+        encodings = {
+            encoding
             for secret in secrets
             if len(secret) >= _MIN_SECRET_LENGTH
-            for form in (
+            for encoding in (
                 secret,
                 json.dumps(secret)[1:-1],
                 quote(secret, safe=""),
                 base64.b64encode(secret.encode()).decode(),
             )
         }
-        self._secret_encodings = sorted(forms, key=len, reverse=True)
+        self._secret_encodings = sorted(encodings, key=len, reverse=True)
 
     def __call__(self, text: str) -> str:
-        for form in self._secret_encodings:
-            text = text.replace(form, MASK)
+        for encoding in self._secret_encodings:
+            text = text.replace(encoding, MASK)
         for pattern, replacement in _SECRET_PATTERNS:
             text = pattern.sub(replacement, text)
         return text

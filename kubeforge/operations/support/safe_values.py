@@ -69,11 +69,11 @@ def _is_address(text: str) -> bool:
 def _url_origin(url: re.Match[str]) -> str:
     """Keeps a URL's scheme, host and port. Its user, path and query can all hold credentials."""
     _, at_sign, location = url[2].rpartition("@")
-    host, *rest = re.split(r"[/?#]", location, maxsplit=1)
+    host, *path_parts = re.split(r"[/?#]", location, maxsplit=1)
     # After a path, an @ may belong to the path or to a password with a slash in it.
     if not _HOST.fullmatch(host) or (at_sign and re.search(r"[/?#].*@", url[2], re.DOTALL)):
         return url[1] + MASK
-    return f"{url[1]}{MASK + at_sign if at_sign else ''}{host}{'/' + MASK if any(rest) else ''}"
+    return f"{url[1]}{MASK + at_sign if at_sign else ''}{host}{'/' + MASK if any(path_parts) else ''}"
 
 
 class Filter:
@@ -107,10 +107,10 @@ class Filter:
             self.shown_values.add(value)
             return value
         urls = [_URL.fullmatch(item) for item in items]
-        filtered = ",".join(_url_origin(url) for url in urls if url) if all(urls) else MASK
-        if value and filtered != value and filtered != value.removesuffix("/"):
+        filtered_text = ",".join(_url_origin(url) for url in urls if url) if all(urls) else MASK
+        if value and filtered_text != value and filtered_text != value.removesuffix("/"):
             self.withheld_values.add(value)
-        return filtered if value else value
+        return filtered_text if value else value
 
     def filter_data(self, value: Any, name: str = "") -> Any:
         """Filters data without a schema, such as a component's configuration or its flags."""

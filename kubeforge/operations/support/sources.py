@@ -59,9 +59,9 @@ def known_secrets(inventory: model.Inventory, state: states.ClusterState) -> Ite
     """Yield every secret value that we know, so that it can be removed wherever it appears."""
     yield from redaction.secret_values(_settings_as_builtins(inventory))
     yield from redaction.secret_values([machine.variables for machine in inventory.machines])
-    safe = safe_values.Filter()
-    _safe_inventory(inventory, safe)
-    yield from redaction.withheld_secrets(safe)
+    value_filter = safe_values.Filter()
+    _safe_inventory(inventory, value_filter)
+    yield from redaction.withheld_secrets(value_filter)
     yield state_encryption.read_passphrase()
     for path in (state.bootstrap_token_file, state.pki_dir / encryption.KEY_PATH):
         with contextlib.suppress(FileNotFoundError):
@@ -72,18 +72,18 @@ def _settings_as_builtins(inventory: model.Inventory) -> Any:
     return msgspec.to_builtins(inventory.settings, enc_hook=str)
 
 
-def _safe_inventory(inventory: model.Inventory, safe: safe_values.Filter) -> dict[str, Any]:
+def _safe_inventory(inventory: model.Inventory, value_filter: safe_values.Filter) -> dict[str, Any]:
     # Other variables of a machine are the user's own, and may hold anything.
     hosts = {
         machine.name: {
-            "address": safe.filter_settings(machine.address, "address"),
+            "address": value_filter.filter_settings(machine.address, "address"),
             "groups": list(machine.groups),
             "user": machine.ssh_user,
-            "kubelet": safe.filter_settings(machine.kubelet),
+            "kubelet": value_filter.filter_settings(machine.kubelet),
         }
         for machine in inventory.machines
     }
-    return {"settings": safe.filter_settings(inventory.settings), "machines": hosts}
+    return {"settings": value_filter.filter_settings(inventory.settings), "machines": hosts}
 
 
 def collect_admin_host_files(inventory: model.Inventory, state: states.ClusterState) -> Iterator[File]:
@@ -114,7 +114,7 @@ def collect_machine_files(
             f"journalctl --no-pager -q -o short-iso-precise -n {lines} -u {shlex.quote(unit)}"
         )
     files = []
-    safe = safe_values.Filter()
+    value_filter = safe_values.Filter()
     filters = {
         "units.txt": machine_files.redact_units,
         "configuration.txt": machine_files.redact_config_files,
@@ -123,13 +123,13 @@ def collect_machine_files(
         with ssh.connect(host, state.known_hosts) as client:
             for name, command in commands.items():
                 if text := machines.as_root(client, host, f"exec 2>&1; {command}; true"):
-                    filtered = filters[name](text, safe) if name in filters else text
-                    files.append((f"machines/{host.name}/{name}", filtered))
+                    filtered_text = filters[name](text, value_filter) if name in filters else text
+                    files.append((f"machines/{host.name}/{name}", filtered_text))
     except ssh.Unreachable as error:
         files.append((f"machines/{host.name}/unavailable.txt", f"{error}\n"))
     # The machine's files can have secrets that the inventory does not.
-    scrub = redaction.Scrubber(redaction.withheld_secrets(safe))
-    return [(name, scrub(text)) for name, text in files]
+    scrubber = redaction.Scrubber(redaction.withheld_secrets(value_filter))
+    return [(name, scrubber(text)) for name, text in files]
 
 
 def collect_cluster_files(state: states.ClusterState) -> list[File]:
@@ -179,9 +179,9 @@ def _without_termination_messages(value: Any) -> Any:
 
 def _dump_fields(objects: Sequence[Object], fields: Sequence[str]) -> str:
     """Dump selected fields as YAML. Annotations are omitted, because kubectl copies objects into them."""
-    trimmed = [
+    trimmed_objects = [
         {key: obj["metadata"][key] for key in ("namespace", "name", "labels") if key in obj["metadata"]}
         | {field: obj[field] for field in fields if field in obj}
         for obj in objects
     ]
-    return yaml.dump(trimmed, Dumper=getattr(yaml, "CSafeDumper", yaml.SafeDumper), sort_keys=False)
+    return yaml.dump(trimmed_objects, Dumper=getattr(yaml, "CSafeDumper", yaml.SafeDumper), sort_keys=False)

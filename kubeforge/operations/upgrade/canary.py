@@ -25,12 +25,12 @@ POLL = 0.25
 def canary_pod(settings: schema.ClusterSettings, node: str, seconds: float) -> Object:
     name = f"kubernetes.default.svc.{settings.cluster_domain}"
     family = "ipv6:" if settings.service_cidr.first.version == 6 else ""
-    with_busybox = f"for try in 1 2 3 4 5; do nslookup {name} && exit; sleep 1; done; exit 1"
+    busybox_script = f"for try in 1 2 3 4 5; do nslookup {name} && exit; sleep 1; done; exit 1"
     container = {
         "name": "canary",
         "image": settings.images.test or images.BUSYBOX,
         "imagePullPolicy": "IfNotPresent",
-        "command": ["sh", "-c", with_busybox]
+        "command": ["sh", "-c", busybox_script]
         if settings.images.test
         else ["nettool", "probe", f"dns={family}{name}"],
         "terminationMessagePolicy": "FallbackToLogsOnError",
@@ -64,17 +64,17 @@ def check_node_with_canary(
 
 async def _run_canary_pod(manifest: Object, state: states.ClusterState, seconds: float) -> str:
     async with admin_client.client(state) as api:
-        current: Object = await api.create(PODS, manifest, NAMESPACE)
-        name, deadline = current["metadata"]["name"], time.monotonic() + seconds
+        current_pod: Object = await api.create(PODS, manifest, NAMESPACE)
+        name, deadline = current_pod["metadata"]["name"], time.monotonic() + seconds
         try:
-            while (phase := current["status"].get("phase")) not in ("Succeeded", "Failed"):
+            while (phase := current_pod["status"].get("phase")) not in ("Succeeded", "Failed"):
                 if time.monotonic() > deadline:
-                    return verify.pod_failure_reason(current) or await _canary_unfinished_reason(
+                    return verify.pod_failure_reason(current_pod) or await _canary_unfinished_reason(
                         api, name, phase
                     )
                 await asyncio.sleep(POLL)
-                current = await api.get(PODS, name, NAMESPACE)
-            return "" if phase == "Succeeded" else verify.pod_failure_reason(current) or "it has failed"
+                current_pod = await api.get(PODS, name, NAMESPACE)
+            return "" if phase == "Succeeded" else verify.pod_failure_reason(current_pod) or "it has failed"
         finally:
             with contextlib.suppress(rest.Unavailable, api_errors.StatusError):
                 await api.delete(PODS, name, NAMESPACE)

@@ -48,7 +48,7 @@ def run(
     inputs = role_inputs.role_input_digests(
         converge.write_ansible_inventory(inventory, state, bundle_of), state.root
     )
-    run = _Rollout(inventory, state, progress, has_etcd, switch)
+    config_rollout = _Rollout(inventory, state, progress, has_etcd, switch)
     if opens_firewalls and (
         out_of_scope := tuple(
             machine.name for machine in inventory.machines if not scope.includes_machine(machine.name)
@@ -56,26 +56,28 @@ def run(
     ):
         progress("", "opening the other machines' firewalls for the new ones")
         firewalls = selection.Selection(out_of_scope, frozenset({"base_firewall"}))
-        run.run_playbook(
+        config_rollout.run_playbook(
             converge.SITE_PLAYBOOK, "firewall", {}, *firewalls.playbook_arguments(), "--skip-tags", "wait"
         )
-    selected = selection.select_machines_and_roles(inventory, state, inputs, scope, progress)
-    if selected.machines:
-        run.apply(selected, inputs)
-        if selected.roles is not None:
+    selected_work = selection.select_machines_and_roles(inventory, state, inputs, scope, progress)
+    if selected_work.machines:
+        config_rollout.apply(selected_work, inputs)
+        if selected_work.roles is not None:
             # One role's change can affect another's service, which then shows as drift.
-            changed = selection.Scope(limit=frozenset(selected.machines))
+            changed_scope = selection.Scope(limit=frozenset(selected_work.machines))
             if (
-                remaining := selection.select_machines_and_roles(inventory, state, inputs, changed, progress)
+                remaining_work := selection.select_machines_and_roles(
+                    inventory, state, inputs, changed_scope, progress
+                )
             ).machines:
-                run.apply(remaining, inputs)
-    left_out = selection.outdated_machines_outside_limit(inventory, state, inputs, scope)
-    if not left_out:
+                config_rollout.apply(remaining_work, inputs)
+    skipped_machines = selection.outdated_machines_outside_limit(inventory, state, inputs, scope)
+    if not skipped_machines:
         unfinished.clear_unfinished_rollout(
             state
         )  # also if the inventory has returned to what the machines have
-    counts = {machine.name: run.change_counts[machine.name] for machine in inventory.machines}
-    return converge.Result(changed=counts, left_out=tuple(left_out))
+    counts = {machine.name: config_rollout.change_counts[machine.name] for machine in inventory.machines}
+    return converge.Result(changed=counts, left_out=tuple(skipped_machines))
 
 
 class _Rollout:
@@ -113,18 +115,18 @@ class _Rollout:
 
     def apply(self, selected: selection.Selection, inputs: selection.Inputs) -> None:
         with tempfile.TemporaryDirectory(prefix="kubeforge-rollout-") as directory:
-            deferred_dir, calls = Path(directory, "held"), Path(directory, "calls")
-            calls.mkdir()
-            variables = self._step_variables("hold", deferred_dir) | {"kubeforge_records": str(calls)}
+            deferred_dir, calls_dir = Path(directory, "held"), Path(directory, "calls")
+            calls_dir.mkdir()
+            variables = self._step_variables("hold", deferred_dir) | {"kubeforge_records": str(calls_dir)}
             self.run_playbook(converge.SITE_PLAYBOOK, "converge", variables, *selected.playbook_arguments())
             for name in inputs.keys() & set(selected.machines):
-                if (calls / name).exists():
-                    records.save(self._state, name, inputs[name], calls / name, selected.roles)
+                if (calls_dir / name).exists():
+                    records.save(self._state, name, inputs[name], calls_dir / name, selected.roles)
             if units := _read_deferred_units(deferred_dir):
                 self._roll_out_waves(selected, units, self._step_variables("apply", deferred_dir))
 
     def _roll_out_waves(
-        self, selected: selection.Selection, units: dict[str, set[str]], variables: dict[str, object]
+        self, selected_work: selection.Selection, units: dict[str, set[str]], variables: dict[str, object]
     ) -> None:
         rollout.run(
             self._state,
@@ -133,7 +135,7 @@ class _Rollout:
                 converge.SITE_PLAYBOOK,
                 f"rollout-{wave.machines[0]}",
                 variables,
-                *selected.playbook_arguments(wave.machines),
+                *selected_work.playbook_arguments(wave.machines),
             ),
             self._progress,
             "the rollout",
@@ -144,7 +146,7 @@ class _Rollout:
             checks=rollout.Checks(inventory=self._inventory, changed=units, runs_canary=True),
         )
         self.run_playbook(
-            converge.SITE_PLAYBOOK, "wait", {}, "--tags", "wait", "--limit", ",".join(selected.machines)
+            converge.SITE_PLAYBOOK, "wait", {}, "--tags", "wait", "--limit", ",".join(selected_work.machines)
         )
 
 
@@ -170,11 +172,11 @@ def plan_waves(
         if machine.name in names and waves.wave_kind(machine) == "workers"
     ]
     batch = inventory.settings.upgrade.batch
-    first = waves.plan_waves(inventory.machines, set(names) - set(workers[1:]), batch)
-    return (*first, *waves.plan_waves(inventory.machines, workers[1:], batch))
+    first_waves = waves.plan_waves(inventory.machines, set(names) - set(workers[1:]), batch)
+    return (*first_waves, *waves.plan_waves(inventory.machines, workers[1:], batch))
 
 
 def api_port(inventory: model.Inventory) -> int:
     """Return the port on which an API server has to respond: our load balancers know only the default."""
-    configured = inventory.settings.component_flags.get("kube-apiserver", {}).get("secure-port")
-    return int(configured, 0) if configured and not inventory.load_balancer else _API_PORT
+    configured_port = inventory.settings.component_flags.get("kube-apiserver", {}).get("secure-port")
+    return int(configured_port, 0) if configured_port and not inventory.load_balancer else _API_PORT

@@ -29,11 +29,11 @@ def drain_nodes_during_block(
     Raises: errors.VerifyError.
     """
     with _convert_api_errors():
-        open_ones = asyncio.run(_annotate_schedulable_nodes(state, names))
-    drain.drain_nodes(inventory, state, open_ones, progress, control_plane=True)
+        schedulable_nodes = asyncio.run(_annotate_schedulable_nodes(state, names))
+    drain.drain_nodes(inventory, state, schedulable_nodes, progress, control_plane=True)
     yield
     with _convert_api_errors():
-        asyncio.run(uncordon(state, open_ones))
+        asyncio.run(uncordon(state, schedulable_nodes))
 
 
 def uncordon_drained_nodes(state: states.ClusterState) -> tuple[str, ...]:
@@ -71,11 +71,11 @@ async def _annotate_schedulable_nodes(state: states.ClusterState, names: Collect
     """Annotate those of the nodes that are schedulable, and return their names."""
     async with admin_client.client(state) as api:
         nodes = (await api.list(NODES)).items
-        open_ones = [meta.name_of(node) for node in nodes if not node["spec"].get("unschedulable")]
-        schedulable = [name for name in open_ones if name in names]
-        for name in schedulable:
+        schedulable_nodes = [meta.name_of(node) for node in nodes if not node["spec"].get("unschedulable")]
+        schedulable_names = [name for name in schedulable_nodes if name in names]
+        for name in schedulable_names:
             await api.patch(NODES, name, {"metadata": {"annotations": {DRAINED_ANNOTATION: "true"}}})
-    return schedulable
+    return schedulable_names
 
 
 @contextlib.contextmanager

@@ -44,18 +44,18 @@ def etcd_upgrade_path(running: Mapping[str, str], target: str) -> dict[str, list
     releases before 3.5.26 can leave membership data that 3.6 misreads.
     """
     minors = {name: software.parse_version(version)[:2] for name, version in running.items()}
-    goal = software.parse_version(target)[:2]
-    oldest = min(minors.values(), default=goal)
-    if oldest >= goal:
+    target_minor = software.parse_version(target)[:2]
+    oldest_minor = min(minors.values(), default=target_minor)
+    if oldest_minor >= target_minor:
         return {}
     intermediate = {
         minor: version
         for minor, version in software.etcd_versions().items()
-        if oldest < minor < goal or minor == oldest == (3, 5)
+        if oldest_minor < minor < target_minor or minor == oldest_minor == (3, 5)
     }
     return {
         version: [name for name in minors if minors[name] <= minor]
-        for minor, version in (intermediate | {goal: target}).items()
+        for minor, version in (intermediate | {target_minor: target}).items()
     }
 
 
@@ -66,15 +66,18 @@ def plan_etcd_upgrade_steps(
     settings = inventory.settings.software
     if settings.source != "upstream":
         return ()
-    running = {
-        machine.name: fact.programs["etcd"].version
+    running_versions = {
+        machine.name: machine_facts.programs["etcd"].version
         for machine in inventory.etcd
-        if (fact := facts_by_machine[machine.name]).has_etcd_data and "etcd" in fact.programs
+        if (machine_facts := facts_by_machine[machine.name]).has_etcd_data
+        and "etcd" in machine_facts.programs
     }
     get_package = functools.partial(releases.fetch_package, inventory, "etcd", progress=report)
     return tuple(
         Step(version, {name: get_package(version, facts_by_machine[name].arch) for name in names})
-        for version, names in etcd_upgrade_path(running, settings.versions.etcd.removeprefix("v")).items()
+        for version, names in etcd_upgrade_path(
+            running_versions, settings.versions.etcd.removeprefix("v")
+        ).items()
     )
 
 

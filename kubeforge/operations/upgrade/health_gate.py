@@ -49,13 +49,13 @@ def rollout_stop_reason(
     """
     if now.silent:
         return "" if before.silent else f"the API has become unavailable: {now.silent}"
-    stale_nodes = [name for name, beat in (stale or {}).items() if now.heartbeats.get(name) == beat]
+    stale_nodes = [name for name, heartbeat in (stale or {}).items() if now.heartbeats.get(name) == heartbeat]
     reasons = {
         **dict.fromkeys(stale_nodes, "its kubelet has not reported since the restart"),
         **now.not_ready,
     }
-    ill = [name for name in reasons if name in touched and name not in before.not_ready]
-    return "; ".join(f"{name} is not Ready: {reasons[name]}" for name in sorted(ill))
+    unhealthy_nodes = [name for name in reasons if name in touched and name not in before.not_ready]
+    return "; ".join(f"{name} is not Ready: {reasons[name]}" for name in sorted(unhealthy_nodes))
 
 
 def node_findings(touched: Collection[str], before: Health, now: Health) -> Iterator[Finding]:
@@ -63,20 +63,20 @@ def node_findings(touched: Collection[str], before: Health, now: Health) -> Iter
     if before.silent:
         return
     for name in touched:
-        if new := [
+        if new_conditions := [
             condition
             for condition in now.pressure.get(name, ())
             if condition not in before.pressure.get(name, ())
         ]:
             message = (
-                f"{name} now has {' and '.join(new)}, so its kubelet evicts pods; "
+                f"{name} now has {' and '.join(new_conditions)}, so its kubelet evicts pods; "
                 "check the eviction thresholds and reserved resources"
             )
             yield Finding(message, f"see: kubectl describe node {name}", is_final=True)
-    if stopped := sorted(text for uid, text in now.stopped.items() if uid in before.running):
-        suffix = f" ({len(stopped) - 1} more pods were stopped)" if stopped[1:] else ""
+    if stopped_pods := sorted(text for uid, text in now.stopped.items() if uid in before.running):
+        suffix = f" ({len(stopped_pods) - 1} more pods were stopped)" if stopped_pods[1:] else ""
         yield Finding(
-            stopped[0] + suffix,
+            stopped_pods[0] + suffix,
             "see: kubectl get pods -A --field-selector status.phase=Failed",
             is_final=True,
         )
@@ -96,14 +96,20 @@ def service_findings(
         if report.error and not before[machine].error:
             yield Finding(f"the services of {machine} cannot be checked: {report.error}", "check the machine")
         for unit, service in report.services.items():
-            previous = before[machine].services.get(unit)
-            if previous is None or previous.problem or (unit, service.problem) in known_problems:
+            previous_report = before[machine].services.get(unit)
+            if (
+                previous_report is None
+                or previous_report.problem
+                or (unit, service.problem) in known_problems
+            ):
                 continue
             # A deliberate restart resets systemd's counter.
-            crashes = service.restarts - (previous.restarts if service.restarts >= previous.restarts else 0)
+            crash_count = service.restarts - (
+                previous_report.restarts if service.restarts >= previous_report.restarts else 0
+            )
             log = f"\nits last log line: {service.log}" if service.log else ""
             hint = f"see: {service_health.log_command(machine, unit)}"
             if service.problem:
                 yield Finding(service_health.describe_failure(machine, unit, service) + log, hint)
-            elif crashes >= MAX_CRASHES and service.uptime < STABLE_SECONDS:
-                yield Finding(f"{unit} on {machine} has exited {crashes} times", hint)
+            elif crash_count >= MAX_CRASHES and service.uptime < STABLE_SECONDS:
+                yield Finding(f"{unit} on {machine} has exited {crash_count} times", hint)

@@ -36,7 +36,7 @@ def run(
     Raises: errors.ConvergeError, errors.VerifyError; the next run goes on with the machines that are left.
     """
     settings = inventory.settings.upgrade
-    changed: dict[str, int] = {}
+    changed_by_machine: dict[str, int] = {}
 
     def run_playbook(names: Sequence[str], tag: str) -> None:
         result = converge.play(
@@ -48,15 +48,15 @@ def run(
             arguments=("--limit", ",".join(names), "--tags", tag),
         )
         for name, count in result.changed.items():
-            changed[name] = changed.get(name, 0) + count
+            changed_by_machine[name] = changed_by_machine.get(name, 0) + count
 
     def update_wave(wave: Wave) -> None:
         with drain_if_needed(wave.machines, settings.drain == "always"):
             run_playbook(wave.machines, "packages")
-        rebooting = [name for name in wave.machines if _needs_reboot(inventory, state, name)]
-        if rebooting:
-            with drain_if_needed(rebooting, settings.drain != "never"):
-                run_playbook(rebooting, "reboot")
+        rebooting_names = [name for name in wave.machines if _needs_reboot(inventory, state, name)]
+        if rebooting_names:
+            with drain_if_needed(rebooting_names, settings.drain != "never"):
+                run_playbook(rebooting_names, "reboot")
 
     def drain_if_needed(names: Sequence[str], should_drain: bool) -> contextlib.AbstractContextManager[None]:
         return (
@@ -74,7 +74,7 @@ def run(
         "updating packages",
         checks=rollout.Checks(inventory=inventory, command="kubeforge up --packages"),
     )
-    return changed
+    return changed_by_machine
 
 
 def _needs_reboot(inventory: model.Inventory, state: states.ClusterState, name: str) -> bool:

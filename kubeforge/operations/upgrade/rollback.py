@@ -34,20 +34,22 @@ def plan_rollback(
     Raises: errors.StateError if no rollback is possible.
     """
     releases = upgrade.machine_releases(facts_by_machine, fingerprint)
-    previous_releases = {name: fact.former for name, fact in facts_by_machine.items() if fact.former}
+    previous_releases = {
+        name: machine_facts.former for name, machine_facts in facts_by_machine.items() if machine_facts.former
+    }
     if not previous_releases:
         raise errors.StateError(
             "no machine has a previous release to roll back to",
             hint="the previous release is kept from an upgrade until the next change of release",
         )
     targets = sorted(set(previous_releases.values()))
-    without_copy = [
+    machines_without_copy = [
         name
         for name, release_name in releases.items()
         if name not in previous_releases and release_name not in targets
     ]
-    if len(targets) > 1 or without_copy:
-        names = ", ".join(without_copy) or ", ".join(
+    if len(targets) > 1 or machines_without_copy:
+        names = ", ".join(machines_without_copy) or ", ".join(
             f"{name}: {release_name}" for name, release_name in sorted(previous_releases.items())
         )
         raise errors.StateError(
@@ -55,8 +57,10 @@ def plan_rollback(
             hint="they joined or were replaced after the upgrade; fix the problem and run: kubeforge up",
         )
     waves = plan_waves(inventory.machines, previous_releases, inventory.settings.upgrade.batch, back=True)
-    now = ", ".join(sorted({releases[name] for name in previous_releases if name in releases} - set(targets)))
-    return Rollback(now=now or "an unfinished upgrade", to=targets[0], waves=waves)
+    current_release = ", ".join(
+        sorted({releases[name] for name in previous_releases if name in releases} - set(targets))
+    )
+    return Rollback(now=current_release or "an unfinished upgrade", to=targets[0], waves=waves)
 
 
 def run(

@@ -67,32 +67,37 @@ def run(
 
     Raises: errors.ConvergeError or errors.VerifyError, with a hint that says how far the rollout got.
     """
-    at_start = read_health(state)
-    tested: set[tuple[str, str]] = set()
+    initial_health = read_health(state)
+    tested_units: set[tuple[str, str]] = set()
     known_problems: set[tuple[str, str]] = set()
     for number, wave in enumerate(waves):
-        completed = [name for past_wave in waves[:number] for name in past_wave.machines]
-        remaining = [name for next_wave in waves[number + 1 :] for name in next_wave.machines]
+        completed_names = [name for past_wave in waves[:number] for name in past_wave.machines]
+        remaining_names = [name for next_wave in waves[number + 1 :] for name in next_wave.machines]
         if checks:
             unfinished.record_unfinished_rollout(
-                state, description, checks.command, completed, [*wave.machines, *remaining]
+                state, description, checks.command, completed_names, [*wave.machines, *remaining_names]
             )
         progress("", f"{number + 1} of {len(waves)}: {', '.join(wave.machines)}")
-        changed = checks.changed if checks else {}
-        untested = {(wave.kind, unit) for name in wave.machines for unit in changed.get(name, ())} - tested
-        tested |= untested
-        gate = _HealthGate(state, wave, checks, {unit for _, unit in untested}, progress)
+        changed_by_machine = checks.changed if checks else {}
+        untested_units = {
+            (wave.kind, unit) for name in wave.machines for unit in changed_by_machine.get(name, ())
+        } - tested_units
+        tested_units |= untested_units
+        gate = _HealthGate(state, wave, checks, {unit for _, unit in untested_units}, progress)
         known_problems |= gate.full_datastore_problems()
         try:
             change(wave)
-            gate.wait_until_healthy(at_start, restarts_kubelet, known_problems)
+            gate.wait_until_healthy(initial_health, restarts_kubelet, known_problems)
         except (errors.ConvergeError, errors.VerifyError) as error:
             if revert is not None:
                 is_restored, error.hint = _revert_wave(revert, wave, error)
-                if is_restored and not completed:
+                if is_restored and not completed_names:
                     unfinished.clear_unfinished_rollout(state)
             error.hint = "; ".join(
-                filter(None, (error.hint, _describe_stopped_rollout(description, completed, remaining)))
+                filter(
+                    None,
+                    (error.hint, _describe_stopped_rollout(description, completed_names, remaining_names)),
+                )
             )
             raise
     unfinished.clear_unfinished_rollout(state)
@@ -152,17 +157,17 @@ class _HealthGate:
         Raises: errors.VerifyError.
         """
         heartbeats = self._health_before_wave.heartbeats
-        stale = {
+        stale_heartbeats = {
             name: heartbeats[name]
             for name in self._machine_names
             if name in restarts_kubelet and name in heartbeats
         }
-        started = time.monotonic()
+        start_time = time.monotonic()
         if self._observe_seconds:
             self._progress(self._machine_names[0], f"watching for {self._observe_seconds:.0f} s")
         while True:
-            elapsed = time.monotonic() - started
-            findings = self._node_findings(at_start, stale)
+            elapsed = time.monotonic() - start_time
+            findings = self._node_findings(at_start, stale_heartbeats)
             if not findings and elapsed >= self._observe_seconds:
                 findings = list(
                     health_gate.service_findings(
@@ -175,22 +180,26 @@ class _HealthGate:
                 findings = findings or self._canary_findings()
                 if not findings:
                     return
-            if findings and (findings[0].is_final or time.monotonic() - started > DEADLINE * self._slowdown):
+            if findings and (
+                findings[0].is_final or time.monotonic() - start_time > DEADLINE * self._slowdown
+            ):
                 message = "\n".join(finding.message for finding in findings)
                 raise errors.VerifyError(message, hint=findings[0].hint)
             # On a slow machine, the checks take CPU time from the services that are starting.
             time.sleep((POLL if elapsed < 2 else 2 * POLL) * self._slowdown)
 
     def _node_findings(
-        self, at_start: health_gate.Health, stale: Mapping[str, str]
+        self, initial_health: health_gate.Health, stale_heartbeats: Mapping[str, str]
     ) -> list[health_gate.Finding]:
-        now = read_health(self._state, self._machine_names)
+        current_health = read_health(self._state, self._machine_names)
         findings = (
-            list(health_gate.node_findings(self._machine_names, self._health_before_wave, now))
+            list(health_gate.node_findings(self._machine_names, self._health_before_wave, current_health))
             if self._is_strict
             else []
         )
-        if problem := health_gate.rollout_stop_reason(self._machine_names, at_start, now, stale):
+        if problem := health_gate.rollout_stop_reason(
+            self._machine_names, initial_health, current_health, stale_heartbeats
+        ):
             findings.append(health_gate.Finding(problem, f"see: kubeforge logs -m {self._machine_names[0]}"))
         return findings
 
@@ -212,22 +221,28 @@ class _HealthGate:
         return [health_gate.Finding(message, f"see: kubeforge logs -m {node}")] if problem else []
 
 
-def _revert_wave(revert: Change, wave: Wave, cause: errors.KubeforgeError) -> tuple[bool, str]:
+def _revert_wave(revert_change: Change, wave: Wave, cause: errors.KubeforgeError) -> tuple[bool, str]:
     """Revert the wave. Return whether that succeeded, and the hint that says so."""
     names = ", ".join(wave.machines)
     try:
-        revert(wave)
+        revert_change(wave)
     except errors.ConvergeError as error:
         return False, f"{cause.hint}; the previous configuration did not come back either ({error.message})"
-    restored = f"the previous configuration is restored on {names}; fix the cause and run the command again"
-    return True, f"{cause.hint}; {restored}" if isinstance(cause, errors.VerifyError) else restored
+    restored_message = (
+        f"the previous configuration is restored on {names}; fix the cause and run the command again"
+    )
+    return True, f"{cause.hint}; {restored_message}" if isinstance(
+        cause, errors.VerifyError
+    ) else restored_message
 
 
-def _describe_stopped_rollout(description: str, completed: Sequence[str], remaining: Sequence[str]) -> str:
+def _describe_stopped_rollout(
+    description: str, completed_names: Sequence[str], remaining_names: Sequence[str]
+) -> str:
     """Describe which machines a stopped rollout has changed and which it has not."""
     parts = (
-        f"done: {', '.join(completed)}" if completed else "",
-        f"untouched: {', '.join(remaining)}" if remaining else "",
+        f"done: {', '.join(completed_names)}" if completed_names else "",
+        f"untouched: {', '.join(remaining_names)}" if remaining_names else "",
     )
     return f"{description} stopped here ({'; '.join(filter(None, parts)) or 'no other machine is affected'})"
 
@@ -237,13 +252,13 @@ def read_health(state: states.ClusterState, with_pods_of: Collection[str] = ()) 
     return asyncio.run(_query_health(state, with_pods_of))
 
 
-async def _query_health(state: states.ClusterState, with_pods_of: Collection[str]) -> health_gate.Health:
+async def _query_health(state: states.ClusterState, pod_nodes: Collection[str]) -> health_gate.Health:
     async with admin_client.client(state) as api:
         try:
             nodes = (await api.list(NODES)).items
             pods = [
                 pod
-                for name in with_pods_of
+                for name in pod_nodes
                 for pod in (await api.list(PODS, field_selector=f"spec.nodeName={name}")).items
             ]
         except rest.Unavailable as error:

@@ -32,13 +32,13 @@ def prepare_software_changes(
 
     Raises: errors.BundleError, errors.ConfigError.
     """
-    programs = {name: fact.programs for name, fact in facts_by_machine.items()}
-    switch = switching.plan_switch(
+    programs = {name: machine_facts.programs for name, machine_facts in facts_by_machine.items()}
+    switch_plan = switching.plan_switch(
         inventory, programs, portable_containers=identity.has_upstream_container_hashes(state)
     )
-    if switch.problems:
-        raise errors.ConfigError(switch.problems, hint="nothing was installed")
-    if switch.changes and upgrade.plan_upgrade(
+    if switch_plan.problems:
+        raise errors.ConfigError(switch_plan.problems, hint="nothing was installed")
+    if switch_plan.changes and upgrade.plan_upgrade(
         inventory, facts_by_machine, identity.cluster_fingerprint(state)
     ):
         # An upgrade neither goes one machine at a time nor reverts a machine that fails.
@@ -46,5 +46,10 @@ def prepare_software_changes(
             ["KubeForge cannot be upgraded in the same run that changes the upstream setting"],
             hint="run kubeforge up with the previous value first",
         )
-    stage.run(inventory, {name: fact.arch for name, fact in facts_by_machine.items()}, state, progress)
-    return Changes(etcd.plan_etcd_upgrade_steps(inventory, facts_by_machine, progress), switch)
+    stage.run(
+        inventory,
+        {name: machine_facts.arch for name, machine_facts in facts_by_machine.items()},
+        state,
+        progress,
+    )
+    return Changes(etcd.plan_etcd_upgrade_steps(inventory, facts_by_machine, progress), switch_plan)

@@ -51,13 +51,20 @@ def plan_upgrade(
 
     It is also None if rolling would not help: no API server runs, or the only one is changing its datastore.
     """
-    running, target = machine_releases(facts_by_machine, fingerprint), release.release_name()
-    changed = [name for name, old in running.items() if old != target]
-    moves = any(immutable_settings.migrates_to_etcd(inventory, fact) for fact in facts_by_machine.values())
-    if not changed or moves or not any(_runs_api_server(fact) for fact in facts_by_machine.values()):
+    running_releases, target = machine_releases(facts_by_machine, fingerprint), release.release_name()
+    changed_names = [name for name, old in running_releases.items() if old != target]
+    migrates_to_etcd = any(
+        immutable_settings.migrates_to_etcd(inventory, machine_facts)
+        for machine_facts in facts_by_machine.values()
+    )
+    if (
+        not changed_names
+        or migrates_to_etcd
+        or not any(_runs_api_server(machine_facts) for machine_facts in facts_by_machine.values())
+    ):
         return None
-    waves = plan_waves(inventory.machines, changed, inventory.settings.upgrade.batch)
-    return Upgrade(releases=running, to=target, waves=waves)
+    waves = plan_waves(inventory.machines, changed_names, inventory.settings.upgrade.batch)
+    return Upgrade(releases=running_releases, to=target, waves=waves)
 
 
 def machine_releases(
@@ -65,19 +72,21 @@ def machine_releases(
 ) -> dict[str, str]:
     """Return the release that each machine of this cluster runs."""
     return {
-        name: old for name, fact in facts_by_machine.items() if (old := _machine_release(fact, fingerprint))
+        name: old_release
+        for name, machine_facts in facts_by_machine.items()
+        if (old_release := _machine_release(machine_facts, fingerprint))
     }
 
 
-def _machine_release(fact: facts.Facts, fingerprint: identity.Fingerprint) -> str:
+def _machine_release(machine_facts: facts.Facts, fingerprint: identity.Fingerprint) -> str:
     """Return a machine's release, or an empty string if no installation was ever completed."""
-    if not ownership.belongs_to_cluster(fact, fingerprint):
+    if not ownership.belongs_to_cluster(machine_facts, fingerprint):
         return ""
-    return fact.identity.release if fact.identity else FIRST_RELEASE
+    return machine_facts.identity.release if machine_facts.identity else FIRST_RELEASE
 
 
-def _runs_api_server(fact: facts.Facts) -> bool:
-    return any(listener.unit == "kube-apiserver.service" for listener in fact.listeners)
+def _runs_api_server(machine_facts: facts.Facts) -> bool:
+    return any(listener.unit == "kube-apiserver.service" for listener in machine_facts.listeners)
 
 
 def run(
@@ -94,8 +103,8 @@ def run(
 
     Raises: errors.ConvergeError, errors.VerifyError; the next run goes on with the machines that are left.
     """
-    installed = tuple(machine for machine in inventory.machines if machine.name in upgrade.releases)
-    installed_inventory = msgspec.structs.replace(inventory, machines=installed)
+    installed_machines = tuple(machine for machine in inventory.machines if machine.name in upgrade.releases)
+    installed_inventory = msgspec.structs.replace(inventory, machines=installed_machines)
     converge.write_ansible_inventory(installed_inventory, state, bundle_of)
     reporter.note(f"Upgrade from {upgrade.source_releases} to {upgrade.to}")
     reporter.note(
@@ -108,13 +117,13 @@ def run(
     except errors.VerifyError as error:
         has_new_rules = False
         reporter.note(f"Postponed until the end, because the older release rejects it: {error.message}")
-    changed: dict[str, int] = {}
+    changed_by_machine: dict[str, int] = {}
 
     def upgrade_wave(wave: Wave) -> None:
-        drains = inventory.settings.upgrade.drain == "always"
+        should_drain = inventory.settings.upgrade.drain == "always"
         with (
             draining.drain_nodes_during_block(installed_inventory, state, wave.machines, reporter.step)
-            if drains
+            if should_drain
             else contextlib.nullcontext()
         ):
             result = converge.play(
@@ -125,7 +134,7 @@ def run(
                 log_name=f"upgrade-{wave.machines[0]}",
                 arguments=ansible_limit_arguments(wave),
             )
-        changed.update(result.changed)
+        changed_by_machine.update(result.changed)
 
     # Without the new RBAC rules, an upgraded service may be unable to work before the end.
     kubelets = {node.name: ("kubelet",) for node in installed_inventory.cluster}
@@ -133,7 +142,7 @@ def run(
     rollout.run(
         state, upgrade.waves, upgrade_wave, reporter.step, f"the upgrade to {upgrade.to}", checks=checks
     )
-    return changed
+    return changed_by_machine
 
 
 def ansible_limit_arguments(wave: Wave) -> tuple[str, str]:
@@ -155,12 +164,14 @@ def save(
     """
     directory = states.make_dir(state.backups_dir)
     suffix = f"-to-{upgrade.to}.db" if upgrade else ".db"
-    first = newest = directory / f"before-upgrade-{now:%Y%m%d-%H%M%S}{suffix}"
-    datastore.save(inventory, state, newest, step)
+    first_backup = newest_backup = directory / f"before-upgrade-{now:%Y%m%d-%H%M%S}{suffix}"
+    datastore.save(inventory, state, newest_backup, step)
     backups = set(directory.glob("before-upgrade-*.db"))
     if upgrade:
-        unfinished = len(set(upgrade.releases.values())) > 1
-        first = min((file for file in backups if unfinished or file.name.endswith(suffix)), default=newest)
-    for old in backups - {first, newest}:
+        is_unfinished = len(set(upgrade.releases.values())) > 1
+        first_backup = min(
+            (file for file in backups if is_unfinished or file.name.endswith(suffix)), default=newest_backup
+        )
+    for old in backups - {first_backup, newest_backup}:
         old.unlink()
-    return newest
+    return newest_backup

@@ -33,7 +33,7 @@ class Wave(msgspec.Struct, frozen=True):
 def wave_kind(machine: model.Machine) -> str:
     """Return the group that decides a machine's wave. The control plane takes precedence."""
     return next(
-        kind for kind in ("control_plane", "etcd", "load_balancer", "workers") if kind in machine.groups
+        group for group in ("control_plane", "etcd", "load_balancer", "workers") if group in machine.groups
     )
 
 
@@ -48,15 +48,15 @@ def plan_waves(
     machines: Sequence[model.Machine], changed: Collection[str], batch: int | str, *, back: bool = False
 ) -> tuple[Wave, ...]:
     """Return the waves for those of `machines` that are `changed`."""
-    names: dict[str, list[str]] = {kind: [] for kind in TITLES}
+    names: dict[str, list[str]] = {group: [] for group in TITLES}
     for machine in machines:
         if machine.name in changed:
             names[wave_kind(machine)].append(machine.name)
-    nodes = sum(wave_kind(machine) == "workers" for machine in machines)
-    waves = [Wave(kind, (name,)) for kind in SERIAL_GROUPS for name in names[kind]]
+    worker_count = sum(wave_kind(machine) == "workers" for machine in machines)
+    waves = [Wave(group, (name,)) for group in SERIAL_GROUPS for name in names[group]]
     waves += [
         Wave("workers", tuple(group))
-        for group in _split_into_batches(names["workers"], batch_size(batch, nodes))
+        for group in _split_into_batches(names["workers"], batch_size(batch, worker_count))
     ]
     return tuple(reversed(waves)) if back else tuple(waves)
 

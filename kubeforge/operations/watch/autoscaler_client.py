@@ -50,8 +50,8 @@ class Autoscaler:
         try:
             process.stdin.write(msgspec.json.encode(request) + b"\n")
             process.stdin.flush()
-            ready, _, _ = select.select([process.stdout], [], [], RESPONSE_TIMEOUT_SECONDS)
-            line = process.stdout.readline() if ready else b""
+            ready_streams, _, _ = select.select([process.stdout], [], [], RESPONSE_TIMEOUT_SECONDS)
+            line = process.stdout.readline() if ready_streams else b""
         except OSError:
             line = b""
         if line:

@@ -23,9 +23,9 @@ class RetrySchedule:
     def record_failure(self, key: str, now: float, *, grows: bool = True) -> float:
         """Record a failure and return the seconds until the next attempt."""
         count = self._failures.get(key, (0, now))[0]
-        pause = exponential_delay(INITIAL_DELAY, MAX_DELAY, count) if grows else INITIAL_DELAY
-        self._failures[key] = (max(1, count + grows), now + pause)
-        return pause
+        pause_seconds = exponential_delay(INITIAL_DELAY, MAX_DELAY, count) if grows else INITIAL_DELAY
+        self._failures[key] = (max(1, count + grows), now + pause_seconds)
+        return pause_seconds
 
     def delay_until(self, key: str, until: float) -> None:
         """Delay a related action without counting a failure for it."""

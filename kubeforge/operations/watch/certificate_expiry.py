@@ -24,21 +24,23 @@ def find_expiring_certificates(
     inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
 ) -> tuple[list[str], list[str]]:
     """Return the certificates that need renewal, and the CAs that expire soon."""
-    before = inventory.settings.pki.renew_before
+    renew_before = inventory.settings.pki.renew_before
     to_renew = [
         certificate.path
         for certificate in certificate_files.find_certificates(state.root)
-        if certificate.needs_renewal(now, before)
+        if certificate.needs_renewal(now, renew_before)
     ]
-    connected = provisioning.with_connections(inventory, state)
-    with futures.ThreadPoolExecutor(max_workers=min(64, len(connected.machines))) as pool:
+    connected_inventory = provisioning.with_connections(inventory, state)
+    with futures.ThreadPoolExecutor(max_workers=min(64, len(connected_inventory.machines))) as pool:
         expiries = [
             expiry
-            for per_machine in pool.map(lambda member: _read_expiries(member, state), connected.machines)
-            for expiry in per_machine
+            for machine_expiries in pool.map(
+                lambda member: _read_expiries(member, state), connected_inventory.machines
+            )
+            for expiry in machine_expiries
         ]
-    unrenewed, cas = find_overdue_certificates(expiries, now, before)
-    return to_renew + unrenewed, cas
+    unrenewed_certs, cas = find_overdue_certificates(expiries, now, renew_before)
+    return to_renew + unrenewed_certs, cas
 
 
 def find_overdue_certificates(
@@ -46,15 +48,15 @@ def find_overdue_certificates(
 ) -> tuple[list[str], list[str]]:
     """Return the certificates that machines failed to renew, and the CAs that expire soon."""
     threshold = now + renew_before - min(_MARGIN, renew_before / 4)
-    ordered = sorted(expiries)
+    sorted_expiries = sorted(expiries)
     to_renew = [
         expiry.what
-        for expiry in ordered
+        for expiry in sorted_expiries
         if not expiry.authority and not expiry.renewed and expiry.when < threshold
     ]
     cas = [
         f"{expiry.what} expires on {expiry.when:%Y-%m-%d}"
-        for expiry in ordered
+        for expiry in sorted_expiries
         if expiry.authority and expiry.when < now + CA_WARNING_PERIOD
     ]
     return to_renew, cas

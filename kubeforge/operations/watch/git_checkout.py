@@ -18,12 +18,12 @@ def has_upstream(path: Path) -> bool:
     A checkout that contains KubeForge itself is excluded, because pulling it would change the release.
     """
     directory = path.resolve().parent
-    program = str(Path(kubeforge.__file__).resolve())
+    package_file = str(Path(kubeforge.__file__).resolve())
     try:
-        tracked = _run_git(directory, "ls-files", *([path.name] if path.exists() else [])).stdout
+        tracked_files = _run_git(directory, "ls-files", *([path.name] if path.exists() else [])).stdout
         return (
-            bool(tracked)
-            and _run_git(directory, "ls-files", "--error-unmatch", program).returncode != 0
+            bool(tracked_files)
+            and _run_git(directory, "ls-files", "--error-unmatch", package_file).returncode != 0
             and _run_git(directory, "rev-parse", "--abbrev-ref", "@{upstream}").returncode == 0
         )
     except (FileNotFoundError, subprocess.TimeoutExpired):

@@ -170,25 +170,27 @@ class Watch:
             self._uncordon(state, tuple(name for name in self._cordoned_nodes if name in nodes))
         except errors.VerifyError as error:
             self._log_if_changed("api", f"{error.message}; waiting for it")
-        observed = observations.machines_now(inventory, state, nodes)
+        observed_machines = observations.machines_now(inventory, state, nodes)
         now = self._clock()
-        self._down_since = repair_policy.update_down_since(observed, self._down_since, now)
+        self._down_since = repair_policy.update_down_since(observed_machines, self._down_since, now)
         self._repair_attempted_machines &= set(self._down_since)
-        after = inventory.settings.watch.replace_after.total_seconds()
-        verdict = repair_policy.find_machines_to_repair(observed, self._down_since, now, after)
-        self._log_if_changed("health", verdict.problem)
-        if verdict.problem:
+        replace_after = inventory.settings.watch.replace_after.total_seconds()
+        repair_decision = repair_policy.find_machines_to_repair(
+            observed_machines, self._down_since, now, replace_after
+        )
+        self._log_if_changed("health", repair_decision.problem)
+        if repair_decision.problem:
             return None
-        if after and verdict.stopped and self._backoff_allows("stopped"):
-            text = f"{', '.join(verdict.stopped)}: stopped or missing; starting or recreating"
+        if replace_after and repair_decision.stopped and self._backoff_allows("stopped"):
+            text = f"{', '.join(repair_decision.stopped)}: stopped or missing; starting or recreating"
             return Action(key="stopped", text=text)
         if nodes is None:
             return None
         return (
             self._inventory_change_action(inventory, state)
             or (
-                self._unresponsive_machine_action(inventory, state, observed, verdict.silent)
-                if after
+                self._unresponsive_machine_action(inventory, state, observed_machines, repair_decision.silent)
+                if replace_after
                 else None
             )
             or self._check_expiry_and_drift(inventory, state)
@@ -198,56 +200,60 @@ class Watch:
     def _inventory_change_action(
         self, inventory: model.Inventory, state: states.ClusterState
     ) -> Action | None:
-        lines, applied = (
+        lines, applied_digest = (
             observations.membership_differences(inventory, state),
             _applied_inventory_digest(state),
         )
-        if (not lines and applied == _inventory_digest(inventory)) or not self._backoff_allows("inventory"):
+        if (not lines and applied_digest == _inventory_digest(inventory)) or not self._backoff_allows(
+            "inventory"
+        ):
             return None
         current_members = members.read(state)
-        departed = removal_plan.find_removals(inventory, current_members).gone
-        names = ", ".join(machine.name for machine in departed)
+        departed_members = removal_plan.find_removals(inventory, current_members).gone
+        names = ", ".join(machine.name for machine in departed_members)
         refusal = (
             f"{names}: most machines were removed from the inventory; if that is intended, run: kubeforge up"
         )
-        self._log_if_changed("departures", refusal if 2 * len(departed) > len(current_members) else "")
-        if 2 * len(departed) > len(current_members):
+        self._log_if_changed(
+            "departures", refusal if 2 * len(departed_members) > len(current_members) else ""
+        )
+        if 2 * len(departed_members) > len(current_members):
             return None
-        reason = "the inventory has changed" if applied else "watching starts with an up"
+        reason = "the inventory has changed" if applied_digest else "watching starts with an up"
         return Action(key="inventory", text=f"{reason}: {'; '.join(lines) or 'settings'}")
 
     def _unresponsive_machine_action(
         self,
         inventory: model.Inventory,
         state: states.ClusterState,
-        observed: tuple[repair_policy.ObservedMachine, ...],
-        unresponsive: tuple[str, ...],
+        observed_machines: tuple[repair_policy.ObservedMachine, ...],
+        unresponsive_names: tuple[str, ...],
     ) -> Action | None:
         """Choose how to repair machines that run but are unhealthy.
 
         A machine that accepts SSH is converged again before it is replaced. Unreachable ones are replaced
         first, because `up` needs to reach all its machines.
         """
-        replaced, repaired = [], []
-        for name in unresponsive:
+        replaced_names, repaired_names = [], []
+        for name in unresponsive_names:
             if name not in self._repair_attempted_machines and observations.answers(inventory, state, name):
-                repaired.append(name)
-            elif reason := repair_policy.replacement_blocker(observed, name) or _unreplaceable_reason(
-                inventory, name
-            ):
+                repaired_names.append(name)
+            elif reason := repair_policy.replacement_blocker(
+                observed_machines, name
+            ) or _unreplaceable_reason(inventory, name):
                 self._log_if_changed(f"machine {name}", f"{name} is unhealthy and is not replaced: {reason}")
             else:
-                replaced.append(name)
-        if replaced and self._backoff_allows("replace"):
-            text = f"{', '.join(replaced)}: unhealthy; replacing with new machines"
+                replaced_names.append(name)
+        if replaced_names and self._backoff_allows("replace"):
+            text = f"{', '.join(replaced_names)}: unhealthy; replacing with new machines"
             if clouds.is_cloud_provider(inventory.settings):
                 size_records = pools.pool_size_records(
-                    inventory, pool_sizes.read(state), members.read(state), replaced=replaced
+                    inventory, pool_sizes.read(state), members.read(state), replaced=replaced_names
                 )
                 return Action(key="replace", text=text, notes=size_records)
-            return Action(key="replace", text=text, dead=tuple(replaced))
-        if repaired and self._backoff_allows("repair"):
-            return Action(key="repair", text=f"{', '.join(repaired)}: NotReady; configuring again")
+            return Action(key="replace", text=text, dead=tuple(replaced_names))
+        if repaired_names and self._backoff_allows("repair"):
+            return Action(key="repair", text=f"{', '.join(repaired_names)}: NotReady; configuring again")
         return None
 
     def _check_expiry_and_drift(
@@ -258,12 +264,12 @@ class Watch:
         if not interval or not self._is_task_due("drift", interval):
             return None
         now = datetime.datetime.now(datetime.UTC)
-        expiring, cas = certificate_expiry.find_expiring_certificates(inventory, state, now)
+        expiring_certs, cas = certificate_expiry.find_expiring_certificates(inventory, state, now)
         for line in cas:
             self._log_if_changed(line, f"{line}: see kubeforge rotate")
-        if expiring and self._backoff_allows("certificates"):
+        if expiring_certs and self._backoff_allows("certificates"):
             return Action(
-                key="certificates", text=f"certificates expire soon: {', '.join(expiring)}; renewing"
+                key="certificates", text=f"certificates expire soon: {', '.join(expiring_certs)}; renewing"
             )
         lines = observations.detect_drift(inventory, state, now)
         self._log_if_changed(
@@ -280,11 +286,11 @@ class Watch:
         if not pools.scalable_pools(inventory):
             return None
         now = self._clock()
-        paused = [
+        paused_pools = [
             pool.name for pool in pools.scalable_pools(inventory) if not self._backoff_allows(pool.name)
         ]
         request = messages.Request(
-            pools=pools.describe_pools(inventory, state, paused),
+            pools=pools.describe_pools(inventory, state, paused_pools),
             options=pools.autoscaler_options(
                 inventory.settings.watch, scale_down=self._backoff_allows("scale down")
             ),
@@ -297,13 +303,13 @@ class Watch:
         decision = self._autoscaler.request_decision(request)
         self._failed_pools = {}
         self._log_if_changed("autoscaler", decision.problem)
-        before, current_members = pool_sizes.read(state), members.read(state)
+        old_sizes, current_members = pool_sizes.read(state), members.read(state)
         if decision.increase:
             key, *_ = sorted(decision.increase)
             return Action(
                 key=key,
                 text="; ".join(f"pool {name}: {reason}" for name, reason in sorted(decision.why.items())),
-                notes=pools.pool_size_records(inventory, before, current_members, sizes=decision.increase),
+                notes=pools.pool_size_records(inventory, old_sizes, current_members, sizes=decision.increase),
                 grown=tuple(decision.increase),
             )
         if decision.remove:
@@ -312,7 +318,7 @@ class Watch:
                 text="; ".join(
                     f"removing {name} ({reason})" for name, reason in sorted(decision.why.items())
                 ),
-                notes=pools.pool_size_records(inventory, before, current_members, removed=decision.remove),
+                notes=pools.pool_size_records(inventory, old_sizes, current_members, removed=decision.remove),
                 removed=decision.remove,
             )
         return None
@@ -337,11 +343,11 @@ class Watch:
             now = self._clock()
             self._failed_pools = dict.fromkeys(action.removed, error.message)
             # Another run's lock is released soon, so that delay does not grow.
-            pause = self._retry_schedule.record_failure(
+            pause_seconds = self._retry_schedule.record_failure(
                 action.key, now, grows=not isinstance(error, errors.StateError)
             )
             for name in action.grown:
-                self._retry_schedule.delay_until(name, now + pause)
+                self._retry_schedule.delay_until(name, now + pause_seconds)
             self._log_if_changed(f"failed {action.key}", f"{_format_error(error)}; retrying with back-off")
             return
         self._retry_schedule.record_success(action.key)
@@ -354,39 +360,39 @@ class Watch:
         self._log(f"{f'{action.text}: ' if is_retry else ''}done in {now - started_at:.0f} s")
 
     def _apply_action(self, action: Action, inventory: model.Inventory, context: pipeline.Context) -> None:
-        state, before = context.state, pool_sizes.read(context.state)
+        state, old_sizes = context.state, pool_sizes.read(context.state)
         if action.notes is not None:
             pool_sizes.write(state, action.notes)
         try:
-            desired = self._load_inventory()
+            desired_inventory = self._load_inventory()
             if action.dead:
-                self._remove_dead_machines(action.dead, desired, context)
+                self._remove_dead_machines(action.dead, desired_inventory, context)
             # A failing add-on must not make a machine change count as failed.
-            bears = action.notes is None and not action.dead
-            stages = pipeline.STAGES if bears else pipeline.stages_up_to("remove_replaced")
-            control_plane_replacement.run(context, desired, self._load_inventory, stages)
+            can_restore = action.notes is None and not action.dead
+            stages = pipeline.STAGES if can_restore else pipeline.stages_up_to("remove_replaced")
+            control_plane_replacement.run(context, desired_inventory, self._load_inventory, stages)
         except errors.KubeforgeError:
             if action.notes is not None:
-                self._roll_back_scaling(action, before, inventory, context)
+                self._roll_back_scaling(action, old_sizes, inventory, context)
             raise
         states.write_atomic(state.applied_inventory_hash_file, _inventory_digest(self._load_inventory()))
 
     def _remove_dead_machines(
-        self, dead: tuple[str, ...], inventory: model.Inventory, context: pipeline.Context
+        self, dead_names: tuple[str, ...], inventory: model.Inventory, context: pipeline.Context
     ) -> None:
         if context.held:
-            context.held.release_locks(*dead)
-        connected = provisioning.with_connections(inventory, context.state)
-        departures = membership.find_members(connected, context.state, dead)
+            context.held.release_locks(*dead_names)
+        connected_inventory = provisioning.with_connections(inventory, context.state)
+        removals = membership.find_members(connected_inventory, context.state, dead_names)
         for warning in membership.remove_machines(
-            connected, context.state, departures, context.reporter.step, force=True
+            connected_inventory, context.state, removals, context.reporter.step, force=True
         ):
             context.reporter.note(f"warning: {warning}")
 
     def _roll_back_scaling(
         self,
         action: Action,
-        before: pool_sizes.PoolSizes,
+        old_sizes: pool_sizes.PoolSizes,
         inventory: model.Inventory,
         context: pipeline.Context,
     ) -> None:
@@ -395,11 +401,11 @@ class Watch:
         The new sizes stay if a scale-down has already removed all of its nodes.
         """
         current_members = members.read(context.state)
-        remaining = tuple(name for name in action.removed if name in current_members)
-        if action.removed and not remaining:
+        remaining_names = tuple(name for name in action.removed if name in current_members)
+        if action.removed and not remaining_names:
             return
-        pool_sizes.write(context.state, before)
-        self._uncordon(context.state, remaining)
+        pool_sizes.write(context.state, old_sizes)
+        self._uncordon(context.state, remaining_names)
         if context.held:
             with contextlib.suppress(errors.StateError):  # the next run does it
                 context.held.publish(inventory.settings.name, new=False)

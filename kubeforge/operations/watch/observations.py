@@ -76,28 +76,31 @@ def machines_now(
     Raises: errors.ProvisionFailed.
     """
     provider = provisioning.provider(inventory, state)
-    running: dict[str, bool | None] | None = None
+    running_by_name: dict[str, bool | None] | None = None
     if clouds.is_cloud_provider(inventory.settings):
         # The cloud controller deletes the Nodes of deleted machines. Only provisioning checks the other
         # machines.
         if nodes is not None:
-            unmanaged = (*inventory.load_balancer, *filter(hybrid.is_outside_cloud, inventory.machines))
-            running = dict.fromkeys((*(machine.name for machine in unmanaged), *nodes))
+            unmanaged_machines = (
+                *inventory.load_balancer,
+                *filter(hybrid.is_outside_cloud, inventory.machines),
+            )
+            running_by_name = dict.fromkeys((*(machine.name for machine in unmanaged_machines), *nodes))
     elif provider is not None:
-        running = {machine.name: machine.running for machine in provider.describe()}
+        running_by_name = {machine.name: machine.running for machine in provider.describe()}
     current_members = members.read(state)
-    joined = [machine for machine in inventory.machines if machine.name in current_members]
+    joined_machines = [machine for machine in inventory.machines if machine.name in current_members]
     return tuple(
         repair_policy.ObservedMachine(
             name=machine.name,
             control_plane=machine in inventory.control_plane,
-            exists=running is None or machine.name in running,
-            runs=None if running is None else running.get(machine.name, False),
+            exists=running_by_name is None or machine.name in running_by_name,
+            runs=None if running_by_name is None else running_by_name.get(machine.name, False),
             ready=None
             if nodes is None or machine not in inventory.cluster
             else nodes.get(machine.name, False),
         )
-        for machine in joined
+        for machine in joined_machines
     )
 
 

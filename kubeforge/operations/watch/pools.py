@@ -34,22 +34,22 @@ def describe_pools(
     inventory: model.Inventory, state: states.ClusterState, paused: Sequence[str]
 ) -> tuple[messages.Pool, ...]:
     """Describe the scalable pools. `paused` names those whose last scale-up failed."""
-    largest = _machines_at_max_size(inventory, state)
+    max_size_machines = _machines_at_max_size(inventory, state)
     descriptions = []
     for pool in scalable_pools(inventory):
-        existing = node_names(inventory, pool.name)
-        upcoming = [
+        existing_names = node_names(inventory, pool.name)
+        upcoming_machines = [
             machine
-            for machine in largest
-            if machine.labels[clouds.POOL_LABEL] == pool.name and machine.name not in existing
+            for machine in max_size_machines
+            if machine.labels[clouds.POOL_LABEL] == pool.name and machine.name not in existing_names
         ]
         descriptions.append(
             messages.Pool(
                 name=pool.name,
                 min=pool.min or 0,
                 max=pool.max or 0,
-                nodes=existing,
-                coming=tuple(upcoming),
+                nodes=existing_names,
+                coming=tuple(upcoming_machines),
                 allocatable=_pool_allocatable(inventory.settings, pool)
                 if isinstance(pool, local_machines.LocalPool)
                 else {},
@@ -69,13 +69,16 @@ def _machines_at_max_size(inventory: model.Inventory, state: states.ClusterState
     settings = pool_sizes.apply(settings, size_records)
     if not clouds.is_cloud_provider(settings):
         hosts = [machine for machine in inventory.machines if clouds.POOL_LABEL not in machine.labels]
-        planned = local_pools.planned_machines(settings, hosts, members.read(state))
-        return [_machine_message(machine.name, machine.labels, machine.taints or ()) for machine in planned]
+        planned_machines = local_pools.planned_machines(settings, hosts, members.read(state))
+        return [
+            _machine_message(machine.name, machine.labels, machine.taints or ())
+            for machine in planned_machines
+        ]
     outputs = clouds.read_outputs(state)
-    present = outputs.machines if outputs else ()
+    present_machines = outputs.machines if outputs else ()
     return [
         _machine_message(machine.name, _cloud_labels(settings, machine), machine.taints)
-        for machine in cloud_layout.plan_machines(settings.provider, settings.cloud, present)
+        for machine in cloud_layout.plan_machines(settings.provider, settings.cloud, present_machines)
         if machine.pool
     ]
 
@@ -105,11 +108,11 @@ def _pool_allocatable(settings: schema.ClusterSettings, pool: local_machines.Loc
         size = local_machines.Size(size.cpu, int((size.memory or 0) * _GUEST_MEMORY_FRACTION))
     else:
         size = local_machines.parse_size(pool.size)
-    reserved = kubelets.total_reserved(pool.kubelet)
+    reserved_resources = kubelets.total_reserved(pool.kubelet)
     memory = (size.memory or local_machines.host_memory_bytes()) - EVICTION_THRESHOLD_BYTES
     return {
-        "cpu": quantity.subtract(str(size.cpu or os.cpu_count() or 1), reserved.get("cpu", "0")),
-        "memory": quantity.subtract(str(memory), reserved.get("memory", "0")),
+        "cpu": quantity.subtract(str(size.cpu or os.cpu_count() or 1), reserved_resources.get("cpu", "0")),
+        "memory": quantity.subtract(str(memory), reserved_resources.get("memory", "0")),
     }
 
 
@@ -140,15 +143,17 @@ def pool_size_records(
     """
     records = dict(before)
     for pool in pool_sizes.provider_pools(inventory.settings):
-        existing = node_names(inventory, pool.name)
-        dropped = [name for name in existing if name in removed or name in replaced]
-        count = (sizes or {}).get(pool.name, len(existing) - sum(name in removed for name in existing))
-        if count == len(existing) and not dropped:
+        existing_names = node_names(inventory, pool.name)
+        dropped_names = [name for name in existing_names if name in removed or name in replaced]
+        count = (sizes or {}).get(
+            pool.name, len(existing_names) - sum(name in removed for name in existing_names)
+        )
+        if count == len(existing_names) and not dropped_names:
             continue
-        excluded = before[pool.name].without if pool.name in before else ()
+        excluded_names = before[pool.name].without if pool.name in before else ()
         records[pool.name] = pool_sizes.PoolSize(
             asked=inventory.counts.get(pool.name, pool.count),
             count=count,
-            without=(*(name for name in excluded if name in current_members), *dropped),
+            without=(*(name for name in excluded_names if name in current_members), *dropped_names),
         )
     return records

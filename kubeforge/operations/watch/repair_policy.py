@@ -49,34 +49,34 @@ def find_machines_to_repair(
     """Return which machines have been down for `after` seconds."""
     if problem := _control_plane_loss_message(observed):
         return Verdict(problem=problem)
-    unresponsive = [machine for machine in observed if machine.is_down and machine.runs is not False]
-    if 2 * len(unresponsive) > len(observed):
-        names = ", ".join(machine.name for machine in unresponsive)
+    unresponsive_machines = [machine for machine in observed if machine.is_down and machine.runs is not False]
+    if 2 * len(unresponsive_machines) > len(observed):
+        names = ", ".join(machine.name for machine in unresponsive_machines)
         return Verdict(
             problem=(
                 f"{names}: most machines are unreachable at once, which suggests a network failure; "
                 "nothing is replaced"
             )
         )
-    overdue = [
+    overdue_machines = [
         machine
         for machine in observed
         if machine.is_down and now - down_since.get(machine.name, now) >= after
     ]
     return Verdict(
-        stopped=tuple(machine.name for machine in overdue if machine.runs is False),
-        silent=tuple(machine.name for machine in overdue if machine.runs is not False),
+        stopped=tuple(machine.name for machine in overdue_machines if machine.runs is False),
+        silent=tuple(machine.name for machine in overdue_machines if machine.runs is not False),
     )
 
 
-def _control_plane_loss_message(observed: Sequence[ObservedMachine]) -> str:
+def _control_plane_loss_message(observed_machines: Sequence[ObservedMachine]) -> str:
     """Report the loss of half or more of the control plane. Replacing it would create an empty cluster."""
-    control_plane = [machine for machine in observed if machine.control_plane]
-    missing = [machine.name for machine in control_plane if not machine.exists]
-    if 2 * len(missing) < len(control_plane) or not missing:
+    control_plane = [machine for machine in observed_machines if machine.control_plane]
+    lost_names = [machine.name for machine in control_plane if not machine.exists]
+    if 2 * len(lost_names) < len(control_plane) or not lost_names:
         return ""
     return (
-        f"{', '.join(missing)}: lost together with the cluster's data; recover by hand with kubeforge "
+        f"{', '.join(lost_names)}: lost together with the cluster's data; recover by hand with kubeforge "
         "up and kubeforge restore"
     )
 

@@ -55,8 +55,8 @@ def write(
         f"Environment={quote_word(f'{key}={value}', variables=False)}\n" for key, value in environment.items()
     )
     # Use env, because systemd restricts the characters in an executable's path.
-    words = ["/usr/bin/env", *(quote_word(word) for word in command)]
-    text = _UNIT_TEMPLATE.format(name=name, command=" ".join(words), environment="".join(lines))
+    arguments = ["/usr/bin/env", *(quote_word(argument) for argument in command)]
+    text = _UNIT_TEMPLATE.format(name=name, command=" ".join(arguments), environment="".join(lines))
     try:
         states.write_atomic(path, text, mode=0o644)
     except OSError as error:

@@ -33,17 +33,19 @@ def zones(settings: cloud.CloudSettings, machines: Sequence[cloud_layout.Planned
     if settings.zones or settings.control_plane.zones or any(pool.zones for pool in settings.pools):
         return cloud_layout.effective_zones("aws", settings)
     default_zones = aws.GetAvailabilityZonesFilterArgs(name="opt-in-status", values=["opt-in-not-required"])
-    available = set(aws.get_availability_zones(state="available", filters=[default_zones]).names)
+    available_zones = set(aws.get_availability_zones(state="available", filters=[default_zones]).names)
     sizes = sorted({machine.size for machine in machines})
     offerings = aws.ec2.get_instance_type_offerings(
         location_type="availability-zone",
         filters=[aws.ec2.GetInstanceTypeOfferingsFilterArgs(name="instance-type", values=sizes)],
     )
     size_zones = set(zip(offerings.instance_types, offerings.locations, strict=True))
-    suitable = sorted(zone for zone in available if all((size, zone) in size_zones for size in sizes))
-    if not suitable:
+    suitable_zones = sorted(
+        zone for zone in available_zones if all((size, zone) in size_zones for size in sizes)
+    )
+    if not suitable_zones:
         raise ValueError(f"no zone of {settings.region} offers all of {', '.join(sizes)}")
-    return tuple(suitable[:3])
+    return tuple(suitable_zones[:3])
 
 
 def check_quotas(region: str, machines: Sequence[cloud_layout.PlannedMachine]) -> None:
@@ -55,18 +57,18 @@ def check_quotas(region: str, machines: Sequence[cloud_layout.PlannedMachine]) -
     }
     for machine in machines:
         vcpus_by_spot[machine.spot] += cpus.get(machine.size, 0)
-    for spot, number in vcpus_by_spot.items():
+    for is_spot, vcpus in vcpus_by_spot.items():
         try:
-            allowed = aws.servicequotas.get_service_quota(service_code="ec2", quota_code=QUOTAS[spot]).value
+            quota = aws.servicequotas.get_service_quota(service_code="ec2", quota_code=QUOTAS[is_spot]).value
         except Exception as error:
             # Not every user may read quotas. AWS still enforces them when it creates the machines.
             pulumi.log.info(f"the quota of vCPUs is not known: {error}")
             continue
-        if number > allowed:
-            kind = "spot" if spot else "on-demand"
+        if vcpus > quota:
+            market_type = "spot" if is_spot else "on-demand"
             raise ValueError(
-                f"the machines have {number} vCPUs, and the account may run {allowed:.0f} {kind} ones in "
-                f"{region} (quota {QUOTAS[spot]} of EC2)"
+                f"the machines have {vcpus} vCPUs, and the account may run {quota:.0f} {market_type} ones in "
+                f"{region} (quota {QUOTAS[is_spot]} of EC2)"
             )
 
 
@@ -118,11 +120,11 @@ _SEARCHES: dict[str, Callable[[Mapping[str, Any]], Sequence[str]]] = {
 
 def find(kind: str, inputs: Mapping[str, Any]) -> str:
     """Return the ID of the resource created with these inputs, or an empty string."""
-    search = _SEARCHES.get(kind.rpartition(":")[2])
-    if search is None or ("tags" in inputs and MARK not in inputs["tags"]):
+    find_resource = _SEARCHES.get(kind.rpartition(":")[2])
+    if find_resource is None or ("tags" in inputs and MARK not in inputs["tags"]):
         return ""
     try:
-        ids = search(inputs)
+        ids = find_resource(inputs)
     except Exception as error:  # Pulumi has no specific exception for provider errors
         if _NOT_FOUND_PATTERN.search(str(error)):
             return ""

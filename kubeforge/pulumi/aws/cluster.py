@@ -68,14 +68,14 @@ class AwsCluster(pulumi.ComponentResource):
         self._settings = settings
         self._tags = {**settings.tags, tables.cluster_tag(name): "owned"}
         self._zones = cloud_layout.effective_zones("aws", settings)
-        planned = tuple(machines) or cloud_layout.plan_machines("aws", settings)
+        planned_machines = tuple(machines) or cloud_layout.plan_machines("aws", settings)
         self._nat_addresses: list[aws.ec2.Eip] = []
         self._internet_gateway: aws.ec2.InternetGateway | None = None
-        existing = settings.existing
-        self._vpc_id: pulumi.Input[str] = existing.network_id
-        self._public_subnet_ids: Sequence[pulumi.Input[str]] = existing.public
-        self._private_subnet_ids: Sequence[pulumi.Input[str]] = existing.private
-        if not existing.network_id:
+        existing_network = settings.existing
+        self._vpc_id: pulumi.Input[str] = existing_network.network_id
+        self._public_subnet_ids: Sequence[pulumi.Input[str]] = existing_network.public
+        self._private_subnet_ids: Sequence[pulumi.Input[str]] = existing_network.private
+        if not existing_network.network_id:
             self._create_network()
         self._security_groups = self._create_security_groups()
         self._instance_profile = self._create_control_plane_profile(backup_target)
@@ -87,19 +87,21 @@ class AwsCluster(pulumi.ComponentResource):
             tags=self._tags,
             opts=self._child_options(),
         )
-        image_keys = sorted({(spec.architecture, spec.image) for spec in planned})
+        image_keys = sorted({(spec.architecture, spec.image) for spec in planned_machines})
         images = {
             (architecture, image): self._resolve_image(architecture, image)
             for architecture, image in image_keys
         }
         self.machines = {
             spec.name: self._create_instance(spec, images[spec.architecture, spec.image], key)
-            for spec in planned
+            for spec in planned_machines
         }
-        self.nodes = {spec.name: self.machines[spec.name] for spec in planned if spec.is_node}
+        self.nodes = {spec.name: self.machines[spec.name] for spec in planned_machines if spec.is_node}
         self._create_ingress_rules()
-        balancer = self._create_load_balancer(planned) if settings.api_load_balancer == "cloud" else None
-        self.outputs = self._build_outputs(planned, balancer)
+        load_balancer = (
+            self._create_load_balancer(planned_machines) if settings.api_load_balancer == "cloud" else None
+        )
+        self.outputs = self._build_outputs(planned_machines, load_balancer)
         self.register_outputs({"cluster": self.outputs})
 
     def _child_options(self, **options: Any) -> pulumi.ResourceOptions:
@@ -132,7 +134,7 @@ class AwsCluster(pulumi.ComponentResource):
         self._internet_gateway = gateway = aws.ec2.InternetGateway(
             name, vpc_id=self.vpc.id, tags=self._tags_with_name("internet"), opts=self._child_options()
         )
-        public = aws.ec2.RouteTable(
+        public_route_table = aws.ec2.RouteTable(
             f"{name}-public",
             vpc_id=self.vpc.id,
             routes=[aws.ec2.RouteTableRouteArgs(cidr_block="0.0.0.0/0", gateway_id=gateway.id)],
@@ -141,7 +143,7 @@ class AwsCluster(pulumi.ComponentResource):
         )
         self.public_subnets = self._create_subnets("public", {"kubernetes.io/role/elb": "1"})
         for zone, subnet in zip(self._zones, self.public_subnets, strict=True):
-            self._associate_route_table(f"{name}-public-{zone}", subnet, public)
+            self._associate_route_table(f"{name}-public-{zone}", subnet, public_route_table)
         self.private_subnets = (
             self._create_subnets("private", {"kubernetes.io/role/internal-elb": "1"})
             if self._settings.access.mode != "public"
@@ -155,16 +157,18 @@ class AwsCluster(pulumi.ComponentResource):
         self._public_subnet_ids = [subnet.id for subnet in self.public_subnets]
         self._private_subnet_ids = [subnet.id for subnet in self.private_subnets]
 
-    def _create_subnets(self, kind: str, tags: dict[str, str]) -> tuple[aws.ec2.Subnet, ...]:
-        blocks = cloud_layout.subnet_cidrs(self._settings.network, len(self._zones), public=kind == "public")
+    def _create_subnets(self, subnet_type: str, tags: dict[str, str]) -> tuple[aws.ec2.Subnet, ...]:
+        blocks = cloud_layout.subnet_cidrs(
+            self._settings.network, len(self._zones), public=subnet_type == "public"
+        )
         return tuple(
             aws.ec2.Subnet(
-                f"{self.name}-{kind}-{zone}",
+                f"{self.name}-{subnet_type}-{zone}",
                 vpc_id=self.vpc.id,
                 cidr_block=block,
                 availability_zone=zone,
                 map_public_ip_on_launch=False,
-                tags=self._tags_with_name(f"{kind}-{zone}", **tags),
+                tags=self._tags_with_name(f"{subnet_type}-{zone}", **tags),
                 opts=self._child_options(),
             )
             for zone, block in zip(self._zones, blocks, strict=True)
@@ -313,7 +317,7 @@ class AwsCluster(pulumi.ComponentResource):
     def _create_instance(
         self, spec: cloud_layout.PlannedMachine, image: Any, key: aws.ec2.KeyPair
     ) -> aws.ec2.Instance:
-        public = self._settings.access.is_public(node=spec.is_node)
+        is_public = self._settings.access.is_public(node=spec.is_node)
         profile = self._instance_profile if spec.group == "control_plane" else self._ssm_profile
         user_data = BASTION_USER_DATA if spec.group == "bastion" else None
         if self._settings.access.mode == "ssm":
@@ -321,7 +325,7 @@ class AwsCluster(pulumi.ComponentResource):
         groups = [self._security_groups[spec.group].id, *self._settings.existing.security_groups]
         if spec.is_node:
             groups.append(self._security_groups["nodes"].id)
-        spot = aws.ec2.InstanceInstanceMarketOptionsArgs(
+        spot_options = aws.ec2.InstanceInstanceMarketOptionsArgs(
             market_type="spot",
             spot_options=aws.ec2.InstanceInstanceMarketOptionsSpotOptionsArgs(
                 spot_instance_type="one-time", instance_interruption_behavior="terminate"
@@ -331,12 +335,12 @@ class AwsCluster(pulumi.ComponentResource):
             f"{self.name}-{spec.name}",
             ami=image,
             instance_type=spec.size,
-            subnet_id=(self._public_subnet_ids if public else self._private_subnet_ids)[spec.zone],
-            associate_public_ip_address=public,
+            subnet_id=(self._public_subnet_ids if is_public else self._private_subnet_ids)[spec.zone],
+            associate_public_ip_address=is_public,
             vpc_security_group_ids=groups,
             key_name=key.key_name,
             iam_instance_profile=profile.name if profile else None,
-            instance_market_options=spot if spec.spot else None,
+            instance_market_options=spot_options if spec.spot else None,
             user_data=user_data,
             # With cloud routes, pod traffic has addresses other than the machine's.
             source_dest_check=False if spec.is_node else None,
@@ -352,7 +356,7 @@ class AwsCluster(pulumi.ComponentResource):
             else {**self._settings.tags, "Name": f"{self.name}-{spec.name}"},
             # Do not replace a machine because of a newer image, or because AWS released its public address
             # while it was stopped.
-            opts=(self._public_resource_options if public else self._child_options)(
+            opts=(self._public_resource_options if is_public else self._child_options)(
                 ignore_changes=["ami", "associatePublicIpAddress"]
             ),
         )
@@ -366,14 +370,16 @@ class AwsCluster(pulumi.ComponentResource):
             )
         return instance
 
-    def _create_load_balancer(self, planned: Iterable[cloud_layout.PlannedMachine]) -> aws.lb.LoadBalancer:
-        name, private = tables.balancer_name(self.name), self._settings.access.mode == "private"
-        balancer = aws.lb.LoadBalancer(
+    def _create_load_balancer(
+        self, planned_machines: Iterable[cloud_layout.PlannedMachine]
+    ) -> aws.lb.LoadBalancer:
+        name, is_private = tables.balancer_name(self.name), self._settings.access.mode == "private"
+        load_balancer = aws.lb.LoadBalancer(
             name,
             load_balancer_type="network",
-            internal=private,
+            internal=is_private,
             security_groups=[self._security_groups["balancer"].id],
-            subnets=self._private_subnet_ids if private else self._public_subnet_ids,
+            subnets=self._private_subnet_ids if is_private else self._public_subnet_ids,
             enable_cross_zone_load_balancing=True,
             tags=self._tags_with_name("api"),
             opts=self._public_resource_options(),
@@ -399,7 +405,7 @@ class AwsCluster(pulumi.ComponentResource):
             tags=self._tags_with_name("api"),
             opts=self._child_options(),
         )
-        for spec in planned:
+        for spec in planned_machines:
             if spec.group == "control_plane":
                 aws.lb.TargetGroupAttachment(
                     f"{name}-{spec.name}",
@@ -410,32 +416,34 @@ class AwsCluster(pulumi.ComponentResource):
                 )
         aws.lb.Listener(
             name,
-            load_balancer_arn=balancer.arn,
+            load_balancer_arn=load_balancer.arn,
             port=firewall.API,
             protocol="TCP",
             default_actions=[aws.lb.ListenerDefaultActionArgs(type="forward", target_group_arn=group.arn)],
             tags=self._settings.tags,
             opts=self._child_options(),
         )
-        return balancer
+        return load_balancer
 
     # -- outputs
 
     def _build_outputs(
-        self, planned: tuple[cloud_layout.PlannedMachine, ...], balancer: aws.lb.LoadBalancer | None
+        self,
+        planned_machines: tuple[cloud_layout.PlannedMachine, ...],
+        load_balancer: aws.lb.LoadBalancer | None,
     ) -> pulumi.Output[Mapping[str, Any]]:
-        rows = [self._machine_output(spec, self.machines[spec.name]) for spec in planned]
-        machines = [self.machines[spec.name] for spec in planned if spec.group == "load_balancer"]
-        private = self._settings.access.mode == "private"
-        addresses = [machine.private_ip if private else machine.public_ip for machine in machines]
-        api = [balancer.dns_name] if balancer is not None else addresses
+        rows = [self._machine_output(spec, self.machines[spec.name]) for spec in planned_machines]
+        machines = [self.machines[spec.name] for spec in planned_machines if spec.group == "load_balancer"]
+        is_private = self._settings.access.mode == "private"
+        addresses = [machine.private_ip if is_private else machine.public_ip for machine in machines]
+        api = [load_balancer.dns_name] if load_balancer is not None else addresses
         dns = self._settings.dns
         if dns.name:
             aws.route53.Record(
                 f"{self.name}-api",
                 name=dns.name,
                 zone_id=dns.zone,
-                type="A" if balancer is None else "CNAME",
+                type="A" if load_balancer is None else "CNAME",
                 ttl=60,
                 records=api,
                 opts=self._child_options(),

@@ -46,9 +46,11 @@ def build(
     # The SSH key is unique to the cluster, so its hash identifies the stack.
     stack_tags = {account.MARK: hashlib.sha256(ssh_public_key.encode()).hexdigest()[:16]}
     settings = msgspec.structs.replace(settings, zones=zones, tags={**settings.tags, **stack_tags})
-    placed = [msgspec.structs.replace(machine, zone=machine.zone % len(zones)) for machine in machines]
+    placed_machines = [
+        msgspec.structs.replace(machine, zone=machine.zone % len(zones)) for machine in machines
+    ]
     return component.AwsCluster(
-        cluster, settings, ssh_public_key, machines=placed, backup_target=backup_target
+        cluster, settings, ssh_public_key, machines=placed_machines, backup_target=backup_target
     )
 
 
@@ -66,10 +68,10 @@ def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
     """
     if any(environment.get(name) for name in _CREDENTIAL_VARIABLES) or credentials.runs_on("Amazon EC2"):
         return
-    home = Path(environment.get("HOME", "~")).expanduser() / ".aws"
+    home_dir = Path(environment.get("HOME", "~")).expanduser() / ".aws"
     files = (
-        Path(environment.get("AWS_SHARED_CREDENTIALS_FILE") or home / "credentials"),
-        Path(environment.get("AWS_CONFIG_FILE") or home / "config"),
+        Path(environment.get("AWS_SHARED_CREDENTIALS_FILE") or home_dir / "credentials"),
+        Path(environment.get("AWS_CONFIG_FILE") or home_dir / "config"),
     )
     profile = environment.get("AWS_PROFILE") or "default"
     if any(_has_profile(file, profile) for file in files):

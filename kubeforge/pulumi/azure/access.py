@@ -37,7 +37,7 @@ class Access:
         The rules are chained, because Azure updates one rule of a group at a time. Rules for the load
         balancer apply to the machines behind it, which see the client's address.
         """
-        before = self._create_rule(
+        previous_rule = self._create_rule(
             "others-of-the-network",
             None,
             access="Deny",
@@ -48,9 +48,9 @@ class Access:
             destination_address_prefix="*",
             source_address_prefix="VirtualNetwork",
         )
-        before = self._create_rule(
+        previous_rule = self._create_rule(
             "health-probes",
-            before,
+            previous_rule,
             access="Allow",
             priority=tables.PROBES_PRIORITY,
             # Health probes come from 168.63.129.16, which is also part of VirtualNetwork.
@@ -63,9 +63,9 @@ class Access:
         for rule in firewall.rules(self._site.settings):
             if rule.source == "nodes_outside" and not (self._network.nat_addresses or nodes):
                 continue  # an existing network's egress addresses are unknown
-            before = self._create_rule(
+            previous_rule = self._create_rule(
                 rule.name,
-                before,
+                previous_rule,
                 access="Allow",
                 priority=tables.priority(rule),
                 description=rule.why,
@@ -76,7 +76,7 @@ class Access:
                 ),
                 **self._source_arguments(rule.source, nodes),
             )
-        return before
+        return previous_rule
 
     def _create_rule(
         self, name: str, before: azure.network.SecurityRule | None, **arguments: Any
@@ -130,49 +130,51 @@ def grant_permissions(
 
     A new role takes a moment to propagate in Azure, so its assignment waits for the slow resource `after`.
     """
-    group, existing = site.group.id, site.settings.existing.network_id
+    group, existing_network_id = site.group.id, site.settings.existing.network_id
     _create_and_assign_role(
         site, identity, "control-plane", group, group, permissions.CONTROL_PLANE_ACTIONS, after
     )
-    if existing:
+    if existing_network_id:
         # A custom role is defined in a resource group, and can be assigned for a resource in it.
-        group_id = pulumi.Output.from_input(existing.partition("/providers/")[0])
-        scope = pulumi.Output.from_input(existing)
+        group_id = pulumi.Output.from_input(existing_network_id.partition("/providers/")[0])
+        scope = pulumi.Output.from_input(existing_network_id)
         _create_and_assign_role(
             site, identity, "network", group_id, scope, permissions.NETWORK_ACTIONS, after
         )
 
 
 def _create_and_assign_role(
-    site: Site,
+    azure_site: Site,
     identity: azure.managedidentity.UserAssignedIdentity,
     purpose: str,
     group_id: pulumi.Output[str],
     scope: pulumi.Output[str],
     actions: Sequence[str],
-    after: pulumi.Resource,
+    dependency: pulumi.Resource,
 ) -> None:
     """Define a custom role in the resource group `group_id`, and assign it for `scope`."""
     # Role names must be unique in the tenant, so they derive from the resource group's ID.
     role_key = (
-        site.group.id if purpose == "control-plane" else pulumi.Output.concat(site.group.id, "/", purpose)
+        azure_site.group.id
+        if purpose == "control-plane"
+        else pulumi.Output.concat(azure_site.group.id, "/", purpose)
     )
     role = azure.authorization.RoleDefinition(
-        f"{site.name}-{purpose}",
+        f"{azure_site.name}-{purpose}",
         role_definition_id=role_key.apply(tables.uuid_of),
         role_name=role_key.apply(tables.role_name),
         description="What the cloud controller manager of one Kubernetes cluster does",
         scope=group_id,
         assignable_scopes=[group_id],
         permissions=[azure.authorization.PermissionArgs(actions=list(actions))],
-        opts=site.below(),
+        opts=azure_site.below(),
     )
     azure.authorization.RoleAssignment(
-        f"{site.name}-{purpose}",
+        f"{azure_site.name}-{purpose}",
         role_assignment_name=pulumi.Output.concat(role_key, "/", identity.principal_id).apply(tables.uuid_of),
         scope=scope,
         principal_id=identity.principal_id,
         principal_type="ServicePrincipal",
         role_definition_id=role.id,
-        opts=site.below(depends_on=[after]),
+        opts=azure_site.below(depends_on=[dependency]),
     )

@@ -18,14 +18,14 @@ _API_BALANCER = "kubernetes_api"
 def api_balancer(site: Site) -> tuple[azure.network.PublicIPAddress, pulumi.Output[str]]:
     """Create the load balancer, and return its address and the ID of its backend pool."""
     address = site.address("api", site.zones)
-    itself = pulumi.Output.concat(
+    balancer_id = pulumi.Output.concat(
         site.group.id, f"/providers/Microsoft.Network/loadBalancers/{_API_BALANCER}"
     )
 
-    def sub_resource(kind: str) -> azure.network.SubResourceArgs:
-        return azure.network.SubResourceArgs(id=pulumi.Output.concat(itself, f"/{kind}/api"))
+    def sub_resource(collection: str) -> azure.network.SubResourceArgs:
+        return azure.network.SubResourceArgs(id=pulumi.Output.concat(balancer_id, f"/{collection}/api"))
 
-    balancer = azure.network.LoadBalancer(
+    load_balancer = azure.network.LoadBalancer(
         f"{site.name}-api",
         load_balancer_name=_API_BALANCER,
         sku=azure.network.LoadBalancerSkuArgs(name="Standard"),
@@ -64,7 +64,7 @@ def api_balancer(site: Site) -> tuple[azure.network.PublicIPAddress, pulumi.Outp
         opts=site.below(),
         **site.place,
     )
-    return address, pulumi.Output.concat(balancer.id, "/backendAddressPools/api")
+    return address, pulumi.Output.concat(load_balancer.id, "/backendAddressPools/api")
 
 
 def record(site: Site, addresses: Sequence[pulumi.Input[str]]) -> None:

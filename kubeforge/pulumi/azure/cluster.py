@@ -87,13 +87,13 @@ class AzureCluster(pulumi.ComponentResource):
         Raises: ValueError for invalid settings, such as a network that is too small or an unknown zone.
         """
         check(settings)
-        planned = tuple(machines) or cloud_layout.plan_machines("azure", settings)
+        planned_machines = tuple(machines) or cloud_layout.plan_machines("azure", settings)
         super().__init__("kubeforge:azure:Cluster", name, None, opts)
         self.name = name
-        brings = opts is not None and (opts.provider is not None or opts.providers)
+        has_provider = opts is not None and (opts.provider is not None or opts.providers)
         self._provider: azure.Provider | None = None
-        configured = pulumi.Config("azure-native").get("subscriptionId")
-        if settings.subscription not in ("", configured) and not brings:
+        configured_subscription = pulumi.Config("azure-native").get("subscriptionId")
+        if settings.subscription not in ("", configured_subscription) and not has_provider:
             self._provider = azure.Provider(
                 name, subscription_id=settings.subscription, opts=self._child_options()
             )
@@ -105,7 +105,7 @@ class AzureCluster(pulumi.ComponentResource):
             tags=tags,
             opts=self._child_options(ignore_changes=["resourceGroupName"]),
         )
-        self._site = site = Site(
+        self._site = azure_site = Site(
             name=name,
             settings=settings,
             zones=cloud_layout.effective_zones("azure", settings),
@@ -113,41 +113,53 @@ class AzureCluster(pulumi.ComponentResource):
             group=self.group,
             below=self._child_options,
         )
-        self.network = Network(site)
-        security = access.Access(site, self.network)
-        self._control_plane_identity = access.control_plane_identity(site)
-        balanced = balancer.api_balancer(site) if settings.api_load_balancer == "cloud" else None
+        self.network = Network(azure_site)
+        access_rules = access.Access(azure_site, self.network)
+        self._control_plane_identity = access.control_plane_identity(azure_site)
+        load_balancer = balancer.api_balancer(azure_site) if settings.api_load_balancer == "cloud" else None
         self.addresses = {
-            spec.name: site.address(spec.name, [site.zones[spec.zone]])
-            for spec in planned
-            if site.is_public(spec)
+            spec.name: azure_site.address(spec.name, [azure_site.zones[spec.zone]])
+            for spec in planned_machines
+            if azure_site.is_public(spec)
         }
         self.interfaces = {
             spec.name: virtual_machines.interface(
-                site,
+                azure_site,
                 spec,
-                self.network.subnet_id(spec.zone, public=site.is_public(spec)),
-                roles=security.members(spec.group),
+                self.network.subnet_id(spec.zone, public=azure_site.is_public(spec)),
+                roles=access_rules.members(spec.group),
                 address=self.addresses.get(spec.name),
-                pools=[balanced[1]] if balanced and spec.group == "control_plane" else [],
+                pools=[load_balancer[1]] if load_balancer and spec.group == "control_plane" else [],
                 rules=self.network.security_group if settings.existing.network_id else None,
             )
-            for spec in planned
+            for spec in planned_machines
         }
         self.machines = {
             spec.name: virtual_machines.machine(
-                site, spec, self.interfaces[spec.name], self._control_plane_identity, ssh_public_key.strip()
+                azure_site,
+                spec,
+                self.interfaces[spec.name],
+                self._control_plane_identity,
+                ssh_public_key.strip(),
             )
-            for spec in planned
+            for spec in planned_machines
         }
-        last_rule = security.open_ports(
-            [self.addresses[spec.name] for spec in planned if spec.is_node and not site.private]
+        last_rule = access_rules.open_ports(
+            [
+                self.addresses[spec.name]
+                for spec in planned_machines
+                if spec.is_node and not azure_site.private
+            ]
         )
-        access.grant_permissions(site, self.network, self._control_plane_identity, after=last_rule)
-        balancers = [balanced[0].ip_address] if balanced else self._load_balancer_addresses(planned)
+        access.grant_permissions(azure_site, self.network, self._control_plane_identity, after=last_rule)
+        balancer_addresses = (
+            [load_balancer[0].ip_address]
+            if load_balancer
+            else self._load_balancer_addresses(planned_machines)
+        )
         if settings.dns.name:
-            balancer.record(site, balancers)
-        self.outputs = self._build_outputs(planned, balancers[0])
+            balancer.record(azure_site, balancer_addresses)
+        self.outputs = self._build_outputs(planned_machines, balancer_addresses[0])
         self.register_outputs({"cluster": self.outputs})
 
     def _child_options(self, **options: Any) -> pulumi.ResourceOptions:
@@ -156,37 +168,40 @@ class AzureCluster(pulumi.ComponentResource):
         )
 
     def _build_outputs(
-        self, planned: tuple[cloud_layout.PlannedMachine, ...], api: pulumi.Input[Any]
+        self, planned_machines: tuple[cloud_layout.PlannedMachine, ...], api: pulumi.Input[Any]
     ) -> pulumi.Output[Mapping[str, Any]]:
-        site, network, name = self._site, self.network, self._site.settings.dns.name
+        azure_site, network, name = self._site, self.network, self._site.settings.dns.name
         details = {
             "tenant": self._control_plane_identity.tenant_id,
             "subscription": self.group.id.apply(tables.subscription),
             "resource_group": self.group.name,
             "network": network.name,
-            "subnet": network.subnet(0, public=not site.private),
+            "subnet": network.subnet(0, public=not azure_site.private),
             "security_group": network.security_group.name,
             "identity": self._control_plane_identity.client_id,
         }
         if network.route_table is not None:
             details["route_table"] = network.route_table.name
-        if site.settings.existing.network_id:
-            details |= {"existing_vpc": site.settings.existing.network_id, "network_group": network.group}
+        if azure_site.settings.existing.network_id:
+            details |= {
+                "existing_vpc": azure_site.settings.existing.network_id,
+                "network_group": network.group,
+            }
         return pulumi.Output.from_input(
             {
-                "machines": [self._machine_output(spec) for spec in planned],
+                "machines": [self._machine_output(spec) for spec in planned_machines],
                 "api_host": name or api,
                 "ssh_user": virtual_machines.SSH_USER,
-                "zones": list(site.zones),
+                "zones": list(azure_site.zones),
                 "details": details | ({"dns_name": name} if name else {}),
             }
         )
 
     def _load_balancer_addresses(
-        self, planned: Sequence[cloud_layout.PlannedMachine]
+        self, planned_machines: Sequence[cloud_layout.PlannedMachine]
     ) -> list[pulumi.Output[Any]]:
         """Addresses of the machines that balance the API."""
-        names = [spec.name for spec in planned if spec.group == "load_balancer"]
+        names = [spec.name for spec in planned_machines if spec.group == "load_balancer"]
         return [
             self.addresses[name].ip_address if name in self.addresses else self._private_address(name)
             for name in names

@@ -64,13 +64,13 @@ class Network:
         self.id, self.name = network.id, network.name
 
     def _create_subnet(
-        self, kind: str, number: int, nat_gateway: azure.network.NatGateway | None
+        self, subnet_type: str, zone_index: int, nat_gateway: azure.network.NatGateway | None
     ) -> azure.network.SubnetArgs:
         settings, zones = self._site.settings, self._site.zones
-        blocks = cloud_layout.subnet_cidrs(settings.network, len(zones), public=kind == "public")
+        blocks = cloud_layout.subnet_cidrs(settings.network, len(zones), public=subnet_type == "public")
         return azure.network.SubnetArgs(
-            name=f"{kind}-{self._site.zones[number]}",
-            address_prefix=blocks[number],
+            name=f"{subnet_type}-{self._site.zones[zone_index]}",
+            address_prefix=blocks[zone_index],
             network_security_group=azure.network.NetworkSecurityGroupArgs(id=self.security_group.id),
             route_table=azure.network.RouteTableArgs(id=self.route_table.id) if self.route_table else None,
             nat_gateway=azure.network.SubResourceArgs(id=nat_gateway.id) if nat_gateway is not None else None,
@@ -80,10 +80,14 @@ class Network:
 
     def subnet(self, zone: int, *, public: bool) -> str:
         """Return the name of a zone's public or private subnet."""
-        existing = self._site.settings.existing
-        if not existing.network_id:
+        existing_network = self._site.settings.existing
+        if not existing_network.network_id:
             return f"{'public' if public else 'private'}-{self._site.zones[zone]}"
-        names = (existing.public or existing.private) if public else (existing.private or existing.public)
+        names = (
+            (existing_network.public or existing_network.private)
+            if public
+            else (existing_network.private or existing_network.public)
+        )
         return names[zone % len(names)]
 
     def subnet_id(self, zone: int, *, public: bool) -> pulumi.Output[str]:

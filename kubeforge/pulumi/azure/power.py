@@ -26,26 +26,26 @@ def start_stopped(
 ) -> list[pulumi.Output[str]]:
     """Return the machines' IDs once they run. This fails if Azure has no capacity for one."""
     token = azure.authorization.get_client_token_output().token
-    running: list[pulumi.Output[str]] = []
+    start_results: list[pulumi.Output[str]] = []
     for machine in machines:
         vm = azure.compute.get_virtual_machine_output(
             resource_group_name=group.name, vm_name=machine.name, expand="instanceView"
         )
         inputs = pulumi.Output.all(machine.id, vm.apply(_is_stopped), token)
-        running.append(inputs.apply(lambda values: _start_if_stopped(*values)))
-    return running
+        start_results.append(inputs.apply(lambda values: _start_if_stopped(*values)))
+    return start_results
 
 
 def _is_stopped(machine: azure.compute.GetVirtualMachineResult) -> bool:
     return any(status.code in _STOPPED_STATES for status in machine.instance_view.statuses or ())
 
 
-async def _start_if_stopped(identity: str, stopped: bool, token: str) -> str:
+async def _start_if_stopped(identity: str, is_stopped: bool, token: str) -> str:
     """Start a machine if it is stopped, and wait for the operation.
 
     Source: azure-mgmt-compute's `virtual_machines.begin_start`.
     """
-    if not stopped:
+    if not is_stopped:
         return identity
     path = f"{MANAGER}{identity}/start?api-version={_API_VERSION}"
     _, operation = await asyncio.to_thread(send, "POST", path, token)

@@ -95,8 +95,8 @@ def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
     """
     if any(environment.get(name) for name in _CREDENTIAL_VARIABLES):
         return
-    home = Path(environment.get("HOME", "~")).expanduser()
-    profile = Path(environment.get("AZURE_CONFIG_DIR") or home / ".azure") / "azureProfile.json"
+    home_dir = Path(environment.get("HOME", "~")).expanduser()
+    profile = Path(environment.get("AZURE_CONFIG_DIR") or home_dir / ".azure") / "azureProfile.json"
     if profile.is_file():
         return
     raise credentials.MissingCredentials(

@@ -104,7 +104,9 @@ def machine(
     """Create a VM. Only control-plane machines get `identity`."""
     control_plane = one.group == "control_plane"
     # Bastion and HAProxy machines of earlier releases have an explicit disk size, which they keep.
-    ignored = [*_IGNORED_CHANGES] if one.is_node else [*_IGNORED_CHANGES, "storageProfile.osDisk.diskSizeGB"]
+    ignored_changes = (
+        [*_IGNORED_CHANGES] if one.is_node else [*_IGNORED_CHANGES, "storageProfile.osDisk.diskSizeGB"]
+    )
     return azure.compute.VirtualMachine(
         f"{site.name}-{one.name}",
         # The cloud controller looks for a machine of the node's name.
@@ -156,7 +158,7 @@ def machine(
         security_profile=_security_profile(one),
         tags=site.tags if one.is_node else site.settings.tags,
         # The name is in use until the old machine is deleted.
-        opts=site.below(ignore_changes=ignored, delete_before_replace=True),
+        opts=site.below(ignore_changes=ignored_changes, delete_before_replace=True),
         **site.place,
         **(_SPOT_ARGUMENTS if one.spot else {}),
     )

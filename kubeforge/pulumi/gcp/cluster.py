@@ -66,7 +66,7 @@ class GcpCluster(pulumi.ComponentResource):
         """
         tables.check(name, settings)
         self._zones = cloud_layout.effective_zones("gcp", settings)
-        planned = tuple(machines) or cloud_layout.plan_machines("gcp", settings)
+        planned_machines = tuple(machines) or cloud_layout.plan_machines("gcp", settings)
         super().__init__("kubeforge:gcp:Cluster", name, None, opts)
         self.name = name
         self._settings = settings
@@ -74,9 +74,12 @@ class GcpCluster(pulumi.ComponentResource):
         self._labels = {**settings.tags, tables.cluster_label(name): "owned"}
         self._ssh_key = f"{SSH_USER}:{ssh_public_key.strip()}"
         self._enabled_api_services: list[pulumi.Resource] = []
-        optional = {"dns": bool(settings.dns.name), "iap": settings.access.mode == "iap"}
-        for service in (*tables.SERVICES, *(api for api, is_needed in optional.items() if is_needed)):
-            enabled = gcp.projects.Service(
+        optional_services = {"dns": bool(settings.dns.name), "iap": settings.access.mode == "iap"}
+        for service in (
+            *tables.SERVICES,
+            *(api for api, is_needed in optional_services.items() if is_needed),
+        ):
+            enabled_service = gcp.projects.Service(
                 f"{name}-{service}",
                 service=f"{service}.googleapis.com",
                 project=self._project,
@@ -84,35 +87,36 @@ class GcpCluster(pulumi.ComponentResource):
                 disable_on_destroy=False,
                 opts=self._child_options(depends_on=self._enabled_api_services[:1]),
             )
-            self._enabled_api_services.append(enabled)
+            self._enabled_api_services.append(enabled_service)
         self._is_private_access = settings.access.mode == "private"
         self._network = network.Network(
             name,
             settings,
-            machines=len(planned),
+            machines=len(planned_machines),
             below=self._child_options,
             address=self._create_static_address,
         )
         self._service_account = self._create_control_plane_account()
-        image_keys = sorted({(spec.architecture, spec.image) for spec in planned})
+        image_keys = sorted({(spec.architecture, spec.image) for spec in planned_machines})
         images = {
             (architecture, image): self._resolve_image(architecture, image)
             for architecture, image in image_keys
         }
         self.addresses = {
             spec.name: self._create_static_address(spec.name)
-            for spec in planned
+            for spec in planned_machines
             if spec.group in ("bastion", "load_balancer") and not self._is_private_access
         }
         self.machines = {
-            spec.name: self._create_instance(spec, images[spec.architecture, spec.image]) for spec in planned
+            spec.name: self._create_instance(spec, images[spec.architecture, spec.image])
+            for spec in planned_machines
         }
-        self.nodes = {spec.name: self.machines[spec.name] for spec in planned if spec.is_node}
+        self.nodes = {spec.name: self.machines[spec.name] for spec in planned_machines if spec.is_node}
         self._api_address = (
-            self._create_load_balancer(planned) if settings.api_load_balancer == "cloud" else None
+            self._create_load_balancer(planned_machines) if settings.api_load_balancer == "cloud" else None
         )
         self._create_firewall_rules()
-        self.outputs = self._build_outputs(planned)
+        self.outputs = self._build_outputs(planned_machines)
         self.register_outputs({"cluster": self.outputs})
 
     def _child_options(self, **options: Any) -> pulumi.ResourceOptions:
@@ -138,7 +142,7 @@ class GcpCluster(pulumi.ComponentResource):
     def _create_firewall_rules(self) -> None:
         """Create the firewall rules. Load balancer rules apply to its backends, by destination address."""
         for rule in firewall.rules(self._settings):
-            to_balancer, source = rule.to == "balancer", self._firewall_source_arguments(rule.source)
+            targets_balancer, source = rule.to == "balancer", self._firewall_source_arguments(rule.source)
             if source == {"source_ranges": []}:
                 continue  # an empty source would allow everyone
             name = tables.shortened(f"{self.name}-{rule.name}")
@@ -150,9 +154,9 @@ class GcpCluster(pulumi.ComponentResource):
                 direction="INGRESS",
                 description=rule.why,
                 allows=[gcp.compute.FirewallAllowArgs(protocol=rule.protocol, ports=[_port_range(rule)])],
-                target_tags=[tables.network_tag(self.name, "control_plane" if to_balancer else rule.to)],
+                target_tags=[tables.network_tag(self.name, "control_plane" if targets_balancer else rule.to)],
                 destination_ranges=[pulumi.Output.concat(self._api_address.address, "/32")]
-                if to_balancer and self._api_address is not None
+                if targets_balancer and self._api_address is not None
                 else None,
                 opts=self._child_options(),
                 **source,
@@ -241,7 +245,7 @@ class GcpCluster(pulumi.ComponentResource):
         return debian_image.self_link
 
     def _create_instance(self, spec: cloud_layout.PlannedMachine, image: Any) -> gcp.compute.Instance:
-        public = self._settings.access.is_public(node=spec.is_node)
+        is_public = self._settings.access.is_public(node=spec.is_node)
         tags = [tables.network_tag(self.name, spec.group), *self._settings.existing.security_groups]
         return gcp.compute.Instance(
             f"{self.name}-{spec.name}",
@@ -260,8 +264,8 @@ class GcpCluster(pulumi.ComponentResource):
             ),
             network_interfaces=[
                 gcp.compute.InstanceNetworkInterfaceArgs(
-                    subnetwork=self._network.outer if public else self._network.inner,
-                    access_configs=[self._public_access_config(spec.name)] if public else [],
+                    subnetwork=self._network.outer if is_public else self._network.inner,
+                    access_configs=[self._public_access_config(spec.name)] if is_public else [],
                 )
             ],
             # With cloud routes, pod traffic has addresses other than the machine's.
@@ -305,7 +309,9 @@ class GcpCluster(pulumi.ComponentResource):
             nat_ip=static_address.address if static_address else None
         )
 
-    def _create_load_balancer(self, planned: Iterable[cloud_layout.PlannedMachine]) -> gcp.compute.Address:
+    def _create_load_balancer(
+        self, planned_machines: Iterable[cloud_layout.PlannedMachine]
+    ) -> gcp.compute.Address:
         name, region = f"{self.name}-api", self._settings.region
         scheme, internal_args = "EXTERNAL", {}
         if self._is_private_access:
@@ -332,7 +338,7 @@ class GcpCluster(pulumi.ComponentResource):
             opts=self._child_options(),
         )
         members: dict[str, list[gcp.compute.Instance]] = {}
-        for spec in planned:
+        for spec in planned_machines:
             if spec.group == "control_plane":
                 members.setdefault(self._zones[spec.zone], []).append(self.machines[spec.name])
         groups = [
@@ -383,10 +389,14 @@ class GcpCluster(pulumi.ComponentResource):
     # -- outputs
 
     def _build_outputs(
-        self, planned: tuple[cloud_layout.PlannedMachine, ...]
+        self, planned_machines: tuple[cloud_layout.PlannedMachine, ...]
     ) -> pulumi.Output[Mapping[str, Any]]:
-        rows = [self._machine_output(spec, self.machines[spec.name]) for spec in planned]
-        api = [self._api_address.address] if self._api_address else self._load_balancer_addresses(planned)
+        rows = [self._machine_output(spec, self.machines[spec.name]) for spec in planned_machines]
+        api = (
+            [self._api_address.address]
+            if self._api_address
+            else self._load_balancer_addresses(planned_machines)
+        )
         name = self._settings.dns.name
         if name:
             gcp.dns.RecordSet(
@@ -424,9 +434,9 @@ class GcpCluster(pulumi.ComponentResource):
         )
 
     def _load_balancer_addresses(
-        self, planned: Iterable[cloud_layout.PlannedMachine]
+        self, planned_machines: Iterable[cloud_layout.PlannedMachine]
     ) -> list[pulumi.Output[str]]:
-        names = [spec.name for spec in planned if spec.group == "load_balancer"]
+        names = [spec.name for spec in planned_machines if spec.group == "load_balancer"]
         if self._is_private_access:
             return [_private_address(self.machines[name]) for name in names]
         return [self.addresses[name].address for name in names]

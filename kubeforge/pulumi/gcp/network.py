@@ -45,13 +45,16 @@ class Network:
             self._create_network(machines)
 
     def _use_existing_network(self) -> None:
-        existing = self._settings.existing
+        existing_network = self._settings.existing
         self.project, self.name = known.network(self._settings)
         self.id = f"projects/{self.project}/global/networks/{self.name}"
         prefix = f"projects/{self.project}/regions/{self._settings.region}/subnetworks"
-        outer, inner = existing.public or existing.private, existing.private or existing.public
-        self.outer, self.inner = f"{prefix}/{outer[0]}", f"{prefix}/{inner[0]}"
-        self.subnetwork = outer[0] if self._settings.access.mode == "public" else inner[0]
+        public_id, private_id = (
+            existing_network.public or existing_network.private,
+            existing_network.private or existing_network.public,
+        )
+        self.outer, self.inner = f"{prefix}/{public_id[0]}", f"{prefix}/{private_id[0]}"
+        self.subnetwork = public_id[0] if self._settings.access.mode == "public" else private_id[0]
 
     def _create_network(self, machines: int) -> None:
         network = gcp.compute.Network(
@@ -63,21 +66,21 @@ class Network:
             opts=self._child_options(),
         )
         self.id, self.name = network.id, network.name
-        public, private = self._settings.network.subnets(prefixlen_diff=1)
+        public_cidr, private_cidr = self._settings.network.subnets(prefixlen_diff=1)
         # Reject a network that is too small, with the same message as in other clouds.
         cloud_layout.subnet_cidrs(self._settings.network, 1, public=True)
-        subnet = self._create_subnet("public", str(public))
+        subnet = self._create_subnet("public", str(public_cidr))
         self.outer = self.inner = subnet.id
         if self._settings.access.mode != "public":
-            subnet = self._create_subnet("private", str(private))
+            subnet = self._create_subnet("private", str(private_cidr))
             self.inner = subnet.id
             self._create_nat_gateway(subnet, machines)
         self.subnetwork = subnet.name
 
-    def _create_subnet(self, kind: str, network: str) -> gcp.compute.Subnetwork:
+    def _create_subnet(self, subnet_type: str, network: str) -> gcp.compute.Subnetwork:
         return gcp.compute.Subnetwork(
-            f"{self._cluster_name}-{kind}",
-            name=f"{self._cluster_name}-{kind}",
+            f"{self._cluster_name}-{subnet_type}",
+            name=f"{self._cluster_name}-{subnet_type}",
             project=self.project,
             region=self._settings.region,
             network=self.id,

@@ -80,8 +80,8 @@ def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
             f"GOOGLE_APPLICATION_CREDENTIALS names {key_file}, which does not exist",
             hint="correct it, or unset it and run: gcloud auth application-default login",
         )
-    home = Path(environment.get("HOME", "~")).expanduser()
-    directory = Path(environment.get("CLOUDSDK_CONFIG") or home / ".config" / "gcloud")
+    home_dir = Path(environment.get("HOME", "~")).expanduser()
+    directory = Path(environment.get("CLOUDSDK_CONFIG") or home_dir / ".config" / "gcloud")
     if (directory / "application_default_credentials.json").is_file():
         return
     raise credentials.MissingCredentials(

@@ -29,13 +29,13 @@ def apply_network_settings(
     if name != settings.network.plugin or name not in _CONFIGURERS:
         return list(objects)
     target, change = _CONFIGURERS[name]
-    configured = copy.deepcopy(list(objects))
-    if not any([change(obj, settings) for obj in configured]):
+    configured_objects = copy.deepcopy(list(objects))
+    if not any([change(obj, settings) for obj in configured_objects]):
         raise ValueError(
             f"its manifests have no {target} in which to set pod_cidr; use the plugin's own "
             "manifest, or set network.plugin: none and configure it yourself"
         )
-    return configured
+    return configured_objects
 
 
 def _configure_flannel(obj: Object, settings: schema.ClusterSettings) -> bool:
@@ -46,8 +46,8 @@ def _configure_flannel(obj: Object, settings: schema.ClusterSettings) -> bool:
         network = msgspec.json.decode(data["net-conf.json"], type=dict[str, Any])
     except msgspec.DecodeError as error:
         raise ValueError(f"net-conf.json: {error}") from error
-    tunnel = settings.network.mode == "vxlan"
-    backend: dict[str, Any] = {"Type": "vxlan" if tunnel else "host-gw"}
+    uses_vxlan = settings.network.mode == "vxlan"
+    backend: dict[str, Any] = {"Type": "vxlan" if uses_vxlan else "host-gw"}
     if settings.network.mtu:
         backend["MTU"] = settings.network.mtu + _VXLAN_OVERHEAD_BYTES
     pods = settings.pod_cidr
@@ -59,31 +59,33 @@ def _configure_flannel(obj: Object, settings: schema.ClusterSettings) -> bool:
 
 
 def _configure_calico(obj: Object, settings: schema.ClusterSettings) -> bool:
-    tunnel = settings.network.mode == "vxlan"
+    uses_vxlan = settings.network.mode == "vxlan"
     if obj.get("kind") == "ConfigMap" and "veth_mtu" in (obj.get("data") or {}):
         obj["data"]["veth_mtu"] = str(settings.network.mtu)  # 0 means autodetect
-        if tunnel:
+        if uses_vxlan:
             obj["data"]["calico_backend"] = "vxlan"
     if obj.get("kind") != "DaemonSet":
         return False
-    desired = {
+    desired_env = {
         "CALICO_IPV4POOL_CIDR": str(settings.pod_cidr),
         "CALICO_IPV4POOL_IPIP": "Never",
-        "CALICO_IPV4POOL_VXLAN": "Always" if tunnel else "Never",
+        "CALICO_IPV4POOL_VXLAN": "Always" if uses_vxlan else "Never",
     }
-    if tunnel:
-        desired["FELIX_VXLANPORT"] = "8472"  # the port that the firewall allows
+    if uses_vxlan:
+        desired_env["FELIX_VXLANPORT"] = "8472"  # the port that the firewall allows
     pod = ((obj.get("spec") or {}).get("template") or {}).get("spec") or {}
     for container in pod.get("containers") or ():
         if container.get("name") == "calico-node":
             other_env = [
-                variable for variable in container.get("env") or () if variable.get("name") not in desired
+                variable for variable in container.get("env") or () if variable.get("name") not in desired_env
             ]
-            container["env"] = other_env + [{"name": key, "value": value} for key, value in desired.items()]
-            for probe in ("livenessProbe", "readinessProbe") if tunnel else ():
+            container["env"] = other_env + [
+                {"name": key, "value": value} for key, value in desired_env.items()
+            ]
+            for probe in ("livenessProbe", "readinessProbe") if uses_vxlan else ():
                 command = ((container.get(probe) or {}).get("exec") or {}).get("command") or []
                 # Without BGP there is no BIRD to probe.
-                command[:] = [word for word in command if not word.startswith("-bird")]
+                command[:] = [argument for argument in command if not argument.startswith("-bird")]
             return True
     return False
 

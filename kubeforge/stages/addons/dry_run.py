@@ -46,17 +46,17 @@ async def plan_changes(
     discovery = kinds.DiscoveryCache(api)
     records = await applied_records.read(api)
     result: list[tuple[str, server_side_apply.Change]] = []
-    retained: list[objects.Key] = []
+    retained_keys: list[objects.Key] = []
     for addon in addons:
         record = records.get(addon.name)
         if addon.settings.namespace:
             key = objects.Key(*objects.NAMESPACE, "", addon.settings.namespace)
             if await server_side_apply.get_live_object(api, NAMESPACES, key) is None:
                 result.append((addon.name, server_side_apply.Change(action="create", key=key)))
-            retained.append(key)
+            retained_keys.append(key)
         if record is not None and needs_reinstall(addon, record):
             result += [
-                (addon.name, change) for change in await _plan_removal(api, discovery, record, retained)
+                (addon.name, change) for change in await _plan_removal(api, discovery, record, retained_keys)
             ]
             record = None
         if addon.chart:
@@ -64,20 +64,22 @@ async def plan_changes(
                 (addon.name, change) for change in await _plan_chart(api, discovery, helm, addon, record)
             ]
             continue
-        parts, planned = await _plan_manifests(api, discovery, addon, record)
-        retained += parts
-        result += [(addon.name, change) for change in planned]
+        parts, planned_items = await _plan_manifests(api, discovery, addon, record)
+        retained_keys += parts
+        result += [(addon.name, change) for change in planned_items]
     for addon in addons:
         record = records.get(addon.name)
         if record is not None and not needs_reinstall(addon, record):
-            stale = [key for key in record.objects if key not in retained]
+            stale_keys = [key for key in record.objects if key not in retained_keys]
             result += [
                 (addon.name, _removal_to_change(removal))
-                for removal in await pruning.plan_removals(api, discovery, stale)
+                for removal in await pruning.plan_removals(api, discovery, stale_keys)
             ]
     listed_names = {addon.name for addon in addons}
     for name in reversed([name for name in records if name not in listed_names]):
-        result += [(name, change) for change in await _plan_removal(api, discovery, records[name], retained)]
+        result += [
+            (name, change) for change in await _plan_removal(api, discovery, records[name], retained_keys)
+        ]
     return result
 
 
@@ -88,36 +90,42 @@ async def _plan_manifests(
     record: applied_records.AppliedRecord | None,
 ) -> tuple[list[objects.Key], list[server_side_apply.Change]]:
     jobs = record.jobs if record else {}
-    settled = record is not None and record.is_fully_applied(addon.digest)
+    is_fully_applied = record is not None and record.is_fully_applied(addon.digest)
 
     async def plan_manifest(
         manifest: documents.Manifest,
     ) -> tuple[objects.Key, server_side_apply.Change | None]:
         try:
-            resolved = await manifest_rollout.resolve_manifest(discovery, addon, manifest)
+            resolved_manifest = await manifest_rollout.resolve_manifest(discovery, addon, manifest)
         except kinds.UnknownKind:
             key = objects.object_key(manifest.object)
             return key, server_side_apply.Change(action="create", key=key)
         try:
             change = await server_side_apply.apply(
-                api, resolved.resource, resolved.object, settled=settled, dry_run=True
+                api,
+                resolved_manifest.resource,
+                resolved_manifest.object,
+                settled=is_fully_applied,
+                dry_run=True,
             )
         except api_errors.StatusError as error:
             if api_errors.is_not_found(error):
-                return resolved.key, server_side_apply.Change(action="create", key=resolved.key)
+                return resolved_manifest.key, server_side_apply.Change(
+                    action="create", key=resolved_manifest.key
+                )
             if "does not support dry run" in error.message:  # a webhook prevents the comparison
-                return resolved.key, None
+                return resolved_manifest.key, None
             message = f"! {server_side_apply.error_message(error)}"
-            return resolved.key, server_side_apply.Change(
-                action="cannot be compared:", key=resolved.key, diff=message
+            return resolved_manifest.key, server_side_apply.Change(
+                action="cannot be compared:", key=resolved_manifest.key, diff=message
             )
-        already_ran = manifest_rollout.is_self_deleting_job(resolved.object) and jobs.get(
-            str(resolved.key)
-        ) == objects.digest(resolved.object)
-        return resolved.key, None if already_ran and change and change.action == "create" else change
+        already_ran = manifest_rollout.is_self_deleting_job(resolved_manifest.object) and jobs.get(
+            str(resolved_manifest.key)
+        ) == objects.digest(resolved_manifest.object)
+        return resolved_manifest.key, None if already_ran and change and change.action == "create" else change
 
-    planned = await server_side_apply.map_concurrently(addon.manifests, plan_manifest)
-    return [key for key, _ in planned], [change for _, change in planned if change]
+    planned_items = await server_side_apply.map_concurrently(addon.manifests, plan_manifest)
+    return [key for key, _ in planned_items], [change for _, change in planned_items if change]
 
 
 async def _plan_chart(
@@ -129,17 +137,17 @@ async def _plan_chart(
 ) -> list[server_side_apply.Change]:
     namespace = addon.settings.namespace or "default"
     history = await release_secrets.list_revisions(api, addon.name, namespace)
-    before = record or applied_records.AppliedRecord(name=addon.name, source="chart")
-    reason = await upgrade_reason(api, discovery, addon, before, history)
+    old_record = record or applied_records.AppliedRecord(name=addon.name, source="chart")
+    reason = await upgrade_reason(api, discovery, addon, old_record, history)
     if not reason:
         return []
     release = objects.Key("helm.sh", "Release", namespace, addon.name)
     action = "upgrade" if history else "install"
     try:
-        rendered = await helm.render_chart(addon, namespace, new=not history)
+        rendered_chart = await helm.render_chart(addon, namespace, new=not history)
     except helm_commands.HelmError as error:
         return [server_side_apply.Change(action=action, key=release, diff=f"! {error}")]
-    object_changes = await preview_changes(api, discovery, rendered, namespace)
+    object_changes = await preview_changes(api, discovery, rendered_chart, namespace)
     return [server_side_apply.Change(action=action, key=release, diff=f"@ {reason}"), *object_changes]
 
 
@@ -147,23 +155,24 @@ async def _plan_removal(
     api: rest.Client,
     discovery: kinds.DiscoveryCache,
     record: applied_records.AppliedRecord,
-    retained: Sequence[objects.Key],
+    retained_keys: Sequence[objects.Key],
 ) -> list[server_side_apply.Change]:
-    result, deleted = [], []
+    result, deleted_keys = [], []
     namespace = record.namespace or "default"
     if record.chart and (history := await release_secrets.list_revisions(api, record.name, namespace)):
         key = objects.Key("helm.sh", "Release", namespace, record.name)
         result.append(server_side_apply.Change(action="uninstall", key=key))
         for obj in history[0].manifests:
             with contextlib.suppress(kinds.UnknownKind):  # deleted along with its CRD
-                deleted.append(
+                deleted_keys.append(
                     objects.object_key(
                         objects.normalize_for_apply(obj, await discovery.resource_for(obj), namespace)
                     )
                 )
-    stale = [key for key in record.objects if key not in retained]
+    stale_keys = [key for key in record.objects if key not in retained_keys]
     return result + [
-        _removal_to_change(removal) for removal in await pruning.plan_removals(api, discovery, stale, deleted)
+        _removal_to_change(removal)
+        for removal in await pruning.plan_removals(api, discovery, stale_keys, deleted_keys)
     ]
 
 

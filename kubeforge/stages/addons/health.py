@@ -50,61 +50,71 @@ def is_workload(obj: Object) -> bool:
     return str(obj["apiVersion"]).partition("/")[0] in ("apps", "batch") or obj["kind"] == "Pod"
 
 
-def _find_condition(status: Object, kind: str) -> Object:
-    return next((condition for condition in status.get("conditions") or () if condition["type"] == kind), {})
+def _find_condition(status: Object, condition_type: str) -> Object:
+    return next(
+        (condition for condition in status.get("conditions") or () if condition["type"] == condition_type), {}
+    )
 
 
 def _condition_text(condition: Mapping[str, Any]) -> str:
     return " ".join(str(condition.get("message") or condition.get("reason") or "").split())
 
 
-def _replica_count_health(ready: int, desired: int, description: str = "pods are ready") -> Health:
-    return READY if ready >= desired else Health(False, f"{ready} of {desired} {description}")
+def _replica_count_health(
+    ready_count: int, desired_count: int, description: str = "pods are ready"
+) -> Health:
+    return (
+        READY
+        if ready_count >= desired_count
+        else Health(False, f"{ready_count} of {desired_count} {description}")
+    )
 
 
 def _deployment_health(spec: Object, status: Object) -> Health:
-    desired = spec.get("replicas", 1)
-    progressing = _find_condition(status, "Progressing")
-    if progressing.get("reason") == "ProgressDeadlineExceeded":
-        return Health(False, _condition_text(progressing), failed=True)
+    desired_count = spec.get("replicas", 1)
+    progressing_condition = _find_condition(status, "Progressing")
+    if progressing_condition.get("reason") == "ProgressDeadlineExceeded":
+        return Health(False, _condition_text(progressing_condition), failed=True)
     if (failure := _find_condition(status, "ReplicaFailure")).get("status") == "True":
         return Health(False, _condition_text(failure))
     if (
-        updated := _replica_count_health(status.get("updatedReplicas", 0), desired, "pods are up to date")
+        update_health := _replica_count_health(
+            status.get("updatedReplicas", 0), desired_count, "pods are up to date"
+        )
     ) != READY:
-        return updated
-    if (old := status.get("replicas", 0) - desired) > 0:
-        return Health(False, f"{old} old pods are still running")
-    return _replica_count_health(status.get("availableReplicas", 0), desired)
+        return update_health
+    if (old_count := status.get("replicas", 0) - desired_count) > 0:
+        return Health(False, f"{old_count} old pods are still running")
+    return _replica_count_health(status.get("availableReplicas", 0), desired_count)
 
 
 def _stateful_set_health(spec: Object, status: Object) -> Health:
-    desired = spec.get("replicas", 1)
+    desired_count = spec.get("replicas", 1)
     strategy = spec.get("updateStrategy") or {}
     partition = (strategy.get("rollingUpdate") or {}).get("partition", 0)
     if strategy.get("type") != "OnDelete" and status.get("updateRevision") != status.get("currentRevision"):
-        updated = _replica_count_health(
-            status.get("updatedReplicas", 0), desired - partition, "pods are up to date"
+        update_health = _replica_count_health(
+            status.get("updatedReplicas", 0), desired_count - partition, "pods are up to date"
         )
-        if updated != READY:
-            return updated
-    return _replica_count_health(status.get("readyReplicas", 0), desired)
+        if update_health != READY:
+            return update_health
+    return _replica_count_health(status.get("readyReplicas", 0), desired_count)
 
 
 def _daemon_set_health(spec: Object, status: Object) -> Health:
-    desired = status.get("desiredNumberScheduled", 0)
+    desired_count = status.get("desiredNumberScheduled", 0)
     if (spec.get("updateStrategy") or {}).get("type") != "OnDelete":
-        updated = _replica_count_health(
-            status.get("updatedNumberScheduled", 0), desired, "pods are up to date"
+        update_health = _replica_count_health(
+            status.get("updatedNumberScheduled", 0), desired_count, "pods are up to date"
         )
-        if updated != READY:
-            return updated
-    return _replica_count_health(status.get("numberAvailable", 0), desired)
+        if update_health != READY:
+            return update_health
+    return _replica_count_health(status.get("numberAvailable", 0), desired_count)
 
 
 def _job_health(spec: Object, status: Object) -> Health:
-    if (failed := _find_condition(status, "Failed")).get("status") == "True":
-        return Health(False, _condition_text(failed) or "it has failed", failed=True)
+    if (failed_condition := _find_condition(status, "Failed")).get("status") == "True":
+        return Health(False, _condition_text(failed_condition) or "it has failed", failed=True)
     if spec.get("suspend") or _find_condition(status, "Complete").get("status") == "True":
         return READY
     return Health(False, "it is still running" if status.get("active") else "it has not started")
@@ -118,9 +128,11 @@ def _pod_health(_: Object, status: Object) -> Health:
     return Health(False, pod_not_ready_reason({"status": status}) or "it is not ready")
 
 
-def _make_condition_health_check(kind: str, default_reason: str) -> Callable[[Object, Object], Health]:
+def _make_condition_health_check(
+    condition_type: str, default_reason: str
+) -> Callable[[Object, Object], Health]:
     def check(_: Object, status: Object) -> Health:
-        condition = _find_condition(status, kind)
+        condition = _find_condition(status, condition_type)
         return (
             READY
             if condition.get("status") == "True"
@@ -149,22 +161,28 @@ _OBSERVED_GENERATION_CHECKS = (_deployment_health, _stateful_set_health, _daemon
 def pod_not_ready_reason(pod: Object) -> str:
     """Return why a pod is not ready, or an empty string if its status gives no reason."""
     status = pod.get("status") or {}
-    scheduled = _find_condition(status, "PodScheduled")
-    if scheduled.get("status") == "False":
-        return _condition_text(scheduled)
+    scheduled_condition = _find_condition(status, "PodScheduled")
+    if scheduled_condition.get("status") == "False":
+        return _condition_text(scheduled_condition)
     for container in (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())):
         waiting_state = (container.get("state") or {}).get("waiting") or {}
         if waiting_state and waiting_state.get("reason") not in _STARTING_REASONS:
-            last = (container.get("lastState") or {}).get("terminated") or {}
-            exit_text = f", it exited with code {last['exitCode']}" if "exitCode" in last else ""
+            last_termination = (container.get("lastState") or {}).get("terminated") or {}
+            exit_text = (
+                f", it exited with code {last_termination['exitCode']}"
+                if "exitCode" in last_termination
+                else ""
+            )
             message = (
-                _condition_text(last) if last.get("message") else str(waiting_state.get("message") or "")
+                _condition_text(last_termination)
+                if last_termination.get("message")
+                else str(waiting_state.get("message") or "")
             )
             text = f"container {container['name']}: {waiting_state.get('reason')}{exit_text}"
             return f"{text}: {' '.join(message.split())}" if message else text
-        ended_badly = (container.get("state") or {}).get("terminated") or {}
-        if ended_badly.get("exitCode"):
-            return f"container {container['name']} exited with code {ended_badly['exitCode']}"
+        terminated_state = (container.get("state") or {}).get("terminated") or {}
+        if terminated_state.get("exitCode"):
+            return f"container {container['name']} exited with code {terminated_state['exitCode']}"
     return ""
 
 

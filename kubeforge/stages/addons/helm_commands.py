@@ -42,9 +42,11 @@ class Helm:
     async def install(self, addon: sources.Addon, namespace: str) -> None:
         """Install or upgrade. Raises: HelmError."""
         settings = addon.settings
-        wait = ["--wait", "--wait-for-jobs"] if settings.wait else []
+        wait_flags = ["--wait", "--wait-for-jobs"] if settings.wait else []
         seconds = f"--timeout={settings.timeout.total_seconds():.0f}s"
-        await self._run_helm_upgrade(addon, namespace, [seconds, *wait, *await self._force_conflict_flags()])
+        await self._run_helm_upgrade(
+            addon, namespace, [seconds, *wait_flags, *await self._force_conflict_flags()]
+        )
 
     async def render_chart(self, addon: sources.Addon, namespace: str, *, new: bool) -> list[Object]:
         """Return the objects that the chart would render. Raises: HelmError."""
@@ -59,8 +61,8 @@ class Helm:
                 "--no-hooks",
             ]
             return release_secrets.parse((await self._run_helm([*arguments, version], addon.values)).decode())
-        rehearsal = "--dry-run=server" if await self._is_version_at_least(3, 13) else "--dry-run"
-        output = await self._run_helm_upgrade(addon, namespace, [rehearsal, "--output=json"])
+        dry_run_flag = "--dry-run=server" if await self._is_version_at_least(3, 13) else "--dry-run"
+        output = await self._run_helm_upgrade(addon, namespace, [dry_run_flag, "--output=json"])
         return release_secrets.parse(str(msgspec.json.decode(output)["manifest"]))
 
     async def uninstall(self, name: str, namespace: str, seconds: float) -> None:
@@ -98,12 +100,12 @@ class Helm:
         )
         try:
             with child_processes.kill_group_on_parent_death(process.pid):
-                output, complaints = await process.communicate(stdin)
+                output, stderr = await process.communicate(stdin)
         finally:
             if process.returncode is None:
                 await _terminate(process)
         if process.returncode:
-            raise HelmError(_error_message(complaints.decode(errors="replace")))
+            raise HelmError(_error_message(stderr.decode(errors="replace")))
         return output
 
 
@@ -130,10 +132,10 @@ def _chart_arguments(addon: sources.Addon, namespace: str) -> list[str]:
     ]
 
 
-def _error_message(complaints: str) -> str:
-    lines = [line.strip() for line in complaints.splitlines() if line.strip()]
-    begins = [number for number, line in enumerate(lines) if line.startswith("Error: ")]
-    text = " ".join(lines[begins[-1] :] if begins else lines[-1:])
+def _error_message(stderr: str) -> str:
+    lines = [line.strip() for line in stderr.splitlines() if line.strip()]
+    error_starts = [number for number, line in enumerate(lines) if line.startswith("Error: ")]
+    text = " ".join(lines[error_starts[-1] :] if error_starts else lines[-1:])
     return text.removeprefix("Error: ") or "it gave no reason"
 
 

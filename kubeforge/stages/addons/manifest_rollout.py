@@ -67,19 +67,27 @@ class AddonDeployer:
 
         Raises: errors.VerifyError naming the object and the reason.
         """
-        ordered = sorted(
+        sorted_manifests = sorted(
             self._addon.manifests, key=lambda manifest: object_order.apply_order_rank(manifest.kind)
         )
-        first = [manifest for manifest in ordered if object_order.is_prerequisite(manifest.kind)]
-        deferred: list[documents.Manifest] = []
-        parts = await self._apply_wave(first, deferred)
-        crds = [resolved for resolved in parts if resolved.object["kind"] == objects.CRD[1]]
+        prerequisites = [
+            manifest for manifest in sorted_manifests if object_order.is_prerequisite(manifest.kind)
+        ]
+        deferred_manifests: list[documents.Manifest] = []
+        parts = await self._apply_wave(prerequisites, deferred_manifests)
+        crds = [
+            resolved_manifest
+            for resolved_manifest in parts
+            if resolved_manifest.object["kind"] == objects.CRD[1]
+        ]
         await self._wait_until_ready(crds)
         if crds:
             self._discovery.invalidate()
-        parts += await self._apply_wave([manifest for manifest in ordered if manifest not in first], deferred)
+        parts += await self._apply_wave(
+            [manifest for manifest in sorted_manifests if manifest not in prerequisites], deferred_manifests
+        )
         # Their kinds come from operators that have only now been started.
-        for manifest in deferred:
+        for manifest in deferred_manifests:
             parts += await self._apply_all([await self._wait_for_kind_and_resolve(manifest)])
         if self._addon.settings.wait:
             await self._wait_until_ready(parts)
@@ -92,23 +100,23 @@ class AddonDeployer:
         )
 
     async def _apply_wave(
-        self, manifests: Sequence[documents.Manifest], deferred: list[documents.Manifest]
+        self, manifests: Sequence[documents.Manifest], deferred_manifests: list[documents.Manifest]
     ) -> list[ResolvedObject]:
         parts = []
         for manifest in manifests:
             try:
                 parts.append(await resolve_manifest(self._discovery, self._addon, manifest))
             except kinds.UnknownKind:
-                deferred.append(manifest)
+                deferred_manifests.append(manifest)
         return await self._apply_all(parts)
 
     async def _wait_for_kind_and_resolve(self, manifest: documents.Manifest) -> ResolvedObject:
         """Wait for a kind that an operator of this add-on defines when it starts."""
-        operators = any(health.is_workload(manifest.object) for manifest in self._addon.manifests)
+        has_workloads = any(health.is_workload(manifest.object) for manifest in self._addon.manifests)
         seconds = server_side_apply.BRIEF_RETRY_SECONDS if _may_be_custom_kind(manifest.object) else 0
         deadline = (
             self._ready_deadline
-            if seconds and operators
+            if seconds and has_workloads
             else min(self._ready_deadline, time.monotonic() + seconds)
         )
         try:
@@ -122,9 +130,9 @@ class AddonDeployer:
 
     async def _apply_all(self, parts: list[ResolvedObject]) -> list[ResolvedObject]:
         """Apply objects, concurrently within each rank."""
-        self.applied_keys += [resolved.key for resolved in parts]
-        recorded = {*self.record.objects}
-        if not recorded.issuperset(self.applied_keys) or not (
+        self.applied_keys += [resolved_manifest.key for resolved_manifest in parts]
+        recorded_keys = {*self.record.objects}
+        if not recorded_keys.issuperset(self.applied_keys) or not (
             self._is_fully_applied or self.record.unfinished
         ):
             # Record the objects before creating them, so that the next run knows them after a crash.
@@ -161,18 +169,18 @@ class AddonDeployer:
         """Return whether this is an unchanged Job that has run and deleted itself, and must not run again."""
         if not is_self_deleting_job(part.object):
             return False
-        name, now = str(part.key), objects.digest(part.object)
-        self._job_digests[name] = now
+        name, digest = str(part.key), objects.digest(part.object)
+        self._job_digests[name] = digest
         return (
-            self.record.jobs.get(name) == now
+            self.record.jobs.get(name) == digest
             and await server_side_apply.get_live_object(self._api, part.resource, part.key) is None
         )
 
     async def _wait_until_ready(self, parts: Sequence[ResolvedObject]) -> None:
         watched_objects = [
-            (resolved.resource, resolved.key)
-            for resolved in parts
-            if health.has_readiness_check(resolved.object)
+            (resolved_manifest.resource, resolved_manifest.key)
+            for resolved_manifest in parts
+            if health.has_readiness_check(resolved_manifest.object)
         ]
         await waiting.wait_until_ready(
             self._api, self._addon.name, watched_objects, self._ready_deadline, self._report_progress
@@ -182,8 +190,8 @@ class AddonDeployer:
         hint = "correct it, then run: kubeforge up"
         if "immutable" in str(getattr(error, "message", "")):
             namespace_flag = f" -n {manifest.namespace}" if manifest.namespace else ""
-            delete = f"kubectl delete {manifest.kind.lower()} {manifest.name}{namespace_flag}"
-            hint = f"to recreate it, run `{delete}` and then: kubeforge up"
+            delete_command = f"kubectl delete {manifest.kind.lower()} {manifest.name}{namespace_flag}"
+            hint = f"to recreate it, run `{delete_command}` and then: kubeforge up"
         location = f"{manifest.path}:{manifest.line(server_side_apply.first_invalid_field(error))}"
         return errors.VerifyError(
             f"add-on {self._addon.name}: {manifest.display_name} ({location}): "
@@ -200,8 +208,8 @@ async def resolve_manifest(
     Raises: kinds.UnknownKind.
     """
     resource = await discovery.resource_for(manifest.object)
-    completed = objects.normalize_for_apply(manifest.object, resource, addon.settings.namespace)
-    return ResolvedObject(resource, objects.with_addon_label(completed, addon.name), manifest)
+    normalized_obj = objects.normalize_for_apply(manifest.object, resource, addon.settings.namespace)
+    return ResolvedObject(resource, objects.with_addon_label(normalized_obj, addon.name), manifest)
 
 
 def _may_be_custom_kind(obj: Object) -> bool:

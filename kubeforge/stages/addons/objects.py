@@ -68,14 +68,14 @@ def normalize_for_apply(obj: Object, resource: GroupVersionResource, namespace: 
     metadata.pop("namespace", None)
     if resource.namespaced:
         metadata["namespace"] = str(obj["metadata"].get("namespace") or namespace or "default")
-    normalized = {name: value for name, value in obj.items() if name != "status"} | {"metadata": metadata}
+    normalized_obj = {name: value for name, value in obj.items() if name != "status"} | {"metadata": metadata}
     if obj["kind"] == "Secret" and obj["apiVersion"] == "v1" and isinstance(obj.get("stringData"), dict):
         encoded_data = {
             name: base64.b64encode(str(text).encode()).decode()
-            for name, text in normalized.pop("stringData").items()
+            for name, text in normalized_obj.pop("stringData").items()
         }
-        normalized["data"] = {**(normalized.get("data") or {}), **encoded_data}
-    return normalized
+        normalized_obj["data"] = {**(normalized_obj.get("data") or {}), **encoded_data}
+    return normalized_obj
 
 
 def strip_server_fields(obj: Object | None) -> Object:
@@ -89,10 +89,10 @@ def strip_server_fields(obj: Object | None) -> Object:
 def redacted_diff(before: Object | None, after: Object | None) -> str:
     """Return a diff of two objects, with Secret values hidden."""
     old, new = (
-        yaml.dump(_redact_for_diff(obj, other, label), Dumper=yaml.CSafeDumper, width=100).splitlines()
+        yaml.dump(_redact_for_diff(obj, other_obj, label), Dumper=yaml.CSafeDumper, width=100).splitlines()
         if obj
         else []
-        for obj, other, label in ((before, after, "old"), (after, before, "new"))
+        for obj, other_obj, label in ((before, after, "old"), (after, before, "new"))
     )
     lines = list(difflib.unified_diff(old, new, lineterm="", n=2))[2:]
     if len(lines) > _MAX_DIFF_LINES:
@@ -100,21 +100,21 @@ def redacted_diff(before: Object | None, after: Object | None) -> str:
     return "\n".join(lines)
 
 
-def _redact_for_diff(obj: Object, other: Object | None, label: str) -> Object:
-    redacted = strip_server_fields(obj)
-    annotations = redacted["metadata"].get("annotations") or {}
+def _redact_for_diff(obj: Object, other_obj: Object | None, label: str) -> Object:
+    redacted_obj = strip_server_fields(obj)
+    annotations = redacted_obj["metadata"].get("annotations") or {}
     if _LAST_APPLIED in annotations:  # it holds a copy of the whole object
-        filtered = {name: text for name, text in annotations.items() if name != _LAST_APPLIED}
-        redacted["metadata"] = {**redacted["metadata"], "annotations": filtered}
+        filtered_annotations = {name: text for name, text in annotations.items() if name != _LAST_APPLIED}
+        redacted_obj["metadata"] = {**redacted_obj["metadata"], "annotations": filtered_annotations}
     if obj["kind"] == "Secret":
         for field in ("data", "stringData"):
-            other_values = (other or obj).get(field) or {}
-            values = redacted.get(field) or {}
-            redacted[field] = {
+            other_values = (other_obj or obj).get(field) or {}
+            values = redacted_obj.get(field) or {}
+            redacted_obj[field] = {
                 name: "(hidden)" if other_values.get(name, text) == text else f"(hidden, {label})"
                 for name, text in values.items()
             }
-    return redacted
+    return redacted_obj
 
 
 def digest(value: Any) -> str:
@@ -125,18 +125,18 @@ def without_fields(obj: Object, fields: Iterable[str]) -> Object:
     """A copy without those fields, named as conflicts of server-side apply name them:
     `.spec.template.spec.containers[name="web"].image`. Source: structured-merge-diff, fieldpath.PathElement.
     """
-    copy: Object = msgspec.json.decode(msgspec.json.encode(obj))
+    obj_copy: Object = msgspec.json.decode(msgspec.json.encode(obj))
     for field in fields:
-        _remove_field(copy, field)
-    return copy
+        _remove_field(obj_copy, field)
+    return obj_copy
 
 
 def _remove_field(value: Any, field: str) -> None:
-    key_or_index, rest = _parse_path_step(value, field)
+    key_or_index, remaining_path = _parse_path_step(value, field)
     if key_or_index is None:
         return
-    if rest:
-        _remove_field(value[key_or_index], rest)
+    if remaining_path:
+        _remove_field(value[key_or_index], remaining_path)
     else:
         del value[key_or_index]
 
@@ -153,8 +153,8 @@ def _parse_path_step(value: Any, field: str) -> tuple[Any, str]:
         return None, ""
     equals, selector = match.groups()
     if equals:
-        expected = msgspec.json.decode(selector)
-        matches = [item == expected for item in value]
+        expected_value = msgspec.json.decode(selector)
+        matches = [item == expected_value for item in value]
     elif selector.isdigit():
         matches = [index == int(selector) for index in range(len(value))]
     else:

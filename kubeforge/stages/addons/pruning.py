@@ -45,10 +45,10 @@ async def plan_removals(
     also_deleted: Iterable[objects.Key] = (),
 ) -> list[Removal]:
     """Decide which recorded objects can be pruned. `also_deleted` lists others that are deleted with them."""
-    ordered = sorted(keys, key=lambda key: -object_order.apply_order_rank(key.kind))
-    deleted_keys = {*ordered, *also_deleted}
+    sorted_keys = sorted(keys, key=lambda key: -object_order.apply_order_rank(key.kind))
+    deleted_keys = {*sorted_keys, *also_deleted}
     removals = []
-    for key in ordered:
+    for key in sorted_keys:
         resource = await served_kinds.resource_for_group_kind(key.group, key.kind)
         obj = await server_side_apply.get_live_object(api, resource, key) if resource else None
         if resource is None or obj is None or is_deleting(obj):
@@ -56,14 +56,16 @@ async def plan_removals(
         if objects.LABEL not in labels_of(obj):
             removals.append(Removal(key, resource, "somebody else recreated it"))
             continue
-        contained: list[objects.Key] = []
+        contained_keys: list[objects.Key] = []
         if (key.group, key.kind) == objects.NAMESPACE:
-            contained = await _list_namespace_objects(api, served_kinds, key.name)
+            contained_keys = await _list_namespace_objects(api, served_kinds, key.name)
         elif (key.group, key.kind) == objects.CRD:
-            contained = await _list_custom_resources(api, served_kinds, obj)
+            contained_keys = await _list_custom_resources(api, served_kinds, obj)
         removals.append(
             Removal(
-                key, resource, _reason_to_keep([child for child in contained if child not in deleted_keys])
+                key,
+                resource,
+                _reason_to_keep([child for child in contained_keys if child not in deleted_keys]),
             )
         )
     return removals
@@ -128,9 +130,9 @@ async def remove(
 ) -> list[server_side_apply.Change]:
     """Delete the objects. Custom resources go first, while their operators can still finalize them."""
     to_delete = [removal for removal in removals if not removal.why]
-    custom = [removal for removal in to_delete if object_order.is_custom_kind(removal.key.kind)]
-    rest_of = [removal for removal in to_delete if removal not in custom]
-    for batch in (custom, rest_of):
+    custom_removals = [removal for removal in to_delete if object_order.is_custom_kind(removal.key.kind)]
+    other_removals = [removal for removal in to_delete if removal not in custom_removals]
+    for batch in (custom_removals, other_removals):
         for removal in batch:
             report(f"delete {removal.key}")
             await _delete(api, removal)
@@ -148,15 +150,17 @@ async def _delete(api: rest.Client, removal: Removal) -> None:
             raise
 
 
-async def _wait_for_deletion(api: rest.Client, removed: list[Removal], report: Callable[[str], None]) -> None:
+async def _wait_for_deletion(
+    api: rest.Client, removals: list[Removal], report: Callable[[str], None]
+) -> None:
     deadline = time.monotonic() + _DELETION_TIMEOUT_SECONDS
-    remaining = removed
-    while remaining and time.monotonic() < deadline:
-        remaining = [
+    remaining_removals = removals
+    while remaining_removals and time.monotonic() < deadline:
+        remaining_removals = [
             removal
-            for removal in remaining
+            for removal in remaining_removals
             if await server_side_apply.get_live_object(api, removal.resource, removal.key)
         ]
-        if remaining:
-            report(f"waiting until {remaining[0].key} is gone")
+        if remaining_removals:
+            report(f"waiting until {remaining_removals[0].key} is gone")
             await asyncio.sleep(_POLL_SECONDS)

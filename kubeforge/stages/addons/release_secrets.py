@@ -62,17 +62,19 @@ async def mark_failed(api: rest.Client, release: Release) -> None:
     """Mark an abandoned pending revision as failed, because it would block Helm forever."""
     content = _decode_release(release.secret)
     content["info"] = {**content["info"], "status": "failed", "description": "interrupted"}
-    packed = base64.b64encode(gzip.compress(msgspec.json.encode(content)))
+    packed_release = base64.b64encode(gzip.compress(msgspec.json.encode(content)))
     metadata = release.secret["metadata"]
     secret = {
         **release.secret,
         "metadata": {**metadata, "labels": {**metadata["labels"], "status": "failed"}},
-        "data": {"release": base64.b64encode(packed).decode()},
+        "data": {"release": base64.b64encode(packed_release).decode()},
     }
     await api.update(SECRETS, secret)
 
 
 def _decode_release(secret: Object) -> Object:
-    packed = base64.b64decode(base64.b64decode(secret["data"]["release"]))
-    content: Object = msgspec.json.decode(gzip.decompress(packed) if packed[:2] == b"\x1f\x8b" else packed)
+    packed_data = base64.b64decode(base64.b64decode(secret["data"]["release"]))
+    content: Object = msgspec.json.decode(
+        gzip.decompress(packed_data) if packed_data[:2] == b"\x1f\x8b" else packed_data
+    )
     return content

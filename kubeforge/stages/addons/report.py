@@ -68,7 +68,7 @@ async def addon_statuses(api: rest.Client, inventory: model.Inventory) -> tuple[
 async def _builtin_addon_statuses(api: rest.Client, inventory: model.Inventory) -> list[AddonStatus]:
     service = "kubernetes.io/service-name=kube-dns"
     slices = (await api.list(ENDPOINT_SLICES, _SYSTEM_NAMESPACE, label_selector=service)).items
-    ready = [
+    ready_endpoints = [
         endpoint
         for endpoint_slice in slices
         for endpoint in endpoint_slice.get("endpoints") or ()
@@ -77,7 +77,9 @@ async def _builtin_addon_statuses(api: rest.Client, inventory: model.Inventory) 
     statuses = []
     if inventory.settings.dns.provider != "external":
         statuses.append(
-            _builtin_addon_status("cluster-dns", "" if ready else "Service kube-dns has no endpoints")
+            _builtin_addon_status(
+                "cluster-dns", "" if ready_endpoints else "Service kube-dns has no endpoints"
+            )
         )
     if inventory.settings.metrics_server:
         metrics = objects.Key(_API_SERVICES.group, "APIService", "", "v1beta1.metrics.k8s.io")
@@ -104,14 +106,14 @@ async def _builtin_addon_statuses(api: rest.Client, inventory: model.Inventory) 
 
 
 async def _storage_driver_problem(api: rest.Client, inventory: model.Inventory) -> str:
-    registered = {
+    registered_nodes = {
         csi_node["metadata"]["name"]
         for csi_node in (await api.list(CSI_NODES)).items
         for driver in csi_node["spec"].get("drivers") or ()
         if driver["name"] == DRIVER
     }
-    missing = [machine.name for machine in inventory.cluster if machine.name not in registered]
-    return f"its driver is not registered on {', '.join(missing)}" if missing else ""
+    missing_nodes = [machine.name for machine in inventory.cluster if machine.name not in registered_nodes]
+    return f"its driver is not registered on {', '.join(missing_nodes)}" if missing_nodes else ""
 
 
 def _builtin_addon_status(name: str, problem: str) -> AddonStatus:
@@ -140,6 +142,6 @@ async def _recorded_addon_status(
     return AddonStatus(name=record.name, source=record.source, namespace=record.namespace, problem=problem)
 
 
-def _unready_summary(unready: list[waiting.UnreadyObject]) -> str:
-    suffix = f" (and {len(unready) - 1} more)" if len(unready) > 1 else ""
-    return f"{unready[0]}{suffix}" if unready else ""
+def _unready_summary(unready_objects: list[waiting.UnreadyObject]) -> str:
+    suffix = f" (and {len(unready_objects) - 1} more)" if len(unready_objects) > 1 else ""
+    return f"{unready_objects[0]}{suffix}" if unready_objects else ""

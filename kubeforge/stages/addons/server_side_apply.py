@@ -61,8 +61,8 @@ async def map_concurrently(items: Iterable[T], work: Callable[[T], Awaitable[R]]
     try:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(run_limited(item)) for item in items]
-    except BaseExceptionGroup as failed:
-        raise failed.exceptions[0] from None
+    except BaseExceptionGroup as error_group:
+        raise error_group.exceptions[0] from None
     return [task.result() for task in tasks]
 
 
@@ -93,11 +93,11 @@ async def apply(
     Raises: api_errors.StatusError, rest.Unavailable.
     """
     key = objects.object_key(obj)
-    before = await get_live_object(api, resource, key)
-    if settled and before is not None and manifests.merge_patch(obj, before) is None:
+    old_obj = await get_live_object(api, resource, key)
+    if settled and old_obj is not None and manifests.merge_patch(obj, old_obj) is None:
         return None
     try:
-        after = await _send_apply_patch(api, resource, obj, force=False, dry_run=dry_run)
+        new_obj = await _send_apply_patch(api, resource, obj, force=False, dry_run=dry_run)
     except api_errors.StatusError as error:
         causes = [
             cause
@@ -109,14 +109,14 @@ async def apply(
         foreign_fields = [
             cause["field"] for cause in causes if not _OVERRIDABLE_MANAGERS.match(cause["message"])
         ]
-        after = await _send_apply_patch(
+        new_obj = await _send_apply_patch(
             api, resource, objects.without_fields(obj, foreign_fields), force=True, dry_run=dry_run
         )
-    if before is None:
+    if old_obj is None:
         return Change(action="create", key=key)
-    if objects.strip_server_fields(before) == objects.strip_server_fields(after):
+    if objects.strip_server_fields(old_obj) == objects.strip_server_fields(new_obj):
         return None
-    return Change(action="update", key=key, diff=objects.redacted_diff(before, after) if dry_run else "")
+    return Change(action="update", key=key, diff=objects.redacted_diff(old_obj, new_obj) if dry_run else "")
 
 
 async def _send_apply_patch(
@@ -130,8 +130,8 @@ async def _send_apply_patch(
         body=msgspec.json.encode(obj),
         content_type="application/apply-patch+yaml",
     )
-    applied: Object = msgspec.json.decode(response)
-    return applied
+    applied_obj: Object = msgspec.json.decode(response)
+    return applied_obj
 
 
 def _retry_seconds(error: Exception) -> float:
@@ -152,12 +152,12 @@ async def retry_transient_errors(
 
     Raises: its last error.
     """
-    started = time.monotonic()
+    start_time = time.monotonic()
     while True:
         try:
             return await work()
         except (api_errors.StatusError, rest.Unavailable, kinds.UnknownKind) as error:
-            if time.monotonic() >= min(deadline, started + _retry_seconds(error)):
+            if time.monotonic() >= min(deadline, start_time + _retry_seconds(error)):
                 raise
             report(error_message(error))
         await asyncio.sleep(POLL_SECONDS)

@@ -56,7 +56,7 @@ def read(inventory: model.Inventory) -> tuple[Addon, ...]:
 
 def local_files_digest(inventory: model.Inventory) -> str:
     """Return a hash of the add-ons' local files. For Kustomize, only the listed directory counts."""
-    home = inventory.path.parent
+    inventory_dir = inventory.path.parent
     sources = [
         text
         for addon in inventory.settings.addons
@@ -68,23 +68,25 @@ def local_files_digest(inventory: model.Inventory) -> str:
         )
         if text
     ]
-    paths = [_resolve_path(home, text) for text in sources]
+    paths = [_resolve_path(inventory_dir, text) for text in sources]
     return objects.digest([_path_digest(path) for path in paths if path.exists()]) if paths else ""
 
 
 def _read_addon(addon: addons.AddonSettings, inventory: model.Inventory, problems: list[str]) -> Addon:
     messages: list[str] = []
-    home = inventory.path.parent
+    inventory_dir = inventory.path.parent
     try:
         if addon.source_type == "chart":
-            return _load_chart(addon, home, messages)
+            return _load_chart(addon, inventory_dir, messages)
         manifests: list[documents.Manifest] = []
-        for source in _read_manifest_texts(addon, home, messages):
-            for parsed in [source] if isinstance(source, Finding) else documents.read(source):
-                if isinstance(parsed, Finding):
-                    messages.append(f"{parsed.path}:{parsed.line}: {parsed.message}")
+        for source in _read_manifest_texts(addon, inventory_dir, messages):
+            for parsed_document in [source] if isinstance(source, Finding) else documents.read(source):
+                if isinstance(parsed_document, Finding):
+                    messages.append(
+                        f"{parsed_document.path}:{parsed_document.line}: {parsed_document.message}"
+                    )
                 else:
-                    manifests.append(parsed)
+                    manifests.append(parsed_document)
         if not manifests and not messages:
             messages.append("it contains no manifests (.yaml, .yml or .json files)")
         messages += _untrackable_object_errors(manifests)
@@ -103,21 +105,21 @@ def _patch_cni_manifests(
     name: str, manifests: list[documents.Manifest], inventory: model.Inventory, messages: list[str]
 ) -> None:
     try:
-        changed = cni_manifests.apply_network_settings(
+        changed_objects = cni_manifests.apply_network_settings(
             name, [manifest.object for manifest in manifests], inventory.settings
         )
     except ValueError as error:
         messages.append(str(error))
         return
-    for manifest, obj in zip(manifests, changed, strict=True):
+    for manifest, obj in zip(manifests, changed_objects, strict=True):
         manifest.object = obj
 
 
 def _read_manifest_texts(
-    addon: addons.AddonSettings, home: Path, messages: list[str]
+    addon: addons.AddonSettings, inventory_dir: Path, messages: list[str]
 ) -> Iterator[files.ManifestText | Finding]:
     if addon.kustomize:
-        directory = _resolve_path(home, addon.kustomize)
+        directory = _resolve_path(inventory_dir, addon.kustomize)
         if files.is_kustomization(directory):
             yield from files.find_manifests([directory])
         else:
@@ -127,7 +129,7 @@ def _read_manifest_texts(
         if isinstance(manifest, addons.Download):
             yield files.ManifestText(path=manifest.url, data=downloads.fetch_manifests(manifest), named=True)
             continue
-        path = _resolve_path(home, manifest)
+        path = _resolve_path(inventory_dir, manifest)
         if not path.exists():
             messages.append(f"{path} does not exist")
         elif files.is_chart(path):
@@ -154,11 +156,11 @@ def _untrackable_object_errors(manifests: list[documents.Manifest]) -> Iterator[
         seen.setdefault(key, location)
 
 
-def _resolve_path(home: Path, text: str) -> Path:
-    return Path(os.path.normpath(home / Path(text).expanduser()))
+def _resolve_path(inventory_dir: Path, text: str) -> Path:
+    return Path(os.path.normpath(inventory_dir / Path(text).expanduser()))
 
 
-def _load_chart(addon: addons.AddonSettings, home: Path, messages: list[str]) -> Addon:
+def _load_chart(addon: addons.AddonSettings, inventory_dir: Path, messages: list[str]) -> Addon:
     if shutil.which("helm") is None:
         messages.append(
             "its chart needs helm, which is not on the PATH; install it: https://helm.sh/docs/intro"
@@ -167,7 +169,7 @@ def _load_chart(addon: addons.AddonSettings, home: Path, messages: list[str]) ->
     name: str = chart.name
     content: Any = [chart.repository, chart.name, chart.version]
     if not chart.is_remote:
-        path = _resolve_path(home, name)
+        path = _resolve_path(inventory_dir, name)
         name = str(path)
         if not path.exists():
             messages.append(f"{path} does not exist; a chart from a repository needs repository and version")
@@ -175,7 +177,7 @@ def _load_chart(addon: addons.AddonSettings, home: Path, messages: list[str]) ->
             messages.append(f"{path} is not a chart: it has no Chart.yaml")
         else:
             content = _path_digest(path)
-    value_files = [_resolve_path(home, value_file) for value_file in chart.value_files]
+    value_files = [_resolve_path(inventory_dir, value_file) for value_file in chart.value_files]
     messages += [f"{value_file} does not exist" for value_file in value_files if not value_file.is_file()]
     files_of_values = [_path_digest(value_file) for value_file in value_files if value_file.is_file()]
     values = msgspec.json.encode(_stringify_keys(chart.values), order="sorted")

@@ -125,23 +125,25 @@ class _AddonReconciler:
     async def reconcile_all(self) -> Result:
         records = await notes.read(self._api)
         self._owned_keys = {key for record in records.values() for key in record.objects}
-        configured = {addon.name for addon in self._addons}
-        applied: list[tuple[notes.AppliedRecord, notes.AppliedRecord]] = []
+        configured_names = {addon.name for addon in self._addons}
+        applied_records: list[tuple[notes.AppliedRecord, notes.AppliedRecord]] = []
         for position, addon in enumerate(self._addons):
-            applied.append(await self._apply_addon(addon, position, records.get(addon.name)))
+            applied_records.append(await self._apply_addon(addon, position, records.get(addon.name)))
         # Prune last, because objects may have moved between add-ons.
-        retained = [key for _, after in applied for key in after.objects]
-        for stored, after in applied:
-            await self._prune_objects(after.name, [key for key in stored.objects if key not in retained])
-            if after != stored:
-                await notes.write(self._api, after)
-        for name in reversed([name for name in records if name not in configured]):
-            await self._uninstall_addon(records[name], retained)
+        retained_keys = [key for _, new_record in applied_records for key in new_record.objects]
+        for stored_record, new_record in applied_records:
+            await self._prune_objects(
+                new_record.name, [key for key in stored_record.objects if key not in retained_keys]
+            )
+            if new_record != stored_record:
+                await notes.write(self._api, new_record)
+        for name in reversed([name for name in records if name not in configured_names]):
+            await self._uninstall_addon(records[name], retained_keys)
             await notes.delete_record(self._api, name)
         return Result(changes=tuple(self._changes), notes=tuple(self._warnings))
 
     async def _apply_addon(
-        self, addon: sources.Addon, position: int, before: notes.AppliedRecord | None
+        self, addon: sources.Addon, position: int, old_record: notes.AppliedRecord | None
     ) -> tuple[notes.AppliedRecord, notes.AppliedRecord]:
         """Apply an add-on, and return its records for before and after pruning."""
 
@@ -149,50 +151,60 @@ class _AddonReconciler:
             self._report_progress(addon.name, text)
 
         namespace = addon.settings.namespace
-        space = objects.Key(*objects.NAMESPACE, "", namespace)
-        record = before or notes.AppliedRecord(name=addon.name, source=addon.settings.source_type)
-        if upgrade_policy.needs_reinstall(addon, record) and before is not None:
-            await self._uninstall_addon(record, [space])
-            retained = tuple(key for key in record.objects if key == space)
-            record = notes.AppliedRecord(name=addon.name, source=addon.settings.source_type, objects=retained)
+        namespace_key = objects.Key(*objects.NAMESPACE, "", namespace)
+        record = old_record or notes.AppliedRecord(name=addon.name, source=addon.settings.source_type)
+        if upgrade_policy.needs_reinstall(addon, record) and old_record is not None:
+            await self._uninstall_addon(record, [namespace_key])
+            retained_keys = tuple(key for key in record.objects if key == namespace_key)
+            record = notes.AppliedRecord(
+                name=addon.name, source=addon.settings.source_type, objects=retained_keys
+            )
         record = msgspec.structs.replace(
             record, place=position, namespace=namespace, source=addon.settings.source_type
         )
-        owned = (space,) if namespace and await self._ensure_namespace(space, record) else ()
+        owned_keys = (
+            (namespace_key,) if namespace and await self._ensure_namespace(namespace_key, record) else ()
+        )
         if addon.chart:
-            record = msgspec.structs.replace(record, objects=tuple(dict.fromkeys((*record.objects, *owned))))
-            after = msgspec.structs.replace(
-                await self._sync_helm_release(addon, record, report), objects=owned
+            record = msgspec.structs.replace(
+                record, objects=tuple(dict.fromkeys((*record.objects, *owned_keys)))
+            )
+            new_record = msgspec.structs.replace(
+                await self._sync_helm_release(addon, record, report), objects=owned_keys
             )
         else:
             deployment = manifest_rollout.AddonDeployer(
                 self._api, self._discovery_cache, addon, record, report
             )
             try:
-                after = await deployment.run()
+                new_record = await deployment.run()
             finally:
                 self._changes += deployment.changes
-            after = msgspec.structs.replace(after, objects=tuple(dict.fromkeys((*owned, *after.objects))))
-        all_keys = tuple(dict.fromkeys((*record.objects, *after.objects)))
-        stored = (
-            after if set(all_keys) == set(after.objects) else msgspec.structs.replace(after, objects=all_keys)
+            new_record = msgspec.structs.replace(
+                new_record, objects=tuple(dict.fromkeys((*owned_keys, *new_record.objects)))
+            )
+        all_keys = tuple(dict.fromkeys((*record.objects, *new_record.objects)))
+        stored_record = (
+            new_record
+            if set(all_keys) == set(new_record.objects)
+            else msgspec.structs.replace(new_record, objects=all_keys)
         )
-        if stored != before:
-            await notes.write(self._api, stored)
+        if stored_record != old_record:
+            await notes.write(self._api, stored_record)
         report("as listed")
-        return stored, after
+        return stored_record, new_record
 
     async def _ensure_namespace(self, namespace: objects.Key, record: notes.AppliedRecord) -> bool:
         """Create the namespace if it is missing, and return whether the add-on owns it."""
         deadline = time.monotonic() + _NAMESPACE_SECONDS
-        while existing := await server_side_apply.get_live_object(self._api, NAMESPACES, namespace):
-            if not is_deleting(existing) or time.monotonic() > deadline:
+        while existing_namespace := await server_side_apply.get_live_object(self._api, NAMESPACES, namespace):
+            if not is_deleting(existing_namespace) or time.monotonic() > deadline:
                 return namespace in self._owned_keys
             self._report_progress(record.name, f"waiting until the old {namespace} is gone")
             await asyncio.sleep(_POLL_SECONDS)
-        desired = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace.name}}
+        desired_namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace.name}}
         if change := await server_side_apply.apply(
-            self._api, NAMESPACES, objects.with_addon_label(desired, record.name)
+            self._api, NAMESPACES, objects.with_addon_label(desired_namespace, record.name)
         ):
             self._changes.append(change)
         self._owned_keys.add(namespace)
@@ -227,7 +239,7 @@ class _AddonReconciler:
         record = msgspec.structs.replace(record, unfinished=True, chart=addon.settings.chart.name)
         await notes.write(self._api, record)
         async with asyncio.TaskGroup() as group:
-            watching = group.create_task(
+            progress_task = group.create_task(
                 self._report_helm_progress(addon, namespace, report), name=f"watch {addon.name}"
             )
             try:
@@ -236,20 +248,24 @@ class _AddonReconciler:
             except helm_commands.HelmError as error:
                 problem = error
             finally:
-                watching.cancel()
+                progress_task.cancel()
         if problem is not None:
-            unready = await waiting.find_unready(
+            unready_objects = await waiting.find_unready(
                 self._api, await self._objects_to_watch(addon.name, namespace)
             )
-            suffix = f"; {waiting.progress_summary(unready)}" if unready else ""
+            suffix = f"; {waiting.progress_summary(unready_objects)}" if unready_objects else ""
             raise helm_commands.to_verify_error(addon, problem, suffix) from problem
         self._discovery_cache.invalidate()
-        now = (await release_secrets.list_revisions(self._api, addon.name, namespace))[0]
+        latest_release = (await release_secrets.list_revisions(self._api, addon.name, namespace))[0]
         release = objects.Key("helm.sh", "Release", namespace, addon.name)
         self._changes.append(
-            server_side_apply.Change(action="update" if now.revision > 1 else "create", key=release)
+            server_side_apply.Change(
+                action="update" if latest_release.revision > 1 else "create", key=release
+            )
         )
-        return msgspec.structs.replace(record, unfinished=False, digest=addon.digest, revision=now.revision)
+        return msgspec.structs.replace(
+            record, unfinished=False, digest=addon.digest, revision=latest_release.revision
+        )
 
     async def _report_helm_progress(
         self, addon: sources.Addon, namespace: str, report: Callable[[str], None]
@@ -260,8 +276,8 @@ class _AddonReconciler:
             await asyncio.sleep(_POLL_SECONDS)
             with contextlib.suppress(api_errors.StatusError, rest.Unavailable):
                 watched_objects = watched_objects or await self._objects_to_watch(addon.name, namespace)
-                if unready := await waiting.find_unready(self._api, watched_objects):
-                    report(waiting.progress_summary(unready))
+                if unready_objects := await waiting.find_unready(self._api, watched_objects):
+                    report(waiting.progress_summary(unready_objects))
 
     async def _objects_to_watch(self, name: str, namespace: str) -> list[waiting.WatchedObject]:
         """Return the objects to watch in a pending or failed revision."""
@@ -270,7 +286,9 @@ class _AddonReconciler:
             return []
         return await dry_run.objects_to_await(self._discovery_cache, revisions[0], namespace)
 
-    async def _uninstall_addon(self, record: notes.AppliedRecord, retained: Sequence[objects.Key]) -> None:
+    async def _uninstall_addon(
+        self, record: notes.AppliedRecord, retained_keys: Sequence[objects.Key]
+    ) -> None:
         """Uninstall an add-on that is no longer listed or must be reinstalled."""
         if record.chart:
             namespace = record.namespace or "default"
@@ -288,7 +306,7 @@ class _AddonReconciler:
                     ) from error
                 release = objects.Key("helm.sh", "Release", namespace, record.name)
                 self._changes.append(server_side_apply.Change(action="delete", key=release))
-        await self._prune_objects(record.name, [key for key in record.objects if key not in retained])
+        await self._prune_objects(record.name, [key for key in record.objects if key not in retained_keys])
 
     async def _prune_objects(self, name: str, keys: Sequence[objects.Key]) -> None:
         if not keys:

@@ -35,16 +35,16 @@ async def upgrade_reason(
     """Return why Helm must install or upgrade, or an empty string if the release is up to date."""
     if not revisions:
         return "the release is new"
-    now = release_secrets.deployed_revision(revisions)
-    if now is None:
+    release = release_secrets.deployed_revision(revisions)
+    if release is None:
         return f"revision {revisions[0].revision} is {revisions[0].status}"
     if record.unfinished:
         return "the last run did not finish"
     if record.digest != addon.digest:
         return "the chart or its values changed"
-    if record.revision != now.revision:
-        return f"revision {now.revision} was not installed by KubeForge"
-    drift = await preview_changes(api, served_kinds, now.manifests, record.namespace, settled=True)
+    if record.revision != release.revision:
+        return f"revision {release.revision} was not installed by KubeForge"
+    drift = await preview_changes(api, served_kinds, release.manifests, record.namespace, settled=True)
     return f"{drift[0].key} was {'deleted' if drift[0].action == 'create' else 'changed'}" if drift else ""
 
 
@@ -67,14 +67,16 @@ async def preview_changes(
             resource = await served_kinds.resource_for(obj)
         except kinds.UnknownKind:
             return server_side_apply.Change(action="create", key=objects.object_key(obj))
-        normalized = objects.normalize_for_apply(obj, resource, namespace)
+        normalized_obj = objects.normalize_for_apply(obj, resource, namespace)
         try:
-            change = await server_side_apply.apply(api, resource, normalized, settled=settled, dry_run=True)
+            change = await server_side_apply.apply(
+                api, resource, normalized_obj, settled=settled, dry_run=True
+            )
         except api_errors.StatusError as error:
-            missing = api_errors.is_not_found(error)  # its namespace does not exist
+            is_namespace_missing = api_errors.is_not_found(error)  # its namespace does not exist
             return (
-                server_side_apply.Change(action="create", key=objects.object_key(normalized))
-                if missing
+                server_side_apply.Change(action="create", key=objects.object_key(normalized_obj))
+                if is_namespace_missing
                 else None
             )
         self_deleted = (

@@ -62,11 +62,11 @@ async def wait_until_ready(
 
     Raises: errors.VerifyError if one fails or `deadline` (monotonic seconds) passes.
     """
-    started = time.monotonic()
-    remaining = list(watched)
-    while remaining:
+    start_time = time.monotonic()
+    remaining_objects = list(watched)
+    while remaining_objects:
         try:
-            not_ready = await find_unready(api, remaining)
+            not_ready = await find_unready(api, remaining_objects)
         except (api_errors.StatusError, rest.Unavailable) as error:
             if time.monotonic() > deadline:
                 raise
@@ -74,11 +74,11 @@ async def wait_until_ready(
             await asyncio.sleep(_POLL_SECONDS)
             continue
         unready_keys = {item.key for item in not_ready}
-        remaining = [item for item in remaining if item[1] in unready_keys]
-        if failed := next((item for item in not_ready if item.failed), None):
-            raise unready_error(addon, [failed], "has failed")
+        remaining_objects = [item for item in remaining_objects if item[1] in unready_keys]
+        if failed_object := next((item for item in not_ready if item.failed), None):
+            raise unready_error(addon, [failed_object], "has failed")
         if not_ready and time.monotonic() > deadline:
-            raise unready_error(addon, not_ready, f"is not ready after {deadline - started:.0f} s")
+            raise unready_error(addon, not_ready, f"is not ready after {deadline - start_time:.0f} s")
         if not_ready:
             report(progress_summary(not_ready))
             await asyncio.sleep(_POLL_SECONDS)
@@ -91,14 +91,14 @@ def progress_summary(not_ready: Sequence[UnreadyObject]) -> str:
 
 def unready_error(addon: str, not_ready: Sequence[UnreadyObject], problem: str) -> errors.VerifyError:
     """Build an error that names the first few objects, with a kubectl command as its hint."""
-    first = not_ready[0]
+    first_object = not_ready[0]
     details = "; ".join(map(str, not_ready[:_MAX_NAMES_SHOWN]))
     suffix = f" (and {len(not_ready) - _MAX_NAMES_SHOWN} more)" if len(not_ready) > _MAX_NAMES_SHOWN else ""
-    namespace_flag = f" -n {first.key.namespace}" if first.key.namespace else ""
+    namespace_flag = f" -n {first_object.key.namespace}" if first_object.key.namespace else ""
     return errors.VerifyError(
         f"add-on {addon} {problem}: {details}{suffix}",
         hint=(
-            f"see: kubectl describe {first.key.kind.lower()} {first.key.name}{namespace_flag}; "
+            f"see: kubectl describe {first_object.key.kind.lower()} {first_object.key.name}{namespace_flag}; "
             "then: kubeforge up"
         ),
     )
@@ -120,8 +120,10 @@ async def _workload_unready_reason(api: rest.Client, obj: Object) -> str:
         obj["metadata"]["name"]
     }
     events = (await api.list(EVENTS, namespace, field_selector="type=Warning")).items
-    related = [event for event in events if (event.get("involvedObject") or {}).get("name") in names]
-    if not related:
+    related_events = [event for event in events if (event.get("involvedObject") or {}).get("name") in names]
+    if not related_events:
         return ""
-    last = max(related, key=lambda event: str(event.get("lastTimestamp") or event.get("eventTime") or ""))
-    return f"{last['involvedObject']['name']}: {' '.join(str(last.get('message') or '').split())}"
+    last_event = max(
+        related_events, key=lambda event: str(event.get("lastTimestamp") or event.get("eventTime") or "")
+    )
+    return f"{last_event['involvedObject']['name']}: {' '.join(str(last_event.get('message') or '').split())}"

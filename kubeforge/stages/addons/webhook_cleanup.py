@@ -78,19 +78,19 @@ def find_stale_webhooks(addons: Sequence[sources.Addon], state: states.ClusterSt
 
 
 async def _find_stale_webhooks(
-    api: rest.Client, configured: Mapping[str, sources.Addon]
+    api: rest.Client, configured_addons: Mapping[str, sources.Addon]
 ) -> tuple[Webhook, ...]:
     records = await applied_records.read(api)
-    changed = [
+    changed_records = [
         record
         for name, record in records.items()
-        if name not in configured or not record.is_fully_applied(configured[name].digest)
+        if name not in configured_addons or not record.is_fully_applied(configured_addons[name].digest)
     ]
     manifests = {
-        (manifest.kind, manifest.name) for addon in configured.values() for manifest in addon.manifests
+        (manifest.kind, manifest.name) for addon in configured_addons.values() for manifest in addon.manifests
     }
     webhooks = []
-    for resource in _KINDS if changed else ():
+    for resource in _KINDS if changed_records else ():
         for obj in (await api.list(resource)).items:
             webhooks += [
                 Webhook(
@@ -98,11 +98,11 @@ async def _find_stale_webhooks(
                     resource=resource,
                     name=name_of(obj),
                     hooks=tuple(hook["name"] for hook in obj.get("webhooks") or ()),
-                    wanted=record.name in configured
+                    wanted=record.name in configured_addons
                     if record.chart
                     else (resource.kind, name_of(obj)) in manifests,
                 )
-                for record in changed
+                for record in changed_records
                 if _belongs_to_addon(resource, obj, record)
             ]
     return tuple(webhooks)
@@ -131,16 +131,18 @@ async def _delete_broken_webhooks(api: rest.Client, webhooks: Sequence[Webhook])
             await api.delete(webhook.resource, webhook.name)
             lines.append(f"{webhook} is removed")
     # Only a webhook that cannot be called goes: one that denies a request is doing its job.
-    remaining = [webhook for webhook in webhooks if webhook.wanted and webhook.hooks]
+    remaining_webhooks = [webhook for webhook in webhooks if webhook.wanted and webhook.hooks]
     for resource, body in _PROBES.items():
-        while remaining:
+        while remaining_webhooks:
             hook = await _probe_failing_webhook(api, resource, body)
-            broken = next((webhook for webhook in remaining if hook in webhook.hooks), None)
-            if broken is None:
+            broken_webhook = next((webhook for webhook in remaining_webhooks if hook in webhook.hooks), None)
+            if broken_webhook is None:
                 break
-            await api.delete(broken.resource, broken.name)
-            remaining.remove(broken)
-            lines.append(f"warning: {broken} cannot be called, and is removed until the add-on is applied")
+            await api.delete(broken_webhook.resource, broken_webhook.name)
+            remaining_webhooks.remove(broken_webhook)
+            lines.append(
+                f"warning: {broken_webhook} cannot be called, and is removed until the add-on is applied"
+            )
     return lines
 
 

@@ -29,9 +29,11 @@ def client(state: states.ClusterState) -> rest.Client:
 
 def failure_reason(error: Exception) -> str:
     """Return a short reason why an API request failed."""
-    if failed := re.findall(r"\[-\](\S+) failed", str(error)):
-        full = "; etcd is over its quota, see: kubeforge status" if "room-in-datastore" in failed else ""
-        return f"these health checks fail: {', '.join(failed)}{full}"
+    if failed_checks := re.findall(r"\[-\](\S+) failed", str(error)):
+        quota_hint = (
+            "; etcd is over its quota, see: kubeforge status" if "room-in-datastore" in failed_checks else ""
+        )
+        return f"these health checks fail: {', '.join(failed_checks)}{quota_hint}"
     cause = error.__cause__
     if isinstance(cause, TimeoutError):
         return "timed out"

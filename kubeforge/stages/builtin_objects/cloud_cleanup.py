@@ -33,7 +33,7 @@ def delete_cloud_resources(
     if not state.super_admin_kubeconfig.exists() or state.uninitialized_marker.exists():
         return {}
     try:
-        retained = asyncio.run(_delete_cloud_resources(state, progress))
+        retained_resources = asyncio.run(_delete_cloud_resources(state, progress))
     except (rest.Unavailable, api_errors.StatusError) as error:
         failure = errors.VerifyError(
             (
@@ -50,7 +50,7 @@ def delete_cloud_resources(
     else:
         # A later run must not query the API, which will be gone and has nothing left to delete.
         state.super_admin_kubeconfig.unlink()
-        return retained
+        return retained_resources
     if not force:
         raise failure
     progress("", failure.message)

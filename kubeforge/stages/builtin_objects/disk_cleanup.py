@@ -42,16 +42,18 @@ async def delete_provisioned_disks(api: rest.Client, progress: Progress) -> dict
             await _try_delete(api, STORAGE_CLASSES, storage_class)
     try:
         async with asyncio.timeout(TIMEOUT_SECONDS):
-            while deletable := _deletable_volumes(await _list_provisioned_volumes(api)):
-                progress("", f"deleting the disks of {', '.join(sorted(map(_display_name, deletable)))}")
-                await _delete_pvcs_and_pods(api, deletable)
+            while deletable_volumes := _deletable_volumes(await _list_provisioned_volumes(api)):
+                progress(
+                    "", f"deleting the disks of {', '.join(sorted(map(_display_name, deletable_volumes)))}"
+                )
+                await _delete_pvcs_and_pods(api, deletable_volumes)
                 await asyncio.sleep(POLL_SECONDS)
     except TimeoutError:
-        remaining = _deletable_volumes(await _list_provisioned_volumes(api))
+        remaining_volumes = _deletable_volumes(await _list_provisioned_volumes(api))
         raise errors.VerifyError(
             (
                 f"these disks still exist after {TIMEOUT_SECONDS:.0f} s: "
-                f"{', '.join(sorted(map(_volume_handle, remaining)))}"
+                f"{', '.join(sorted(map(_volume_handle, remaining_volumes)))}"
             ),
             hint=(
                 "see: kubectl describe pv; volumes with persistentVolumeReclaimPolicy Retain are never "

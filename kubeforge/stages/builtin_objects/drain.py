@@ -46,8 +46,8 @@ def drain_nodes(
     """
     if not names or not state.super_admin_kubeconfig.exists():
         return
-    work = Drainer(progress, control_plane=control_plane)
-    asyncio.run(_drain_with_timeout(inventory, state, names, work, timeout))
+    drainer = Drainer(progress, control_plane=control_plane)
+    asyncio.run(_drain_with_timeout(inventory, state, names, drainer, timeout))
 
 
 def delete_nodes(state: states.ClusterState, names: Sequence[str]) -> None:
@@ -60,15 +60,17 @@ async def _drain_with_timeout(
     inventory: model.Inventory,
     state: states.ClusterState,
     names: Sequence[str],
-    work: Drainer,
+    drainer: Drainer,
     timeout: float,
 ) -> None:
     try:
         async with admin_client.client(state) as api, asyncio.timeout(timeout):
-            await work.drain(api, names)
+            await drainer.drain(api, names)
     except TimeoutError as error:
-        blocked = [
-            f"{pod}: {reason}" for pods in work.blocked_pods.values() for pod, reason in sorted(pods.items())
+        blocked_messages = [
+            f"{pod}: {reason}"
+            for pods in drainer.blocked_pods.values()
+            for pod, reason in sorted(pods.items())
         ]
         raise errors.VerifyError(
             "\n".join(
@@ -77,7 +79,7 @@ async def _drain_with_timeout(
                         f"some pods on {', '.join(names)} were not evicted within {timeout:.0f} s and "
                         "keep running there"
                     ),
-                    *blocked,
+                    *blocked_messages,
                 ]
             ),
             hint="the nodes stay cordoned; run the command again, or undo that with: kubectl uncordon",
@@ -132,26 +134,27 @@ class Drainer:
             raise failures.exceptions[0] from failures
 
     async def _evict_node_pods(self, api: rest.Client, node: str) -> None:
-        evicted: set[str] = set()
+        evicted_uids: set[str] = set()
         while True:
             pods = (await api.list(PODS, field_selector=f"spec.nodeName={node}")).items
-            unreachable = await _is_node_unreachable(api, node)
-            remaining = [
-                pod for pod in pods if needs_eviction(pod) and not (unreachable and meta.is_deleting(pod))
+            is_unreachable = await _is_node_unreachable(api, node)
+            pods_left = [
+                pod for pod in pods if needs_eviction(pod) and not (is_unreachable and meta.is_deleting(pod))
             ]
-            if not remaining:
+            if not pods_left:
                 return
             blocked_reasons = self.blocked_pods[node] = {}
-            for pod in remaining:
-                if pod["metadata"]["uid"] in evicted:
+            for pod in pods_left:
+                if pod["metadata"]["uid"] in evicted_uids:
                     reason = "it is still terminating"
                 elif not (reason := await _evict_pod(api, pod)):
-                    evicted.add(pod["metadata"]["uid"])
+                    evicted_uids.add(pod["metadata"]["uid"])
                     continue
                 blocked_reasons[f"{pod['metadata']['namespace']}/{pod['metadata']['name']}"] = reason
-            first = next((f"; {name}: {reason}" for name, reason in blocked_reasons.items()), "")
+            first_reason = next((f"; {name}: {reason}" for name, reason in blocked_reasons.items()), "")
             self._report_progress(
-                node, f"draining, {len(remaining)} pod{'' if len(remaining) == 1 else 's'} left{first}"
+                node,
+                f"draining, {len(pods_left)} pod{'' if len(pods_left) == 1 else 's'} left{first_reason}",
             )
             await asyncio.sleep(POLL)
 
@@ -167,8 +170,8 @@ async def _get_node(api: rest.Client, name: str) -> Object | None:
 
 async def _is_node_unreachable(api: rest.Client, name: str) -> bool:
     """Return whether a node has stopped reporting, so that no kubelet will terminate its pods."""
-    ready = meta.get_condition(await _get_node(api, name) or {}, "Ready")
-    return ready is not None and ready.get("status") == "Unknown"
+    ready_condition = meta.get_condition(await _get_node(api, name) or {}, "Ready")
+    return ready_condition is not None and ready_condition.get("status") == "Unknown"
 
 
 def needs_eviction(pod: Object) -> bool:

@@ -33,7 +33,7 @@ def delete_local_volumes(state: states.ClusterState, names: Sequence[str]) -> tu
 
 async def _delete_local_volumes(state: states.ClusterState, names: Sequence[str]) -> list[str]:
     async with admin_client.client(state) as api:
-        return [note for name in names if (note := await delete_node_volumes(api, name))]
+        return [message for name in names if (message := await delete_node_volumes(api, name))]
 
 
 async def delete_node_volumes(api: rest.Client, name: str) -> str:
@@ -76,8 +76,8 @@ async def _remove_finalizer(
     while True:
         try:
             metadata = (await api.get(resource, name))["metadata"]
-            remaining = [entry for entry in metadata.get("finalizers") or () if entry != finalizer]
-            patch = {"finalizers": remaining, "resourceVersion": metadata["resourceVersion"]}
+            remaining_finalizers = [entry for entry in metadata.get("finalizers") or () if entry != finalizer]
+            patch = {"finalizers": remaining_finalizers, "resourceVersion": metadata["resourceVersion"]}
             await api.patch(resource, name, {"metadata": patch})
             return
         except api_errors.StatusError as error:

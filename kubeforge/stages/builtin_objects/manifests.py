@@ -81,18 +81,18 @@ def _with_labels(document: Object, extra_labels: Mapping[str, str]) -> Object:
 
 def disabled_addon_objects(directory: Path, values: Mapping[str, Any]) -> list[Object]:
     """Return the objects of add-ons that are switched off, as they were written when they were on."""
-    optional = values["optional"]
-    if all(values[name] == value for name, value in optional.items()):
+    optional_features = values["optional"]
+    if all(values[name] == value for name, value in optional_features.items()):
         return []
-    enabled = {display_name(obj) for obj in render(directory, values)}
-    all_objects = render(directory, {**values, **optional})
-    unwanted = [
+    enabled_names = {display_name(obj) for obj in render(directory, values)}
+    all_objects = render(directory, {**values, **optional_features})
+    unwanted_objects = [
         obj
         for obj in all_objects
-        if display_name(obj) not in enabled and obj["kind"] != snapshot_crds.CRDS.kind
+        if display_name(obj) not in enabled_names and obj["kind"] != snapshot_crds.CRDS.kind
     ]
     # Admission policies go last, because they restrict the permissions among the other objects.
-    return sorted(unwanted, key=lambda obj: obj["kind"].startswith("ValidatingAdmissionPolicy"))
+    return sorted(unwanted_objects, key=lambda obj: obj["kind"].startswith("ValidatingAdmissionPolicy"))
 
 
 def is_managed_by_kubeforge(actual: Object) -> bool:
@@ -122,7 +122,7 @@ def template_values(
     has_storage = node_storage.is_enabled(storage, settings.provider)
     has_cloud_class = settings.cloud.csi and csi.cloud_driver(settings) is not None
     corefile = dns.render_corefile(settings.dns, settings.cluster_domain)
-    optional = {
+    optional_features = {
         "cluster_dns": True,
         # With an external provider, CoreDNS belongs to the user even if KubeForge once deployed it.
         "coredns": settings.dns.provider != "external",
@@ -164,7 +164,7 @@ def template_values(
         "own_image": not settings.images.test,
         "cloud_provider": inventory.cloud_provider,
         "control_plane_count": len(inventory.control_plane),
-        "csi": optional["csi"] if settings.cloud.csi else None,
+        "csi": optional_features["csi"] if settings.cloud.csi else None,
         "outside": hybrid.OUTSIDE_CLOUD_LABEL
         if any(map(hybrid.is_outside_cloud, inventory.machines))
         else "",
@@ -180,7 +180,7 @@ def template_values(
         "scrape_targets": scrape_targets.enabled_scrape_targets(inventory),
         "runtimes": settings.runtimes,
         "pod_security": settings.hardening if settings.hardening in ("baseline", "restricted") else "",
-        "optional": optional,
+        "optional": optional_features,
     }
 
 
@@ -211,11 +211,11 @@ def merge_patch(desired: Any, actual: Any) -> Any:
                 patch[key] = child_patch
         return patch or None
     if isinstance(desired, list) and isinstance(actual, list):
-        unchanged = len(desired) == len(actual) and all(
+        is_unchanged = len(desired) == len(actual) and all(
             merge_patch(desired_item, actual_item) is None
             for desired_item, actual_item in zip(desired, actual, strict=True)
         )
-        return None if unchanged else desired
+        return None if is_unchanged else desired
     return None if desired == actual else desired
 
 

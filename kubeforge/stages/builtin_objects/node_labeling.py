@@ -21,7 +21,8 @@ def node_labels(inventory: model.Inventory, machine: model.Machine) -> dict[str,
 
 def patch(inventory: model.Inventory, machine: model.Machine, node: Object) -> Object:
     """Return the patch that adds and updates labels. It removes none, because others may have set them."""
-    desired = {"metadata": {"labels": node_labels(inventory, machine)}}
+    desired_fields = {"metadata": {"labels": node_labels(inventory, machine)}}
     return (
-        manifests.merge_patch(desired, {"metadata": {"labels": node["metadata"].get("labels") or {}}}) or {}
+        manifests.merge_patch(desired_fields, {"metadata": {"labels": node["metadata"].get("labels") or {}}})
+        or {}
     )

@@ -29,13 +29,13 @@ async def is_third_party_crd(api: rest.Client, obj: Object, label: tuple[str, st
     if obj["kind"] != CRDS.kind:
         return False
     try:
-        existing = await api.get(CRDS, name_of(obj))
+        existing_crd = await api.get(CRDS, name_of(obj))
     except api_errors.StatusError as error:
         if api_errors.is_not_found(error):
             return False
         raise
-    labels = existing["metadata"].get("labels") or {}
-    return label not in labels.items() or _CONTROLLER_GEN_ANNOTATION in annotations_of(existing)
+    labels = existing_crd["metadata"].get("labels") or {}
+    return label not in labels.items() or _CONTROLLER_GEN_ANNOTATION in annotations_of(existing_crd)
 
 
 async def has_other_default_class(api: rest.Client, driver: str, our_class: str) -> bool:

@@ -92,10 +92,10 @@ def plan_changes(inventory: model.Inventory, state: states.ClusterState) -> tupl
 
 
 async def _translate_api_errors(
-    work: Awaitable[tuple[Change, ...]], inventory: model.Inventory
+    operation: Awaitable[tuple[Change, ...]], inventory: model.Inventory
 ) -> tuple[Change, ...]:
     try:
-        return await work
+        return await operation
     except rest.Unavailable as error:
         raise errors.VerifyError(
             f"the API at {inventory.api_url} is unavailable: {failure_reason(error)}",
@@ -144,7 +144,7 @@ async def _apply_when_api_ready(
 ) -> tuple[Change, ...]:
     async with client(state) as api:
         while not stop.is_set():
-            started = time.monotonic()
+            start_time = time.monotonic()
             try:
                 await api.raw("GET", "/readyz")
                 # Disabled add-ons keep their permissions until their services have stopped.
@@ -152,7 +152,7 @@ async def _apply_when_api_ready(
             except (rest.Unavailable, api_errors.StatusError):
                 # A server that responds slowly needs its CPU time to start.
                 await asyncio.to_thread(
-                    stop.wait, max(POLL_SECONDS, min(10.0, 4 * (time.monotonic() - started)))
+                    stop.wait, max(POLL_SECONDS, min(10.0, 4 * (time.monotonic() - start_time)))
                 )
     return ()
 
@@ -181,7 +181,7 @@ async def _apply_objects(
     dry_run: bool,
     removes: bool = True,
 ) -> list[Change]:
-    joining = {path.parent.name for path in state.machines_dir.glob(f"*/{states.BOOTSTRAP_KUBECONFIG}")}
+    joining_nodes = {path.parent.name for path in state.machines_dir.glob(f"*/{states.BOOTSTRAP_KUBECONFIG}")}
     expiration = datetime.datetime.now(datetime.UTC) + TOKEN_TTL
     ca = (state.pki_dir / "ca.crt").read_bytes()
     values = manifests.template_values(
@@ -189,7 +189,7 @@ async def _apply_objects(
         ca,
         token,
         expiration.strftime("%Y-%m-%dT%H:%M:%SZ"),
-        joining,
+        joining_nodes,
         has_default_class=manifests.has_default_storage_class(
             (await api.list(api_resources.STORAGE_CLASSES)).items
         ),
@@ -228,10 +228,10 @@ async def _is_adopted_kubeadm_config(api: rest.Client, obj: Object) -> bool:
     """Return whether this is an adopted cluster's `kubeadm-config`, which records how it was installed."""
     if (obj["kind"], obj["metadata"]["name"]) != ("ConfigMap", "kubeadm-config"):
         return False
-    existing = await api.list(
+    existing_config_maps = await api.list(
         api_resources.CONFIG_MAPS, "kube-system", field_selector="metadata.name=kubeadm-config"
     )
-    return any(not manifests.is_managed_by_kubeforge(config_map) for config_map in existing.items)
+    return any(not manifests.is_managed_by_kubeforge(config_map) for config_map in existing_config_maps.items)
 
 
 async def _remove_dns_slices(api: rest.Client, *, dry_run: bool) -> list[Change]:
@@ -288,7 +288,7 @@ async def apply_object(api: rest.Client, obj: Object, *, dry_run: bool = False) 
     meta = obj["metadata"]
     namespace = meta.get("namespace", "")
     try:
-        actual = await api.get(resource, meta["name"], namespace)
+        actual_obj = await api.get(resource, meta["name"], namespace)
     except api_errors.StatusError as error:
         if not api_errors.is_not_found(error):
             raise
@@ -299,16 +299,16 @@ async def apply_object(api: rest.Client, obj: Object, *, dry_run: bool = False) 
                 if not api_errors.is_already_exists(conflict):
                     raise
         return Change(name=manifests.display_name(obj), action="create", addon=_addon_name(obj), patch=obj)
-    desired = {key: value for key, value in obj.items() if key not in ("apiVersion", "kind")}
-    if immutable := _immutable_changes(obj, actual):
+    desired_obj = {key: value for key, value in obj.items() if key not in ("apiVersion", "kind")}
+    if immutable_fields := _immutable_changes(obj, actual_obj):
         # Existing volumes do not need their StorageClass.
         if not dry_run:
             await api.delete(resource, meta["name"], namespace)
             await snapshot_crds.create(api, resource, obj, namespace)
         return Change(
-            name=manifests.display_name(obj), action="update", addon=_addon_name(obj), patch=immutable
+            name=manifests.display_name(obj), action="update", addon=_addon_name(obj), patch=immutable_fields
         )
-    patch = manifests.merge_patch(desired, actual)
+    patch = manifests.merge_patch(desired_obj, actual_obj)
     if patch is None:
         return None
     if not dry_run:
@@ -316,11 +316,11 @@ async def apply_object(api: rest.Client, obj: Object, *, dry_run: bool = False) 
     return Change(name=manifests.display_name(obj), action="update", addon=_addon_name(obj), patch=patch)
 
 
-def _immutable_changes(obj: Object, actual: Object) -> Object:
+def _immutable_changes(obj: Object, actual_obj: Object) -> Object:
     """Return the differences that require the object to be recreated."""
     if (
         obj["kind"] == "Service"
-        and "selector" in actual["spec"]
+        and "selector" in actual_obj["spec"]
         and "selector" not in obj["spec"]
         and _addon_name(obj) == "cluster-dns"
     ):
@@ -331,7 +331,7 @@ def _immutable_changes(obj: Object, actual: Object) -> Object:
     return {
         key: obj.get(key)
         for key in _STORAGE_CLASS_IMMUTABLE_FIELDS
-        if (obj.get(key) or None) != (actual.get(key) or None)
+        if (obj.get(key) or None) != (actual_obj.get(key) or None)
     }
 
 
@@ -340,11 +340,16 @@ def _addon_name(obj: Object) -> str:
 
 
 async def _label_nodes(
-    api: rest.Client, inventory: model.Inventory, progress: Progress, only: Collection[str] | None = None
+    api: rest.Client,
+    inventory: model.Inventory,
+    progress: Progress,
+    only_names: Collection[str] | None = None,
 ) -> list[Change]:
     changes: list[Change] = []
     pending_machines = {
-        machine.name: machine for machine in inventory.cluster if only is None or machine.name in only
+        machine.name: machine
+        for machine in inventory.cluster
+        if only_names is None or machine.name in only_names
     }
     limit = ProgressTimeout(NODES_DEADLINE)
     while pending_machines:

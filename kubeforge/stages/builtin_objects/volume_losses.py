@@ -38,7 +38,7 @@ def volumes_at_risk(
 
     In a `cloud` those include the provisioned disks whose reclaim policy is Delete.
     """
-    at_risk = []
+    at_risk_volumes = []
     for volume in volumes:
         spec, node = volume["spec"], labels_of(volume).get(node_storage.NODE_LABEL, "")
         is_cloud_disk = (
@@ -48,8 +48,8 @@ def volumes_at_risk(
         if is_deleted if nodes is None else node in nodes:
             claim, size = spec.get("claimRef"), spec["capacity"]["storage"]
             title = f"PVC {claim['namespace']}/{claim['name']}" if claim else f"PV {name_of(volume)}"
-            at_risk.append(Volume(node, f"{title} ({size})", name_of(volume)))
-    return sorted(at_risk)
+            at_risk_volumes.append(Volume(node, f"{title} ({size})", name_of(volume)))
+    return sorted(at_risk_volumes)
 
 
 def find(state: states.ClusterState, nodes: Collection[str] | None, *, cloud: bool = False) -> list[Volume]:

@@ -17,8 +17,8 @@ from typing import Any
 
 
 def default_root() -> Path:
-    base = os.environ.get("XDG_CACHE_HOME") or str(Path.home() / ".cache")
-    return Path(base) / "kubeforge"
+    base_dir = os.environ.get("XDG_CACHE_HOME") or str(Path.home() / ".cache")
+    return Path(base_dir) / "kubeforge"
 
 
 def digest(value: Any) -> str:
@@ -43,17 +43,17 @@ class Cache:
         if directory.is_dir():
             return directory
         directory.parent.mkdir(parents=True, exist_ok=True)
-        temporary = Path(tempfile.mkdtemp(dir=directory.parent, prefix=".making-"))
+        temp_dir = Path(tempfile.mkdtemp(dir=directory.parent, prefix=".making-"))
         try:
-            build(temporary)
-            temporary.chmod(0o755)
+            build(temp_dir)
+            temp_dir.chmod(0o755)
             try:
-                temporary.rename(directory)
+                temp_dir.rename(directory)
             except OSError:
                 if not directory.is_dir():
                     raise
         finally:
-            shutil.rmtree(temporary, ignore_errors=True)
+            shutil.rmtree(temp_dir, ignore_errors=True)
         return directory
 
 

@@ -76,8 +76,8 @@ def _build_busybox(target: Path, arch: str) -> None:
     command = ["hostname-server"]
     busybox = _fetch_static_busybox() if arch == python_dependencies.host_arch() else None
     if busybox is not None:
-        program, names = busybox
-        files.append(oci.File(path="bin/busybox", data=program))
+        binary, names = busybox
+        files.append(oci.File(path="bin/busybox", data=binary))
         applets = [name for name in names if name not in (*_NETWORK_NAMES, "busybox")]
         files += [oci.File(path=f"bin/{name}", link="busybox", mode=0o777) for name in applets]
         command = ["sh"]
@@ -132,11 +132,11 @@ def _fetch_static_busybox() -> tuple[bytes, list[str]] | None:
         subprocess.run(
             ["dpkg-deb", "-x", str(package), str(directory / "root")], check=True, capture_output=True
         )
-        program = next((path for path in directory.rglob("bin/busybox") if path.is_file()), None)
-        if program is None:
+        busybox_path = next((path for path in directory.rglob("bin/busybox") if path.is_file()), None)
+        if busybox_path is None:
             return None
-        listing = subprocess.run([str(program), "--list"], check=True, capture_output=True, text=True)
-        return program.read_bytes(), listing.stdout.split()
+        listing = subprocess.run([str(busybox_path), "--list"], check=True, capture_output=True, text=True)
+        return busybox_path.read_bytes(), listing.stdout.split()
 
 
 def _run_apt(command: list[str], directory: Path | None = None) -> bool:

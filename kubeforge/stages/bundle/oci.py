@@ -59,7 +59,7 @@ def write_image(
         blobs[checksum] = data
         return {"mediaType": media_type, "digest": f"sha256:{checksum}", "size": len(data)}
 
-    packed = [
+    layer_descriptors = [
         add_blob(gzip.compress(data, mtime=0), "application/vnd.oci.image.layer.v1.tar+gzip")
         for data in layers
     ]
@@ -67,13 +67,16 @@ def write_image(
         "architecture": ARCHITECTURES[arch],
         "os": "linux",
         "config": dict(config),
-        "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(d).hexdigest()}" for d in layers]},
+        "rootfs": {
+            "type": "layers",
+            "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}" for layer in layers],
+        },
     }
     manifest = {
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
         "config": add_blob(_canonical_json(image_config), "application/vnd.oci.image.config.v1+json"),
-        "layers": packed,
+        "layers": layer_descriptors,
     }
     descriptor = add_blob(_canonical_json(manifest), "application/vnd.oci.image.manifest.v1+json")
     descriptor["platform"] = {"architecture": ARCHITECTURES[arch], "os": "linux"}

@@ -43,8 +43,8 @@ def find_uv() -> str:
 
     Raises: errors.BundleError.
     """
-    bundled = Path(sysconfig.get_path("scripts")) / "uv"
-    path = str(bundled) if bundled.exists() else shutil.which("uv")
+    bundled_uv = Path(sysconfig.get_path("scripts")) / "uv"
+    path = str(bundled_uv) if bundled_uv.exists() else shutil.which("uv")
     if path is None:
         raise errors.BundleError(
             "uv is not installed", hint="run `pip install uv` in the environment of kubeforge"
@@ -63,11 +63,15 @@ def resolve_requirements(requirements: Sequence[str], target: Target, lock: Path
     command += ["--only-binary", ":all:", "--python-version", target.python, "--python", sys.executable]
     command += ["--python-platform", f"{target.arch}-manylinux_2_28"]
     text = "\n".join(requirements) + "\n"
-    resolved = _run_command(command, f"resolving the nodes' packages for {target.name}", text).split()
-    hashed = _parse_lock_file(lock.read_text())
-    if missing := [package for package in resolved if package not in hashed]:
-        raise errors.BundleError(f"{lock} lacks {', '.join(missing)}", hint="regenerate it with: make lock")
-    return "".join(hashed[package] for package in resolved)
+    resolved_packages = _run_command(
+        command, f"resolving the nodes' packages for {target.name}", text
+    ).split()
+    hashes_by_package = _parse_lock_file(lock.read_text())
+    if missing_packages := [package for package in resolved_packages if package not in hashes_by_package]:
+        raise errors.BundleError(
+            f"{lock} lacks {', '.join(missing_packages)}", hint="regenerate it with: make lock"
+        )
+    return "".join(hashes_by_package[package] for package in resolved_packages)
 
 
 def _parse_lock_file(lock: str) -> dict[str, str]:
@@ -98,10 +102,18 @@ def build_wheel(source: Path, directory: Path) -> None:
     Raises: errors.BundleError.
     """
     with tempfile.TemporaryDirectory(prefix="kubeforge-wheel-") as name:
-        copy = shutil.copytree(
+        source_copy = shutil.copytree(
             source, Path(name) / source.name, ignore=shutil.ignore_patterns(*IGNORED_PATTERNS)
         )
-        command = [*_pip_command(), "wheel", "--quiet", "--no-deps", "--wheel-dir", str(directory), str(copy)]
+        command = [
+            *_pip_command(),
+            "wheel",
+            "--quiet",
+            "--no-deps",
+            "--wheel-dir",
+            str(directory),
+            str(source_copy),
+        ]
         _run_command(command, f"building the wheel of {source}")
 
 

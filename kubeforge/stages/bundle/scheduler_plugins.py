@@ -88,25 +88,25 @@ def _merge_wheels(files: Mapping[str, Path]) -> bytes:
     """Merge all wheels into one reproducible archive."""
     contents: dict[str, bytes] = {}
     dependencies: dict[str, list[Requirement]] = {}
-    installed = {canonicalize_name(name) for name in _node_python_packages()}
+    installed_packages = {canonicalize_name(name) for name in _node_python_packages()}
     for text, path in files.items():
         if not path.name.endswith("-none-any.whl"):
             raise _config_error(f"plugins: {text} is not pure Python ({path.name})")
-        with zipfile.ZipFile(path) as packed:
-            entries = {name: packed.read(name) for name in packed.namelist() if not name.endswith("/")}
+        with zipfile.ZipFile(path) as wheel_zip:
+            entries = {name: wheel_zip.read(name) for name in wheel_zip.namelist() if not name.endswith("/")}
         if duplicates := sorted(contents.keys() & entries.keys()):
             raise _config_error(f"plugins: {text} contains {duplicates[0]}, and so does another plugin")
         contents |= entries
         metadata = HeaderParser().parsestr(_wheel_metadata(entries).decode())
-        installed.add(canonicalize_name(metadata["Name"]))
+        installed_packages.add(canonicalize_name(metadata["Name"]))
         try:
             dependencies[text] = [Requirement(line) for line in metadata.get_all("Requires-Dist") or ()]
         except InvalidRequirement as error:
             raise _config_error(f"plugins: {text}: {error}") from error
     for text, requirements in dependencies.items():
         for requirement in requirements:
-            applies = requirement.marker is None or requirement.marker.evaluate({"extra": ""})
-            if applies and canonicalize_name(requirement.name) not in installed:
+            marker_applies = requirement.marker is None or requirement.marker.evaluate({"extra": ""})
+            if marker_applies and canonicalize_name(requirement.name) not in installed_packages:
                 raise _config_error(
                     f"plugins: {text} needs {requirement}, which the scheduler lacks; list its wheel too"
                 )

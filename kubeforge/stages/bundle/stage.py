@@ -84,21 +84,21 @@ def _build_bundle(
         "target": target.name,
         "versions": cache.file_digest(versions),
     }
-    locked = store.get_or_build("locks", lock_key, write_lock_file) / "requirements.txt"
+    lock_file = store.get_or_build("locks", lock_key, write_lock_file) / "requirements.txt"
 
     def fetch_wheels(directory: Path) -> None:
         progress(f"fetching wheels for {target.name}")
-        python_dependencies.download_wheels(locked, directory, target)
+        python_dependencies.download_wheels(lock_file, directory, target)
 
-    fetched = store.get_or_build(
-        "wheels", {"lock": cache.file_digest(locked), "target": target.name}, fetch_wheels
+    wheels_dir = store.get_or_build(
+        "wheels", {"lock": cache.file_digest(lock_file), "target": target.name}, fetch_wheels
     )
     node_wheel = store.get_or_build(
-        "node-wheel", {"version": package.version}, lambda folder: _write_node_wheel(folder, package)
+        "node-wheel", {"version": package.version}, lambda directory: _write_node_wheel(directory, package)
     )
 
-    files = {f"wheels/{path.name}": path for path in (*fetched.glob("*.whl"), *node_wheel.glob("*.whl"))}
-    requirements = _render_requirements(locked.read_text(), node_wheel / package.wheel_name, package)
+    files = {f"wheels/{path.name}": path for path in (*wheels_dir.glob("*.whl"), *node_wheel.glob("*.whl"))}
+    requirements = _render_requirements(lock_file.read_text(), node_wheel / package.wheel_name, package)
     image_tars: list[tuple[str, str]] = []
     for image in _required_builtin_images(settings):
         files[f"images/{image.tar}"] = images.cached_image_tar(image, target.arch, store, progress)
@@ -115,10 +115,10 @@ def _write_node_wheel(directory: Path, package: wheel.NodePackage) -> None:
     wheel.write(package, directory)
 
 
-def _render_requirements(locked: str, node_wheel: Path, package: wheel.NodePackage) -> str:
+def _render_requirements(locked_text: str, node_wheel: Path, package: wheel.NodePackage) -> str:
     """Return the node's requirements: the lock and our own wheel."""
     checksum = cache.file_digest(node_wheel)
-    return f"{locked.rstrip()}\nkubeforge=={package.version} \\\n    --hash=sha256:{checksum}\n"
+    return f"{locked_text.rstrip()}\nkubeforge=={package.version} \\\n    --hash=sha256:{checksum}\n"
 
 
 def _assemble_bundle(
@@ -138,7 +138,9 @@ def _assemble_bundle(
         name = str(path.relative_to(directory))
         if path.is_file() and name not in checksums and name != "manifest.json":
             path.unlink()
-    runtime = cache.digest({name: sum_ for name, sum_ in checksums.items() if not name.startswith("images/")})
+    runtime = cache.digest(
+        {name: checksum for name, checksum in checksums.items() if not name.startswith("images/")}
+    )
     checksum = cache.digest(checksums)
     manifest = {
         "bundle": checksum,

@@ -73,24 +73,28 @@ def _read_package_metadata(extras: Sequence[str]) -> tuple[str, tuple[str, ...],
     if root is not None:
         project = tomllib.loads((root / "pyproject.toml").read_text())["project"]
         scripts = tuple(f"{name} = {target}" for name, target in sorted(project["scripts"].items()))
-        optional = project["optional-dependencies"]
-        requirements = tuple(line for extra in extras for line in optional.get(extra, ()))
+        optional_dependencies = project["optional-dependencies"]
+        requirements = tuple(
+            line for extra_name in extras for line in optional_dependencies.get(extra_name, ())
+        )
         return __version__, requirements, _control_plane_scripts(scripts)
     try:
         distribution = importlib.metadata.distribution("kubeforge")
     except importlib.metadata.PackageNotFoundError as error:
         raise errors.BundleError("kubeforge is not installed properly: its metadata is missing") from error
-    with_markers = [line.partition(";") for line in distribution.requires or ()]
+    split_requirements = [line.partition(";") for line in distribution.requires or ()]
     requirements = tuple(
         name.strip()
-        for name, _, marker in with_markers
-        if "extra" in marker and any(f"'{extra}'" in marker.replace('"', "'") for extra in extras)
+        for name, _, marker in split_requirements
+        if "extra" in marker and any(f"'{extra_name}'" in marker.replace('"', "'") for extra_name in extras)
     )
-    points = distribution.entry_points.select(group="console_scripts")
+    entry_points = distribution.entry_points.select(group="console_scripts")
     return (
         distribution.version,
         requirements,
-        _control_plane_scripts(tuple(sorted(f"{p.name} = {p.value}" for p in points))),
+        _control_plane_scripts(
+            tuple(sorted(f"{entry_point.name} = {entry_point.value}" for entry_point in entry_points))
+        ),
     )
 
 
@@ -103,7 +107,7 @@ def write(package: NodePackage, directory: Path) -> Path:
     info = f"kubeforge-{package.version}.dist-info"
     metadata = ["Metadata-Version: 2.1", "Name: kubeforge", f"Version: {package.version}"]
     metadata += [f"Requires-Dist: {requirement}" for requirement in package.requirements]
-    generated = {
+    generated_files = {
         f"{info}/METADATA": "\n".join([*metadata, ""]),
         f"{info}/WHEEL": "Wheel-Version: 1.0\nGenerator: kubeforge\nRoot-Is-Purelib: true\nTag: "
         "py3-none-any\n",
@@ -123,7 +127,7 @@ def write(package: NodePackage, directory: Path) -> Path:
 
         for name in package.files:
             add_file(name, (resources.PACKAGE.parent / name).read_bytes())
-        for name, text in generated.items():
+        for name, text in generated_files.items():
             add_file(name, text.encode())
         add_record = f"{info}/RECORD"
         entry = zipfile.ZipInfo(add_record, date_time=_EPOCH)

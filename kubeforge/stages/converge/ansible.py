@@ -139,9 +139,9 @@ def run(
     states.write_atomic(state.ansible_dir / "ansible.cfg", render_ansible_cfg(state, machines))
     create_ssh_control_directory(state)
     log_path = run_logs.rotate_log(state, log_name)
-    program = Path(sysconfig.get_path("scripts")) / "ansible-playbook"
+    playbook_program = Path(sysconfig.get_path("scripts")) / "ansible-playbook"
     command = [
-        str(program),
+        str(playbook_program),
         "-i",
         str(state.ansible_dir / "inventory.yml"),
         *arguments,
@@ -161,7 +161,7 @@ def run(
         log_path.chmod(0o600)
         log.write(f"# {' '.join(command)}\n")
         try:
-            program.stat()
+            playbook_program.stat()
             process = subprocess.Popen(
                 [sys.executable, "-P", _QUICK_START, *command],
                 stdin=subprocess.DEVNULL,
@@ -179,7 +179,7 @@ def run(
             ) from error
         finally:
             os.close(write_end)
-        received: list[events.Event] = []
+        received_events: list[events.Event] = []
         try:
             with (
                 os.fdopen(read_end, encoding="utf-8") as pipe,
@@ -187,21 +187,23 @@ def run(
             ):
                 for line in pipe:
                     event = events.parse(line)
-                    received.append(event)
+                    received_events.append(event)
                     _log_event(log, event)
                     on_event(event)
             code = process.wait()
         except BaseException:
             _stop_process_group(process)
             raise
-    failed = tuple(events.collect_failures(received))
-    if code and not failed:
+    failures = tuple(events.collect_failures(received_events))
+    if code and not failures:
         raise errors.ConvergeError(
             f"ansible-playbook exited with code {code} before it reached a machine",
             excerpt="\n".join(log_path.read_text().splitlines()[-15:]),
             log=str(log_path),
         )
-    return PlaybookResult(code=code, failures=failed, summary=events.summarize_events(received), log=log_path)
+    return PlaybookResult(
+        code=code, failures=failures, summary=events.summarize_events(received_events), log=log_path
+    )
 
 
 def _log_event(log: TextIO, event: events.Event) -> None:
@@ -223,8 +225,8 @@ def _log_event(log: TextIO, event: events.Event) -> None:
 
 def _stop_process_group(process: subprocess.Popen[bytes]) -> None:
     """Stop the whole process group, so that no worker overlaps with the next run."""
-    for number in (signal.SIGINT, signal.SIGTERM):
-        _signal_group(process, number)
+    for signal_number in (signal.SIGINT, signal.SIGTERM):
+        _signal_group(process, signal_number)
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(GRACE_SECONDS)
             break
@@ -234,10 +236,10 @@ def _stop_process_group(process: subprocess.Popen[bytes]) -> None:
         process.poll()
 
 
-def _signal_group(process: subprocess.Popen[bytes], number: int) -> bool:
+def _signal_group(process: subprocess.Popen[bytes], signal_number: int) -> bool:
     """Signal the process group, and return whether it still exists."""
     try:
-        os.killpg(process.pid, number)
+        os.killpg(process.pid, signal_number)
     except (ProcessLookupError, PermissionError):  # macOS raises the latter for a group of zombies
         return False
     return True

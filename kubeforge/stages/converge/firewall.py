@@ -44,12 +44,12 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     public: bool = False
 
     def describe(self) -> str:
-        traffic = f"{self.ports}/{self.protocol}" if self.ports else _PROTOCOL_NAMES[self.protocol]
+        traffic_text = f"{self.ports}/{self.protocol}" if self.ports else _PROTOCOL_NAMES[self.protocol]
         destination = f" to {self.destination}" if self.destination else ""
         sources = " and ".join(_SOURCE_NAMES[name] for name in self.sources)
         if self.public:
             sources = "anywhere, unless your own rules allow it for certain sources"
-        return f"allow {traffic}{destination} from {sources} ({self.purpose})"
+        return f"allow {traffic_text}{destination} from {sources} ({self.purpose})"
 
 
 def _allow_rules(
@@ -148,16 +148,18 @@ def machine_addresses(inventory: model.Inventory, state: states.ClusterState) ->
     if clouds.is_cloud_provider(inventory.settings):
         cloud = inventory.settings.cloud
         return [str(network) for network in (cloud.network, *cloud.access.nodes_from)]
-    recorded = {member.address for member in members.read(state).values()}
+    recorded_addresses = {member.address for member in members.read(state).values()}
     addresses = {text for machine in inventory.machines for text in (machine.address, machine.second) if text}
-    return sorted(recorded | addresses)
+    return sorted(recorded_addresses | addresses)
 
 
 def _control_plane_addresses(inventory: model.Inventory, state: states.ClusterState) -> list[str]:
     if clouds.is_cloud_provider(inventory.settings):
         return [str(inventory.settings.cloud.network)]
-    recorded = members.read(state).values()
-    addresses = {member.address for member in recorded if {"control_plane", "etcd"} & set(member.roles)}
+    recorded_members = members.read(state).values()
+    addresses = {
+        member.address for member in recorded_members if {"control_plane", "etcd"} & set(member.roles)
+    }
     return sorted(addresses | {machine.address for machine in (*inventory.control_plane, *inventory.etcd)})
 
 

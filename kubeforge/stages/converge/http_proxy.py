@@ -33,16 +33,16 @@ def proxy_variables(inventory: model.Inventory, machine: model.Machine) -> dict[
     urls = inventory.settings.http_proxy.urls_by_scheme()
     if not urls:
         return {}
-    direct = no_proxy(inventory, machine)
+    direct_hosts = no_proxy(inventory, machine)
     environment = {f"{scheme.upper()}_PROXY": url for scheme, url in urls.items()}
     apt = {f"Acquire::{scheme}::Proxy": url for scheme, url in urls.items()}
     # apt's configuration has exceptions only for single hosts.
     apt |= {
         f"Acquire::{scheme}::Proxy::{host}": "DIRECT"
         for scheme in urls
-        for host in filter(_HOST.fullmatch, direct)
+        for host in filter(_HOST.fullmatch, direct_hosts)
     }
     return {
-        "kubeforge_proxy_environment": environment | {"NO_PROXY": ",".join(direct)},
+        "kubeforge_proxy_environment": environment | {"NO_PROXY": ",".join(direct_hosts)},
         "kubeforge_apt_proxy": apt,
     }

@@ -67,38 +67,42 @@ def save(
     roles: Collection[str] | None,
 ) -> None:
     """Store the calls in a run's `log`. If only `roles` ran, the calls of the others are kept."""
-    calls = [
+    task_calls = [
         _to_portable_call(msgspec.json.decode(line, type=Call), state)
         for line in log.read_bytes().splitlines()
     ]
     if roles is not None:
-        previous = read(state, machine)
-        assert previous is not None, "a machine without a record runs all roles"
-        retained = [call for call in previous.calls if call.role and call.role not in roles]
-        calls = retained + [call for call in calls if not call.role or call.role in roles]
+        previous_record = read(state, machine)
+        assert previous_record is not None, "a machine without a record runs all roles"
+        retained_calls = [
+            task_call for task_call in previous_record.calls if task_call.role and task_call.role not in roles
+        ]
+        task_calls = retained_calls + [
+            task_call for task_call in task_calls if not task_call.role or task_call.role in roles
+        ]
     states.write_atomic(
-        _record_path(state, machine), msgspec.json.encode(Record(inputs=dict(inputs), calls=calls))
+        _record_path(state, machine), msgspec.json.encode(Record(inputs=dict(inputs), calls=task_calls))
     )
 
 
-def _to_portable_call(call: Call, state: states.ClusterState) -> Call:
+def _to_portable_call(task_call: Call, state: states.ClusterState) -> Call:
     """Make paths relative to the state, and drop the bootstrap kubeconfig, which is deleted after its use."""
     sources = {
         path.removeprefix(f"{state.root}/"): digest
-        for path, digest in call.sources.items()
+        for path, digest in task_call.sources.items()
         if not path.endswith(states.BOOTSTRAP_KUBECONFIG)
     }
-    params = dict(call.params)
+    params = dict(task_call.params)
     if "files" in params:
         params["files"] = [
             file for file in params["files"] if not file["dest"].endswith(states.BOOTSTRAP_KUBECONFIG)
         ]
-    return msgspec.structs.replace(call, params=params, sources=sources)
+    return msgspec.structs.replace(task_call, params=params, sources=sources)
 
 
 def are_source_files_unchanged(record: Record, state: states.ClusterState) -> bool:
     """Return whether the keys and other files that the tasks read on the admin host are unchanged."""
-    sources = {path: digest for call in record.calls for path, digest in call.sources.items()}
+    sources = {path: digest for task_call in record.calls for path, digest in task_call.sources.items()}
     try:
         return all(
             hashlib.sha256((state.root / path).read_bytes()).hexdigest() == digest
@@ -117,7 +121,7 @@ def _load_protocol_module() -> dict[str, Any]:
 def detect_drift(record: Record, machine: model.Machine, known_hosts: Path) -> str:
     """Return how the machine differs from its record or why that is unknown, or else an empty string."""
     protocol = _load_protocol_module()
-    programs = dict.fromkeys(name for call in record.calls for name in call.programs)
+    programs = dict.fromkeys(name for task_call in record.calls for name in task_call.programs)
     request = protocol["request"](
         (*programs, "drift"), {"calls": msgspec.to_builtins(record.calls)}, check=True
     )

@@ -42,11 +42,13 @@ def _variable_names_in_files(files: Iterable[Path]) -> set[str]:
 def role_variable_dependencies() -> dict[str, frozenset[str]]:
     """Return the names that each role uses. Those of the playbook itself are under EVERYTHING."""
     text = resources.path("playbooks/group_vars/all.yml").read_text()
-    definitions = {name: _variable_names(value) for name, value in _VARIABLE_DEFINITION_PATTERN.findall(text)}
+    variable_definitions = {
+        name: _variable_names(value) for name, value in _VARIABLE_DEFINITION_PATTERN.findall(text)
+    }
     # This one is always indexed with a component's name, which `role_input_digests` resolves.
-    del definitions["kubeforge_flags"]
+    del variable_definitions["kubeforge_flags"]
     unit_template = _variable_names_in_files([resources.path("templates/service.j2")])
-    direct = {
+    direct_variables = {
         role.name: unit_template
         | _variable_names_in_files(
             file
@@ -56,16 +58,16 @@ def role_variable_dependencies() -> dict[str, frozenset[str]]:
         for role in resources.path("roles").iterdir()
         if role.is_dir()
     }
-    direct[ALL_ROLES] = (
-        _variable_names_in_files([resources.path("playbooks/site.yml")]) | direct[_RESTARTS_OTHERS]
+    direct_variables[ALL_ROLES] = (
+        _variable_names_in_files([resources.path("playbooks/site.yml")]) | direct_variables[_RESTARTS_OTHERS]
     )
-    for names in direct.values():
-        pending = list(names)
-        while pending:
-            added = definitions.get(pending.pop(), set()) - names
-            names |= added
-            pending += added
-    return {role: frozenset(names) for role, names in direct.items()}
+    for names in direct_variables.values():
+        pending_names = list(names)
+        while pending_names:
+            added_names = variable_definitions.get(pending_names.pop(), set()) - names
+            names |= added_names
+            pending_names += added_names
+    return {role: frozenset(names) for role, names in direct_variables.items()}
 
 
 def role_input_digests(generated: Mapping[str, Any], state_root: Path) -> dict[str, dict[str, str]]:
@@ -77,8 +79,8 @@ def role_input_digests(generated: Mapping[str, Any], state_root: Path) -> dict[s
 
     def digest(value: Any) -> str:
         # `plan` works on a copy of the state, in another directory.
-        encoded = msgspec.json.encode(value, order="sorted", enc_hook=str)
-        return hashlib.sha256(encoded.replace(root, b"")).hexdigest()[:32]
+        encoded_value = msgspec.json.encode(value, order="sorted", enc_hook=str)
+        return hashlib.sha256(encoded_value.replace(root, b"")).hexdigest()[:32]
 
     cluster, hosts = generated["all"]["vars"], generated["all"]["hosts"]
     groups = {name: group["hosts"] for name, group in generated["all"]["children"].items()}
@@ -92,10 +94,10 @@ def role_input_digests(generated: Mapping[str, Any], state_root: Path) -> dict[s
     result = {}
     for machine, host_vars in hosts.items():
         variables = {key: value for key, value in host_vars.items() if key not in _DECODED}
-        custom = {
+        custom_variables = {
             key: value for key, value in variables.items() if not key.startswith(("kubeforge_", "ansible_"))
         }
-        if re.search(r"{[{%]", str(custom)):
+        if re.search(r"{[{%]", str(custom_variables)):
             continue
         values = cluster_digests | {name: digest(value) for name, value in variables.items()}
         result[machine] = {
@@ -104,6 +106,6 @@ def role_input_digests(generated: Mapping[str, Any], state_root: Path) -> dict[s
         }
         host_groups = [group for group, members in groups.items() if machine in members]
         result[machine][ALL_ROLES] = digest(
-            [result[machine][ALL_ROLES], release.release_name(), host_groups, custom]
+            [result[machine][ALL_ROLES], release.release_name(), host_groups, custom_variables]
         )
     return result

@@ -51,11 +51,11 @@ def outdated_roles(
         or not records.are_source_files_unchanged(record, state)
     ):
         return None
-    changed = {role for role, digest in inputs[machine].items() if record.inputs.get(role) != digest}
-    if role_inputs.ALL_ROLES in changed:
+    changed_roles = {role for role, digest in inputs[machine].items() if record.inputs.get(role) != digest}
+    if role_inputs.ALL_ROLES in changed_roles:
         return None
     # Whether a role runs on the machine at all depends only on EVERYTHING.
-    return frozenset(changed & {call.role for call in record.calls})
+    return frozenset(changed_roles & {task_call.role for task_call in record.calls})
 
 
 def select_machines_and_roles(

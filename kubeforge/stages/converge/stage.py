@@ -89,14 +89,14 @@ def play(
 
 def error_from_playbook_result(result: ansible.PlaybookResult) -> errors.ConvergeError:
     """Build an error from the first failure, naming the other machines that failed."""
-    first = result.failures[0]
+    first_failure = result.failures[0]
     other_machines = [failure.machine for failure in result.failures[1:]]
     suffix = f" (also on {', '.join(other_machines)})" if other_machines else ""
     return errors.ConvergeError(
-        f"{first.machine}: step '{first.step}' failed{suffix}: {first.cause}",
-        machine=first.machine,
-        step=first.step,
-        excerpt=first.excerpt,
+        f"{first_failure.machine}: step '{first_failure.step}' failed{suffix}: {first_failure.cause}",
+        machine=first_failure.machine,
+        step=first_failure.step,
+        excerpt=first_failure.excerpt,
         log=str(result.log),
-        hint=first.hint,
+        hint=first_failure.hint,
     )

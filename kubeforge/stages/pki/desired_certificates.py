@@ -128,15 +128,15 @@ def _control_plane_leaves(inventory: model.Inventory) -> tuple[Leaf, ...]:
     )
     # templates/addons grants it access to the kubelet API and nothing else.
     kubelet = _client_subject("kube-apiserver-kubelet-client")
-    leaves = (
+    leaf_certs = (
         Leaf(path="apiserver", ca="ca", subject=server, is_asked_by_all=True),
         Leaf(path="apiserver-kubelet-client", ca="ca", subject=kubelet),
         Leaf(path="front-proxy-client", ca="front-proxy-ca", subject=_client_subject("front-proxy-client")),
     )
     if inventory.settings.datastore != "etcd":
-        return leaves
+        return leaf_certs
     etcd = _client_subject("kube-apiserver-etcd-client")
-    return (*leaves, Leaf(path="apiserver-etcd-client", ca="etcd/ca", subject=etcd))
+    return (*leaf_certs, Leaf(path="apiserver-etcd-client", ca="etcd/ca", subject=etcd))
 
 
 def kubelet_certificate(inventory: model.Inventory) -> str:
@@ -147,24 +147,24 @@ def kubelet_certificate(inventory: model.Inventory) -> str:
 
 def machine_files(inventory: model.Inventory, machine: model.Machine) -> MachineFiles:
     """Return the files that `machine` needs below /etc/kubernetes."""
-    etcd = machine in inventory.etcd
+    is_etcd = machine in inventory.etcd
     control_plane = machine in inventory.control_plane
-    node = machine in inventory.cluster
-    shared_paths = ["ca.crt"] if node or machine in inventory.load_balancer else []
-    leaves: tuple[Leaf, ...] = ()
+    is_node = machine in inventory.cluster
+    shared_paths = ["ca.crt"] if is_node or machine in inventory.load_balancer else []
+    leaf_certs: tuple[Leaf, ...] = ()
     kubeconfigs: tuple[Kubeconfig, ...] = ()
     if control_plane:
         shared_paths += ["ca.key", "front-proxy-ca.crt", "front-proxy-ca.key", "sa.key", "sa.pub"]
         if inventory.settings.datastore == "etcd":
             shared_paths.append("etcd/ca.key")
-        leaves += _control_plane_leaves(inventory)
+        leaf_certs += _control_plane_leaves(inventory)
         kubeconfigs += CONTROL_PLANE_KUBECONFIGS
         if inventory.cloud_provider:
             kubeconfigs += (CLOUD_KUBECONFIG,)
         if inventory.settings.metrics_server:
             kubeconfigs += (METRICS_KUBECONFIG,)
-            leaves += (METRICS_SERVER,)
-    if node:
+            leaf_certs += (METRICS_SERVER,)
+    if is_node:
         kubeconfigs += _node_kubeconfigs(inventory, machine)
         if inventory.settings.gateway.enabled:
             kubeconfigs += (_node_kubeconfig("gateway", machine),)
@@ -172,8 +172,8 @@ def machine_files(inventory: model.Inventory, machine: model.Machine) -> Machine
             kubeconfigs += (_node_kubeconfig("log-shipper", machine),)
         if inventory.settings.monitoring.enabled:
             kubeconfigs += (_node_kubeconfig("metrics-relay", machine),)
-    if etcd or (control_plane and inventory.settings.datastore == "etcd"):
+    if is_etcd or (control_plane and inventory.settings.datastore == "etcd"):
         shared_paths.append("etcd/ca.crt")
-    if etcd:
-        leaves += _etcd_leaves(machine)
-    return MachineFiles(shared=tuple(shared_paths), leaves=leaves, kubeconfigs=kubeconfigs)
+    if is_etcd:
+        leaf_certs += _etcd_leaves(machine)
+    return MachineFiles(shared=tuple(shared_paths), leaves=leaf_certs, kubeconfigs=kubeconfigs)

@@ -42,9 +42,9 @@ class Expiry(msgspec.Struct, frozen=True, order=True):
 def read(machine: str, lines: Iterable[str]) -> Iterator[Expiry]:
     """Parse the script's output. Damaged certificates are left for their services to report."""
     for line in lines:
-        kind, _, value = line.partition("=")
+        key, _, value = line.partition("=")
         path, _, text = value.partition(" ")
-        if kind != "certificate" or not text:
+        if key != "certificate" or not text:
             continue
         try:
             certificate = x509.load_pem_x509_certificate(base64.b64decode(text))

@@ -85,8 +85,8 @@ class EncryptionKeyRotation:
             self._write_keys((*keys, encryption.generate_key(f"key{keys[0].rotation_number + 1}")))
 
     def is_new_key_active(self) -> bool:
-        first, *rest = self.load_keys()
-        return all(first.rotation_number > other.rotation_number for other in rest)
+        first_key, *other_keys = self.load_keys()
+        return all(first_key.rotation_number > other_key.rotation_number for other_key in other_keys)
 
     def activate_new_key(self) -> None:
         self._write_keys(tuple(sorted(self.load_keys(), key=lambda key: -key.rotation_number)))
@@ -187,9 +187,9 @@ class CaRotation:
 
     def remove_old_key(self) -> None:
         if self._next_ca_path.exists():
-            removed = dict.fromkeys((*self.removed_certificates(), *self.old_certificates()))
-            if removed:
-                states.write_atomic(self._removed_path, b"".join(map(_to_pem, removed)))
+            removed_certs = dict.fromkeys((*self.removed_certificates(), *self.old_certificates()))
+            if removed_certs:
+                states.write_atomic(self._removed_path, b"".join(map(_to_pem, removed_certs)))
             self._write_trusted_certificates(self.new_certificate())
             self._next_ca_path.unlink()
 
@@ -209,8 +209,8 @@ class CaRotation:
     def _trusted_certificates(self) -> tuple[x509.Certificate, ...]:
         return tuple(x509.load_pem_x509_certificates(self._certificates_path.read_bytes()))
 
-    def _write_trusted_certificates(self, *trusted: x509.Certificate) -> None:
-        states.write_atomic(self._certificates_path, b"".join(map(_to_pem, trusted)))
+    def _write_trusted_certificates(self, *trusted_certs: x509.Certificate) -> None:
+        states.write_atomic(self._certificates_path, b"".join(map(_to_pem, trusted_certs)))
 
 
 def _to_pem(certificate: x509.Certificate) -> bytes:

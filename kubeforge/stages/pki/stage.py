@@ -65,10 +65,10 @@ def check_cas(inventory: model.Inventory, state: states.ClusterState, now: datet
 
     Raises: errors.StateError when a CA is expired or damaged.
     """
-    work = _PkiReconciler(inventory, state, now, dry_run=True, joining=frozenset())
+    reconciler = _PkiReconciler(inventory, state, now, dry_run=True, joining=frozenset())
     for path in desired_certificates.CA_COMMON_NAMES:
         if (state.pki_dir / f"{path}.crt").exists():
-            work.ensure_ca(path)
+            reconciler.ensure_ca(path)
 
 
 def issue_admin_kubeconfigs(
@@ -78,10 +78,10 @@ def issue_admin_kubeconfigs(
 
     Raises: errors.StateError when the CA is expired or damaged.
     """
-    work = _PkiReconciler(inventory, state, now, dry_run=False, joining=frozenset())
-    ca = work.ensure_ca("ca")
+    reconciler = _PkiReconciler(inventory, state, now, dry_run=False, joining=frozenset())
+    ca = reconciler.ensure_ca("ca")
     for config in (desired_certificates.ADMIN, desired_certificates.SUPER_ADMIN):
-        work.ensure_kubeconfig(state.root, ADMIN_HOST, config, ca)
+        reconciler.ensure_kubeconfig(state.root, ADMIN_HOST, config, ca)
 
 
 def remove_bootstrap_token(state: states.ClusterState) -> None:
@@ -192,21 +192,23 @@ class _PkiReconciler:
             self._write_unless_dry_run(path, pem)
             self._record_change(ADMIN_HOST, "pki/sa.key", "create", "missing")
         try:
-            trusted = (pem, *rotation.ServiceAccountKeyRotation(self.state).additional_trusted_keys())
-            public = b"".join(certificates.public_key_pem(certificates.load_key(key)) for key in trusted)
+            trusted_keys = (pem, *rotation.ServiceAccountKeyRotation(self.state).additional_trusted_keys())
+            public_keys = b"".join(
+                certificates.public_key_pem(certificates.load_key(key)) for key in trusted_keys
+            )
         except ValueError as error:
             raise errors.StateError(f"{path} is damaged: {error}", hint="restore it from a backup") from error
-        if (adopted := self.state.pki_dir / rotation.ADOPTED_SERVICE_ACCOUNT_KEYS).exists():
-            public += adopted.read_bytes()
-        self._write_unless_dry_run(self.state.pki_dir / "sa.pub", public)
-        self.shared_files |= {"sa.key": pem, "sa.pub": public}
+        if (adopted_keys_path := self.state.pki_dir / rotation.ADOPTED_SERVICE_ACCOUNT_KEYS).exists():
+            public_keys += adopted_keys_path.read_bytes()
+        self._write_unless_dry_run(self.state.pki_dir / "sa.pub", public_keys)
+        self.shared_files |= {"sa.key": pem, "sa.pub": public_keys}
 
     def _ensure_encryption_config(self, *, is_new: bool) -> None:
         """Write the encryption configuration once requested, and keep it while data may depend on it."""
         path = self.state.pki_dir / encryption.KEY_PATH
         requested_provider = hardening.encryption_provider(self.inventory.settings, self.state)
-        existed = path.exists()
-        if existed:
+        file_existed = path.exists()
+        if file_existed:
             keys = rotation.EncryptionKeyRotation(self.state).load_keys()
         elif requested_provider == "none":
             return
@@ -214,21 +216,23 @@ class _PkiReconciler:
             keys = (encryption.generate_key(),)
             self._write_unless_dry_run(path, encryption.write(keys))
             self._record_change(ADMIN_HOST, f"pki/{encryption.KEY_PATH}", "create", "missing")
-        first = requested_provider if existed or is_new else "none"
-        if first != requested_provider:
+        first_provider = requested_provider if file_existed or is_new else "none"
+        if first_provider != requested_provider:
             self.warnings.append(
                 "encryption at rest: this run distributes the key; run kubeforge up once more to "
                 "start encrypting"
             )
-        text = encryption.render(keys, first)
+        text = encryption.render(keys, first_provider)
         self._write_unless_dry_run(self.state.encryption_config_file, text)
         self.shared_files[self.state.encryption_config_file.name] = text.encode()
 
     def _nodes_still_joining(self) -> frozenset[str]:
-        trees = {machine.name: self.state.machines_dir / machine.name for machine in self.inventory.cluster}
+        machine_dirs = {
+            machine.name: self.state.machines_dir / machine.name for machine in self.inventory.cluster
+        }
         return frozenset(
             name
-            for name, tree in trees.items()
+            for name, tree in machine_dirs.items()
             if not tree.exists() or (tree / states.BOOTSTRAP_KUBECONFIG).exists()
         )
 
@@ -236,7 +240,9 @@ class _PkiReconciler:
         path = self.state.bootstrap_token_file
         if not self.needs_fresh_token and path.exists() and _TOKEN.match(text := path.read_text().strip()):
             return text
-        token = ".".join("".join(secrets.choice(_TOKEN_ALPHABET) for _ in range(n)) for n in (6, 16))
+        token = ".".join(
+            "".join(secrets.choice(_TOKEN_ALPHABET) for _ in range(length)) for length in (6, 16)
+        )
         self._write_unless_dry_run(path, token + "\n")
         self._record_change(ADMIN_HOST, "pki/bootstrap-token", "create", "missing")
         return token
@@ -248,54 +254,56 @@ class _PkiReconciler:
         token: str,
     ) -> None:
         tree = self.state.machines_dir / machine.name
-        desired = desired_certificates.machine_files(self.inventory, machine)
-        keep: set[Path] = set()
+        desired_files = desired_certificates.machine_files(self.inventory, machine)
+        paths_to_keep: set[Path] = set()
         # etcd-only machines run no renewal service, so their certificates last as long as the CA.
-        renews = machine in self.inventory.cluster
+        self_renews = machine in self.inventory.cluster
         link = rotation.cross_certificate(self.state)
-        shared_paths = desired.shared
+        shared_paths = desired_files.shared
         if (
             machine in self.inventory.control_plane
             and self.state.encryption_config_file.name in self.shared_files
         ):
             shared_paths = (*shared_paths, self.state.encryption_config_file.name)
         if machine in self.inventory.control_plane:
-            adopted = {name: (self.state.pki_dir / name).read_bytes() for name in self.state.adopted_files()}
-            self.shared_files |= adopted
-            shared_paths = (*shared_paths, *adopted)
+            adopted_files = {
+                name: (self.state.pki_dir / name).read_bytes() for name in self.state.adopted_files()
+            }
+            self.shared_files |= adopted_files
+            shared_paths = (*shared_paths, *adopted_files)
         for name in shared_paths:
             path = tree / "pki" / name
-            keep.add(path)
+            paths_to_keep.add(path)
             self._ensure_file(path, machine.name, f"pki/{name}", self.shared_files[name])
-        for leaf in desired.leaves:
+        for leaf in desired_files.leaves:
             certificate, key = tree / "pki" / f"{leaf.path}.crt", tree / "pki" / f"{leaf.path}.key"
-            keep |= {certificate, key}
+            paths_to_keep |= {certificate, key}
             pair = _read_pair(certificate, key)
-            reason = self._replacement_reason(pair, leaf.subject, cas[leaf.ca], renews=renews)
+            reason = self._replacement_reason(pair, leaf.subject, cas[leaf.ca], renews=self_renews)
             if reason:
                 self._record_change(machine.name, f"pki/{leaf.path}.crt", _action_for_reason(reason), reason)
                 if not self.dry_run:
-                    issued = self._issue_certificate(leaf.subject, cas[leaf.ca], renews=renews)
-                    states.write_atomic(key, issued.key)
+                    issued_pair = self._issue_certificate(leaf.subject, cas[leaf.ca], renews=self_renews)
+                    states.write_atomic(key, issued_pair.key)
                     states.write_atomic(
-                        certificate, issued.certificate + (link if leaf.is_asked_by_all else b"")
+                        certificate, issued_pair.certificate + (link if leaf.is_asked_by_all else b"")
                     )
-        for config in desired.kubeconfigs:
-            keep.add(tree / config.path)
+        for config in desired_files.kubeconfigs:
+            paths_to_keep.add(tree / config.path)
             self.ensure_kubeconfig(tree, machine.name, config, cas["ca"])
         if machine in self.inventory.cluster:
             path = tree / desired_certificates.KUBELET_KUBECONFIG
-            keep.add(path)
+            paths_to_keep.add(path)
             store = desired_certificates.kubelet_certificate(self.inventory)
             text = self._render_kubeconfig("default-auth", None, cas["ca"], file=store)
             self._ensure_file(path, machine.name, path.name, text.encode())
         if machine.name in self.joining_nodes:
             path = tree / states.BOOTSTRAP_KUBECONFIG
-            keep.add(path)
+            paths_to_keep.add(path)
             text = self._render_kubeconfig("tls-bootstrap-token-user", None, cas["ca"], token)
             self._ensure_file(path, machine.name, path.name, text.encode())
         for path in sorted(tree.rglob("*")):
-            if path.is_file() and path not in keep:
+            if path.is_file() and path not in paths_to_keep:
                 self._record_change(
                     machine.name, str(path.relative_to(tree)), "remove", "the machine does not need it"
                 )
@@ -326,11 +334,13 @@ class _PkiReconciler:
         )
 
     def _ensure_file(self, path: Path, machine: str, display_path: str, data: bytes) -> None:
-        old = path.read_bytes() if path.exists() else None
-        if old == data:
+        old_content = path.read_bytes() if path.exists() else None
+        if old_content == data:
             return
         self._record_change(
-            machine, display_path, *(("create", "missing") if old is None else ("replace", "content changed"))
+            machine,
+            display_path,
+            *(("create", "missing") if old_content is None else ("replace", "content changed")),
         )
         self._write_unless_dry_run(path, data)
 
@@ -342,10 +352,10 @@ class _PkiReconciler:
         ca: certificates.CertificateAuthority,
     ) -> None:
         path = directory / config.path
-        old = path.read_text() if path.exists() else ""
-        pair = certificate_files.client_pair_from_kubeconfig(old) if old else None
+        old_content = path.read_text() if path.exists() else ""
+        pair = certificate_files.client_pair_from_kubeconfig(old_content) if old_content else None
         reason = self._replacement_reason(pair, config.subject, ca)
-        if not reason and old == self._render_kubeconfig(config.user, pair, ca):
+        if not reason and old_content == self._render_kubeconfig(config.user, pair, ca):
             return
         self._record_change(
             machine, config.path, _action_for_reason(reason), reason or "the API's address or CA changed"

@@ -78,12 +78,12 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 def items_from_events(playbook_events: Iterable[events.Event]) -> dict[str, list[Item]]:
     """Return what check mode found for each machine, in the order it would happen."""
-    planned: dict[str, list[Item]] = {}
+    items_by_machine: dict[str, list[Item]] = {}
     for event in playbook_events:
         if event.event == "result" and event.status == "changed":
-            items = planned.setdefault(event.host, [])
+            items = items_by_machine.setdefault(event.host, [])
             items += [item for item in _items_from_event(event) if item not in items]
-    return planned
+    return items_by_machine
 
 
 def _items_from_event(event: events.Event) -> list[Item]:
@@ -118,8 +118,8 @@ def _items_from_prepared_diff(diff: events.Diff) -> list[Item]:
 
 
 def _unified_diff(diff: events.Diff) -> str:
-    before, after = str(diff.before or ""), str(diff.after or "")
-    lines = list(difflib.unified_diff(before.splitlines(), after.splitlines(), lineterm="", n=2))[2:]
+    old_text, new_text = str(diff.before or ""), str(diff.after or "")
+    lines = list(difflib.unified_diff(old_text.splitlines(), new_text.splitlines(), lineterm="", n=2))[2:]
     if len(lines) > _MAX_DIFF_LINES:
         lines = [*lines[:_MAX_DIFF_LINES], f"... {len(lines) - _MAX_DIFF_LINES} lines more"]
     return "\n".join(lines)

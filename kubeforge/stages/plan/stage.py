@@ -59,48 +59,50 @@ def run(
     if not after_adoption:
         state.require_no_open_adoption()
     scope = scope or selection.Scope()
-    configured = sources.read(inventory)
+    configured_addons = sources.read(inventory)
     images.archive_paths(inventory)
-    planned: dict[str, list[model.Item]] = {machine.name: [] for machine in inventory.machines}
+    items_by_machine: dict[str, list[model.Item]] = {machine.name: [] for machine in inventory.machines}
     cluster = plan_departures(inventory, state)
     pending_upgrade: upgrade.Upgrade | None = None
-    left_out: list[str] = []
-    with temporary_copy(state) as copy:
-        copy.adoption_file.unlink(missing_ok=True)
-        identity.ensure_cluster_identity(copy, inventory.settings.name, now)
+    skipped_machines: list[str] = []
+    with temporary_copy(state) as state_copy:
+        state_copy.adoption_file.unlink(missing_ok=True)
+        identity.ensure_cluster_identity(state_copy, inventory.settings.name, now)
         if clouds.is_cloud_provider(inventory.settings):
             # A stack in a remote backend needs the real state's persistent passphrase.
-            provider_state = state if inventory.settings.cloud.backend else copy
-            missing = _plan_provider_resources(inventory, provider_state, planned, cluster, progress)
-        elif inventory.settings.provider == "libvirt":
-            missing = _plan_provider_resources(inventory, state, planned, cluster, progress)
-        else:
-            missing = _plan_machines(inventory, state, planned)
-        cluster += _plan_pki(inventory, copy, now, planned)
-        available = [machine for machine in inventory.machines if machine.name not in missing]
-        if available and not missing:
-            connected = provisioning.with_connections(inventory, state)
-            pending_upgrade, inventory, left_out = _plan_machine_changes(
-                connected, state, copy, now, planned, cluster, progress, scope
+            provider_state = state if inventory.settings.cloud.backend else state_copy
+            missing_names = _plan_provider_resources(
+                inventory, provider_state, items_by_machine, cluster, progress
             )
-            _plan_images(limited_runs.machines_within_limit(inventory, scope), state, planned)
-        elif available:
+        elif inventory.settings.provider == "libvirt":
+            missing_names = _plan_provider_resources(inventory, state, items_by_machine, cluster, progress)
+        else:
+            missing_names = _plan_machines(inventory, state, items_by_machine)
+        cluster += _plan_pki(inventory, state_copy, now, items_by_machine)
+        available_machines = [machine for machine in inventory.machines if machine.name not in missing_names]
+        if available_machines and not missing_names:
+            connected_inventory = provisioning.with_connections(inventory, state)
+            pending_upgrade, inventory, skipped_machines = _plan_machine_changes(
+                connected_inventory, state, state_copy, now, items_by_machine, cluster, progress, scope
+            )
+            _plan_images(limited_runs.machines_within_limit(inventory, scope), state, items_by_machine)
+        elif available_machines:
             cluster.append(
                 model.Item(
                     kind="other",
                     text="some machines do not exist yet, so the changes on the others are not known",
                 )
             )
-    is_new_cluster = len(missing) == len(inventory.machines)
+    is_new_cluster = len(missing_names) == len(inventory.machines)
     cluster += _plan_builtin_objects(inventory, state, is_new_cluster=is_new_cluster)
-    cluster += _plan_addons(configured, state, is_new_cluster=is_new_cluster)
+    cluster += _plan_addons(configured_addons, state, is_new_cluster=is_new_cluster)
     machines = tuple(
         model.MachinePlan(name=name, items=tuple(items))
-        for name, items in planned.items()
+        for name, items in items_by_machine.items()
         if scope.includes_machine(name)
     )
     return model.Plan(
-        machines=machines, cluster=tuple(cluster), upgrade=pending_upgrade, left_out=tuple(left_out)
+        machines=machines, cluster=tuple(cluster), upgrade=pending_upgrade, left_out=tuple(skipped_machines)
     )
 
 
@@ -112,10 +114,10 @@ def plan_departures(inventory: inventories.Inventory, state: states.ClusterState
     current_members = members.read(state)
     if problems := changes.removal_problems(inventory, current_members):
         raise errors.ConfigError(problems)
-    leaving = changes.find_removals(inventory, current_members).all_members
+    leaving_members = changes.find_removals(inventory, current_members).all_members
     return [
         model.Item(kind="machine", text=f"{member.name} {changes.describe_removal(member, inventory)}")
-        for member in leaving
+        for member in leaving_members
     ]
 
 
@@ -123,54 +125,56 @@ def plan_departures(inventory: inventories.Inventory, state: states.ClusterState
 def temporary_copy(state: states.ClusterState) -> Iterator[states.ClusterState]:
     """Yield a temporary copy of the state. The bundle is omitted, because it comes from the cache."""
     with tempfile.TemporaryDirectory(prefix="kubeforge-plan-") as name:
-        copy = states.ClusterState(Path(name) / "state")
-        copy.root.mkdir(mode=0o700)
+        state_copy = states.ClusterState(Path(name) / "state")
+        state_copy.root.mkdir(mode=0o700)
         if state.exists():
             for entry in state.root.iterdir():
                 if entry.name in _COPIED_DIRECTORIES:
-                    shutil.copytree(entry, copy.root / entry.name)
+                    shutil.copytree(entry, state_copy.root / entry.name)
                 elif entry.is_file() and entry.name != "lock":
-                    shutil.copy2(entry, copy.root / entry.name)
+                    shutil.copy2(entry, state_copy.root / entry.name)
         try:
-            yield copy
+            yield state_copy
         finally:
-            ansible.drop_ssh_connections(copy)
+            ansible.drop_ssh_connections(state_copy)
 
 
 def _plan_machines(
-    inventory: inventories.Inventory, state: states.ClusterState, planned: dict[str, list[model.Item]]
+    inventory: inventories.Inventory,
+    state: states.ClusterState,
+    items_by_machine: dict[str, list[model.Item]],
 ) -> set[str]:
     """Add the machines to create or start to the plan, and return those that cannot be inspected."""
     provider = provisioning.provider(inventory, state)
     if provider is None:
         return set()
     try:
-        existing = {machine.name: machine for machine in provider.describe()}
+        existing_machines = {machine.name: machine for machine in provider.describe()}
     except interface.ProvisionError as error:
         raise provisioning.to_provision_failure(error) from error
-    if reason := lost_datastore.detect_loss_from_machines(inventory, state, existing):
+    if reason := lost_datastore.detect_loss_from_machines(inventory, state, existing_machines):
         raise lost_datastore.lost_datastore_error(inventory, reason)
-    missing: set[str] = set()
+    missing_names: set[str] = set()
     for machine in inventory.machines:
-        current = existing.get(machine.name)
-        if current is not None and current.running:
+        current_machine = existing_machines.get(machine.name)
+        if current_machine is not None and current_machine.running:
             continue
-        missing.add(machine.name)
-        if current is None:
+        missing_names.add(machine.name)
+        if current_machine is None:
             text = (
                 f"create the machine ({machine.address}) and install everything for "
                 f"{', '.join(machine.groups)}"
             )
         else:
             text = f"start the machine ({machine.address})"
-        planned[machine.name].append(model.Item(kind="machine", text=text))
-    return missing
+        items_by_machine[machine.name].append(model.Item(kind="machine", text=text))
+    return missing_names
 
 
 def _plan_provider_resources(
     inventory: inventories.Inventory,
     state: states.ClusterState,
-    planned: dict[str, list[model.Item]],
+    items_by_machine: dict[str, list[model.Item]],
     cluster: list[model.Item],
     progress: Progress,
 ) -> set[str]:
@@ -180,48 +184,50 @@ def _plan_provider_resources(
         return set()
     try:
         changes = provider.preview(provisioning.machine_specs(inventory), progress)
-        existing = {machine.name for machine in provider.describe() if machine.running}
+        existing_names = {machine.name for machine in provider.describe() if machine.running}
     except interface.ProvisionError as error:
         raise provisioning.to_provision_failure(error) from error
-    missing = {spec.name for spec in provisioning.machine_specs(inventory)} - existing
+    missing_names = {spec.name for spec in provisioning.machine_specs(inventory)} - existing_names
     for change in changes:
         reason = f" ({change.why})" if change.why else ""
         item = model.Item(kind="machine", text=f"{change.action} {change.kind} {change.name}{reason}")
-        planned.get(change.machine, cluster).append(item)
+        items_by_machine.get(change.machine, cluster).append(item)
         if change.machine and change.action in ("create", "replace"):
-            missing |= {change.machine} & set(planned)
-    return missing
+            missing_names |= {change.machine} & set(items_by_machine)
+    return missing_names
 
 
 def _plan_pki(
     inventory: inventories.Inventory,
-    copy: states.ClusterState,
+    state_copy: states.ClusterState,
     now: datetime.datetime,
-    planned: dict[str, list[model.Item]],
+    items_by_machine: dict[str, list[model.Item]],
 ) -> list[model.Item]:
     """Plan key and certificate changes, unless new cloud machines have no addresses yet."""
     if all(machine.address for machine in inventory.machines):
-        if (copy.ansible_dir / "inventory.yml").exists():
-            renewals.import_renewed_certificates(provisioning.with_connections(inventory, copy), copy, now)
-        return _plan_certificates(pki.run(inventory, copy, now), planned)
+        if (state_copy.ansible_dir / "inventory.yml").exists():
+            renewals.import_renewed_certificates(
+                provisioning.with_connections(inventory, state_copy), state_copy, now
+            )
+        return _plan_certificates(pki.run(inventory, state_copy, now), items_by_machine)
     text = "issue the certificates that name the new machines, once their addresses are known"
     return [model.Item(kind="certificate", text=text)]
 
 
-def _plan_certificates(keys: pki.Result, planned: dict[str, list[model.Item]]) -> list[model.Item]:
+def _plan_certificates(keys: pki.Result, items_by_machine: dict[str, list[model.Item]]) -> list[model.Item]:
     cluster: list[model.Item] = []
     for change in keys.changes:
         item = model.Item(kind="certificate", text=f"{change.action} {change.path} ({change.reason})")
-        planned.get(change.machine, cluster).append(item)
+        items_by_machine.get(change.machine, cluster).append(item)
     return cluster
 
 
 def _plan_machine_changes(
     inventory: inventories.Inventory,
     state: states.ClusterState,
-    copy: states.ClusterState,
+    state_copy: states.ClusterState,
     now: datetime.datetime,
-    planned: dict[str, list[model.Item]],
+    items_by_machine: dict[str, list[model.Item]],
     cluster: list[model.Item],
     progress: Progress,
     scope: selection.Scope,
@@ -233,7 +239,7 @@ def _plan_machine_changes(
     fingerprint = identity.cluster_fingerprint(state)
     facts_by_name = preflight.run(
         inventory,
-        copy.known_hosts,
+        state_copy.known_hosts,
         progress,
         fingerprint,
         preflight.cached_facts_outside_limit(inventory, state, scope.limit),
@@ -241,49 +247,59 @@ def _plan_machine_changes(
     if reason := lost_datastore.detect_loss_from_facts(inventory, state, facts_by_name):
         raise lost_datastore.lost_datastore_error(inventory, reason)
     inventory = checks.with_second_addresses(inventory, facts_by_name)
-    kubelet_certificates.enable_verification(inventory, facts_by_name, copy, now)
-    for name, fact in facts_by_name.items():
-        if immutable_settings.migrates_to_etcd(inventory, fact):
+    kubelet_certificates.enable_verification(inventory, facts_by_name, state_copy, now)
+    for name, machine_facts in facts_by_name.items():
+        if immutable_settings.migrates_to_etcd(inventory, machine_facts):
             text = "move the data from SQLite into etcd; the API is unavailable for a few seconds"
-            planned[name].append(model.Item(kind="other", text=text))
-    pending = software.prepare_software_changes(
-        inventory, facts_by_name, copy, lambda text: progress("", text)
+            items_by_machine[name].append(model.Item(kind="other", text=text))
+    pending_changes = software.prepare_software_changes(
+        inventory, facts_by_name, state_copy, lambda text: progress("", text)
     )
-    new = [
-        name for name, fact in facts_by_name.items() if not ownership.belongs_to_cluster(fact, fingerprint)
+    new_names = [
+        name
+        for name, machine_facts in facts_by_name.items()
+        if not ownership.belongs_to_cluster(machine_facts, fingerprint)
     ]
-    leaving = [member.name for member in changes.find_removals(inventory, members.read(state)).all_members]
-    limited_runs.check(inventory, scope, new=new, leaving=leaving, upgrades_etcd=bool(pending.etcd_steps))
-    for name, text in pending.switch.changes:
-        planned[name].append(model.Item(kind="service", text=text))
-    cluster += [model.Item(kind="risk", text=text) for text in pending.switch.risks]
-    if versions := ", then ".join(step.version for step in pending.etcd_steps):
+    leaving_names = [
+        member.name for member in changes.find_removals(inventory, members.read(state)).all_members
+    ]
+    limited_runs.check(
+        inventory, scope, new=new_names, leaving=leaving_names, upgrades_etcd=bool(pending_changes.etcd_steps)
+    )
+    for name, text in pending_changes.switch.changes:
+        items_by_machine[name].append(model.Item(kind="service", text=text))
+    cluster += [model.Item(kind="risk", text=text) for text in pending_changes.switch.risks]
+    if versions := ", then ".join(step.version for step in pending_changes.etcd_steps):
         text = f"back up etcd, and upgrade one member at a time to {versions}; this cannot be rolled back"
         cluster.append(model.Item(kind="other", text=text))
     targets = {
-        m.name: python_dependencies.Target(facts_by_name[m.name].python_version, facts_by_name[m.name].arch)
-        for m in inventory.cluster
+        machine.name: python_dependencies.Target(
+            facts_by_name[machine.name].python_version, facts_by_name[machine.name].arch
+        )
+        for machine in inventory.cluster
     }
-    built = bundle.run(
+    bundles_by_target = bundle.run(
         list(targets.values()),
         inventory.settings.images,
-        copy,
+        state_copy,
         lambda text: progress("", text),
         extras=inventory.node_extras,
     )
-    settings, home = inventory.settings.scheduler, inventory.path.parent
-    scheduler_plugins.run(settings, home, copy, lambda text: progress("", text))
-    generated = converge.write_ansible_inventory(
-        inventory, copy, {name: built[target] for name, target in targets.items()}
+    settings, inventory_dir = inventory.settings.scheduler, inventory.path.parent
+    scheduler_plugins.run(settings, inventory_dir, state_copy, lambda text: progress("", text))
+    generated_inventory = converge.write_ansible_inventory(
+        inventory, state_copy, {name: bundles_by_target[target] for name, target in targets.items()}
     )
-    inputs = role_inputs.role_input_digests(generated, copy.root)
-    left_out = selection.outdated_machines_outside_limit(inventory, copy, inputs, scope)
-    if (selected := selection.select_machines_and_roles(inventory, copy, inputs, scope, progress)).machines:
-        for name, items in _plan_role_changes(inventory, state, copy, selected, progress).items():
-            planned[name] += items
+    inputs = role_inputs.role_input_digests(generated_inventory, state_copy.root)
+    skipped_machines = selection.outdated_machines_outside_limit(inventory, state_copy, inputs, scope)
+    if (
+        selected_work := selection.select_machines_and_roles(inventory, state_copy, inputs, scope, progress)
+    ).machines:
+        for name, items in _plan_role_changes(inventory, state, state_copy, selected_work, progress).items():
+            items_by_machine[name] += items
             machine = inventory.find_machine(name)
             if machine and any(item.text == firewall.CONFIGURATION_PATH for item in items):
-                planned[name] += [
+                items_by_machine[name] += [
                     model.Item(kind="firewall", text=line)
                     for line in firewall.describe_firewall_rules(inventory, machine)
                 ]
@@ -292,15 +308,15 @@ def _plan_machine_changes(
             inventory, scope, upgrade.plan_upgrade(inventory, facts_by_name, fingerprint)
         ),
         inventory,
-        left_out,
+        skipped_machines,
     )
 
 
 def _plan_role_changes(
     inventory: inventories.Inventory,
     state: states.ClusterState,
-    copy: states.ClusterState,
-    selected: selection.Selection,
+    state_copy: states.ClusterState,
+    selected_work: selection.Selection,
     progress: Progress,
 ) -> dict[str, list[model.Item]]:
     """Run the selected roles in check mode."""
@@ -313,10 +329,10 @@ def _plan_role_changes(
 
     result = ansible.run(
         converge.SITE_PLAYBOOK,
-        copy,
+        state_copy,
         len(inventory.machines),
         on_event,
-        arguments=("--check", "--diff", *selected.playbook_arguments()),
+        arguments=("--check", "--diff", *selected_work.playbook_arguments()),
         log_name="plan",
         secrets=connection.password_environment(inventory),
     )
@@ -331,15 +347,19 @@ def _plan_role_changes(
 
 
 def _plan_images(
-    inventory: inventories.Inventory, state: states.ClusterState, planned: dict[str, list[model.Item]]
+    inventory: inventories.Inventory,
+    state: states.ClusterState,
+    items_by_machine: dict[str, list[model.Item]],
 ) -> None:
     """Add missing images to the plan. Before the first `up`, there is no runtime to query."""
     if not inventory.settings.images.archives or not state.super_admin_kubeconfig.exists():
         return
-    for name, missing in images.missing_images(
+    for name, missing_images in images.missing_images(
         provisioning.with_connections(inventory, state), state
     ).items():
-        planned[name] += [model.Item(kind="image", text=f"import {image}") for image in missing]
+        items_by_machine[name] += [
+            model.Item(kind="image", text=f"import {image}") for image in missing_images
+        ]
 
 
 def _plan_builtin_objects(
@@ -369,17 +389,19 @@ def _plan_builtin_objects(
 
 
 def _plan_addons(
-    configured: tuple[sources.Addon, ...], state: states.ClusterState, *, is_new_cluster: bool
+    configured_addons: tuple[sources.Addon, ...], state: states.ClusterState, *, is_new_cluster: bool
 ) -> list[model.Item]:
     """Plan changes to the configured add-ons."""
     if is_new_cluster or not state.super_admin_kubeconfig.exists():
-        return [model.Item(kind="add-on", text=f"install {addon.name}") for addon in configured]
+        return [model.Item(kind="add-on", text=f"install {addon.name}") for addon in configured_addons]
     try:
-        changes = addons.plan(configured, state)
+        changes = addons.plan(configured_addons, state)
     except errors.VerifyError as error:
         # Without add-ons, it is enough that `_plan_builtin_objects` reports the error.
         return (
-            [model.Item(kind="add-on", text=f"cannot be compared now: {error.message}")] if configured else []
+            [model.Item(kind="add-on", text=f"cannot be compared now: {error.message}")]
+            if configured_addons
+            else []
         )
     return [
         model.Item(kind="add-on", text=f"{name}: {change.action} {change.key}", diff=change.diff)

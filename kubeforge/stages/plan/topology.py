@@ -55,7 +55,7 @@ def draw_topology_svg(inventory: model.Inventory, existing: Sequence[cloud.Cloud
 
 
 def _cloud_diagram_nodes(
-    inventory: model.Inventory, existing: Sequence[cloud.CloudMachine]
+    inventory: model.Inventory, existing_machines: Sequence[cloud.CloudMachine]
 ) -> tuple[tuple[str, ...], list[Node]]:
     settings = inventory.settings
     zones = cloud_layout.effective_zones(settings.provider, settings.cloud)
@@ -63,7 +63,7 @@ def _cloud_diagram_nodes(
     if settings.cloud.api_load_balancer == "cloud":
         api = f"{inventory.settings.api.host or 'load balancer'}:{settings.api.port}"
         nodes.append(Node(title="load balancer", text=api, role="balancer", row="balancer", column=None))
-    for spec in cloud_layout.plan_machines(settings.provider, settings.cloud, existing):
+    for spec in cloud_layout.plan_machines(settings.provider, settings.cloud, existing_machines):
         inventory_machine = inventory.find_machine(spec.name)
         details = [
             spec.size,
@@ -107,24 +107,26 @@ def _render_svg(name: str, columns: Sequence[str], nodes: Sequence[Node]) -> str
     top = _MARGIN + _HEADER_HEIGHT
     zone_top = 0
     for row in rows:
-        of_row = [node for node in nodes if node.row == row]
-        across = all(node.column is None for node in of_row)
-        if not across and not zone_top:
+        row_nodes = [node for node in nodes if node.row == row]
+        spans_columns = all(node.column is None for node in row_nodes)
+        if not spans_columns and not zone_top:
             zone_top = top
             top += _HEADER_HEIGHT
         parts.append(_svg_text(_MARGIN + _GAP, top + 14, _TITLES.get(row, row), "row"))
         top += 22
-        filled = [0] * len(columns)
-        for node in of_row:
+        count_by_column = [0] * len(columns)
+        for node in row_nodes:
             column = node.column or 0
-            number = filled[column]
-            filled[column] += 1
-            left = _MARGIN + column * (cell + _GAP) + _GAP + (number % boxes_per_row) * (_BOX_SIZE[0] + _GAP)
+            position = count_by_column[column]
+            count_by_column[column] += 1
+            left = (
+                _MARGIN + column * (cell + _GAP) + _GAP + (position % boxes_per_row) * (_BOX_SIZE[0] + _GAP)
+            )
             box_width = width - 2 * (_MARGIN + _GAP) if node.column is None else _BOX_SIZE[0]
             parts.append(
-                _svg_box(left, top + (number // boxes_per_row) * (_BOX_SIZE[1] + _GAP), box_width, node)
+                _svg_box(left, top + (position // boxes_per_row) * (_BOX_SIZE[1] + _GAP), box_width, node)
             )
-        lines = max(-(-count // boxes_per_row) for count in filled)
+        lines = max(-(-count // boxes_per_row) for count in count_by_column)
         top += lines * (_BOX_SIZE[1] + _GAP)
     bottom = top + _GAP
     frames = [
@@ -162,5 +164,5 @@ def _svg_box(left: int, top: int, width: int, node: Node) -> str:
     )
 
 
-def _svg_text(left: int, top: int, content: str, kind: str) -> str:
-    return f'<text class="{kind}" x="{left}" y="{top}">{escape(content)}</text>'
+def _svg_text(left: int, top: int, content: str, css_class: str) -> str:
+    return f'<text class="{css_class}" x="{left}" y="{top}">{escape(content)}</text>'

@@ -47,73 +47,95 @@ def problems(
     lines: list[str] = []
     for machine in inventory.machines:
         if machine.name in facts_by_name:
-            fact = facts_by_name[machine.name]
-            ownership_error = ownership.ownership_problem(fact, fingerprint)
-            checks = [ownership_error] if ownership_error else _machine_problems(inventory, machine, fact)
+            machine_facts = facts_by_name[machine.name]
+            ownership_error = ownership.ownership_problem(machine_facts, fingerprint)
+            checks = (
+                [ownership_error] if ownership_error else _machine_problems(inventory, machine, machine_facts)
+            )
             lines += [f"{machine.name}: {text}" for text in checks]
             if not ownership_error:
-                is_member = ownership.belongs_to_cluster(fact, fingerprint)
+                is_member = ownership.belongs_to_cluster(machine_facts, fingerprint)
                 extra_problems = (
-                    immutable_settings.find_problems(inventory, fact)
+                    immutable_settings.find_problems(inventory, machine_facts)
                     if is_member
-                    else _new_machine_problems(inventory, machine, fact)
+                    else _new_machine_problems(inventory, machine, machine_facts)
                 )
                 lines += [f"{machine.name}: {text}" for text in extra_problems]
     return lines
 
 
-def _machine_problems(inventory: model.Inventory, machine: model.Machine, fact: facts.Facts) -> Iterator[str]:
-    if fact.uid != 0 and not fact.sudo and not machine.variables.get("ansible_become_password"):
+def _machine_problems(
+    inventory: model.Inventory, machine: model.Machine, machine_facts: facts.Facts
+) -> Iterator[str]:
+    if (
+        machine_facts.uid != 0
+        and not machine_facts.sudo
+        and not machine.variables.get("ansible_become_password")
+    ):
         yield (
             f"user {machine.ssh_user} is not root and cannot become root without a password; "
             "use ansible_user: root or allow passwordless sudo"
         )
-    if not fact.python_version:
+    if not machine_facts.python_version:
         yield (
-            f"{fact.os or 'an unknown system'} {fact.os_version} is not supported; "
+            f"{machine_facts.os or 'an unknown system'} {machine_facts.os_version} is not supported; "
             f"use {', '.join(f'{name} {version}' for name, version in supported_systems.PYTHON_VERSIONS)}"
         )
-    if fact.arch not in ARCHITECTURES:
-        yield f"CPU {fact.arch} is not supported; use {' or '.join(ARCHITECTURES)}"
-    if not fact.systemd:
+    if machine_facts.arch not in ARCHITECTURES:
+        yield f"CPU {machine_facts.arch} is not supported; use {' or '.join(ARCHITECTURES)}"
+    if not machine_facts.systemd:
         yield "systemd is not running as process 1; KubeForge's services are systemd units"
     roles = roles_of(inventory, machine)
     memory = max(MIN_MEMORY[role] for role in roles)
-    if fact.memory < memory:
-        yield f"it has {fact.memory // MIB} MiB of memory, but needs {memory // MIB} MiB; add memory"
+    if machine_facts.memory < memory:
+        yield f"it has {machine_facts.memory // MIB} MiB of memory, but needs {memory // MIB} MiB; add memory"
     disk = max(MIN_DISK[role] for role in roles)
-    if fact.disk < disk:
-        yield f"{fact.disk // MIB} MiB free in /var/lib, but {disk // MIB} MiB are needed; free some space"
-    for path, free in fact.mounts.items():
-        role, minimum = MOUNTS.get(path, ("", 0))
-        if free < minimum and (role in roles or (role == "workers" and machine in inventory.cluster)):
-            yield f"{free // MIB} MiB free in {path}, but {minimum // MIB} MiB are needed; free some space"
-    missing = [name for name in CGROUPS if name not in fact.cgroups]
-    if machine in inventory.cluster and missing:
+    if machine_facts.disk < disk:
         yield (
-            f"the kernel runs without the cgroup controller {' and '.join(missing)}; boot it with "
-            f"cgroup_enable={','.join(missing)} (on a Raspberry Pi in /boot/firmware/cmdline.txt)"
+            f"{machine_facts.disk // MIB} MiB free in /var/lib, "
+            f"but {disk // MIB} MiB are needed; free some space"
         )
-    if fact.nftables_error and machine in inventory.cluster and _needs_nftables(inventory):
+    for path, free_space in machine_facts.mounts.items():
+        role, minimum = MOUNTS.get(path, ("", 0))
+        if free_space < minimum and (role in roles or (role == "workers" and machine in inventory.cluster)):
+            yield (
+                f"{free_space // MIB} MiB free in {path}, but "
+                f"{minimum // MIB} MiB are needed; free some space"
+            )
+    missing_cgroups = [name for name in CGROUPS if name not in machine_facts.cgroups]
+    if machine in inventory.cluster and missing_cgroups:
         yield (
-            f"nftables does not work ({fact.nftables_error}); reboot if the kernel was updated, "
+            f"the kernel runs without the cgroup controller {' and '.join(missing_cgroups)}; boot it with "
+            f"cgroup_enable={','.join(missing_cgroups)} (on a Raspberry Pi in /boot/firmware/cmdline.txt)"
+        )
+    if machine_facts.nftables_error and machine in inventory.cluster and _needs_nftables(inventory):
+        yield (
+            f"nftables does not work ({machine_facts.nftables_error}); reboot if the kernel was updated, "
             "or install the kernel's netfilter modules"
         )
-    if abs(fact.clock_offset) > CLOCK_TOLERANCE:
-        yield f"its clock is {abs(fact.clock_offset):.0f} s off from this computer's; start an NTP service"
-    if fact.addresses and machine.address not in fact.addresses:
+    if abs(machine_facts.clock_offset) > CLOCK_TOLERANCE:
+        yield (
+            f"its clock is {abs(machine_facts.clock_offset):.0f} s "
+            "off from this computer's; start an NTP service"
+        )
+    if machine_facts.addresses and machine.address not in machine_facts.addresses:
         yield (
             f"no interface has the address {machine.address}; set kubeforge_address to the address "
             "at which the other machines reach it"
         )
     runs_containerd = machine in inventory.cluster and not inventory.settings.container_runtime.endpoint
-    for name, is_used in (("etcd", "etcd" in roles and fact.has_etcd_data), ("containerd", runs_containerd)):
-        if is_used and name in fact.programs:
-            yield from downgrades.downgrade_errors(inventory.settings.software, name, fact.programs[name])
-    yield from _dual_stack_problems(inventory, machine, fact)
+    for name, is_used in (
+        ("etcd", "etcd" in roles and machine_facts.has_etcd_data),
+        ("containerd", runs_containerd),
+    ):
+        if is_used and name in machine_facts.programs:
+            yield from downgrades.downgrade_errors(
+                inventory.settings.software, name, machine_facts.programs[name]
+            )
+    yield from _dual_stack_problems(inventory, machine, machine_facts)
     yield from dict.fromkeys(
         port_conflicts.describe_port_conflicts(
-            port_conflicts.required_bindings(inventory, machine), fact.listeners
+            port_conflicts.required_bindings(inventory, machine), machine_facts.listeners
         )
     )
 
@@ -141,80 +163,86 @@ def with_second_addresses(
 
 
 def _dual_stack_problems(
-    inventory: model.Inventory, machine: model.Machine, fact: facts.Facts
+    inventory: model.Inventory, machine: model.Machine, machine_facts: facts.Facts
 ) -> Iterator[str]:
     """Check the secondary address, which dual-stack needs for direct routes and Service announcements."""
-    if machine.second and fact.addresses and machine.second not in fact.addresses:
+    if machine.second and machine_facts.addresses and machine.second not in machine_facts.addresses:
         yield f"no interface has the address {machine.second}; correct kubeforge_address"
     settings = inventory.settings
-    second = settings.pod_cidr.second
-    if second is None or machine not in inventory.cluster or machine.second or machine.address in fact.beside:
+    secondary_cidr = settings.pod_cidr.second
+    if (
+        secondary_cidr is None
+        or machine not in inventory.cluster
+        or machine.second
+        or machine.address in machine_facts.beside
+    ):
         return
     if settings.network.mode == "routes":
         yield (
-            f"the interface of {machine.address} has no IPv{second.version} address, which other "
+            f"the interface of {machine.address} has no IPv{secondary_cidr.version} address, which other "
             "machines need to reach its pods; add one, or set network.mode: vxlan"
         )
     elif not settings.network.bgp.announces_load_balancers and settings.metal_load_balancer.has_ip_family(
-        second.version
+        secondary_cidr.version
     ):
         yield (
-            f"the interface of {machine.address} has no IPv{second.version} address, which "
+            f"the interface of {machine.address} has no IPv{secondary_cidr.version} address, which "
             "keepalived needs to announce metal_load_balancer addresses; add one, or remove the "
-            f"IPv{second.version} addresses from that setting"
+            f"IPv{secondary_cidr.version} addresses from that setting"
         )
 
 
 def _new_machine_problems(
-    inventory: model.Inventory, machine: model.Machine, fact: facts.Facts
+    inventory: model.Inventory, machine: model.Machine, machine_facts: facts.Facts
 ) -> Iterator[str]:
     """Check a new machine for conflicting software and data, which KubeForge never removes."""
-    for software in fact.foreign:
+    for software in machine_facts.foreign:
         yield (
             f"{software.what} is or was installed here: {software.path}; uninstall it first "
             f"({_UNINSTALL_COMMANDS.get(software.what, 'with its own tools')}), or use another machine"
         )
     if machine in inventory.cluster:
-        yield from _disk_pressure_problems(inventory, machine, fact)
+        yield from _disk_pressure_problems(inventory, machine, machine_facts)
     roles = roles_of(inventory, machine)
     runs_program = {"etcd": "etcd" in roles, "haproxy": "load_balancer" in roles}
     runs_program["keepalived"] = runs_program["haproxy"] and bool(inventory.settings.api.vip)
-    for setting in fact.settings:
+    for setting in machine_facts.settings:
         if runs_program.get(setting.what):
             yield (
                 f"{setting.path} belongs to an existing {setting.what}, and KubeForge needs to run "
                 "its own; use another machine, or move it away if it is unused"
             )
     if machine in inventory.cluster and network_plugins.is_shadowed_by_cni_config(
-        inventory.settings, fact.network
+        inventory.settings, machine_facts.network
     ):
         yield (
-            f"/etc/cni/net.d/{fact.network} would put pods on a different network than the "
+            f"/etc/cni/net.d/{machine_facts.network} would put pods on a different network than the "
             "cluster's; move it away if it is unused"
         )
     memory = max(MIN_MEMORY[role] for role in roles) // 2
-    if fact.memory_free and fact.memory_free < memory:
+    if machine_facts.memory_free and machine_facts.memory_free < memory:
         yield (
-            f"{fact.memory_free // MIB} MiB of its memory are free, but {memory // MIB} MiB are "
+            f"{machine_facts.memory_free // MIB} MiB of its memory are free, but {memory // MIB} MiB are "
             "needed; stop other programs"
         )
 
 
 def _disk_pressure_problems(
-    inventory: model.Inventory, machine: model.Machine, fact: facts.Facts
+    inventory: model.Inventory, machine: model.Machine, machine_facts: facts.Facts
 ) -> Iterator[str]:
     is_local = inventory.settings.provider == "local"
     minimum = max(
         (
-            kubelets.min_free_disk_bytes(machine.kubelet, signal, fact.disk_size, is_local=is_local)
+            kubelets.min_free_disk_bytes(machine.kubelet, signal, machine_facts.disk_size, is_local=is_local)
             for path, signal in _EVICTION_SIGNALS.items()
-            if path not in fact.mounts
+            if path not in machine_facts.mounts
         ),
         default=0,
     )
-    if fact.disk < minimum:
+    if machine_facts.disk < minimum:
         yield (
-            f"{fact.disk / GIB:.0f} of {fact.disk_size / GIB:.0f} GiB are free in /var/lib, and the "
+            f"{machine_facts.disk / GIB:.0f} of "
+            f"{machine_facts.disk_size / GIB:.0f} GiB are free in /var/lib, and the "
             f"kubelet rejects pods below {minimum / GIB:.0f} GiB; free some space, or set kubelet: "
             "eviction_hard"
         )

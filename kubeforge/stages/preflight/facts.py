@@ -200,8 +200,8 @@ def parse(text: str) -> Facts:
         if not separator:
             continue
         if key == "port":
-            local, unit, process = (*value.split(" ", 2), "-", "-")[:3]
-            host, _, port = local.rpartition(":")
+            local_address, unit, process = (*value.split(" ", 2), "-", "-")[:3]
+            host, _, port = local_address.rpartition(":")
             if port.isdigit():
                 # ss prints 127.0.0.53%lo:53, [::1]:53 and [::ffff:127.0.0.1]:53.
                 address = host.partition("%")[0].strip("[]").removeprefix("::ffff:")
@@ -266,14 +266,14 @@ def _other_family_addresses(words: list[str]) -> dict[str, str]:
     """
     entries = [word.split(",") for word in words if word.count(",") == 2]
     result = {}
-    for interface, primary, _ in entries:
+    for interface, primary_address, _ in entries:
         candidates = sorted(
             (address.endswith(("/128", "/32")), is_dynamic == "1", address)
             for other_interface, address, is_dynamic in entries
-            if other_interface == interface and (":" in address) != (":" in primary)
+            if other_interface == interface and (":" in address) != (":" in primary_address)
         )
         if candidates:
-            result[primary.partition("/")[0]] = candidates[0][2].partition("/")[0]
+            result[primary_address.partition("/")[0]] = candidates[0][2].partition("/")[0]
     return result
 
 

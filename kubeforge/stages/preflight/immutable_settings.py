@@ -24,42 +24,45 @@ def find_problems(inventory: model.Inventory, fact: facts.Facts) -> Iterator[str
     Flags set through `component_flags` are not checked.
     """
     settings = inventory.settings
-    desired = {
+    desired_values = {
         "pod_cidr": str(settings.pod_cidr),
         "service_cidr": str(settings.service_cidr),
         "cluster_domain": settings.cluster_domain,
         "datastore": settings.datastore,
     }
-    if machine_has := network_plugins.plugin_change_error(settings, fact.network_plugin, fact.network):
-        yield machine_has
-    overridden = {name for flags in settings.component_flags.values() for name in flags}
-    if "cluster-dns" not in overridden and _moves_dns_service(
+    if plugin_error := network_plugins.plugin_change_error(settings, fact.network_plugin, fact.network):
+        yield plugin_error
+    overridden_flags = {name for flags in settings.component_flags.values() for name in flags}
+    if "cluster-dns" not in overridden_flags and _moves_dns_service(
         inventory, address := fact.flags.get("cluster-dns", "")
     ):
         yield (
             f"cluster DNS has the address {address}, not {inventory.dns_service_ip}, and cannot change it "
             f"because existing pods use it; set dns.address: {address}, or create a new cluster"
         )
-    for name, runs in _running_settings(fact, overridden).items():
-        if name in _NETWORKS and desired[name].startswith(f"{runs},"):
+    for name, running_value in _running_settings(fact, overridden_flags).items():
+        if name in _NETWORKS and desired_values[name].startswith(f"{running_value},"):
             continue  # adding a second IP family is allowed
-        if name in _NETWORKS and runs.startswith(f"{desired[name]},"):
+        if name in _NETWORKS and running_value.startswith(f"{desired_values[name]},"):
             yield (
-                f"the cluster runs with {name}: {runs}, and cannot return to one IP family, because "
-                f"pods and Services have addresses of both; put {runs} back into the inventory, or "
+                f"the cluster runs with {name}: {running_value}, and cannot return to one IP family, because "
+                f"pods and Services have addresses of both; put {running_value} back into the inventory, or "
                 "create a new cluster"
             )
-        elif runs != desired[name] and not (name == "datastore" and migrates_to_etcd(inventory, fact)):
+        elif running_value != desired_values[name] and not (
+            name == "datastore" and migrates_to_etcd(inventory, fact)
+        ):
             yield (
-                f"the cluster runs with {name}: {runs}, not {desired[name]}, and cannot change it: "
-                f"{_REASONS[name]}; put {runs} back into the inventory, or create a new cluster"
+                f"the cluster runs with {name}: {running_value}, "
+                f"not {desired_values[name]}, and cannot change it: "
+                f"{_REASONS[name]}; put {running_value} back into the inventory, or create a new cluster"
             )
 
 
-def _moves_dns_service(inventory: model.Inventory, running: str) -> bool:
+def _moves_dns_service(inventory: model.Inventory, running_address: str) -> bool:
     settings = inventory.settings
     try:
-        address = ipaddress.ip_address(running)
+        address = ipaddress.ip_address(running_address)
     except ValueError:
         return False
     is_managed = settings.dns.provider != "external" and address in settings.service_cidr.first
@@ -71,8 +74,8 @@ def migrates_to_etcd(inventory: model.Inventory, fact: facts.Facts) -> bool:
     return inventory.settings.datastore == "etcd" and fact.flags.get("datastore", "").startswith("sqlite:")
 
 
-def _running_settings(fact: facts.Facts, overridden: set[str]) -> dict[str, str]:
-    flags = {name: value for name, value in fact.flags.items() if name not in overridden}
+def _running_settings(machine_facts: facts.Facts, overridden_flags: set[str]) -> dict[str, str]:
+    flags = {name: value for name, value in machine_facts.flags.items() if name not in overridden_flags}
     result = {
         "pod_cidr": flags.get("cluster-cidr"),
         "service_cidr": flags.get("service-cluster-ip-range"),

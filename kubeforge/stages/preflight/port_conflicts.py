@@ -55,22 +55,25 @@ def describe_port_conflicts(desired: Iterable[Binding], listeners: Iterable[fact
     """Describe each listener that holds an address which one of our units needs."""
     desired = tuple(desired)
     for listener in listeners:
-        on_port = [binding for binding in desired if binding.port == listener.port]
+        port_bindings = [binding for binding in desired if binding.port == listener.port]
         # A unit that belongs on this port moves to its new address when it is restarted.
-        if any(binding.unit == listener.unit for binding in on_port):
+        if any(binding.unit == listener.unit for binding in port_bindings):
             continue
-        blocked = next(
-            (binding for binding in on_port if _addresses_overlap(binding.address, listener.address)), None
+        conflicting_binding = next(
+            (binding for binding in port_bindings if _addresses_overlap(binding.address, listener.address)),
+            None,
         )
-        if blocked:
+        if conflicting_binding:
             location = (
                 "" if listener.address in _ALL_ADDRESSES else f" on {families.bracket_ipv6(listener.address)}"
             )
             yield (
                 f"port {listener.port}{location} is in use by {listener.unit or listener.process}, and "
-                f"{blocked.unit} needs it; stop that program"
+                f"{conflicting_binding.unit} needs it; stop that program"
             )
 
 
-def _addresses_overlap(first: str, second: str) -> bool:
-    return first == second or first in _ALL_ADDRESSES or second in _ALL_ADDRESSES
+def _addresses_overlap(first_address: str, second_address: str) -> bool:
+    return (
+        first_address == second_address or first_address in _ALL_ADDRESSES or second_address in _ALL_ADDRESSES
+    )

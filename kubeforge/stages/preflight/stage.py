@@ -37,16 +37,20 @@ def run(
     """
     example_addresses.reject_example_addresses(inventory)
     excluded = excluded or {}
-    facts_by_name, unreachable = gather_all_facts(inventory, known_hosts, progress)
-    checked = {name: fact for name, fact in facts_by_name.items() if name not in excluded}
-    facts_by_name = {name: fact for name, fact in excluded.items() if fact} | facts_by_name
-    unreachable = [error for error in unreachable if error.machine not in facts_by_name]
-    problems = [str(error) for error in sorted(unreachable, key=lambda e: e.machine)]
-    problems += checks.problems(inventory, checked, fingerprint)
+    facts_by_name, unreachable_errors = gather_all_facts(inventory, known_hosts, progress)
+    checked_facts = {
+        name: machine_facts for name, machine_facts in facts_by_name.items() if name not in excluded
+    }
+    facts_by_name = {
+        name: machine_facts for name, machine_facts in excluded.items() if machine_facts
+    } | facts_by_name
+    unreachable_errors = [error for error in unreachable_errors if error.machine not in facts_by_name]
+    problems = [str(error) for error in sorted(unreachable_errors, key=lambda error: error.machine)]
+    problems += checks.problems(inventory, checked_facts, fingerprint)
     if problems:
         hint = (
-            unreachable[0].hint
-            if unreachable
+            unreachable_errors[0].hint
+            if unreachable_errors
             else "nothing was changed; fix the machines and run the command again"
         )
         raise errors.MachineError(problems, hint=hint)
@@ -65,13 +69,15 @@ def cached_facts_outside_limit(
     if limit is None:
         return {}
     try:
-        cached = msgspec.json.decode(
+        cached_facts = msgspec.json.decode(
             (state.ansible_dir / "facts.json").read_bytes(), type=dict[str, facts.Facts]
         )
     except (FileNotFoundError, msgspec.DecodeError):
-        cached = {}
+        cached_facts = {}
     return {
-        machine.name: cached.get(machine.name) for machine in inventory.machines if machine.name not in limit
+        machine.name: cached_facts.get(machine.name)
+        for machine in inventory.machines
+        if machine.name not in limit
     }
 
 
@@ -80,17 +86,19 @@ def gather_all_facts(
 ) -> tuple[dict[str, facts.Facts], list[ssh.Unreachable]]:
     """Return the facts of reachable machines, and the errors of the others."""
     facts_by_name: dict[str, facts.Facts] = {}
-    unreachable: list[ssh.Unreachable] = []
+    unreachable_errors: list[ssh.Unreachable] = []
     with futures.ThreadPoolExecutor(max_workers=connection.parallel_connections(inventory)) as pool:
-        pending = {pool.submit(gather_facts, machine, known_hosts): machine for machine in inventory.machines}
-        for future in futures.as_completed(pending):
-            machine = pending[future]
+        machine_by_future = {
+            pool.submit(gather_facts, machine, known_hosts): machine for machine in inventory.machines
+        }
+        for future in futures.as_completed(machine_by_future):
+            machine = machine_by_future[future]
             try:
                 facts_by_name[machine.name] = future.result()
                 progress(machine.name, "answers")
             except ssh.Unreachable as error:
-                unreachable.append(error)
-    return facts_by_name, unreachable
+                unreachable_errors.append(error)
+    return facts_by_name, unreachable_errors
 
 
 def gather_facts(machine: model.Machine, known_hosts: Path) -> facts.Facts:
@@ -103,9 +111,11 @@ def gather_facts(machine: model.Machine, known_hosts: Path) -> facts.Facts:
             script = f"sh -c {shlex.quote(facts.SCRIPT)}"
             as_root, password = connection.wrap_as_root(machine, script)
             # One sudo for the whole script. Without sudo it still runs, so that every problem is reported.
-            may = machine.ssh_user == "root" or sudo.is_passwordless(client, machine) or bool(password)
+            has_root_access = (
+                machine.ssh_user == "root" or sudo.is_passwordless(client, machine) or bool(password)
+            )
             sent_at = time.time()
-            output = ssh.run(client, as_root if may else script, password)
+            output = ssh.run(client, as_root if has_root_access else script, password)
         except (OSError, EOFError, paramiko.SSHException) as error:
             raise ssh.Unreachable(
                 machine.name, f"the connection broke: {str(error) or type(error).__name__}", "try again"
@@ -122,5 +132,7 @@ def gather_facts(machine: model.Machine, known_hosts: Path) -> facts.Facts:
             output.stderr.strip() or f"commands exit with code {output.code}",
             f"check that {machine.ssh_user} has a working shell, or set another ansible_user",
         )
-    parsed = facts.parse(output.stdout)
-    return msgspec.structs.replace(parsed, clock_offset=facts.clock_offset(parsed.time, sent_at, time.time()))
+    parsed_facts = facts.parse(output.stdout)
+    return msgspec.structs.replace(
+        parsed_facts, clock_offset=facts.clock_offset(parsed_facts.time, sent_at, time.time())
+    )

@@ -26,11 +26,11 @@ def is_passwordless(client: paramiko.SSHClient, machine: model.Machine) -> bool:
 
     Raises: ssh.Unreachable when every sudo waits for a name server; OSError, paramiko.SSHException.
     """
-    verdict, _, hostname = ssh.run(client, PROBE).stdout.strip().partition(" ")
-    if verdict == "unresolved":
+    probe_result, _, hostname = ssh.run(client, PROBE).stdout.strip().partition(" ")
+    if probe_result == "unresolved":
         raise ssh.Unreachable(
             machine.name,
             f"sudo is slow because the machine's own hostname {hostname} does not resolve",
             f"add the line `127.0.1.1 {hostname}` to /etc/hosts on {machine.name}, or fix its name servers",
         )
-    return verdict == "passwordless"
+    return probe_result == "passwordless"

@@ -27,7 +27,7 @@ def provider_for(settings: interface.ProvisionSettings) -> interface.Provider | 
 
             return stacks.StackProvider(settings)
         case name:
-            supported = ", ".join(sorted((*providers.CLOUDS, "libvirt", "local", "none")))
+            supported_providers = ", ".join(sorted((*providers.CLOUDS, "libvirt", "local", "none")))
             raise interface.ProvisionError(
-                f"provider {name!r} is unknown", hint=f"valid providers: {supported}"
+                f"provider {name!r} is unknown", hint=f"valid providers: {supported_providers}"
             )

@@ -25,21 +25,21 @@ def provider(inventory: model.Inventory, state: states.ClusterState) -> interfac
 
     Raises: errors.ProvisionFailed.
     """
-    local = inventory.settings.local
+    local_settings = inventory.settings.local
     settings = interface.ProvisionSettings(
         cluster_name=inventory.settings.name,
         state_dir=state.root,
         provider=inventory.settings.provider,
         local=interface.LocalSettings(
-            network=str(local.network.first),
+            network=str(local_settings.network.first),
             network_second=str(
                 families.secondary_machine_network(
-                    local.network, is_dual=inventory.settings.pod_cidr.second is not None
+                    local_settings.network, is_dual=inventory.settings.pod_cidr.second is not None
                 )
                 or ""
             ),
-            image=local.image,
-            release=local.release,
+            image=local_settings.image,
+            release=local_settings.release,
             modules=_kernel_modules(inventory.settings),
         ),
         libvirt=_libvirt_settings(inventory),
@@ -57,8 +57,8 @@ def provider(inventory: model.Inventory, state: states.ClusterState) -> interfac
 
 def _kernel_modules(settings: schema.ClusterSettings) -> tuple[str, ...]:
     """Return the optional modules that the roles ask for, which a container cannot load itself."""
-    esp = "esp6" if settings.local.network.first.version == 6 else "esp4"
-    modules = {"wireguard": ["wireguard"], "ipsec": [esp]}.get(settings.network.encryption, [])
+    esp_module = "esp6" if settings.local.network.first.version == 6 else "esp4"
+    modules = {"wireguard": ["wireguard"], "ipsec": [esp_module]}.get(settings.network.encryption, [])
     if settings.kube_proxy and settings.proxy_mode == "ipvs":
         modules.append("ip_vs")
     return (*modules, *network_plugins.kernel_modules(settings))
@@ -70,10 +70,10 @@ def _libvirt_settings(inventory: model.Inventory) -> libvirt.LibvirtSettings:
     image = settings.image
     if image and "://" not in image:
         image = str(inventory.path.parent / os.path.expanduser(image))
-    secondary = families.secondary_machine_network(
+    secondary_network = families.secondary_machine_network(
         settings.network, is_dual=inventory.settings.pod_cidr.second is not None
     )
-    network = families.Networks(settings.network.first, secondary)
+    network = families.Networks(settings.network.first, secondary_network)
     return msgspec.structs.replace(settings, image=image, network=network)
 
 
@@ -84,8 +84,10 @@ def describe_cost(inventory: model.Inventory, state: states.ClusterState) -> str
     from kubeforge.stages.provision.stacks import prices
 
     outputs = clouds.read_outputs(state)
-    existing = outputs.machines if outputs else ()
-    return prices.describe_cost_estimate(inventory.settings.provider, inventory.settings.cloud, existing)
+    existing_machines = outputs.machines if outputs else ()
+    return prices.describe_cost_estimate(
+        inventory.settings.provider, inventory.settings.cloud, existing_machines
+    )
 
 
 def machine_specs(inventory: model.Inventory) -> tuple[interface.MachineSpec, ...]:
@@ -129,17 +131,17 @@ def add_connection_details(
     )
 
 
-def _with_connection(machine: model.Machine, provisioned: interface.Machine | None) -> model.Machine:
-    if provisioned is None:
+def _with_connection(machine: model.Machine, provisioned_machine: interface.Machine | None) -> model.Machine:
+    if provisioned_machine is None:
         return machine
     variables = dict(machine.variables) | {
-        "ansible_host": provisioned.address,
-        "ansible_port": provisioned.ssh_port,
+        "ansible_host": provisioned_machine.address,
+        "ansible_port": provisioned_machine.ssh_port,
     }
-    variables.setdefault("ansible_user", provisioned.ssh_user)
-    if provisioned.ssh_key:
-        variables.setdefault("ansible_ssh_private_key_file", str(provisioned.ssh_key))
-    return msgspec.structs.replace(machine, address=provisioned.address, variables=variables)
+    variables.setdefault("ansible_user", provisioned_machine.ssh_user)
+    if provisioned_machine.ssh_key:
+        variables.setdefault("ansible_ssh_private_key_file", str(provisioned_machine.ssh_key))
+    return msgspec.structs.replace(machine, address=provisioned_machine.address, variables=variables)
 
 
 def with_saved_key(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
@@ -169,15 +171,15 @@ def _merge_known_hosts(source: Path, target: Path) -> None:
     """Merge the provider's host keys, replacing older keys for the same addresses."""
     new_lines = [line for line in source.read_text().splitlines() if line.strip()]
     hosts = {line.split()[0] for line in new_lines}
-    old = target.read_text().splitlines() if target.exists() else []
-    retained = [line for line in old if line.strip() and line.split()[0] not in hosts]
-    states.write_atomic(target, "\n".join([*retained, *new_lines, ""]))
+    old_lines = target.read_text().splitlines() if target.exists() else []
+    retained_lines = [line for line in old_lines if line.strip() and line.split()[0] not in hosts]
+    states.write_atomic(target, "\n".join([*retained_lines, *new_lines, ""]))
 
 
 def to_provision_failure(error: interface.ProvisionError) -> errors.ProvisionFailed:
     """Convert a provider's error, appending the last lines of its output."""
-    tail = "\n".join(error.output.strip().splitlines()[-10:])
-    return errors.ProvisionFailed(f"{error}\n{tail}" if tail else str(error), hint=error.hint)
+    output_tail = "\n".join(error.output.strip().splitlines()[-10:])
+    return errors.ProvisionFailed(f"{error}\n{output_tail}" if output_tail else str(error), hint=error.hint)
 
 
 def with_connections(inventory: model.Inventory, state: states.ClusterState) -> model.Inventory:
@@ -187,15 +189,15 @@ def with_connections(inventory: model.Inventory, state: states.ClusterState) -> 
     created the machines yet.
     """
     example_addresses.reject_example_addresses(inventory)
-    generated = state.ansible_dir / "inventory.yml"
-    if not generated.exists():
+    generated_path = state.ansible_dir / "inventory.yml"
+    if not generated_path.exists():
         if inventory.settings.provider != "none":
             raise errors.StateError(
                 f"the machines of {inventory.settings.name} have not been created yet",
                 hint="run: kubeforge up",
             )
         return inventory
-    hosts = source.read(generated).value["all"]["hosts"]
+    hosts = source.read(generated_path).value["all"]["hosts"]
     return msgspec.structs.replace(
         inventory,
         machines=tuple(
@@ -208,9 +210,9 @@ def with_connections(inventory: model.Inventory, state: states.ClusterState) -> 
     )
 
 
-def _connection_variables(generated: Mapping[str, Any]) -> dict[str, Any]:
+def _connection_variables(generated_variables: Mapping[str, Any]) -> dict[str, Any]:
     """Return Ansible's connection variables from a host of the generated inventory."""
-    variables = {name: value for name, value in generated.items() if name.startswith("ansible_")}
+    variables = {name: value for name, value in generated_variables.items() if name.startswith("ansible_")}
     if key := variables.get("ansible_ssh_private_key_file"):
         variables["ansible_ssh_private_key_file"] = ssh_options.unescape_path(key)
     return variables

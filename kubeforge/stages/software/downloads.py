@@ -29,8 +29,11 @@ def candidate_locations(release: software.Release, mirror: str, home: Path) -> t
     """Return where to look. A mirror has the file under its original host and path, or at the top."""
     if not mirror:
         return (release.url,)
-    base = mirror.rstrip("/") if "://" in mirror else str(home / Path(mirror).expanduser())
-    return f"{base}/{release.url.partition('://')[2]}", f"{base}/{release.url.rpartition('/')[2]}"
+    base_location = mirror.rstrip("/") if "://" in mirror else str(home / Path(mirror).expanduser())
+    return (
+        f"{base_location}/{release.url.partition('://')[2]}",
+        f"{base_location}/{release.url.rpartition('/')[2]}",
+    )
 
 
 def fetch_release(
@@ -44,8 +47,8 @@ def fetch_release(
 
     Raises: errors.BundleError if the file is unavailable, or its checksum is unknown or wrong.
     """
-    expected = software.expected_checksum(settings, release)
-    if not expected:
+    expected_checksum = software.expected_checksum(settings, release)
+    if not expected_checksum:
         raise errors.BundleError(
             f"KubeForge has no checksum for {release.url}",
             hint="add the published checksum to the inventory: "
@@ -57,17 +60,20 @@ def fetch_release(
         for location in candidate_locations(release, settings.mirror, home):
             try:
                 with _open_location(location) as source, (directory / "file").open("wb") as target:
-                    actual = _copy_with_checksum(
-                        source, target, expected, lambda text: progress(f"{release.checksum_key}: {text}")
+                    actual_checksum = _copy_with_checksum(
+                        source,
+                        target,
+                        expected_checksum,
+                        lambda text: progress(f"{release.checksum_key}: {text}"),
                     )
             except (OSError, ValueError, http.client.HTTPException) as error:
                 if isinstance(error, urllib.error.HTTPError):
                     error.close()
                 failures.append(f"{location}: {getattr(error, 'strerror', None) or error}")
                 continue
-            if actual != expected:
+            if actual_checksum != expected_checksum:
                 raise errors.BundleError(
-                    f"{location} has the checksum {actual}, but {expected} is expected",
+                    f"{location} has the checksum {actual_checksum}, but {expected_checksum} is expected",
                     hint=(
                         f"no machine was changed; replace the file with {release.url}, or, if it is your "
                         f"own build, set software.checksums: {{{release.checksum_key}: ...}}"
@@ -79,7 +85,7 @@ def fetch_release(
             hint=f"put {release.url} into a directory or on a server, and name that in software.mirror",
         )
 
-    return store.get_or_build("downloads", expected, download) / "file"
+    return store.get_or_build("downloads", expected_checksum, download) / "file"
 
 
 def _open_location(location: str) -> BinaryIO:
@@ -90,15 +96,17 @@ def _open_location(location: str) -> BinaryIO:
     return cast(BinaryIO, opener.open(request, timeout=_TIMEOUT))
 
 
-def _copy_with_checksum(source: BinaryIO, target: BinaryIO, expected: str, progress: Progress) -> str:
-    """Copy the file, and return its checksum of the same kind as `expected`."""
-    digest = hashlib.sha256() if len(expected) == 64 else hashlib.sha512()
+def _copy_with_checksum(
+    source: BinaryIO, target: BinaryIO, expected_checksum: str, progress: Progress
+) -> str:
+    """Copy the file, and return its checksum of the same kind as `expected_checksum`."""
+    digest = hashlib.sha256() if len(expected_checksum) == 64 else hashlib.sha512()
     while chunk := source.read(_CHUNK_BYTES):
         digest.update(chunk)
         target.write(chunk)
         if target.tell() > LIMIT:
             raise ValueError(f"it is larger than {LIMIT // 2**20} MiB")
         progress(f"{target.tell() // 2**20} MiB downloaded")
-    if missing := getattr(source, "length", 0):
-        raise ValueError(f"the connection closed with {missing} bytes left")
+    if missing_bytes := getattr(source, "length", 0):
+        raise ValueError(f"the connection closed with {missing_bytes} bytes left")
     return digest.hexdigest()

@@ -48,22 +48,22 @@ def build_package(
 
     Raises: errors.BundleError if it lacks an executable for the architecture.
     """
-    pattern, required = _CONTENTS.get(name, (name, {name}))
+    pattern, required_files = _CONTENTS.get(name, (name, {name}))
 
     def write_archive(directory: Path) -> None:
-        missing = set(required)
+        missing_files = set(required_files)
         with (
-            gzip.GzipFile(directory / "package.tar.gz", "wb", compresslevel=1, mtime=0) as compressed,
-            tarfile.open(fileobj=compressed, mode="w") as archive,
+            gzip.GzipFile(directory / "package.tar.gz", "wb", compresslevel=1, mtime=0) as gzip_file,
+            tarfile.open(fileobj=gzip_file, mode="w") as archive,
         ):
             for executable, content in _extract_files(file, name, pattern):
                 if content[:4] == _ELF and content[18:19] == bytes([_ELF_MACHINES[release.arch]]):
                     entry = tarfile.TarInfo(executable)
                     entry.size, entry.mode = len(content), 0o755
                     archive.addfile(entry, io.BytesIO(content))
-                    missing.discard(executable)
-        if missing:
-            raise ValueError(f"it has no linux/{release.arch} executable {', '.join(sorted(missing))}")
+                    missing_files.discard(executable)
+        if missing_files:
+            raise ValueError(f"it has no linux/{release.arch} executable {', '.join(sorted(missing_files))}")
         (directory / "sha256").write_text(cache.file_digest(directory / "package.tar.gz"))
 
     try:
@@ -78,7 +78,7 @@ def build_package(
         sha256=(entry / "sha256").read_text(),
         directory=f"{ROOT}/{name}-{release.version}-{checksum[:12]}",
         version=release.version,
-        program=name if name in required else "",
+        program=name if name in required_files else "",
     )
 
 
@@ -90,6 +90,10 @@ def _extract_files(file: Path, name: str, pattern: str) -> Iterator[tuple[str, b
         return
     with tarfile.open(file) as archive:
         for member in archive:
-            base = PurePosixPath(member.name).name
-            if member.isfile() and fnmatch.fnmatch(base, pattern) and (data := archive.extractfile(member)):
-                yield base, data.read()
+            base_name = PurePosixPath(member.name).name
+            if (
+                member.isfile()
+                and fnmatch.fnmatch(base_name, pattern)
+                and (data := archive.extractfile(member))
+            ):
+                yield base_name, data.read()

@@ -45,16 +45,20 @@ def fetch_package(
 
     Raises: errors.BundleError.
     """
-    settings, home, store = inventory.settings, inventory.path.parent, cache.Cache(cache.default_root())
+    settings, inventory_dir, store = (
+        inventory.settings,
+        inventory.path.parent,
+        cache.Cache(cache.default_root()),
+    )
     is_component = name in upstream.COMPONENTS
     arch = software.ARCHITECTURES[architecture]
     release = software.Release("kubernetes" if is_component else name, version, arch)
     if not (is_component and settings.upstream.path):
-        file = downloads.fetch_release(release, settings.software, home, store, progress)
+        file = downloads.fetch_release(release, settings.software, inventory_dir, store, progress)
         return packages.build_package(
             name, release, file, software.expected_checksum(settings.software, release), store
         )
-    directory = home / Path(settings.upstream.path).expanduser()
+    directory = inventory_dir / Path(settings.upstream.path).expanduser()
     file = (directory / arch if (directory / arch).is_dir() else directory) / name
     try:
         checksum = cache.file_digest(file)
@@ -79,10 +83,14 @@ def expected_architectures(inventory: model.Inventory, *, with_workers: bool = T
 def prefetch_packages(inventory: model.Inventory, progress: downloads.Progress) -> None:
     """Verify the downloads before a provider creates machines, which may cost money."""
     for name, version in sorted(
-        {item for desired in package_versions(inventory).values() for item in desired.items()}
+        {
+            item
+            for desired_versions in package_versions(inventory).values()
+            for item in desired_versions.items()
+        }
     ):
-        on_workers = name not in ("etcd", *upstream.CONTROL_PLANE)
-        for architecture in sorted(expected_architectures(inventory, with_workers=on_workers)):
+        runs_on_workers = name not in ("etcd", *upstream.CONTROL_PLANE)
+        for architecture in sorted(expected_architectures(inventory, with_workers=runs_on_workers)):
             fetch_package(inventory, name, version, architecture, progress)
 
 
@@ -96,10 +104,11 @@ def run(
     get_package = functools.cache(functools.partial(fetch_package, inventory, progress=progress))
     by_machine = {
         machine: {
-            name: get_package(name, version, architectures[machine]) for name, version in desired.items()
+            name: get_package(name, version, architectures[machine])
+            for name, version in desired_versions.items()
         }
-        for machine, desired in package_versions(inventory).items()
-        if desired
+        for machine, desired_versions in package_versions(inventory).items()
+        if desired_versions
     }
     states.write_atomic(state.ansible_dir / _FILE, msgspec.json.encode(by_machine))
 

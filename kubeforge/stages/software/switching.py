@@ -36,20 +36,22 @@ def plan_switch(
 ) -> Switch:
     """Compare the settings with the `programs` on each machine."""
     version = inventory.settings.upstream.version.removeprefix("v")
-    after = {
+    new_versions = {
         (machine.name, name): version if name in selection.upstream_components(inventory, machine) else ""
         for machine in inventory.cluster
         for name in selection.components(inventory, machine)
     }
-    before = {key: programs[key[0]][key[1]].version for key in after if key[1] in programs[key[0]]}
-    if not before and any(after.values()):
+    old_versions = {
+        key: programs[key[0]][key[1]].version for key in new_versions if key[1] in programs[key[0]]
+    }
+    if not old_versions and any(new_versions.values()):
         problem = (
             "a new cluster needs our control plane to create its roles and approve its kubelets' "
             "certificates; run kubeforge up without the upstream setting first"
         )
         return Switch(problems=(problem,))
-    changed = [key for key in before if before[key] != after[key]]
-    if not changed:
+    changed_keys = [key for key in old_versions if old_versions[key] != new_versions[key]]
+    if not changed_keys:
         return Switch()
 
     def minor_versions(layout: Layout, component: str) -> set[int]:
@@ -60,14 +62,18 @@ def plan_switch(
             if name == component
         }
 
-    old, new = minor_versions(before, _API), minor_versions(after, _API)
+    old, new = minor_versions(old_versions, _API), minor_versions(new_versions, _API)
     risks = list(version_skew.apiserver_skew_risks(min(old | new), max(old | new)))
     for name in upstream.COMPONENTS[1:]:
-        risks += version_skew.client_skew_risks(name, minor_versions(after, name), new)
-    known_losses = set(_unavailable_features(inventory, before))
-    risks += [loss for loss in _unavailable_features(inventory, after) if loss not in known_losses]
+        risks += version_skew.client_skew_risks(name, minor_versions(new_versions, name), new)
+    known_losses = set(_unavailable_features(inventory, old_versions))
+    risks += [
+        lost_feature
+        for lost_feature in _unavailable_features(inventory, new_versions)
+        if lost_feature not in known_losses
+    ]
     if not portable_containers and any(
-        key[1] in ("kubelet", _CONTROLLERS) and not before[key] for key in changed
+        key[1] in ("kubelet", _CONTROLLERS) and not old_versions[key] for key in changed_keys
     ):
         risks.append(
             "This cluster was created by KubeForge 0.1. Upstream's kubelet restarts the containers "
@@ -79,11 +85,11 @@ def plan_switch(
             (
                 key[0],
                 (
-                    f"switch {key[1]} from {_implementation_label(before[key])} "
-                    f"to {_implementation_label(after[key])}"
+                    f"switch {key[1]} from {_implementation_label(old_versions[key])} "
+                    f"to {_implementation_label(new_versions[key])}"
                 ),
             )
-            for key in changed
+            for key in changed_keys
         ),
         risks=tuple(risks),
         nodes_first=bool(old) and min(new) < min(old),

@@ -23,15 +23,15 @@ def apiserver_skew_risks(oldest: int, newest: int) -> Iterator[str]:
 
 def client_skew_risks(name: str, minors: set[int], servers: set[int]) -> Iterator[str]:
     """Yield the risks of running a component of these minor versions against those API servers."""
-    allowed = 1 if name in upstream.CONTROL_PLANE else 3
+    max_skew = 1 if name in upstream.CONTROL_PLANE else 3
     for minor in sorted(minors):
         if minor > min(servers):
             yield (
                 f"{name} 1.{minor} would be newer than the API server 1.{min(servers)}, which the version "
                 "skew policy does not allow. It may ask for resources that this server lacks."
             )
-        elif max(servers) - minor > allowed:
+        elif max(servers) - minor > max_skew:
             yield (
                 f"{name} 1.{minor} would be {max(servers) - minor} minor versions older than the API server "
-                f"1.{max(servers)}, and the version skew policy allows {allowed}. It ignores newer fields."
+                f"1.{max(servers)}, and the version skew policy allows {max_skew}. It ignores newer fields."
             )

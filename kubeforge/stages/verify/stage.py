@@ -82,10 +82,10 @@ def run(
     """
     if limit is not None:
         workers = {machine.name for machine in inventory.workers}
-        checked = (
+        checked_machines = (
             machine for machine in inventory.machines if machine.name in limit or machine.name not in workers
         )
-        inventory = msgspec.structs.replace(inventory, machines=tuple(checked))
+        inventory = msgspec.structs.replace(inventory, machines=tuple(checked_machines))
     try:
         return asyncio.run(_verify_cluster(inventory, state, progress))
     except rest.Unavailable as error:
@@ -105,8 +105,8 @@ async def _verify_cluster(
     async with admin_client.client(state) as api:
         nodes = await _wait_for_ready_nodes(api, inventory, progress)
         await _wait_for_reachable_kubelets(api, nodes)
-        if pending := [node.name for node in nodes if not node.ready]:
-            return Result(nodes=nodes, checks=(external_cni.waiting_for_cni_message(pending),))
+        if pending_nodes := [node.name for node in nodes if not node.ready]:
+            return Result(nodes=nodes, checks=(external_cni.waiting_for_cni_message(pending_nodes),))
         checks = await _run_network_probe(api, inventory, progress)
     return Result(nodes=nodes, checks=checks)
 
@@ -118,18 +118,23 @@ async def list_nodes(api: rest.Client) -> tuple[NodeInfo, ...]:
 
 def node_info(node: Object) -> NodeInfo:
     meta, status = node["metadata"], node.get("status") or {}
-    ready: dict[str, Any] = next((c for c in status.get("conditions") or () if c["type"] == "Ready"), {})
+    ready_condition: dict[str, Any] = next(
+        (condition for condition in status.get("conditions") or () if condition["type"] == "Ready"), {}
+    )
     prefix = "node-role.kubernetes.io/"
-    roles = sorted(k.removeprefix(prefix) for k in meta.get("labels") or {} if k.startswith(prefix))
+    roles = sorted(key.removeprefix(prefix) for key in meta.get("labels") or {} if key.startswith(prefix))
     addresses = {entry["type"]: entry["address"] for entry in reversed(status.get("addresses") or ())}
     return NodeInfo(
         name=meta["name"],
-        ready=ready.get("status") == "True",
+        ready=ready_condition.get("status") == "True",
         roles=",".join(roles) or "worker",
         version=(status.get("nodeInfo") or {}).get("kubeletVersion", ""),
         address=addresses.get("InternalIP", ""),
         pod_cidr=(node.get("spec") or {}).get("podCIDR", ""),
-        reason=str(ready.get("message") or ("the kubelet has not reported yet" if not ready else "")),
+        reason=str(
+            ready_condition.get("message")
+            or ("the kubelet has not reported yet" if not ready_condition else "")
+        ),
         unknown=any(
             taint["key"] == _UNINITIALIZED_TAINT for taint in (node.get("spec") or {}).get("taints") or ()
         ),
@@ -144,50 +149,54 @@ def node_info(node: Object) -> NodeInfo:
 async def _wait_for_ready_nodes(
     api: rest.Client, inventory: model.Inventory, progress: Progress
 ) -> tuple[NodeInfo, ...]:
-    started = time.monotonic()
-    expected = {machine.name for machine in inventory.cluster}
-    reported: set[str] = set()
-    wait = waiting.ProgressTimeout(NODES_DEADLINE, POLL)
+    start_time = time.monotonic()
+    expected_nodes = {machine.name for machine in inventory.cluster}
+    reported_nodes: set[str] = set()
+    timeout = waiting.ProgressTimeout(NODES_DEADLINE, POLL)
     while True:
-        nodes = [node for node in await list_nodes(api) if node.name in expected]
+        nodes = [node for node in await list_nodes(api) if node.name in expected_nodes]
         for node in nodes:
-            if node.ready and not node.unknown and node.name not in reported:
-                reported.add(node.name)
+            if node.ready and not node.unknown and node.name not in reported_nodes:
+                reported_nodes.add(node.name)
                 progress(node.name, "Ready")
-        pending = expected - reported
+        pending_nodes = expected_nodes - reported_nodes
         lacks_cni = external_cni.is_waiting_for_cni(
-            inventory.settings, {node.name: node.reason for node in nodes}, pending
+            inventory.settings, {node.name: node.reason for node in nodes}, pending_nodes
         )
-        if not pending or (
+        if not pending_nodes or (
             lacks_cni
-            and time.monotonic() > started + external_cni.network_timeout_seconds(inventory.settings)
+            and time.monotonic() > start_time + external_cni.network_timeout_seconds(inventory.settings)
         ):
             return tuple(sorted(nodes, key=lambda node: node.name))
-        unknown = [node.name for node in nodes if node.name in pending and node.ready]
-        cloud = len(unknown) == len(pending)
-        wait.timeout_seconds = CLOUD_DEADLINE if cloud else NODES_DEADLINE
-        wait.observe_state({node.name: (node.ready, node.unknown) for node in nodes})
-        if wait.is_expired:
-            if cloud:
+        unknown_nodes = [node.name for node in nodes if node.name in pending_nodes and node.ready]
+        waits_for_cloud = len(unknown_nodes) == len(pending_nodes)
+        timeout.timeout_seconds = CLOUD_DEADLINE if waits_for_cloud else NODES_DEADLINE
+        timeout.observe_state({node.name: (node.ready, node.unknown) for node in nodes})
+        if timeout.is_expired:
+            if waits_for_cloud:
                 raise errors.VerifyError(
                     (
                         "the cloud controller manager has not initialized "
-                        f"{', '.join(sorted(unknown))}, so no pods can run there"
+                        f"{', '.join(sorted(unknown_nodes))}, so no pods can run there"
                     ),
                     hint="see: kubeforge logs -u cloud-controller-manager",
                 )
             reasons = {node.name: node.reason for node in nodes}
             lines = [
-                f"{name} is not Ready: {reasons.get(name, 'it has not joined')}" for name in sorted(pending)
+                f"{name} is not Ready: {reasons.get(name, 'it has not joined')}"
+                for name in sorted(pending_nodes)
             ]
             raise errors.VerifyError(
-                "\n".join(lines), hint=f"see: kubeforge logs -u kubelet -m {min(pending)}"
+                "\n".join(lines), hint=f"see: kubeforge logs -u kubelet -m {min(pending_nodes)}"
             )
-        for name in pending:
+        for name in pending_nodes:
             progress(
-                name, "waiting for the cloud controller manager" if name in unknown else "waiting to be Ready"
+                name,
+                "waiting for the cloud controller manager"
+                if name in unknown_nodes
+                else "waiting to be Ready",
             )
-        await asyncio.sleep(wait.poll_interval)
+        await asyncio.sleep(timeout.poll_interval)
 
 
 async def _wait_for_reachable_kubelets(api: rest.Client, nodes: tuple[NodeInfo, ...]) -> None:
@@ -313,11 +322,11 @@ async def _wait_for_client_output(api: rest.Client, node: str, hint: str) -> str
 def stuck_pod_hint(pods: Iterable[Object], node: str) -> str:
     """Name the log of the service that the first pod without progress waits for."""
     for pod in pods:
-        assigned = pod["spec"].get("nodeName")
-        if not assigned:
+        assigned_node = pod["spec"].get("nodeName")
+        if not assigned_node:
             return "see: kubeforge logs -u kube-scheduler"
         if pod["status"].get("phase") == "Pending":
-            node = assigned
+            node = assigned_node
     return f"see: kubeforge logs -u kubelet -m {node}"
 
 
@@ -345,10 +354,10 @@ def pod_failure_reason(pod: Object) -> str:
     causes = [f"{status['reason']}: {status.get('message', '')}"] if status.get("reason") else []
     for container in status.get("containerStatuses") or ():
         state = container.get("state") or {}
-        stopped = state.get("terminated") or (container.get("lastState") or {}).get("terminated")
-        if stopped and stopped.get("exitCode"):
-            cause = f"{stopped.get('reason', 'Error')} (exit code {stopped['exitCode']})"
-            causes.append(f"{cause}: {stopped.get('message', '')}")
+        terminated_state = state.get("terminated") or (container.get("lastState") or {}).get("terminated")
+        if terminated_state and terminated_state.get("exitCode"):
+            cause = f"{terminated_state.get('reason', 'Error')} (exit code {terminated_state['exitCode']})"
+            causes.append(f"{cause}: {terminated_state.get('message', '')}")
         elif (state.get("waiting") or {}).get("message"):
             causes.append(f"{state['waiting'].get('reason')}: {state['waiting']['message']}")
     if not causes:
@@ -380,18 +389,21 @@ async def _pod_problems(api: rest.Client, pods: dict[str, Object]) -> list[str]:
             continue
         node = (pod.get("spec") or {}).get("nodeName") or "no node"
         messages = [
-            e.get("message", "") for e in events if (e.get("involvedObject") or {}).get("name") == name
+            event.get("message", "")
+            for event in events
+            if (event.get("involvedObject") or {}).get("name") == name
         ]
-        last = f": {messages[-1]}" if messages else ""
+        last_message = f": {messages[-1]}" if messages else ""
         lines.append(
-            pod_failure_reason(pod) or f"pod {name} on {node} is still {status.get('phase', 'Pending')}{last}"
+            pod_failure_reason(pod)
+            or f"pod {name} on {node} is still {status.get('phase', 'Pending')}{last_message}"
         )
     return lines or ["the client pod did not finish in time"]
 
 
 def _parse_passed_checks(output: str) -> tuple[str, ...]:
-    passed = [line.split(" ")[1].rstrip(":") for line in output.splitlines() if line.startswith("OK ")]
-    return tuple(_CHECKS[name] for name in passed if name in _CHECKS)
+    passed_checks = [line.split(" ")[1].rstrip(":") for line in output.splitlines() if line.startswith("OK ")]
+    return tuple(_CHECKS[name] for name in passed_checks if name in _CHECKS)
 
 
 async def _delete_namespace(api: rest.Client, *, wait: bool = True) -> None:

@@ -90,12 +90,17 @@ def should_archive(name: str, *, sealed: bool) -> bool:
 def read_files(state: states.ClusterState, *, sealed: bool) -> dict[str, bytes]:
     """Return the content of the files to archive, by name."""
     # Do not walk the bundles, which are large and never archived.
-    tops = [
+    top_paths = [
         path
         for path in state.root.glob("*")
         if path not in (state.bundle_dir, state.logs_dir, state.ansible_dir)
     ]
-    paths = [path for top in tops for path in ([top] if top.is_file() else top.rglob("*")) if path.is_file()]
+    paths = [
+        path
+        for top_path in top_paths
+        for path in ([top_path] if top_path.is_file() else top_path.rglob("*"))
+        if path.is_file()
+    ]
     names = {str(path.relative_to(state.root)): path for path in paths}
     return {
         name: path.read_bytes() for name, path in sorted(names.items()) if should_archive(name, sealed=sealed)
@@ -130,14 +135,14 @@ def unpack_archive(data: bytes, passphrase: str) -> dict[str, bytes]:
 
     Raises: errors.StateError if it is damaged or the passphrase is wrong.
     """
-    encrypted = encryption.is_encrypted(data)
-    plaintext = encryption.decrypt(data, passphrase) if encrypted else data
+    is_encrypted = encryption.is_encrypted(data)
+    plaintext = encryption.decrypt(data, passphrase) if is_encrypted else data
     contents: dict[str, bytes] = {}
     try:
         with tarfile.open(fileobj=io.BytesIO(plaintext), mode="r:gz") as tar:
             for entry in tar:
                 file = tar.extractfile(entry) if entry.isreg() else None
-                if file is not None and should_archive(entry.name, sealed=encrypted):
+                if file is not None and should_archive(entry.name, sealed=is_encrypted):
                     contents[entry.name] = file.read()
     except (tarfile.TarError, OSError, EOFError) as error:
         raise errors.StateError(f"the archive of the cluster's state is damaged: {error}") from error

@@ -32,7 +32,7 @@ def connect_to_machines(
     control_plane: Sequence[model.Machine], state: states.ClusterState
 ) -> Iterator[tuple[list[Connection], list[ssh.Unreachable]]]:
     """Connect to all reachable machines, without creating a state directory."""
-    addressable = [machine for machine in control_plane if machine.address]
+    addressable_machines = [machine for machine in control_plane if machine.address]
     connections: list[Connection] = []
     problems: list[ssh.Unreachable] = []
     with tempfile.TemporaryDirectory(prefix="kubeforge-") as directory, contextlib.ExitStack() as stack:
@@ -50,8 +50,8 @@ def connect_to_machines(
             except ssh.Unreachable as error:
                 problems.append(error)
 
-        with futures.ThreadPoolExecutor(max_workers=max(1, len(addressable))) as pool:
-            list(pool.map(connect, addressable))
+        with futures.ThreadPoolExecutor(max_workers=max(1, len(addressable_machines))) as pool:
+            list(pool.map(connect, addressable_machines))
         yield sorted(connections, key=lambda connection: connection.machine.name), problems
 
 
@@ -71,10 +71,10 @@ def find_newest_revision(
     Machines without root access are ignored, as are those of another cluster, judged by ID or else by `name`.
     """
 
-    def is_same_cluster(stored: machines.StoredState) -> bool:
-        if stored.cluster is None:
+    def is_same_cluster(stored_state: machines.StoredState) -> bool:
+        if stored_state.cluster is None:
             return True
-        return stored.cluster.id == cluster.id if cluster else stored.cluster.name == name
+        return stored_state.cluster.id == cluster.id if cluster else stored_state.cluster.name == name
 
     def read_stored_state(connection: Connection) -> machines.StoredState | None:
         try:
@@ -84,13 +84,21 @@ def find_newest_revision(
 
     with futures.ThreadPoolExecutor(max_workers=max(1, len(connections))) as pool:
         responses = zip(connections, pool.map(read_stored_state, connections), strict=True)
-        matching = [
-            (connection, stored) for connection, stored in responses if stored and is_same_cluster(stored)
+        matching_responses = [
+            (connection, stored_state)
+            for connection, stored_state in responses
+            if stored_state and is_same_cluster(stored_state)
         ]
-    candidates = [(stored.revision, connection) for connection, stored in matching if stored.revision]
+    candidates = [
+        (stored_state.revision, connection)
+        for connection, stored_state in matching_responses
+        if stored_state.revision
+    ]
     revision, source = max(candidates, key=lambda pair: pair[0], default=(None, None))
     return NewestRevision(
-        revision, source, {connection.machine.name: stored for connection, stored in matching}
+        revision,
+        source,
+        {connection.machine.name: stored_state for connection, stored_state in matching_responses},
     )
 
 
@@ -103,19 +111,21 @@ def pull_state_if_newer(
 
     Raises: errors.StateError if the two copies have diverged, or the archive cannot be read or decrypted.
     """
-    top = find_newest_revision(connections, identity.read(state), name)
+    newest_copy = find_newest_revision(connections, identity.read(state), name)
     local_digest, essential_digest = _state_digests(state) if has_local_ca(state) else ("", "")
-    verdict = revisions.compare_revisions(local_digest, revisions.read(state), top.revision, essential_digest)
-    if verdict == "apart" and not force:
-        raise _diverged_error(state, top)
-    if top.revision is None or top.source is None or (verdict != "fetch" and not force):
-        if top.revision is not None and verdict == "same" and local_digest:
-            revisions.write(state, revisions.LastSync(top.revision, local_digest, essential_digest))
+    comparison = revisions.compare_revisions(
+        local_digest, revisions.read(state), newest_copy.revision, essential_digest
+    )
+    if comparison == "apart" and not force:
+        raise _diverged_error(state, newest_copy)
+    if newest_copy.revision is None or newest_copy.source is None or (comparison != "fetch" and not force):
+        if newest_copy.revision is not None and comparison == "same" and local_digest:
+            revisions.write(state, revisions.LastSync(newest_copy.revision, local_digest, essential_digest))
         return False
-    if not top.revision.sealed and (state.root / "machines/backend").exists():
+    if not newest_copy.revision.sealed and (state.root / "machines/backend").exists():
         raise errors.StateError(
             (
-                f"the cluster has a newer state (revision {top.revision.number}), but without the "
+                f"the cluster has a newer state (revision {newest_copy.revision.number}), but without the "
                 "Pulumi state, which is only shared when it is encrypted"
             ),
             hint=(
@@ -124,21 +134,21 @@ def pull_state_if_newer(
             ),
         )
     try:
-        data = machines.read(top.source.client, top.source.machine, top.revision)
+        data = machines.read(newest_copy.source.client, newest_copy.source.machine, newest_copy.revision)
     except ssh.Unreachable as error:
         raise errors.StateError(f"the cluster's state cannot be read: {error}", hint="run again") from error
     passphrase = encryption.read_passphrase()
-    if top.revision.sealed and not passphrase:
+    if newest_copy.revision.sealed and not passphrase:
         raise errors.StateError(
             "the cluster's copy of the state is encrypted with a passphrase", hint=encryption.HINT
         )
     content = archive.unpack_archive(data, passphrase)
-    _check_cluster_name(content, name, top.source.machine)
+    _check_cluster_name(content, name, newest_copy.source.machine)
     if force and local_digest:
         save_replaced_state(state, archive.pack_archive(archive.read_files(state, sealed=True), ""))
-    revisions.write(state, revisions.LastSync(top.revision, ""))
-    archive.replace_shared_files(state, content, sealed=top.revision.sealed)
-    revisions.write(state, revisions.LastSync(top.revision, *_state_digests(state)))
+    revisions.write(state, revisions.LastSync(newest_copy.revision, ""))
+    archive.replace_shared_files(state, content, sealed=newest_copy.revision.sealed)
+    revisions.write(state, revisions.LastSync(newest_copy.revision, *_state_digests(state)))
     return True
 
 
@@ -157,43 +167,57 @@ def publish_state(
     Raises: ssh.Unreachable; errors.StateError if the cluster's state is newer, or encrypted with no
     passphrase set.
     """
-    top = find_newest_revision(connections, identity.read(state), name)
+    newest_copy = find_newest_revision(connections, identity.read(state), name)
     targets = [
         connection
         for connection in connections
-        if (stored := top.found.get(connection.machine.name)) and (new or stored.cluster)
+        if (stored_state := newest_copy.found.get(connection.machine.name)) and (new or stored_state.cluster)
     ]
     if not targets:
         return None
     passphrase = encryption.read_passphrase()
     last_sync = revisions.read(state)
     local_digest, essential_digest = _state_digests(state)
-    verdict = revisions.compare_revisions(local_digest, last_sync, top.revision, essential_digest)
-    if verdict in ("apart", "fetch") and not force:
-        raise _diverged_error(state, top)
+    comparison = revisions.compare_revisions(local_digest, last_sync, newest_copy.revision, essential_digest)
+    if comparison in ("apart", "fetch") and not force:
+        raise _diverged_error(state, newest_copy)
     content = archive.read_files(state, sealed=bool(passphrase))
-    revision = top.revision
-    if force or verdict != "same" or revision is None or (passphrase and not revision.sealed):
-        last = max(
-            (candidate.number for candidate in (top.revision, last_sync and last_sync.revision) if candidate),
+    revision = newest_copy.revision
+    if force or comparison != "same" or revision is None or (passphrase and not revision.sealed):
+        last_number = max(
+            (
+                candidate.number
+                for candidate in (newest_copy.revision, last_sync and last_sync.revision)
+                if candidate
+            ),
             default=0,
         )
-        revision = archive.Revision(last + 1, archive.content_digest(content), bool(passphrase))
-    outdated = [target for target in targets if top.found[target.machine.name].revision != revision]
-    if outdated and top.revision and top.revision.sealed and not passphrase and not force:
+        revision = archive.Revision(last_number + 1, archive.content_digest(content), bool(passphrase))
+    outdated_targets = [
+        target for target in targets if newest_copy.found[target.machine.name].revision != revision
+    ]
+    if (
+        outdated_targets
+        and newest_copy.revision
+        and newest_copy.revision.sealed
+        and not passphrase
+        and not force
+    ):
         raise errors.StateError(
             ("the cluster's copy of the state is encrypted, and no passphrase is set to encrypt the new one"),
             hint=encryption.HINT,
         )
-    if force and top.revision and top.source and outdated:
-        save_replaced_state(state, machines.read(top.source.client, top.source.machine, top.revision))
-    if outdated:
+    if force and newest_copy.revision and newest_copy.source and outdated_targets:
+        save_replaced_state(
+            state, machines.read(newest_copy.source.client, newest_copy.source.machine, newest_copy.revision)
+        )
+    if outdated_targets:
         data = archive.pack_archive(content, passphrase)
-        with futures.ThreadPoolExecutor(max_workers=len(outdated)) as pool:
+        with futures.ThreadPoolExecutor(max_workers=len(outdated_targets)) as pool:
             list(
                 pool.map(
                     lambda connection: machines.write(connection.client, connection.machine, revision, data),
-                    outdated,
+                    outdated_targets,
                 )
             )
     revisions.write(state, revisions.LastSync(revision, local_digest, essential_digest))
@@ -233,9 +257,11 @@ def _check_cluster_name(content: archive.Files, name: str, machine: model.Machin
         )
 
 
-def _diverged_error(state: states.ClusterState, top: NewestRevision) -> errors.StateError:
+def _diverged_error(state: states.ClusterState, newest_copy: NewestRevision) -> errors.StateError:
     location = (
-        f"revision {top.revision.number}, on {top.source.machine.name}" if top.revision and top.source else ""
+        f"revision {newest_copy.revision.number}, on {newest_copy.source.machine.name}"
+        if newest_copy.revision and newest_copy.source
+        else ""
     )
     return errors.StateError(
         (

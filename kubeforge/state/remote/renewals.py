@@ -28,30 +28,30 @@ def import_renewed_certificates(
     inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
 ) -> None:
     """Fetch newer versions of certificates that are due. The `pki` stage reissues the rest."""
-    before = inventory.settings.pki.renew_before
+    renew_before = inventory.settings.pki.renew_before
 
     def import_from_machine(machine: model.Machine) -> None:
         tree = state.machines_dir / machine.name
         certs_due = {
-            stored.path: stored
-            for stored in certificate_files.find_certificates(tree)
-            if stored.needs_renewal(now, before)
+            stored_cert.path: stored_cert
+            for stored_cert in certificate_files.find_certificates(tree)
+            if stored_cert.needs_renewal(now, renew_before)
         }
         if not certs_due or not machine.address or example_addresses.has_example_address(inventory, machine):
             return
         try:
-            downloaded = _read(
-                machine, state, [file for stored in certs_due.values() for file in stored.files]
+            downloaded_files = _read(
+                machine, state, [file for stored_cert in certs_due.values() for file in stored_cert.files]
             )
         except ssh.Unreachable:
             return  # the stages that need this machine report it
         with tempfile.TemporaryDirectory(prefix="kubeforge-") as directory:
-            for file, data in downloaded.items():
+            for file, data in downloaded_files.items():
                 states.write_atomic(Path(directory) / file, data)
             for new in certificate_files.find_certificates(Path(directory)):
-                if not new.needs_renewal(now, before) and _is_renewal_of(new, certs_due[new.path]):
+                if not new.needs_renewal(now, renew_before) and _is_renewal_of(new, certs_due[new.path]):
                     for file in new.files:
-                        states.write_atomic(tree / file, downloaded[file])
+                        states.write_atomic(tree / file, downloaded_files[file])
 
     with futures.ThreadPoolExecutor(max_workers=min(64, len(inventory.cluster))) as pool:
         list(pool.map(import_from_machine, inventory.cluster))

@@ -112,9 +112,9 @@ class Session:
 
     def release_locks(self, *names: str) -> None:
         """Release the lock on machines before they are shut down, or on all if none is named."""
-        for key, keeper in list(self._lock_keepers.items()):
-            if not names or keeper.machine.name in names:
-                keeper.stop()
+        for key, lock_keeper in list(self._lock_keepers.items()):
+            if not names or lock_keeper.machine.name in names:
+                lock_keeper.stop()
                 del self._lock_keepers[key]
 
     def on_lock_lost(self, error: errors.StateError) -> None:
@@ -127,28 +127,28 @@ class Session:
 
         Raises: errors.StateError naming who has it.
         """
-        new = [
+        new_keepers = [
             _LockKeeper(self, machine)
             for machine in sorted(control_plane, key=lambda machine: machine.name)
             if machine.address and (machine.name, machine.ssh_host) not in self._lock_keepers
         ]
-        if not new:
+        if not new_keepers:
             return
-        for keeper in new:
-            self._lock_keepers[keeper.machine.name, keeper.machine.ssh_host] = keeper
+        for lock_keeper in new_keepers:
+            self._lock_keepers[lock_keeper.machine.name, lock_keeper.machine.ssh_host] = lock_keeper
         # If two runs race, the one that locks the first machine wins.
-        new[0].try_acquire()
-        with futures.ThreadPoolExecutor(max_workers=len(new)) as pool:
-            list(pool.map(_LockKeeper.try_acquire, new[1:]))
-        for keeper in new:
-            keeper.start()
+        new_keepers[0].try_acquire()
+        with futures.ThreadPoolExecutor(max_workers=len(new_keepers)) as pool:
+            list(pool.map(_LockKeeper.try_acquire, new_keepers[1:]))
+        for lock_keeper in new_keepers:
+            lock_keeper.start()
 
     def connections(self) -> list[exchange.Connection]:
         """Return the connections to the reachable machines."""
         return [
-            exchange.Connection(keeper.machine, keeper.client)
-            for keeper in self._lock_keepers.values()
-            if keeper.client is not None
+            exchange.Connection(lock_keeper.machine, lock_keeper.client)
+            for lock_keeper in self._lock_keepers.values()
+            if lock_keeper.client is not None
         ]
 
     def publish(self, name: str, *, new: bool, force: bool = False) -> archive.Revision | None:

@@ -60,15 +60,15 @@ def update(
 
     Expiring kubeconfigs are also reissued, so that an administrator who returns after a year has access.
     """
-    fetched = bool(connections) and exchange.pull_state_if_newer(
+    was_fetched = bool(connections) and exchange.pull_state_if_newer(
         state, inventory.settings.name, connections, force=force
     )
-    if fetched or (state.revision_file.exists() and not state.super_admin_kubeconfig.exists()):
+    if was_fetched or (state.revision_file.exists() and not state.super_admin_kubeconfig.exists()):
         pki.issue_admin_kubeconfigs(inventory, state, now)
         converge.write_ansible_inventory(provisioning.with_saved_key(inventory, state), state, {})
     elif any(
-        stored.needs_renewal(now, inventory.settings.pki.renew_before)
-        for stored in certificate_files.find_certificates(state.root)
+        stored_cert.needs_renewal(now, inventory.settings.pki.renew_before)
+        for stored_cert in certificate_files.find_certificates(state.root)
     ):
         pki.issue_admin_kubeconfigs(inventory, state, now)
-    return fetched
+    return was_fetched

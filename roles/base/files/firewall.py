@@ -120,15 +120,15 @@ def read_chains(program: str) -> Chains:
 def allowed_ports(chains: Chains) -> set[str]:
     """Return the incoming ports that the administrator's own rules allow for some sources."""
     ports: set[str] = set()
-    pending, visited = ["INPUT"], {"INPUT"}
-    while pending:
-        for rule in chains[pending.pop()]:
+    pending_chains, visited = ["INPUT"], {"INPUT"}
+    while pending_chains:
+        for rule in chains[pending_chains.pop()]:
             target = "".join(re.findall(r"(?:^| )-[jg] (\S+)", rule)[-1:])
             if target.startswith(_GENERATED_CHAIN_PREFIXES):
                 continue
             if target in chains and target not in visited:
                 visited.add(target)
-                pending.append(target)
+                pending_chains.append(target)
             if (match := re.search(r"(?<!! )--dports? (\S+)", rule)) and "accept" in target.lower():
                 ports.update(match[1].replace(":", "-").split(","))
     return ports
@@ -142,8 +142,8 @@ def default_verdict(chains: Chains, chain: str) -> tuple[str, int] | None:
         if match := _CATCH_ALL.fullmatch(rule):
             if _DENY_TARGETS.fullmatch(match[1]):
                 return chain, index
-            if match[1] in chains and (nested := default_verdict(chains, match[1])):
-                return nested
+            if match[1] in chains and (nested_verdict := default_verdict(chains, match[1])):
+                return nested_verdict
             if match[1] == "RETURN":
                 break
     return None
@@ -151,19 +151,19 @@ def default_verdict(chains: Chains, chain: str) -> tuple[str, int] | None:
 
 def wanted_chains(family: Configuration, version: int, present: Chains) -> Chains:
     """Return our chains. A port that the administrator allows for certain sources is never public."""
-    incoming, restricted = [], allowed_ports(present)
+    input_rules, restricted_ports = [], allowed_ports(present)
     for rule in family.rules:
         match = f"-p {_iptables_protocol(rule, version)} "
         match += f"--dport {rule.ports.replace('-', ':')} " if rule.ports else ""
         match += f"-d {rule.destination} " if rule.destination else ""
-        incoming += [f"{match}-j {PREFIX}{name.upper()}" for name in rule.sources]
-        if rule.public and rule.ports not in restricted:
-            incoming.append(f"{match}-j ACCEPT")
-    forwarded = [f"{direction} {pods} -j ACCEPT" for pods in family.forward for direction in ("-s", "-d")]
+        input_rules += [f"{match}-j {PREFIX}{name.upper()}" for name in rule.sources]
+        if rule.public and rule.ports not in restricted_ports:
+            input_rules.append(f"{match}-j ACCEPT")
+    forward_rules = [f"{direction} {pods} -j ACCEPT" for pods in family.forward for direction in ("-s", "-d")]
     chains = {}
     for hook, rules, other_hook in (
-        ("INPUT", incoming, "! --dst-type"),
-        ("FORWARD", forwarded, "--dst-type"),
+        ("INPUT", input_rules, "! --dst-type"),
+        ("FORWARD", forward_rules, "--dst-type"),
     ):
         # One of the administrator's chains can get the packets of both hooks.
         is_nested = (default_verdict(present, hook) or (hook,))[0] != hook
@@ -177,7 +177,7 @@ def wanted_chains(family: Configuration, version: int, present: Chains) -> Chain
 
 def iptables_changes(chains: Chains, wanted: Chains) -> list[str]:
     """Return the lines for iptables-restore, or none if our chains are complete and in their places."""
-    existing = {name: rules for name, rules in chains.items() if name.startswith(PREFIX)}
+    existing_chains = {name: rules for name, rules in chains.items() if name.startswith(PREFIX)}
     jumps = {
         (chain, index, rule)
         for chain, rules in chains.items()
@@ -194,21 +194,23 @@ def iptables_changes(chains: Chains, wanted: Chains) -> list[str]:
                 (chain, index + sum(jump[0] == chain for jump in desired_jumps), f"-j {PREFIX}{hook}")
             )
     # iptables prints rules in another spelling, so they are only counted.
-    sizes = [{name: len(rules) for name, rules in chain_set.items()} for chain_set in (existing, wanted)]
+    sizes = [
+        {name: len(rules) for name, rules in chain_set.items()} for chain_set in (existing_chains, wanted)
+    ]
     if jumps == desired_jumps and sizes[0] == sizes[1]:
         return []
     return [
-        *(f":{name} -" for name in existing | wanted),
+        *(f":{name} -" for name in existing_chains | wanted),
         *(f"-A {name} {rule}" for name, rules in wanted.items() for rule in rules),
         *(f"-D {chain} {rule}" for chain, _, rule in jumps),
         *(f"-I {chain} {index + 1} {rule}" for chain, index, rule in sorted(desired_jumps)),
-        *(f"-X {name}" for name in existing.keys() - wanted.keys()),
+        *(f"-X {name}" for name in existing_chains.keys() - wanted.keys()),
     ]
 
 
 def apply_iptables(configuration: Configuration, *, force: bool) -> bool:
     """Return whether rules were written. Without `force`, that happens only if some are out of place."""
-    changed = False
+    has_changed = False
     for version, program in IPTABLES.items():
         family = configuration.family(version)
         is_needed = bool(family.rules or family.forward)
@@ -220,15 +222,15 @@ def apply_iptables(configuration: Configuration, *, force: bool) -> bool:
             if is_needed:
                 raise
             continue  # The kernel may lack this IP version.
-        desired = wanted_chains(family, version, chains)
+        desired_chains = wanted_chains(family, version, chains)
         if force:
             chains |= {name: [] for name in chains if name.startswith(PREFIX)}
-        if lines := iptables_changes(chains, desired):
+        if lines := iptables_changes(chains, desired_chains):
             _run_command(
                 f"{program}-restore", "--wait", "--noflush", text="\n".join(["*filter", *lines, "COMMIT\n"])
             )
-            changed = True
-    return changed
+            has_changed = True
+    return has_changed
 
 
 # -- firewalld, which keeps its rules itself
@@ -284,26 +286,26 @@ def zone_options(listing: str) -> Iterator[tuple[str, str]]:
 
 def apply_firewalld(configuration: Configuration) -> None:
     """New policies need a reload, which would discard what was added only at runtime. That is put back."""
-    existing = {
+    existing_files = {
         str(path.relative_to(FIREWALLD)): path.read_text() for path in FIREWALLD.glob("*/kubeforge-*")
     }
     is_running = shutil.which("firewall-cmd") and _command_succeeds("firewall-cmd", "--state")
     zones = _run_command("firewall-cmd", "--list-all-zones") if is_running else ""
-    restricted = set(re.findall(r'port port="([0-9-]+)" protocol="tcp".* accept', zones))
-    desired = firewalld_files(configuration, restricted) if FIREWALLD.is_dir() else {}
-    if desired == existing:
+    restricted_ports = set(re.findall(r'port port="([0-9-]+)" protocol="tcp".* accept', zones))
+    desired_files = firewalld_files(configuration, restricted_ports) if FIREWALLD.is_dir() else {}
+    if desired_files == existing_files:
         return
-    for name in existing.keys() - desired.keys():
+    for name in existing_files.keys() - desired_files.keys():
         (FIREWALLD / name).unlink()
-    for name, text in desired.items():
+    for name, text in desired_files.items():
         (FIREWALLD / name).parent.mkdir(exist_ok=True)
         (FIREWALLD / name).with_suffix(".new").write_text(text)
         (FIREWALLD / name).with_suffix(".new").replace(FIREWALLD / name)
     if is_running:
         _run_command("firewall-cmd", "--reload")
-        reloaded = set(zone_options(_run_command("firewall-cmd", "--list-all-zones")))
+        reloaded_options = set(zone_options(_run_command("firewall-cmd", "--list-all-zones")))
         for options in zone_options(zones):
-            if options not in reloaded:
+            if options not in reloaded_options:
                 _run_command("firewall-cmd", *options)
 
 
@@ -339,9 +341,9 @@ def _is_metadata_blocked() -> bool:
 def start(configuration: Configuration, directory: Path) -> None:
     apply_firewalld(configuration)
     # Release 0.3 and earlier have a script that put the cluster into firewalld's zone `trusted`.
-    if (previous := directory / "firewall.sh").exists():
-        _command_succeeds("/bin/sh", str(previous), "stop")
-        previous.unlink()
+    if (previous_script := directory / "firewall.sh").exists():
+        _command_succeeds("/bin/sh", str(previous_script), "stop")
+        previous_script.unlink()
     block_metadata(configuration)
     apply_iptables(configuration, force=True)
 

@@ -94,9 +94,9 @@ class HaproxyCheck:
             self._ready_at = time.monotonic()
         # The last check's result shows a failure earlier than the server's state.
         results = [row["check_status"] for row in rows if row["pxname"] == "kube-apiserver"]
-        reachable = sum(result.endswith(("OK", "INI")) for result in results)
-        if 2 * reachable < len(results):
-            return f"HAProxy reaches {reachable} of {len(results)} API servers"
+        reachable_count = sum(result.endswith(("OK", "INI")) for result in results)
+        if 2 * reachable_count < len(results):
+            return f"HAProxy reaches {reachable_count} of {len(results)} API servers"
         return "no API server is ready" if time.monotonic() > self._ready_at + UNREADY_TOLERANCE else ""
 
 
@@ -108,27 +108,29 @@ class EchoCheck:
         self._last_reply_at: dict[str, float] = {}
 
     def problem(self) -> str:
-        witnesses = self.witnesses
-        ipv6 = any(":" in witness for witness in witnesses)
-        family = (socket.AF_INET6, socket.SOCK_RAW, 58) if ipv6 else (socket.AF_INET, socket.SOCK_RAW, 1)
-        request = struct.pack("!BBHI", 128, 0, 0, 0) if ipv6 else struct.pack("!BBHI", 8, 0, 0xF7FF, 0)
+        ping_targets = self.witnesses
+        is_ipv6 = any(":" in ping_target for ping_target in ping_targets)
+        family = (socket.AF_INET6, socket.SOCK_RAW, 58) if is_ipv6 else (socket.AF_INET, socket.SOCK_RAW, 1)
+        request = struct.pack("!BBHI", 128, 0, 0, 0) if is_ipv6 else struct.pack("!BBHI", 8, 0, 0xF7FF, 0)
         deadline = time.monotonic() + 0.5
         with socket.socket(*family) as icmp:
             icmp.setblocking(False)
-            for witness in witnesses:
-                self._last_reply_at.setdefault(witness, deadline)
+            for ping_target in ping_targets:
+                self._last_reply_at.setdefault(ping_target, deadline)
                 with contextlib.suppress(OSError):  # a local firewall rule, or no route
-                    icmp.sendto(request, (witness, 0))
-            while (remaining := deadline - time.monotonic()) > 0 and select.select([icmp], [], [], remaining)[
-                0
-            ]:
+                    icmp.sendto(request, (ping_target, 0))
+            while (remaining_seconds := deadline - time.monotonic()) > 0 and select.select(
+                [icmp], [], [], remaining_seconds
+            )[0]:
                 data, sender = icmp.recvfrom(128)
-                is_reply = data[:1] == b"\x81" if ipv6 else data[4 * (data[0] & 15) :][:1] == b"\0"
-                if is_reply and sender[0] in witnesses:
+                is_reply = data[:1] == b"\x81" if is_ipv6 else data[4 * (data[0] & 15) :][:1] == b"\0"
+                if is_reply and sender[0] in ping_targets:
                     self._last_reply_at[sender[0]] = time.monotonic()
-        reachable = sum(self._last_reply_at[witness] > deadline - ECHO_LIFETIME for witness in witnesses)
-        is_cut_off = bool(witnesses) and 2 * reachable <= len(witnesses)
-        return f"only {reachable} of {len(witnesses)} nodes respond to ping" if is_cut_off else ""
+        reachable_count = sum(
+            self._last_reply_at[ping_target] > deadline - ECHO_LIFETIME for ping_target in ping_targets
+        )
+        is_cut_off = bool(ping_targets) and 2 * reachable_count <= len(ping_targets)
+        return f"only {reachable_count} of {len(ping_targets)} nodes respond to ping" if is_cut_off else ""
 
 
 class Instance(NamedTuple):
@@ -229,8 +231,8 @@ class Guard:
             write_number(address.instance.yield_file, 0)
 
     def _reload_settings(self) -> None:
-        modified = os.stat(self._config_path).st_mtime_ns
-        if modified == self._config_mtime:
+        mtime_ns = os.stat(self._config_path).st_mtime_ns
+        if mtime_ns == self._config_mtime:
             return
         self._settings = json.loads(Path(self._config_path).read_text())
         self._echo_check.witnesses = self._settings.get("witnesses", [])
@@ -241,11 +243,11 @@ class Guard:
             for address in self._virtual_ips.values()
         }
         self._read_interfaces()
-        self._config_mtime = modified
+        self._config_mtime = mtime_ns
 
     def _read_interfaces(self) -> None:
         links = json.loads(subprocess.check_output(["ip", "-json", "address", "show"], timeout=30))
-        assigned = {
+        assigned_addresses = {
             (link["ifname"], packed(item["local"])) for link in links for item in link.get("addr_info", ())
         }
         self._mac_by_interface = {
@@ -254,11 +256,11 @@ class Guard:
             if link.get("link_type") == "ether"
         }
         for key, address in self._virtual_ips.items():
-            address.is_held = (address.instance.interface, key) in assigned
+            address.is_held = (address.instance.interface, key) in assigned_addresses
 
     def _check_health(self) -> None:
         check = HaproxyCheck(self._settings["haproxy"]) if "haproxy" in self._settings else self._echo_check
-        failed_at, reported = -math.inf, ""
+        failed_at, reported_problem = -math.inf, ""
         while True:
             try:
                 problem = check.problem()
@@ -269,18 +271,18 @@ class Guard:
                 failed_at = time.monotonic()
             elif any(address.is_held for address in self._virtual_ips.values()):
                 failed_at = -math.inf
-            if problem != reported:
+            if problem != reported_problem:
                 log(f"lowering the priority: {problem}" if problem else "this machine can serve again")
-                reported = problem
+                reported_problem = problem
             penalty = PENALTY if time.monotonic() < failed_at + RECOVERY else 0
             write_number(self._settings["penalty_file"], penalty)
 
     def _receive_packets(self, now: float) -> None:
         for vrrp in self._vrrp_sockets:
-            ipv6 = vrrp.family == socket.AF_INET6
+            is_ipv6 = vrrp.family == socket.AF_INET6
             for data, sender in _read_pending_packets(vrrp):
-                message = data if ipv6 else data[4 * (data[0] & 15) :]
-                address = self._vips_by_router_id.get((ipv6, message[1])) if len(message) > 1 else None
+                message = data if is_ipv6 else data[4 * (data[0] & 15) :]
+                address = self._vips_by_router_id.get((is_ipv6, message[1])) if len(message) > 1 else None
                 if address and packed(sender[0]) in address.peers:
                     address.advertised_at = now
         for data, sender in _read_pending_packets(self._link_layer_socket):
@@ -292,16 +294,19 @@ class Guard:
 
     def _reconcile_addresses(self, now: float) -> None:
         claims: dict[str, list[bytes]] = {}
-        contested = []
+        contested_addresses = []
         for key, address in self._virtual_ips.items():
             instance = address.instance
             # keepalived takes over after three missed advertisements, so there is time to ask.
             is_silent = now - address.advertised_at > 1.3 * self._settings["advert_interval"]
-            yields = (is_silent or address.is_held) and now - address.outranked_at < CLAIM_LIFETIME
-            if yields != address.yields:
-                log(f"{instance.address}: {'yielding to its holder' if yields else 'no longer yielding'}")
-                write_number(instance.yield_file, int(yields))
-                address.yields = yields
+            should_yield = (is_silent or address.is_held) and now - address.outranked_at < CLAIM_LIFETIME
+            if should_yield != address.yields:
+                log(
+                    f"{instance.address}: "
+                    f"{'yielding to its holder' if should_yield else 'no longer yielding'}"
+                )
+                write_number(instance.yield_file, int(should_yield))
+                address.yields = should_yield
             if instance.interface not in self._mac_by_interface or not instance.peers:
                 continue
             is_due = now - address.asked_at < CLAIM_LIFETIME or now - address.claimed_at > IDLE_CLAIM_INTERVAL
@@ -310,13 +315,13 @@ class Guard:
                 claim = CLAIM.pack(key, local_address, address.is_held, priority)
                 claims.setdefault(instance.interface, []).append(claim)
                 address.claimed_at = now
-            if address.is_held and not yields and now - address.contested_at < ANNOUNCE_AFTER_CONFLICT:
-                contested.append(address)
+            if address.is_held and not should_yield and now - address.contested_at < ANNOUNCE_AFTER_CONFLICT:
+                contested_addresses.append(address)
         for interface, entries in claims.items():
             for start in range(0, len(entries), CLAIMS_PER_FRAME):
                 frame = MAGIC + b"".join(entries[start : start + CLAIMS_PER_FRAME])
                 self._link_layer_socket.sendto(frame, (interface, ETHERTYPE, 0, 0, BROADCAST))
-        for address in contested:
+        for address in contested_addresses:
             if now - address.announced_at > ANNOUNCE_INTERVAL:
                 address.announced_at, interface = now, address.instance.interface
                 announce(address.instance.address, interface, self._mac_by_interface[interface])
@@ -332,12 +337,12 @@ def _read_pending_packets(source: socket.socket) -> list[tuple[bytes, Any]]:
 
 
 def main() -> None:
-    guard = Guard(*sys.argv[1:3])
+    address_guard = Guard(*sys.argv[1:3])
     try:
-        guard.run()
+        address_guard.run()
     except Exception as error:
         log(f"exiting: {error!r}")
-        guard.stop_yielding()  # keepalived does not restart this program, and has to work without it
+        address_guard.stop_yielding()  # keepalived does not restart this program, and has to work without it
         raise
 
 

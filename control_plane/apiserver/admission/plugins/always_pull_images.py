@@ -24,16 +24,16 @@ class AlwaysPullImages(plugin.Plugin):
     async def mutate(self, attributes: AdmissionAttributes) -> None:
         if _is_update_without_new_image(attributes):
             return
-        for _, holder, field in _pull_policy_fields(attributes):
-            holder[field] = "Always"
+        for _, parent, field in _pull_policy_fields(attributes):
+            parent[field] = "Always"
 
     async def validate(self, attributes: AdmissionAttributes) -> None:
         if _is_update_without_new_image(attributes):
             return
         problems = [
-            errors.field_not_supported(f"{path}.{field}", holder.get(field) or "", ("Always",))
-            for path, holder, field in _pull_policy_fields(attributes)
-            if holder.get(field) != "Always"
+            errors.field_not_supported(f"{path}.{field}", parent.get(field) or "", ("Always",))
+            for path, parent, field in _pull_policy_fields(attributes)
+            if parent.get(field) != "Always"
         ]
         if problems:
             raise plugin.forbidden_error(attributes, plugin.format_aggregate(map(str, problems)))
@@ -45,9 +45,9 @@ def _pull_policy_fields(attributes: AdmissionAttributes) -> Iterator[tuple[str, 
     if attributes.subresource:
         # Only the added ephemeral containers. The rest of the pod may be older than this plugin.
         old_spec = (attributes.old_object or {}).get("spec") or {}
-        existing = {container.get("name") for container in old_spec.get("ephemeralContainers") or ()}
+        existing_names = {container.get("name") for container in old_spec.get("ephemeralContainers") or ()}
         for index, container in enumerate(spec.get("ephemeralContainers") or ()):
-            if container.get("name") not in existing:
+            if container.get("name") not in existing_names:
                 yield f"spec.ephemeralContainers[{index}]", container, "imagePullPolicy"
         return
     for field in ("initContainers", "containers", "ephemeralContainers"):

@@ -71,10 +71,12 @@ class CertificateSigning(plugin.Plugin):
         self._authorizer = authorizer
 
     async def validate(self, attributes: AdmissionAttributes) -> None:
-        before = (attributes.old_object or {}).get("status") or {}
-        after = (attributes.object or {}).get("status") or {}
-        guarded = ("certificate", "conditions")
-        if all((before.get(field) or None) == (after.get(field) or None) for field in guarded):
+        old_status = (attributes.old_object or {}).get("status") or {}
+        new_status = (attributes.object or {}).get("status") or {}
+        guarded_fields = ("certificate", "conditions")
+        if all(
+            (old_status.get(field) or None) == (new_status.get(field) or None) for field in guarded_fields
+        ):
             return
         signer = str(_object_spec(attributes.old_object).get("signerName") or "")
         if not await is_authorized_for_signer(self._authorizer, attributes.context.user, "sign", signer):
@@ -96,14 +98,16 @@ class PodCertificateSigning(plugin.Plugin):
         self._authorizer = authorizer
 
     async def validate(self, attributes: AdmissionAttributes) -> None:
-        before, after = (
+        old_status, new_status = (
             (obj or {}).get("status") or {} for obj in (attributes.old_object, attributes.object)
         )
         user, signer = (
             attributes.context.user,
             str(_object_spec(attributes.old_object).get("signerName") or ""),
         )
-        if before != after and not await is_authorized_for_signer(self._authorizer, user, "sign", signer):
+        if old_status != new_status and not await is_authorized_for_signer(
+            self._authorizer, user, "sign", signer
+        ):
             detail = f'User "{user.name}" is not permitted to "sign" for signer "{signer}"'
             cause = errors.field_forbidden("spec.signerName", detail)
             raise errors.invalid("PodCertificateRequest", attributes.name, [cause], GROUP)

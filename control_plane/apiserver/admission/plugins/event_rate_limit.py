@@ -41,9 +41,9 @@ class Configuration(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_
 def _source_and_object_key(attributes: AdmissionAttributes) -> str:
     event: Object = attributes.object or {}
     source = event.get("source") or event.get("deprecatedSource") or {}
-    involved = event.get("involvedObject") or event.get("regarding") or {}
+    involved_object = event.get("involvedObject") or event.get("regarding") or {}
     parts = [source.get(field) for field in ("component", "host")]
-    parts += [involved.get(field) for field in ("kind", "namespace", "name", "uid", "apiVersion")]
+    parts += [involved_object.get(field) for field in ("kind", "namespace", "name", "uid", "apiVersion")]
     return "".join(str(part or "") for part in parts)
 
 
@@ -150,11 +150,11 @@ class EventRateLimit(plugin.Plugin):
     async def validate(self, attributes: AdmissionAttributes) -> None:
         if attributes.dry_run:
             return
-        exceeded = []
+        exceeded_limits = []
         # Every limit counts the event, also after another one has refused it.
         for enforcer in self._enforcers:
             key = _KEY_FUNCTIONS[enforcer.limit_config.type](attributes)
             if not enforcer.try_accept(key):
-                exceeded.append(f"limit reached on type {enforcer.limit_config.type} for key {key}")
-        if exceeded:
-            raise errors.too_many_requests(plugin.format_aggregate(exceeded))
+                exceeded_limits.append(f"limit reached on type {enforcer.limit_config.type} for key {key}")
+        if exceeded_limits:
+            raise errors.too_many_requests(plugin.format_aggregate(exceeded_limits))

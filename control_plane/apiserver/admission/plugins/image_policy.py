@@ -137,11 +137,11 @@ class ImagePolicyWebhook(plugin.Plugin):
     async def _request_review(self, attributes: AdmissionAttributes, review_spec: Object) -> Object | None:
         """Returns the review's status, or None if the call failed and ``defaultAllow`` is set."""
         key = msgspec.json.encode(review_spec)
-        cached = self._response_cache.get(key)
+        cached_response = self._response_cache.get(key)
         now = self._clock.monotonic()
-        if cached is not None and now < cached[1]:
+        if cached_response is not None and now < cached_response[1]:
             self._response_cache.move_to_end(key)
-            return cached[0]
+            return cached_response[0]
         review = {
             "kind": "ImageReview",
             "apiVersion": API_VERSION,

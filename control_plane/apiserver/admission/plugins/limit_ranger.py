@@ -31,10 +31,10 @@ class LimitRanger(plugin.Plugin):
     def __init__(self, cache: objects.Objects) -> None:
         self._object_cache = cache
 
-    def _limit_range_items(self, namespace: str, kinds: tuple[str, ...]) -> Iterator[Object]:
+    def _limit_range_items(self, namespace: str, limit_types: tuple[str, ...]) -> Iterator[Object]:
         for limit_range in self._object_cache.list("limitranges", namespace):
             for limit in (limit_range.get("spec") or {}).get("limits") or ():
-                if limit.get("type") in kinds:
+                if limit.get("type") in limit_types:
                     yield limit
 
     async def mutate(self, attributes: AdmissionAttributes) -> None:
@@ -52,11 +52,11 @@ class LimitRanger(plugin.Plugin):
                     requests.update(limit.get("defaultRequest") or {})
             if not requests and not limits:
                 continue
-            if notes := await offloading.run(
+            if descriptions := await offloading.run(
                 _apply_container_defaults, pod.get("spec") or {}, requests, limits
             ):
                 annotations = pod["metadata"].setdefault("annotations", {})
-                annotations[ANNOTATION] = "LimitRanger plugin set: " + "; ".join(notes)
+                annotations[ANNOTATION] = "LimitRanger plugin set: " + "; ".join(descriptions)
 
     async def validate(self, attributes: AdmissionAttributes) -> None:
         obj = attributes.object
@@ -76,11 +76,11 @@ class LimitRanger(plugin.Plugin):
 
 
 def _apply_container_defaults(spec: Object, requests: dict[str, str], limits: dict[str, str]) -> list[str]:
-    notes: list[str] = []
-    for kind, field in (("container", "containers"), ("init container", "initContainers")):
+    descriptions: list[str] = []
+    for container_type, field in (("container", "containers"), ("init container", "initContainers")):
         for container in spec.get(field) or ():
-            notes += _apply_defaults(container, requests, limits, kind)
-    return notes
+            descriptions += _apply_defaults(container, requests, limits, container_type)
+    return descriptions
 
 
 def _is_terminating(attributes: AdmissionAttributes) -> bool:
@@ -88,18 +88,22 @@ def _is_terminating(attributes: AdmissionAttributes) -> bool:
     return attributes.old_object is not None and meta.is_deleting(attributes.old_object)
 
 
-def _apply_defaults(container: Object, requests: Resources, limits: Resources, kind: str) -> list[str]:
+def _apply_defaults(
+    container: Object, requests: Resources, limits: Resources, container_type: str
+) -> list[str]:
     """Fills in missing requests and limits, and returns the notes for the annotation."""
-    notes = []
-    for field, defaults, word in (("limits", limits, "limit"), ("requests", requests, "request")):
+    descriptions = []
+    for field, defaults, noun in (("limits", limits, "limit"), ("requests", requests, "request")):
         resources = container.get("resources") or {}
         values = dict(resources.get(field) or {})
-        missing = sorted(name for name in defaults if name not in values)
-        if missing:
-            values.update({name: defaults[name] for name in missing})
+        missing_names = sorted(name for name in defaults if name not in values)
+        if missing_names:
+            values.update({name: defaults[name] for name in missing_names})
             container["resources"] = {**resources, field: values}
-            notes.append((word, f"{', '.join(missing)} {word} for {kind} {container.get('name', '')}"))
-    return [note for _, note in sorted(notes, key=lambda item: item[0] != "request")]
+            descriptions.append(
+                (noun, f"{', '.join(missing_names)} {noun} for {container_type} {container.get('name', '')}")
+            )
+    return [description for _, description in sorted(descriptions, key=lambda item: item[0] != "request")]
 
 
 def pod_limit_violations(pod: Object, limit: Object) -> list[str]:
@@ -109,9 +113,9 @@ def pod_limit_violations(pod: Object, limit: Object) -> list[str]:
     if limit_type == "Container":
         containers = [*(spec.get("containers") or ()), *(spec.get("initContainers") or ())]
         return [
-            p
+            problem
             for container in containers
-            for p in _constraint_violations(_requests_and_limits(container), limit, limit_type)
+            for problem in _constraint_violations(_requests_and_limits(container), limit, limit_type)
         ]
     totals = {field: _pod_resource_total(spec, field) for field in ("requests", "limits")}
     return _constraint_violations(totals, limit, limit_type)
@@ -119,65 +123,69 @@ def pod_limit_violations(pod: Object, limit: Object) -> list[str]:
 
 def pvc_limit_violations(requests: Resources, limit: Object) -> list[str]:
     limit_type, problems = limit["type"], []
-    for name, enforced in (limit.get("min") or {}).items():
-        problems += _min_violations(limit_type, name, enforced, requests, {})
-    for name, enforced in (limit.get("max") or {}).items():
+    for name, enforced_amount in (limit.get("min") or {}).items():
+        problems += _min_violations(limit_type, name, enforced_amount, requests, {})
+    for name, enforced_amount in (limit.get("max") or {}).items():
         requested_amount = requests.get(name)
-        text = f"maximum {name} usage per {limit_type} is {enforced}"
+        text = f"maximum {name} usage per {limit_type} is {enforced_amount}"
         if requested_amount is None:
             problems.append(f"{text}.  No request is specified")
-        elif quantity.parse(requested_amount) > quantity.parse(enforced):
+        elif quantity.parse(requested_amount) > quantity.parse(enforced_amount):
             problems.append(f"{text}, but request is {requested_amount}")
     return problems
 
 
-def _constraint_violations(resources: Mapping[str, Resources], limit: Object, kind: str) -> list[str]:
+def _constraint_violations(resources: Mapping[str, Resources], limit: Object, limit_type: str) -> list[str]:
     requests, limits = resources["requests"], resources["limits"]
     problems: list[str] = []
-    for name, enforced in (limit.get("min") or {}).items():
-        problems += _min_violations(kind, name, enforced, requests, limits)
-    for name, enforced in (limit.get("max") or {}).items():
-        problems += _max_violations(kind, name, enforced, requests, limits)
-    for name, enforced in (limit.get("maxLimitRequestRatio") or {}).items():
-        problems += _ratio_violations(kind, name, enforced, requests, limits)
+    for name, enforced_amount in (limit.get("min") or {}).items():
+        problems += _min_violations(limit_type, name, enforced_amount, requests, limits)
+    for name, enforced_amount in (limit.get("max") or {}).items():
+        problems += _max_violations(limit_type, name, enforced_amount, requests, limits)
+    for name, enforced_amount in (limit.get("maxLimitRequestRatio") or {}).items():
+        problems += _ratio_violations(limit_type, name, enforced_amount, requests, limits)
     return problems
 
 
-def _min_violations(kind: str, name: str, enforced: str, requests: Resources, limits: Resources) -> list[str]:
-    text = f"minimum {name} usage per {kind} is {enforced}"
+def _min_violations(
+    limit_type: str, name: str, enforced_amount: str, requests: Resources, limits: Resources
+) -> list[str]:
+    text = f"minimum {name} usage per {limit_type} is {enforced_amount}"
     request, limit = requests.get(name), limits.get(name)
     if request is None:
         return [f"{text}.  No request is specified"]
-    if quantity.parse(request) < quantity.parse(enforced):
+    if quantity.parse(request) < quantity.parse(enforced_amount):
         return [f"{text}, but request is {request}"]
-    if limit is not None and quantity.parse(limit) < quantity.parse(enforced):
+    if limit is not None and quantity.parse(limit) < quantity.parse(enforced_amount):
         return [f"{text}, but limit is {limit}"]
     return []
 
 
-def _max_violations(kind: str, name: str, enforced: str, requests: Resources, limits: Resources) -> list[str]:
-    text = f"maximum {name} usage per {kind} is {enforced}"
+def _max_violations(
+    limit_type: str, name: str, enforced_amount: str, requests: Resources, limits: Resources
+) -> list[str]:
+    text = f"maximum {name} usage per {limit_type} is {enforced_amount}"
     request, limit = requests.get(name), limits.get(name)
     if limit is None:
         return [f"{text}.  No limit is specified"]
-    if quantity.parse(limit) > quantity.parse(enforced):
+    if quantity.parse(limit) > quantity.parse(enforced_amount):
         return [f"{text}, but limit is {limit}"]
-    if request is not None and quantity.parse(request) > quantity.parse(enforced):
+    if request is not None and quantity.parse(request) > quantity.parse(enforced_amount):
         return [f"{text}, but request is {request}"]
     return []
 
 
 def _ratio_violations(
-    kind: str, name: str, enforced: str, requests: Resources, limits: Resources
+    limit_type: str, name: str, enforced_amount: str, requests: Resources, limits: Resources
 ) -> list[str]:
-    text = f"{name} max limit to request ratio per {kind} is {enforced}"
+    text = f"{name} max limit to request ratio per {limit_type} is {enforced_amount}"
     request, limit = requests.get(name), limits.get(name)
     if request is None or quantity.parse(request) == 0:
         return [f"{text}, but no request is specified or request is 0"]
     if limit is None or quantity.parse(limit) == 0:
         return [f"{text}, but no limit is specified or limit is 0"]
     ratio = quantity.parse(limit) / quantity.parse(request)
-    if ratio > quantity.parse(enforced):
+    if ratio > quantity.parse(enforced_amount):
         return [f"{text}, but provided ratio is {float(ratio):f}"]
     return []
 

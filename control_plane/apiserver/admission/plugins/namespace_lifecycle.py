@@ -47,10 +47,10 @@ class NamespaceLifecycle(plugin.Plugin):
             raise errors.not_found("namespaces", name)
         if attributes.operation != "CREATE":
             return
-        terminating = namespace["metadata"].get("deletionTimestamp") or (
+        is_terminating = namespace["metadata"].get("deletionTimestamp") or (
             (namespace.get("status") or {}).get("phase") == "Terminating"
         )
-        if terminating:
+        if is_terminating:
             error = plugin.forbidden_error(
                 attributes, f"unable to create new content in namespace {name} because it is being terminated"
             )

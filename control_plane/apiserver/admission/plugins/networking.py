@@ -29,9 +29,9 @@ class DefaultIngressClass(plugin.Plugin):
         if spec.get("ingressClassName") is not None or "kubernetes.io/ingress.class" in annotations:
             return
         default = default_classes.newest_object(
-            c
-            for c in self._object_cache.list("ingressclasses")
-            if meta.annotations_of(c).get("ingressclass.kubernetes.io/is-default-class") == "true"
+            ingress_class
+            for ingress_class in self._object_cache.list("ingressclasses")
+            if meta.annotations_of(ingress_class).get("ingressclass.kubernetes.io/is-default-class") == "true"
         )
         if default is not None:
             spec["ingressClassName"] = meta.name_of(default)
@@ -44,7 +44,7 @@ class DenyServiceExternalIPs(plugin.Plugin):
     validates = {_SERVICES: plugin.WRITE}
 
     async def validate(self, attributes: AdmissionAttributes) -> None:
-        new = set(((attributes.object or {}).get("spec") or {}).get("externalIPs") or ())
-        old = set(((attributes.old_object or {}).get("spec") or {}).get("externalIPs") or ())
-        if new - old:
+        new_ips = set(((attributes.object or {}).get("spec") or {}).get("externalIPs") or ())
+        old_ips = set(((attributes.old_object or {}).get("spec") or {}).get("externalIPs") or ())
+        if new_ips - old_ips:
             raise plugin.forbidden_error(attributes, "Use of external IPs is denied by admission control")

@@ -119,12 +119,12 @@ class NodeRestriction(plugin.Plugin):
         elif attributes.operation == "CREATE":
             await self._admit_mirror_pod(name, attributes)
         elif attributes.operation == "DELETE":
-            old = attributes.old_object or await self._object_cache.get(
+            old_pod = attributes.old_object or await self._object_cache.get(
                 "pods", attributes.namespace, attributes.name
             )
-            if old is None:
+            if old_pod is None:
                 raise errors.not_found("pods", attributes.name)
-            if (old.get("spec") or {}).get("nodeName") != name:
+            if (old_pod.get("spec") or {}).get("nodeName") != name:
                 raise plugin.forbidden_error(
                     attributes, f'node "{name}" can only delete pods with spec.nodeName set to itself'
                 )
@@ -146,13 +146,15 @@ class NodeRestriction(plugin.Plugin):
             )
         if dict(meta.labels_of(old)) != dict(meta.labels_of(new)):
             raise plugin.forbidden_error(attributes, f'node "{name}" cannot update labels through pod status')
-        before, after = ((obj.get("status") or {}).get("resourceClaimStatuses") or [] for obj in (old, new))
-        if before != after:
+        old_statuses, new_statuses = (
+            (obj.get("status") or {}).get("resourceClaimStatuses") or [] for obj in (old, new)
+        )
+        if old_statuses != new_statuses:
             raise plugin.forbidden_error(attributes, f'node "{name}" cannot update resource claim statues')
-        before, after = (
+        old_statuses, new_statuses = (
             (obj.get("status") or {}).get("extendedResourceClaimStatus") or {} for obj in (old, new)
         )
-        if before != after:
+        if old_statuses != new_statuses:
             raise plugin.forbidden_error(
                 attributes, f'node "{name}" cannot update extended resource claim status'
             )
@@ -179,14 +181,16 @@ class NodeRestriction(plugin.Plugin):
     async def _admit_mirror_pod_owner(
         self, name: str, attributes: AdmissionAttributes, owners: list[v1.OwnerReference]
     ) -> None:
-        can_only = f'node "{name}" can only create pods with'
+        error_prefix = f'node "{name}" can only create pods with'
         if len(owners) > 1:
-            raise plugin.forbidden_error(attributes, f"{can_only} a single owner reference set to itself")
+            raise plugin.forbidden_error(attributes, f"{error_prefix} a single owner reference set to itself")
         owner = owners[0] if owners else {}
         if (owner.get("apiVersion"), owner.get("kind"), owner.get("name")) != ("v1", "Node", name):
-            raise plugin.forbidden_error(attributes, f"{can_only} an owner reference set to itself")
+            raise plugin.forbidden_error(attributes, f"{error_prefix} an owner reference set to itself")
         if not owner.get("controller"):
-            raise plugin.forbidden_error(attributes, f"{can_only} a controller owner reference set to itself")
+            raise plugin.forbidden_error(
+                attributes, f"{error_prefix} a controller owner reference set to itself"
+            )
         if owner.get("blockOwnerDeletion"):
             raise plugin.forbidden_error(
                 attributes, f'node "{name}" must not set blockOwnerDeletion on an owner reference'
@@ -214,23 +218,23 @@ class NodeRestriction(plugin.Plugin):
                 raise plugin.forbidden_error(
                     attributes, f'node "{name}" is not allowed to create pods with a non-nil configSource'
                 )
-            forbidden = _forbidden_labels(meta.labels_of(new), {})
-            if forbidden:
+            label_keys = _forbidden_labels(meta.labels_of(new), {})
+            if label_keys:
                 raise plugin.forbidden_error(
                     attributes,
-                    f'node "{name}" is not allowed to set the following labels: {", ".join(forbidden)}',
+                    f'node "{name}" is not allowed to set the following labels: {", ".join(label_keys)}',
                 )
         elif attributes.operation == "UPDATE":
-            before, after = old.get("spec") or {}, new.get("spec") or {}
-            if after.get("configSource") and after["configSource"] != before.get("configSource"):
+            old_spec, new_spec = old.get("spec") or {}, new.get("spec") or {}
+            if new_spec.get("configSource") and new_spec["configSource"] != old_spec.get("configSource"):
                 detail = f'node "{name}" is not allowed to update configSource to a new non-nil configSource'
                 raise plugin.forbidden_error(attributes, detail)
-            if (before.get("taints") or []) != (after.get("taints") or []):
+            if (old_spec.get("taints") or []) != (new_spec.get("taints") or []):
                 raise plugin.forbidden_error(attributes, f'node "{name}" is not allowed to modify taints')
-            forbidden = _forbidden_labels(meta.labels_of(new), meta.labels_of(old))
-            if forbidden:
+            label_keys = _forbidden_labels(meta.labels_of(new), meta.labels_of(old))
+            if label_keys:
                 raise plugin.forbidden_error(
-                    attributes, f"is not allowed to modify labels: {', '.join(forbidden)}"
+                    attributes, f"is not allowed to modify labels: {', '.join(label_keys)}"
                 )
             if meta.owner_references(new) != meta.owner_references(old):
                 raise plugin.forbidden_error(
@@ -257,22 +261,26 @@ class NodeRestriction(plugin.Plugin):
         if attributes.operation != "CREATE" or attributes.subresource != "token":
             return
         spec = (attributes.object or {}).get("spec") or {}
-        bound = spec.get("boundObjectRef") or {}
-        if (bound.get("apiVersion"), bound.get("kind")) != ("v1", "Pod") or not bound.get("name"):
+        bound_object_ref = spec.get("boundObjectRef") or {}
+        if (bound_object_ref.get("apiVersion"), bound_object_ref.get("kind")) != (
+            "v1",
+            "Pod",
+        ) or not bound_object_ref.get("name"):
             raise plugin.forbidden_error(attributes, "node requested token not bound to a pod")
-        if not bound.get("uid"):
+        if not bound_object_ref.get("uid"):
             raise plugin.forbidden_error(attributes, "node requested token with a pod binding without a uid")
-        pod = await self._object_cache.get("pods", attributes.namespace, bound["name"])
+        pod = await self._object_cache.get("pods", attributes.namespace, bound_object_ref["name"])
         if pod is not None and not (pod.get("spec") or {}).get("nodeName"):
             # The kubelet may have seen the binding on another API server whose cache is ahead.
             await self._object_cache.store.wait_until_fresh()
-            pod = await self._object_cache.get("pods", attributes.namespace, bound["name"])
+            pod = await self._object_cache.get("pods", attributes.namespace, bound_object_ref["name"])
         if pod is None:
-            raise errors.not_found("pods", bound["name"])
-        if bound["uid"] != meta.uid_of(pod):
+            raise errors.not_found("pods", bound_object_ref["name"])
+        if bound_object_ref["uid"] != meta.uid_of(pod):
             raise plugin.forbidden_error(
                 attributes,
-                f"the UID in the bound object reference ({bound['uid']}) does not match the UID in record. "
+                "the UID in the bound object reference "
+                f"({bound_object_ref['uid']}) does not match the UID in record. "
                 "The object might have been deleted and then recreated",
             )
         if (pod.get("spec") or {}).get("nodeName") != name:
@@ -283,11 +291,11 @@ class NodeRestriction(plugin.Plugin):
         audience, *extra_audiences = spec.get("audiences") or ("",)
         if extra_audiences:
             raise plugin.forbidden_error(attributes, "node may only request 0 or 1 audiences")
-        missing: list[str] = []
-        if audience in self._pod_token_audiences(pod, missing):
+        lookup_errors: list[str] = []
+        if audience in self._pod_token_audiences(pod, lookup_errors):
             return
-        if missing:
-            causes = list(dict.fromkeys(missing))
+        if lookup_errors:
+            causes = list(dict.fromkeys(lookup_errors))
             cause = causes[0] if len(causes) == 1 else f"[{', '.join(causes)}]"
             raise plugin.forbidden_error(attributes, f'error validating audience "{audience}": {cause}')
         if not await self._is_node_authorized(
@@ -316,25 +324,25 @@ class NodeRestriction(plugin.Plugin):
         )
         return (await self._authorizer.authorize(authz_attributes)).allowed
 
-    def _pod_token_audiences(self, pod: Object, missing: list[str]) -> Iterator[str]:
+    def _pod_token_audiences(self, pod: Object, lookup_errors: list[str]) -> Iterator[str]:
         """Yields the token audiences that the pod's volumes or their CSI drivers request.
 
-        ``missing`` gets a message for each object that a volume names but that does not exist.
+        ``lookup_errors`` gets a message for each object that a volume names but that does not exist.
         """
         for volume in (pod.get("spec") or {}).get("volumes") or ():
             for source in (volume.get("projected") or {}).get("sources") or ():
                 if source.get("serviceAccountToken") is not None:
                     yield source["serviceAccountToken"].get("audience") or ""
             driver_name = (volume.get("csi") or {}).get("driver") or self._pvc_csi_driver(
-                pod, volume, missing
+                pod, volume, lookup_errors
             )
             driver = self._object_cache.peek("csidrivers", "", driver_name) if driver_name else None
             if driver_name and driver is None:
-                missing.append(f'csidriver.storage.k8s.io "{driver_name}" not found')
+                lookup_errors.append(f'csidriver.storage.k8s.io "{driver_name}" not found')
             for request in ((driver or {}).get("spec") or {}).get("tokenRequests") or ():
                 yield request.get("audience") or ""
 
-    def _pvc_csi_driver(self, pod: Object, volume: Object, missing: list[str]) -> str:
+    def _pvc_csi_driver(self, pod: Object, volume: Object, lookup_errors: list[str]) -> str:
         name = (volume.get("persistentVolumeClaim") or {}).get("claimName")
         if not name and "ephemeral" in volume:
             name = f"{meta.name_of(pod)}-{volume['name']}"
@@ -342,12 +350,12 @@ class NodeRestriction(plugin.Plugin):
             self._object_cache.peek("persistentvolumeclaims", meta.namespace_of(pod), name) if name else None
         )
         volume_name = ((claim or {}).get("spec") or {}).get("volumeName")
-        bound = self._object_cache.peek("persistentvolumes", "", volume_name) if volume_name else None
+        bound_volume = self._object_cache.peek("persistentvolumes", "", volume_name) if volume_name else None
         if name and claim is None:
-            missing.append(f'persistentvolumeclaim "{name}" not found')
-        elif name and bound is None:
-            missing.append(f'persistentvolume "{volume_name or ""}" not found')
-        return str((((bound or {}).get("spec") or {}).get("csi") or {}).get("driver") or "")
+            lookup_errors.append(f'persistentvolumeclaim "{name}" not found')
+        elif name and bound_volume is None:
+            lookup_errors.append(f'persistentvolume "{volume_name or ""}" not found')
+        return str((((bound_volume or {}).get("spec") or {}).get("csi") or {}).get("driver") or "")
 
     # -- Leases, CSINodes, ResourceSlices and certificate requests
 
@@ -378,13 +386,13 @@ class NodeRestriction(plugin.Plugin):
         pod_spec = await pod_certificate_restriction.requested_pod_spec(self._object_cache, name, attributes)
         pod_name, account_name = spec["podName"], spec["serviceAccountName"]
         signer = str(spec.get("signerName") or "")
-        mounted = any(
+        mounts_signer = any(
             (source.get("podCertificate") or {}).get("signerName") == signer
             for volume in pod_spec.get("volumes") or ()
             for source in (volume.get("projected") or {}).get("sources") or ()
         )
         verb = "request-serviceaccounts-podcertificate-signer"
-        if not mounted and not await self._is_node_authorized(
+        if not mounts_signer and not await self._is_node_authorized(
             verb, signer.replace("/", ":"), account_name, attributes
         ):
             raise plugin.forbidden_error(
@@ -448,8 +456,8 @@ def _pvc_immutable_fields(claim: Object) -> Object:
 
 
 def _forbidden_labels(new: Mapping[str, str], old: Mapping[str, str]) -> list[str]:
-    changed = {key for key in {*new, *old} if new.get(key) != old.get(key)}
-    return sorted(_restricted_label_keys(changed))
+    changed_keys = {key for key in {*new, *old} if new.get(key) != old.get(key)}
+    return sorted(_restricted_label_keys(changed_keys))
 
 
 def _restricted_label_keys(keys: Iterable[str]) -> Iterator[str]:
@@ -458,7 +466,9 @@ def _restricted_label_keys(keys: Iterable[str]) -> Iterator[str]:
         if _is_within_domain(namespace, NODE_RESTRICTION_LABELS) or (
             (_is_within_domain(namespace, "kubernetes.io") or _is_within_domain(namespace, "k8s.io"))
             and key not in _ALLOWED_LABELS
-            and not any(_is_within_domain(namespace, allowed) for allowed in _ALLOWED_NAMESPACES)
+            and not any(
+                _is_within_domain(namespace, allowed_domain) for allowed_domain in _ALLOWED_NAMESPACES
+            )
         ):
             yield key
 

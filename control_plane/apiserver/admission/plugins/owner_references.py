@@ -40,18 +40,18 @@ class OwnerReferencesPermissionEnforcement(plugin.Plugin):
             return
         if attributes.operation != "CREATE":
             await self._check_delete_permission(attributes)
-        blocking = _newly_blocking_references(new, old)
-        if not blocking or await self._can_finalize_any_resource(attributes):
+        blocking_references = _newly_blocking_references(new, old)
+        if not blocking_references or await self._can_finalize_any_resource(attributes):
             return
         pacer = offloading.Pacer()
-        for reference in blocking:
+        for reference in blocking_references:
             if pacer.is_pause_due:
                 await pacer.pause()
             await self._check_finalizer_permission(attributes, reference)
 
     async def _can_finalize_any_resource(self, attributes: AdmissionAttributes) -> bool:
         """Such a user can also name an owner whose kind is not served yet, as a restore may."""
-        anything = interface.AuthorizationAttributes(
+        wildcard_attributes = interface.AuthorizationAttributes(
             user=attributes.context.user,
             verb="update",
             is_resource_request=True,
@@ -61,7 +61,7 @@ class OwnerReferencesPermissionEnforcement(plugin.Plugin):
             subresource="finalizers",
             name="*",
         )
-        return (await self._authorizer.authorize(anything)).allowed
+        return (await self._authorizer.authorize(wildcard_attributes)).allowed
 
     async def _check_delete_permission(self, attributes: AdmissionAttributes) -> None:
         authz_attributes = interface.AuthorizationAttributes(
@@ -119,5 +119,9 @@ def _owner_references(obj: Object | None) -> list[v1.OwnerReference]:
 def _newly_blocking_references(
     new: Iterable[v1.OwnerReference], old: Iterable[v1.OwnerReference]
 ) -> list[v1.OwnerReference]:
-    before = {reference.get("uid") for reference in old if reference.get("blockOwnerDeletion")}
-    return [r for r in new if r.get("blockOwnerDeletion") and r.get("uid") not in before]
+    old_blocking_uids = {reference.get("uid") for reference in old if reference.get("blockOwnerDeletion")}
+    return [
+        reference
+        for reference in new
+        if reference.get("blockOwnerDeletion") and reference.get("uid") not in old_blocking_uids
+    ]

@@ -26,9 +26,9 @@ def read_configuration(document: Object | None) -> dict[str, str]:
     """
     if document is None:
         return {}
-    unknown = sorted(set(document) - {SECTION})
-    if unknown:
-        raise ValueError(f"PodNodeSelector: unknown field {unknown[0]!r} (did you mean {SECTION!r}?)")
+    unknown_keys = sorted(set(document) - {SECTION})
+    if unknown_keys:
+        raise ValueError(f"PodNodeSelector: unknown field {unknown_keys[0]!r} (did you mean {SECTION!r}?)")
     section = document.get(SECTION) or {}
     if not isinstance(section, dict) or not all(isinstance(value, str) for value in section.values()):
         raise ValueError(f"PodNodeSelector: {SECTION}: expected a map of namespaces to node selectors")
@@ -53,8 +53,13 @@ def parse_selector_labels(selector: str) -> dict[str, str]:
         if len(parts) != 2:
             raise ValueError(f"invalid selector: [{' '.join(parts)}]")
         key, value = parts[0].strip(), parts[1].strip()
-        problems = [errors.field_invalid("<nil>", key, m) for m in validation_names.is_qualified_name(key)]
-        problems += [errors.field_invalid("<nil>", value, m) for m in validation_names.is_label_value(value)]
+        problems = [
+            errors.field_invalid("<nil>", key, message) for message in validation_names.is_qualified_name(key)
+        ]
+        problems += [
+            errors.field_invalid("<nil>", value, message)
+            for message in validation_names.is_label_value(value)
+        ]
         if problems:
             raise ValueError(str(problems[0]))
         labels[key] = value

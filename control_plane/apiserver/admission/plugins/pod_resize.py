@@ -65,12 +65,12 @@ class PodResizeValidator(plugin.Plugin):
         allocatable = (node.get("status") or {}).get("allocatable") or {}
         problems = []
         for resource, amount in (("cpu", quantity.milli_value), ("memory", quantity.value)):
-            requested_amount, available = (
+            requested_amount, available_amount = (
                 amount(requests.get(resource, "0")),
                 amount(allocatable.get(resource, "0")),
             )
-            if requested_amount > available:
-                problems.append(f"{resource}, requested: {requested_amount}, allocatable: {available}")
+            if requested_amount > available_amount:
+                problems.append(f"{resource}, requested: {requested_amount}, allocatable: {available_amount}")
         if problems:
             detail = f"node didn't have enough allocatable resources: {'; '.join(problems)}"
             raise _infeasible_resize_error(attributes, "NodeCapacity", detail)
@@ -92,24 +92,25 @@ class NodeDeclaredFeatureValidator(plugin.Plugin):
         features = required_node_features(attributes.old_object or {}, attributes.object or {})
         if not features:
             return
-        declared = (_get_node(self._object_cache, attributes, name).get("status") or {}).get(
+        declared_features = (_get_node(self._object_cache, attributes, name).get("status") or {}).get(
             "declaredFeatures"
         ) or ()
-        missing = [feature for feature in features if feature not in declared]
-        if missing:
+        missing_features = [feature for feature in features if feature not in declared_features]
+        if missing_features:
             raise plugin.forbidden_error(
                 attributes,
-                f'pod update requires features {", ".join(missing)} which are not available on node "{name}"',
+                f"pod update requires features {', '.join(missing_features)} "
+                f'which are not available on node "{name}"',
             )
 
 
 def required_node_features(old: Object, new: Object) -> list[str]:
     """Returns the node features that a pod update requires, in upstream's order."""
-    before, after = old.get("spec") or {}, new.get("spec") or {}
+    old_spec, new_spec = old.get("spec") or {}, new.get("spec") or {}
     features = []
-    if (before.get("resources") or None) != (after.get("resources") or None):
+    if (old_spec.get("resources") or None) != (new_spec.get("resources") or None):
         features.append(POD_LEVEL_RESIZE_FEATURE)
-    pairs = zip(before.get("initContainers") or (), after.get("initContainers") or (), strict=False)
+    pairs = zip(old_spec.get("initContainers") or (), new_spec.get("initContainers") or (), strict=False)
     if any(
         old_container.get("restartPolicy") != "Always"
         and old_container.get("resources") != right.get("resources")

@@ -55,9 +55,9 @@ class PodSecurity(plugin.Plugin):
         if attributes.resource == "namespaces":
             self._validate_namespace(attributes, attributes.object)
             return
-        exempt = self._exemption_reason(attributes)
-        if exempt:
-            attributes.context.audit_annotations[policy.PREFIX + "exempt"] = exempt
+        exempt_reason = self._exemption_reason(attributes)
+        if exempt_reason:
+            attributes.context.audit_annotations[policy.PREFIX + "exempt"] = exempt_reason
             metrics.count_exemption(attributes)
             return
         namespace = await self._object_cache.get("namespaces", "", attributes.namespace)
@@ -77,8 +77,8 @@ class PodSecurity(plugin.Plugin):
             return
         template: Object | None = attributes.object
         if is_pod:
-            old = attributes.old_object or {}
-            if attributes.operation == "UPDATE" and not _is_significant_update(old, attributes.object):
+            old_pod = attributes.old_object or {}
+            if attributes.operation == "UPDATE" and not _is_significant_update(old_pod, attributes.object):
                 return
         else:
             for field in _TEMPLATES[plugin.Target(attributes.group, attributes.resource)]:
@@ -115,48 +115,54 @@ class PodSecurity(plugin.Plugin):
             annotations[policy.PREFIX + "enforce-policy"] = str(ns_policy.enforce)
             rejection = ns_policy.enforce.describe_violations(pod)
             metrics.count_evaluation(attributes, "enforce", ns_policy.enforce, allowed=not rejection)
-        audit = (
+        audit_violations = (
             rejection
             if enforce and ns_policy.audit == ns_policy.enforce
             else ns_policy.audit.describe_violations(pod)
         )
-        if audit:
+        if audit_violations:
             metrics.count_evaluation(attributes, "audit", ns_policy.audit, allowed=False)
-            text = f'would violate PodSecurity "{ns_policy.audit}": {audit}'
+            text = f'would violate PodSecurity "{ns_policy.audit}": {audit_violations}'
             annotations[policy.PREFIX + "audit-violations"] = text
         if rejection:
             raise plugin.forbidden_error(
                 attributes, f'violates PodSecurity "{ns_policy.enforce}": {rejection}'
             )
-        warn = audit if ns_policy.warn == ns_policy.audit else ns_policy.warn.describe_violations(pod)
-        if warn:
+        warn_violations = (
+            audit_violations if ns_policy.warn == ns_policy.audit else ns_policy.warn.describe_violations(pod)
+        )
+        if warn_violations:
             metrics.count_evaluation(attributes, "warn", ns_policy.warn, allowed=False)
-            attributes.context.warnings.append(f'would violate PodSecurity "{ns_policy.warn}": {warn}')
+            attributes.context.warnings.append(
+                f'would violate PodSecurity "{ns_policy.warn}": {warn_violations}'
+            )
 
     def _validate_namespace(self, attributes: AdmissionAttributes, namespace: Object) -> None:
         if attributes.subresource:
             return
         name, defaults = meta.name_of(namespace), self._configuration.defaults
-        new, problems = policy.from_namespace_labels(meta.labels_of(namespace), defaults)
+        new_policy, problems = policy.from_namespace_labels(meta.labels_of(namespace), defaults)
         if attributes.operation == "CREATE":
             if problems:
                 raise errors.invalid("Namespace", name, problems)
-            self._warn_about_exemption(attributes, name, new)
+            self._warn_about_exemption(attributes, name, new_policy)
             return
         old, old_problems = policy.from_namespace_labels(
             meta.labels_of(attributes.old_object or {}), defaults
         )
         if problems and problems != old_problems:
             raise errors.invalid("Namespace", name, problems)
-        if new != old:
-            self._warn_about_exemption(attributes, name, new)
-        if new.enforce == old.enforce or new.enforce.level == "privileged":
+        if new_policy != old:
+            self._warn_about_exemption(attributes, name, new_policy)
+        if new_policy.enforce == old.enforce or new_policy.enforce.level == "privileged":
             return
         levels = policy.LEVELS
-        relaxed = levels.index(new.enforce.level) <= levels.index(old.enforce.level)
-        if (new.enforce.version == old.enforce.version and relaxed) or self._is_exempt_namespace(name):
+        is_relaxed = levels.index(new_policy.enforce.level) <= levels.index(old.enforce.level)
+        if (new_policy.enforce.version == old.enforce.version and is_relaxed) or self._is_exempt_namespace(
+            name
+        ):
             return
-        attributes.context.warnings.extend(self._existing_pod_warnings(name, new.enforce))
+        attributes.context.warnings.extend(self._existing_pod_warnings(name, new_policy.enforce))
 
     def _is_exempt_namespace(self, name: str) -> bool:
         return name in self._configuration.exemptions.namespaces
@@ -176,16 +182,16 @@ class PodSecurity(plugin.Plugin):
                     "ignored"
                 )
 
-    def _existing_pod_warnings(self, namespace: str, enforce: policy.LevelVersion) -> list[str]:
+    def _existing_pod_warnings(self, namespace: str, enforce_level: policy.LevelVersion) -> list[str]:
         """Returns warnings for existing pods that violate the level, grouped by violation."""
         by_violations: dict[str, list[str]] = {}
         entries = self._object_cache.store.scan("pods", namespace)
-        exempt = self._configuration.exemptions.runtime_classes
+        exempt_classes = self._configuration.exemptions.runtime_classes
         for entry in entries[:MAX_EXISTING_PODS_CHECKED]:
             pod = entry.decode()
-            if exempt and (pod.get("spec") or {}).get("runtimeClassName") in exempt:
+            if exempt_classes and (pod.get("spec") or {}).get("runtimeClassName") in exempt_classes:
                 continue
-            violations = enforce.violation_reasons(pod)
+            violations = enforce_level.violation_reasons(pod)
             if violations:
                 by_violations.setdefault(violations, []).append(entry.name)
         lines = []
@@ -197,7 +203,7 @@ class PodSecurity(plugin.Plugin):
         if by_violations:
             lines.append(
                 f'existing pods in namespace "{namespace}" violate the new PodSecurity enforce level '
-                f'"{enforce}"'
+                f'"{enforce_level}"'
             )
         pods = []
         for violations, names in by_violations.items():

@@ -64,9 +64,9 @@ def read_configuration(document: Object | None) -> Configuration:
         for index, toleration in enumerate(getattr(configuration, field)):
             path = f"{field}[{index}]"
             if toleration.operator not in ("", "Equal", "Exists"):
-                supported = ("Equal", "Exists")
+                supported_operators = ("Equal", "Exists")
                 problems.append(
-                    errors.field_not_supported(f"{path}.operator", toleration.operator, supported)
+                    errors.field_not_supported(f"{path}.operator", toleration.operator, supported_operators)
                 )
             if toleration.effect and toleration.effect not in _EFFECTS:
                 problems.append(errors.field_not_supported(f"{path}.effect", toleration.effect, _EFFECTS))
@@ -107,19 +107,23 @@ def is_toleration_superset(superset: Object, subset: Object) -> bool:
 
 def merge_tolerations(first: Sequence[Object], second: Sequence[Object]) -> list[Object]:
     """Concatenates two lists and drops the tolerations that another one covers."""
-    combined = [*first, *second]
-    merged: list[Object] = []
-    for index, toleration in enumerate(combined):
-        if any(is_toleration_superset(existing, toleration) for existing in merged):
-            continue
-        later = combined[index + 1 :]
+    all_tolerations = [*first, *second]
+    merged_tolerations: list[Object] = []
+    for index, toleration in enumerate(all_tolerations):
         if any(
-            not _tolerations_equal(toleration, other) and is_toleration_superset(other, toleration)
-            for other in later
+            is_toleration_superset(existing_toleration, toleration)
+            for existing_toleration in merged_tolerations
         ):
             continue
-        merged.append(toleration)
-    return merged
+        later_tolerations = all_tolerations[index + 1 :]
+        if any(
+            not _tolerations_equal(toleration, other_toleration)
+            and is_toleration_superset(other_toleration, toleration)
+            for other_toleration in later_tolerations
+        ):
+            continue
+        merged_tolerations.append(toleration)
+    return merged_tolerations
 
 
 class PodTolerationRestriction(plugin.Plugin):
@@ -142,15 +146,15 @@ class PodTolerationRestriction(plugin.Plugin):
     async def mutate(self, attributes: AdmissionAttributes) -> None:
         assert attributes.object is not None
         spec = attributes.object["spec"]
-        added: list[Object] = []
+        added_tolerations: list[Object] = []
         if attributes.operation == "CREATE":
             defaults = await self._namespace_tolerations(attributes, DEFAULTS)
-            added += self._default_tolerations if defaults is None else defaults
+            added_tolerations += self._default_tolerations if defaults is None else defaults
         if not _is_best_effort(spec):
-            added.append(_MEMORY_PRESSURE)
-        if added:
+            added_tolerations.append(_MEMORY_PRESSURE)
+        if added_tolerations:
             spec["tolerations"] = merge_tolerations(
-                spec.get("tolerations") or (), [dict(item) for item in added]
+                spec.get("tolerations") or (), [dict(item) for item in added_tolerations]
             )
         await self.validate(attributes)
 
@@ -162,7 +166,10 @@ class PodTolerationRestriction(plugin.Plugin):
         whitelist, scope = await self._namespace_tolerations(attributes, WHITELIST), "namespace"
         if whitelist is None:
             whitelist, scope = self._allowed_tolerations, "cluster"
-        if whitelist and not all(any(is_toleration_superset(w, t) for w in whitelist) for t in tolerations):
+        if whitelist and not all(
+            any(is_toleration_superset(allowed, toleration) for allowed in whitelist)
+            for toleration in tolerations
+        ):
             raise plugin.unknown_error(
                 "pod tolerations (possibly merged with namespace default tolerations) conflict with its "
                 f"{scope} whitelist"
@@ -180,10 +187,10 @@ class PodTolerationRestriction(plugin.Plugin):
             return None
         try:
             tolerations: Any = json.loads(text or "[]", object_hook=_with_canonical_keys)
-            decoded = msgspec.convert(tolerations or [], list[Toleration])
+            decoded_tolerations = msgspec.convert(tolerations or [], list[Toleration])
         except (ValueError, msgspec.ValidationError) as error:
             raise plugin.unknown_error(str(error)) from error
-        return [msgspec.to_builtins(toleration) for toleration in decoded]
+        return [msgspec.to_builtins(toleration) for toleration in decoded_tolerations]
 
 
 def _with_canonical_keys(toleration: Object) -> Object:

@@ -34,10 +34,10 @@ class Priority(plugin.Plugin):
         spec = attributes.object["spec"]
         if attributes.operation == "UPDATE":
             # Clients that do not know these fields drop them.
-            old = (attributes.old_object or {}).get("spec") or {}
+            old_spec = (attributes.old_object or {}).get("spec") or {}
             for field in ("priority", "preemptionPolicy"):
-                if spec.get(field) is None and old.get(field) is not None:
-                    spec[field] = old[field]
+                if spec.get(field) is None and old_spec.get(field) is not None:
+                    spec[field] = old_spec[field]
             return
         name = spec.get("priorityClassName")
         if name:
@@ -92,9 +92,13 @@ class Priority(plugin.Plugin):
         """Returns the default class. If concurrent writes created several, the lowest value wins."""
         entries = self._object_cache.store.scan("priorityclasses")
         if entries != self._cached_default_class[0]:
-            defaults = [c for c in self._object_cache.list("priorityclasses") if c.get("globalDefault")]
+            defaults = [
+                priority_class
+                for priority_class in self._object_cache.list("priorityclasses")
+                if priority_class.get("globalDefault")
+            ]
             self._cached_default_class = (
                 entries,
-                min(defaults, key=lambda c: int(c.get("value") or 0), default=None),
+                min(defaults, key=lambda priority_class: int(priority_class.get("value") or 0), default=None),
             )
         return self._cached_default_class[1]

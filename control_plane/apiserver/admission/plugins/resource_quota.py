@@ -82,11 +82,11 @@ def read_configuration(document: Object | None) -> tuple[LimitedResource, ...]:
         actual_type = f"{document.get('apiVersion')}, {document.get('kind')}"
         raise ValueError(f"ResourceQuota: expected {API_VERSIONS[0]}, {kinds[0]}, found {actual_type}")
     body = {key: value for key, value in document.items() if key not in ("apiVersion", "kind", "metadata")}
-    limited = configfile.decode(body, _ConfigurationFile, "ResourceQuota").limited_resources
-    for index, item in enumerate(limited):
+    limited_resources = configfile.decode(body, _ConfigurationFile, "ResourceQuota").limited_resources
+    for index, item in enumerate(limited_resources):
         if not item.resource:
             raise ValueError(f"ResourceQuota: limitedResources[{index}].resource: Required value")
-    return limited
+    return limited_resources
 
 
 class ResourceQuota(plugin.Plugin):
@@ -140,17 +140,17 @@ class ResourceQuota(plugin.Plugin):
             raise plugin.unknown_error(f"insufficient quota to match these scopes: [{names_text}]")
         reservations = []
         for entry, quota, names in matching_quotas:
-            old = self._old_object_if_counted(attributes, quota)
-            if (group, resource) == ("", "pods") and (old is None or attributes.subresource):
-                missing = await offloading.run(_describe_missing_resources, obj, names)
-                if missing:
+            old_obj = self._old_object_if_counted(attributes, quota)
+            if (group, resource) == ("", "pods") and (old_obj is None or attributes.subresource):
+                missing_resources = await offloading.run(_describe_missing_resources, obj, names)
+                if missing_resources:
                     raise plugin.forbidden_error(
-                        attributes, f"failed quota: {entry.name}: must specify {missing}"
+                        attributes, f"failed quota: {entry.name}: must specify {missing_resources}"
                     )
             if resource == "pods":  # Other kinds read the store, which a worker must not do.
-                delta = await offloading.run(_usage_increase, group, resource, obj, old, store)
+                delta = await offloading.run(_usage_increase, group, resource, obj, old_obj, store)
             else:
-                delta = _usage_increase(group, resource, obj, old, store)
+                delta = _usage_increase(group, resource, obj, old_obj, store)
             delta = {name: amount for name, amount in delta.items() if name in names}
             if delta:
                 reservations.append((quota, delta))
@@ -188,10 +188,10 @@ class ResourceQuota(plugin.Plugin):
 
     def _old_object_if_counted(self, attributes: AdmissionAttributes, quota: Object) -> Object | None:
         """Returns the old object if this quota already counts it, otherwise None."""
-        old = attributes.old_object if attributes.operation == "UPDATE" else None
-        if old is None or not matches_scopes(quota, attributes.group, attributes.resource, old):
+        old_obj = attributes.old_object if attributes.operation == "UPDATE" else None
+        if old_obj is None or not matches_scopes(quota, attributes.group, attributes.resource, old_obj):
             return None
-        return old
+        return old_obj
 
     async def _reserve_usage(
         self, attributes: AdmissionAttributes, quota: Object, delta: usage.Usage, *, dry_run: bool
@@ -199,37 +199,44 @@ class ResourceQuota(plugin.Plugin):
         namespace, name = attributes.namespace, quota["metadata"]["name"]
         store = self._object_cache.store
 
-        async def add_reservation(current: Object | None, revision: int) -> Object:
-            assert current is not None
-            hard = (current.get("spec") or {}).get("hard") or {}
-            quota_usage = status.fill_missing_usage(current, store)
-            new = {
+        async def add_reservation(current_quota: Object | None, revision: int) -> Object:
+            assert current_quota is not None
+            hard_limits = (current_quota.get("spec") or {}).get("hard") or {}
+            quota_usage = status.fill_missing_usage(current_quota, store)
+            new_usage = {
                 key: quantity.add(quota_usage[key], amount)
                 for key, amount in delta.items()
                 if key in quota_usage
             }
-            exceeded = {k for k, amount in new.items() if quantity.parse(amount) > quantity.parse(hard[k])}
-            if exceeded:
+            exceeded_resources = {
+                resource
+                for resource, amount in new_usage.items()
+                if quantity.parse(amount) > quantity.parse(hard_limits[resource])
+            }
+            if exceeded_resources:
                 raise plugin.forbidden_error(
                     attributes,
-                    f"exceeded quota: {name}, requested: {_format_amounts(delta, exceeded)}, "
-                    f"used: {_format_amounts(quota_usage, exceeded)}, "
-                    f"limited: {_format_amounts(hard, exceeded)}",
+                    f"exceeded quota: {name}, requested: {_format_amounts(delta, exceeded_resources)}, "
+                    f"used: {_format_amounts(quota_usage, exceeded_resources)}, "
+                    f"limited: {_format_amounts(hard_limits, exceeded_resources)}",
                 )
-            return {**current, "status": {"hard": dict(hard), "used": {**quota_usage, **new}}}
+            return {
+                **current_quota,
+                "status": {"hard": dict(hard_limits), "used": {**quota_usage, **new_usage}},
+            }
 
         if dry_run:
-            current = self._object_cache.peek(status.PREFIX, namespace, name)
-            if current is not None:
-                await add_reservation(current, 0)
+            current_quota = self._object_cache.peek(status.PREFIX, namespace, name)
+            if current_quota is not None:
+                await add_reservation(current_quota, 0)
             return
         try:
-            reserved = await store.update(status.PREFIX, namespace, name, add_reservation)
+            reserved_quota = await store.update(status.PREFIX, namespace, name, add_reservation)
         except KeyError:
             # The quota was deleted concurrently.
             return
         if len(attributes.context.guards) < _MAX_GUARDS:
-            attributes.context.guards.append((status.fence_key(namespace, name), reserved.revision))
+            attributes.context.guards.append((status.fence_key(namespace, name), reserved_quota.revision))
 
 
 def _usage_increase(group: str, resource: str, obj: Object, old: Object | None, store: Store) -> usage.Usage:
@@ -250,14 +257,15 @@ def _describe_missing_resources(pod: Object, names: set[str]) -> str:
     pod_level = spec.get("resources") or {}
     if pod_level.get("requests") or pod_level.get("limits"):
         return ""
-    missing: dict[str, list[str]] = {}
+    containers_by_resource: dict[str, list[str]] = {}
     for name in sorted(names & _MUST_SPECIFY):
         field, dot, resource = name.partition(".")
         if not dot:
             field, resource = "requests", name
         for container in (*(spec.get("containers") or ()), *(spec.get("initContainers") or ())):
             if resource not in ((container.get("resources") or {}).get(field) or {}):
-                missing.setdefault(name, []).append(str(container.get("name")))
+                containers_by_resource.setdefault(name, []).append(str(container.get("name")))
     return "; ".join(
-        f"{name} for: {','.join(sorted(containers))}" for name, containers in sorted(missing.items())
+        f"{name} for: {','.join(sorted(containers))}"
+        for name, containers in sorted(containers_by_resource.items())
     )

@@ -58,9 +58,9 @@ class RuntimeClass(plugin.Plugin):
                 )
         if selector:
             spec["nodeSelector"] = {**pod_selector, **selector}
-        if added := [dict(toleration) for toleration in scheduling.get("tolerations") or ()]:
+        if added_tolerations := [dict(toleration) for toleration in scheduling.get("tolerations") or ()]:
             spec["tolerations"] = pod_toleration_restriction.merge_tolerations(
-                spec.get("tolerations") or [], added
+                spec.get("tolerations") or [], added_tolerations
             )
 
     async def validate(self, attributes: AdmissionAttributes) -> None:
@@ -70,13 +70,13 @@ class RuntimeClass(plugin.Plugin):
         if not overhead and not spec.get("runtimeClassName"):
             return
         runtime_class = await self._get_runtime_class(attributes, spec)
-        defined = ((runtime_class or {}).get("overhead") or {}).get("podFixed") or {}
-        if overhead and not defined:
+        class_overhead = ((runtime_class or {}).get("overhead") or {}).get("podFixed") or {}
+        if overhead and not class_overhead:
             raise plugin.forbidden_error(
                 attributes,
                 "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead",
             )
-        if defined and not _are_quantities_equal(overhead, defined):
+        if class_overhead and not _are_quantities_equal(overhead, class_overhead):
             raise plugin.forbidden_error(
                 attributes, "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead"
             )

@@ -80,9 +80,9 @@ class ServiceAccount(plugin.Plugin):
 
     async def _get_service_account(self, attributes: AdmissionAttributes, name: str) -> Object:
         namespace = attributes.namespace
-        for pause in (0.0, *(DEFAULT_ACCOUNT_RETRY_DELAYS if name == DEFAULT else ())):
-            if pause:
-                await self._clock.sleep(pause)
+        for pause_seconds in (0.0, *(DEFAULT_ACCOUNT_RETRY_DELAYS if name == DEFAULT else ())):
+            if pause_seconds:
+                await self._clock.sleep(pause_seconds)
             account = await self._object_cache.get("serviceaccounts", namespace, name)
             if account is not None:
                 return account
@@ -95,8 +95,10 @@ class ServiceAccount(plugin.Plugin):
 
     def _mount_token(self, spec: Object) -> None:
         volumes = spec.get("volumes") or []
-        existing = next((v["name"] for v in volumes if v.get("name", "").startswith(VOLUME_PREFIX)), None)
-        name = existing or VOLUME_PREFIX + "".join(self._random.choices(_ALPHABET, k=5))
+        existing_volume_name = next(
+            (volume["name"] for volume in volumes if volume.get("name", "").startswith(VOLUME_PREFIX)), None
+        )
+        name = existing_volume_name or VOLUME_PREFIX + "".join(self._random.choices(_ALPHABET, k=5))
         is_token_mounted = False
         for field in ("initContainers", "containers"):
             for container in spec.get(field) or ():
@@ -108,7 +110,7 @@ class ServiceAccount(plugin.Plugin):
                     {"name": name, "readOnly": True, "mountPath": MOUNT_PATH},
                 ]
                 is_token_mounted = True
-        if is_token_mounted and existing is None:
+        if is_token_mounted and existing_volume_name is None:
             spec["volumes"] = [*volumes, token_volume(name)]
 
 
@@ -147,17 +149,17 @@ def _check_mirror_pod(attributes: AdmissionAttributes, spec: Object) -> None:
 
 def _check_mountable_secrets(attributes: AdmissionAttributes, spec: Object, account: Object) -> None:
     name = spec.get("serviceAccountName") or DEFAULT
-    mountable = {reference.get("name") for reference in account.get("secrets") or ()}
+    mountable_secrets = {reference.get("name") for reference in account.get("secrets") or ()}
     for secret, description in _secret_references(spec):
-        if secret not in mountable:
+        if secret not in mountable_secrets:
             detail = (
                 f'{description} secret.secretName="{secret}" is not allowed because '
                 f"service account {name} does not reference that secret"
             )
             raise plugin.forbidden_error(attributes, detail)
-    pullable = {reference.get("name") for reference in account.get("imagePullSecrets") or ()}
+    pull_secrets = {reference.get("name") for reference in account.get("imagePullSecrets") or ()}
     for position, reference in enumerate(spec.get("imagePullSecrets") or ()):
-        if reference.get("name") not in pullable:
+        if reference.get("name") not in pull_secrets:
             raise plugin.forbidden_error(
                 attributes,
                 f'imagePullSecrets[{position}].name="{reference.get("name")}" is not allowed because service '

@@ -66,8 +66,8 @@ class PersistentVolumeClaimResize(plugin.Plugin):
 
     async def validate(self, attributes: AdmissionAttributes) -> None:
         old, new = attributes.old_object or {}, attributes.object or {}
-        before, after = _storage_request(old), _storage_request(new)
-        if quantity.parse(after) <= quantity.parse(before):
+        old_request, new_request = _storage_request(old), _storage_request(new)
+        if quantity.parse(new_request) <= quantity.parse(old_request):
             return
         if ((old.get("status") or {}).get("phase")) != "Bound":
             raise plugin.forbidden_error(attributes, "Only bound persistent volume claims can be expanded")

@@ -28,13 +28,13 @@ class DefaultTolerationSeconds(plugin.Plugin):
         assert attributes.object is not None
         spec = attributes.object["spec"]
         tolerations = spec.get("tolerations") or []
-        added = [
+        added_tolerations = [
             {"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}
             for key, seconds in self._toleration_seconds
             if not any(_tolerates_no_execute_taint(toleration, key) for toleration in tolerations)
         ]
-        if added:
-            spec["tolerations"] = [*tolerations, *added]
+        if added_tolerations:
+            spec["tolerations"] = [*tolerations, *added_tolerations]
 
 
 def _tolerates_no_execute_taint(toleration: Object, key: str) -> bool:
@@ -59,7 +59,10 @@ class ExtendedResourceToleration(plugin.Plugin):
         tolerations = spec.get("tolerations") or []
         for name in sorted(resources):
             toleration = {"key": name, "operator": "Exists", "effect": "NoSchedule"}
-            is_present = any(all((t.get(k) or None) == v for k, v in toleration.items()) for t in tolerations)
+            is_present = any(
+                all((existing_toleration.get(k) or None) == v for k, v in toleration.items())
+                for existing_toleration in tolerations
+            )
             if not is_present:
                 tolerations = [*tolerations, toleration]
         if tolerations:

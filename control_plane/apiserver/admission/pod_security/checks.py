@@ -131,16 +131,16 @@ def _pluralize(word: str, count: int) -> str:
     return word if count == 1 else word + "s"
 
 
-def _format_kind_and_names(kind: str, names: list[str]) -> str:
+def _format_kind_and_names(noun: str, names: list[str]) -> str:
     """Formats names as ``container "a"`` or ``containers "a", "b"``."""
-    return f"{_pluralize(kind, len(names))} {join_quoted(names)}"
+    return f"{_pluralize(noun, len(names))} {join_quoted(names)}"
 
 
-def _describe_pod_and_containers(pod: bool, names: list[str], word: str = "and") -> str:
-    parts = ["pod"] if pod else []
+def _describe_pod_and_containers(includes_pod: bool, names: list[str], conjunction: str = "and") -> str:
+    parts = ["pod"] if includes_pod else []
     if names:
         parts.append(_format_kind_and_names("container", names))
-    return f" {word} ".join(parts)
+    return f" {conjunction} ".join(parts)
 
 
 def _matching_container_names(pod: Object, predicate: Callable[[Object], Any]) -> list[str]:
@@ -169,8 +169,8 @@ def check_app_armor_profile(pod: Object, minor: int) -> Violation | None:
         setters.append(_pluralize("annotation", len(annotations)))
     if not setters:
         return None
-    kinds = {forbidden_profile_type(container) for container in _containers(pod)} | {pod_kind}
-    values = sorted(kinds - {""}) + annotations
+    profile_types = {forbidden_profile_type(container) for container in _containers(pod)} | {pod_kind}
+    values = sorted(profile_types - {""}) + annotations
     detail = f"{' and '.join(setters)} must not set AppArmor profile type to {join_quoted(values)}"
     return Violation(_pluralize("forbidden AppArmor profile", len(values)), detail)
 
@@ -186,15 +186,17 @@ def check_capabilities_baseline(pod: Object, minor: int) -> Violation | None:
     return Violation("non-default capabilities", detail)
 
 
-def _added_capabilities(pod: Object, allowed: frozenset[str]) -> tuple[list[str], list[str]]:
+def _added_capabilities(pod: Object, allowed_capabilities: frozenset[str]) -> tuple[list[str], list[str]]:
     names: list[str] = []
     capabilities: set[str] = set()
     for container in _containers(pod):
-        added = (_security_context(container).get("capabilities") or {}).get("add") or ()
-        extra = [capability for capability in added if capability not in allowed]
-        if extra:
+        added_capabilities = (_security_context(container).get("capabilities") or {}).get("add") or ()
+        extra_capabilities = [
+            capability for capability in added_capabilities if capability not in allowed_capabilities
+        ]
+        if extra_capabilities:
             names.append(str(container.get("name")))
-            capabilities.update(extra)
+            capabilities.update(extra_capabilities)
     return names, sorted(capabilities)
 
 
@@ -206,7 +208,7 @@ def check_host_namespaces(pod: Object, minor: int) -> Violation | None:
 
 def check_host_path_volumes(pod: Object, minor: int) -> Violation | None:
     volumes = (pod.get("spec") or {}).get("volumes") or ()
-    names = [str(v.get("name")) for v in volumes if v.get("hostPath") is not None]
+    names = [str(volume.get("name")) for volume in volumes if volume.get("hostPath") is not None]
     return Violation("hostPath volumes", _format_kind_and_names("volume", names)) if names else None
 
 
@@ -219,11 +221,11 @@ def check_host_ports(pod: Object, minor: int) -> Violation | None:
             ports |= container_ports
     if not names:
         return None
-    uses = "uses" if len(names) == 1 else "use"
+    verb_form = "uses" if len(names) == 1 else "use"
     ports_text = ", ".join(str(port) for port in sorted(ports, key=str))
     return Violation(
         "hostPort",
-        f"{_format_kind_and_names('container', names)} {uses} "
+        f"{_format_kind_and_names('container', names)} {verb_form} "
         f"{_pluralize('hostPort', len(ports))} {ports_text}",
     )
 
@@ -237,11 +239,11 @@ def check_host_probes(pod: Object, minor: int) -> Violation | None:
             hosts |= container_hosts
     if not names:
         return None
-    uses = "uses" if len(names) == 1 else "use"
+    verb_form = "uses" if len(names) == 1 else "use"
     reason = _pluralize("probe or lifecycle host", len(hosts))
     return Violation(
         "probe or lifecycle host",
-        f"{_format_kind_and_names('container', names)} {uses} {reason} {join_quoted(sorted(hosts))}",
+        f"{_format_kind_and_names('container', names)} {verb_form} {reason} {join_quoted(sorted(hosts))}",
     )
 
 
@@ -299,13 +301,13 @@ def check_selinux_options(pod: Object, minor: int) -> Violation | None:
             return True
         return bool(bad_fields)
 
-    pod_bad = has_forbidden_options(pod.get("spec") or {})
+    pod_violates = has_forbidden_options(pod.get("spec") or {})
     names = _matching_container_names(pod, has_forbidden_options)
-    if not pod_bad and not names:
+    if not pod_violates and not names:
         return None
     problems = [f"{_pluralize('type', len(types))} {join_quoted(sorted(types))}"] if types else []
     problems += [f"{field} may not be set" for field in ("user", "role") if field in fields]
-    setters = _describe_pod_and_containers(pod_bad, names)
+    setters = _describe_pod_and_containers(pod_violates, names)
     return Violation(
         "seLinuxOptions", f"{setters} set forbidden securityContext.seLinuxOptions: {'; '.join(problems)}"
     )
@@ -342,40 +344,44 @@ def check_seccomp_baseline(pod: Object, minor: int) -> Violation | None:
 
 
 def _check_seccomp_profile_types(pod: Object) -> Violation | None:
-    allowed = ("", "RuntimeDefault", "Localhost")
+    allowed_types = ("", "RuntimeDefault", "Localhost")
     pod_kind = _seccomp_profile_type(pod.get("spec") or {})
-    bad_containers = [c for c in _containers(pod) if _seccomp_profile_type(c) not in allowed]
-    pod_bad = pod_kind not in allowed
-    if not pod_bad and not bad_containers:
+    bad_containers = [
+        container for container in _containers(pod) if _seccomp_profile_type(container) not in allowed_types
+    ]
+    pod_violates = pod_kind not in allowed_types
+    if not pod_violates and not bad_containers:
         return None
-    kinds = {_seccomp_profile_type(container) for container in bad_containers} | (
-        {pod_kind} if pod_bad else set()
+    profile_types = {_seccomp_profile_type(container) for container in bad_containers} | (
+        {pod_kind} if pod_violates else set()
     )
     setters = _describe_pod_and_containers(
-        pod_bad, [str(container.get("name")) for container in bad_containers]
+        pod_violates, [str(container.get("name")) for container in bad_containers]
     )
-    detail = f"{setters} must not set securityContext.seccompProfile.type to {join_quoted(sorted(kinds))}"
+    detail = (
+        f"{setters} must not set securityContext.seccompProfile.type to {join_quoted(sorted(profile_types))}"
+    )
     return Violation("seccompProfile", detail)
 
 
 def check_sysctls(pod: Object, minor: int) -> Violation | None:
-    forbidden = [
+    forbidden_sysctls = [
         item.get("name")
         for item in _pod_security_context(pod).get("sysctls") or ()
         if _SYSCTLS.get(item.get("name") or "", 99) > minor
     ]
-    return Violation("forbidden sysctls", ", ".join(forbidden)) if forbidden else None
+    return Violation("forbidden sysctls", ", ".join(forbidden_sysctls)) if forbidden_sysctls else None
 
 
 def check_windows_host_process(pod: Object, minor: int) -> Violation | None:
     def is_host_process(owner: Object) -> Any:
         return (_security_context(owner).get("windowsOptions") or {}).get("hostProcess")
 
-    pod_bad = bool(is_host_process(pod.get("spec") or {}))
+    pod_violates = bool(is_host_process(pod.get("spec") or {}))
     names = _matching_container_names(pod, is_host_process)
-    if not pod_bad and not names:
+    if not pod_violates and not names:
         return None
-    setters = _describe_pod_and_containers(pod_bad, names)
+    setters = _describe_pod_and_containers(pod_violates, names)
     return Violation("hostProcess", f"{setters} must not set securityContext.windowsOptions.hostProcess=true")
 
 
@@ -404,17 +410,18 @@ def check_capabilities_restricted(pod: Object, minor: int) -> Violation | None:
     def is_missing_drop_all(container: Object) -> bool:
         return "ALL" not in ((_security_context(container).get("capabilities") or {}).get("drop") or ())
 
-    keeping = _matching_container_names(pod, is_missing_drop_all)
-    adding, capabilities = _added_capabilities(pod, frozenset(("NET_BIND_SERVICE",)))
+    missing_drop_all = _matching_container_names(pod, is_missing_drop_all)
+    adding_containers, capabilities = _added_capabilities(pod, frozenset(("NET_BIND_SERVICE",)))
     details = []
-    if keeping:
+    if missing_drop_all:
         details.append(
-            f"{_format_kind_and_names('container', keeping)} "
+            f"{_format_kind_and_names('container', missing_drop_all)} "
             'must set securityContext.capabilities.drop=["ALL"]'
         )
-    if adding:
+    if adding_containers:
         details.append(
-            f"{_format_kind_and_names('container', adding)} must not include {join_quoted(capabilities)} in "
+            f"{_format_kind_and_names('container', adding_containers)} "
+            f"must not include {join_quoted(capabilities)} in "
             f"securityContext.capabilities.add"
         )
     return Violation("unrestricted capabilities", "; ".join(details)) if details else None
@@ -430,25 +437,34 @@ def check_restricted_volumes(pod: Object, minor: int) -> Violation | None:
             types |= volume_types - _ALLOWED_VOLUME_TYPES
     if not names:
         return None
-    uses = "uses" if len(names) == 1 else "use"
-    kinds = f"{_pluralize('restricted volume type', len(types))} {join_quoted(sorted(types))}"
-    return Violation("restricted volume types", f"{_format_kind_and_names('volume', names)} {uses} {kinds}")
+    verb_form = "uses" if len(names) == 1 else "use"
+    types_text = f"{_pluralize('restricted volume type', len(types))} {join_quoted(sorted(types))}"
+    return Violation(
+        "restricted volume types", f"{_format_kind_and_names('volume', names)} {verb_form} {types_text}"
+    )
 
 
 def check_run_as_non_root(pod: Object, minor: int) -> Violation | None:
     if _is_in_user_namespace(pod, minor):
         return None
     pod_value = _pod_security_context(pod).get("runAsNonRoot")
-    explicit = _matching_container_names(pod, lambda c: _security_context(c).get("runAsNonRoot") is False)
+    explicit_root = _matching_container_names(
+        pod, lambda container: _security_context(container).get("runAsNonRoot") is False
+    )
     # Containers that do not set the field inherit the pod's value.
-    implicit = _matching_container_names(pod, lambda c: _security_context(c).get("runAsNonRoot") is None)
-    if pod_value is False or explicit:
-        setters = _describe_pod_and_containers(pod_value is False, explicit)
-        return Violation("runAsNonRoot != true", f"{setters} must not set securityContext.runAsNonRoot=false")
-    if pod_value or not implicit:
+    implicit_root = _matching_container_names(
+        pod, lambda container: _security_context(container).get("runAsNonRoot") is None
+    )
+    if pod_value is False or explicit_root:
+        subjects_text = _describe_pod_and_containers(pod_value is False, explicit_root)
+        return Violation(
+            "runAsNonRoot != true", f"{subjects_text} must not set securityContext.runAsNonRoot=false"
+        )
+    if pod_value or not implicit_root:
         return None
     detail = (
-        f"{_describe_pod_and_containers(True, implicit, 'or')} must set securityContext.runAsNonRoot=true"
+        f"{_describe_pod_and_containers(True, implicit_root, 'or')} "
+        "must set securityContext.runAsNonRoot=true"
     )
     return Violation("runAsNonRoot != true", detail)
 
@@ -456,12 +472,14 @@ def check_run_as_non_root(pod: Object, minor: int) -> Violation | None:
 def check_run_as_user(pod: Object, minor: int) -> Violation | None:
     if _is_in_user_namespace(pod, minor):
         return None
-    pod_bad = _pod_security_context(pod).get("runAsUser") == 0
-    names = _matching_container_names(pod, lambda c: _security_context(c).get("runAsUser") == 0)
-    if not pod_bad and not names:
+    pod_violates = _pod_security_context(pod).get("runAsUser") == 0
+    names = _matching_container_names(
+        pod, lambda container: _security_context(container).get("runAsUser") == 0
+    )
+    if not pod_violates and not names:
         return None
     return Violation(
-        "runAsUser=0", f"{_describe_pod_and_containers(pod_bad, names)} must not set runAsUser=0"
+        "runAsUser=0", f"{_describe_pod_and_containers(pod_violates, names)} must not set runAsUser=0"
     )
 
 
@@ -521,8 +539,8 @@ def evaluate(level: str, minor: int, pod: Object) -> list[Violation]:
     """
     if level == "privileged":
         return []
-    restricted = [rule for rule in RESTRICTED if rule.since <= minor] if level == "restricted" else []
-    replaced = {name for rule in restricted for name in rule.replaces}
-    baseline = [rule for rule in BASELINE if rule.since <= minor and rule.name not in replaced]
-    violations = (rule.check(pod, minor) for rule in (*baseline, *restricted))
+    restricted_rules = [rule for rule in RESTRICTED if rule.since <= minor] if level == "restricted" else []
+    replaced_rules = {name for rule in restricted_rules for name in rule.replaces}
+    baseline_rules = [rule for rule in BASELINE if rule.since <= minor and rule.name not in replaced_rules]
+    violations = (rule.check(pod, minor) for rule in (*baseline_rules, *restricted_rules))
     return [violation for violation in violations if violation is not None]

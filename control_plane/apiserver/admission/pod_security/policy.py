@@ -82,12 +82,12 @@ def from_namespace_labels(
             problems.append(errors.field_invalid(field, version, 'must be "latest" or "v1.x"'))
             version = "latest"
         modes[mode] = LevelVersion(level, version)
-    enforce, warn = modes["enforce"], modes["warn"]
-    is_enforced = labels.get(PREFIX + "enforce") in LEVELS[LEVELS.index(warn.level) + 1 :]
+    enforce_level, warn_level = modes["enforce"], modes["warn"]
+    is_enforced = labels.get(PREFIX + "enforce") in LEVELS[LEVELS.index(warn_level.level) + 1 :]
     if is_enforced and PREFIX + "warn" not in labels:
         # Otherwise a workload would be accepted silently, and only its pods would be rejected.
-        version = warn.version if PREFIX + "warn-version" in labels else enforce.version
-        modes["warn"] = LevelVersion(enforce.level, version)
+        version = warn_level.version if PREFIX + "warn-version" in labels else enforce_level.version
+        modes["warn"] = LevelVersion(enforce_level.level, version)
     return Policy(**modes), problems
 
 
@@ -139,11 +139,11 @@ def read_configuration(document: Object | None) -> Configuration:
             f"PodSecurity: expected {API_VERSIONS[0]}, PodSecurityConfiguration, found {actual_type}"
         )
     body = {key: value for key, value in document.items() if key not in ("apiVersion", "kind", "metadata")}
-    decoded = configfile.decode(body, _ConfigurationFile, "PodSecurity")
+    decoded_config = configfile.decode(body, _ConfigurationFile, "PodSecurity")
     modes: dict[str, LevelVersion] = {}
     for mode in MODES:
-        level = getattr(decoded.defaults, mode) or "privileged"
-        version = getattr(decoded.defaults, f"{mode}_version") or "latest"
+        level = getattr(decoded_config.defaults, mode) or "privileged"
+        version = getattr(decoded_config.defaults, f"{mode}_version") or "latest"
         if level not in LEVELS:
             raise ValueError(
                 f'PodSecurity: defaults.{mode}: Invalid value: "{level}": must be one of {", ".join(LEVELS)}'
@@ -152,9 +152,9 @@ def read_configuration(document: Object | None) -> Configuration:
             path = f"PodSecurity: defaults.{mode}-version"
             raise ValueError(f'{path}: Invalid value: "{version}": must be "latest" or "v1.x"')
         modes[mode] = LevelVersion(level, version)
-    for namespace in decoded.exemptions.namespaces:
+    for namespace in decoded_config.exemptions.namespaces:
         problems = validation_names.is_dns1123_label(namespace)
         if problems:
             path = "PodSecurity: exemptions.namespaces: Invalid value"
             raise ValueError(f'{path}: "{namespace}": {problems[0]}')
-    return Configuration(Policy(**modes), decoded.exemptions)
+    return Configuration(Policy(**modes), decoded_config.exemptions)

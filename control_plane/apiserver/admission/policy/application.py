@@ -29,36 +29,36 @@ async def apply(
     """Replaces the request's object. Raises: NotApplicable, StatusError."""
     assert inputs.obj is not None
     if mutation_patch.operations is not None:
-        changed = await offloading.run(_apply_json_patch, inputs.obj, mutation_patch.operations)
+        patched_obj = await offloading.run(_apply_json_patch, inputs.obj, mutation_patch.operations)
     else:
-        changed = await offloading.run(
+        patched_obj = await offloading.run(
             _merge_apply_configuration, inputs, mutation_patch.configuration or {}, kinds
         )
-    if changed is None:
+    if patched_obj is None:
         return
-    matched = inputs.matched
+    matched_resource = inputs.matched
     try:
-        result = await offloading.run(kinds.check, changed, matched)
+        result = await offloading.run(kinds.check, patched_obj, matched_resource)
     except errors.StatusError as error:
         raise errors.internal_error(error.message) from error
-    await offloading.run(kinds.default, result, matched)
+    await offloading.run(kinds.default, result, matched_resource)
     requested_resource = matching.requested_resource(attributes)
-    if matched.kind != requested_resource.kind:
-        result = await kinds.convert(result, matched, requested_resource)
+    if matched_resource.kind != requested_resource.kind:
+        result = await kinds.convert(result, matched_resource, requested_resource)
     attributes.object = result
 
 
 def _apply_json_patch(obj: Object, operations: list[Any]) -> Object | None:
     """Applies a JSON patch. Returns None if a ``test`` operation fails, which means no change."""
     try:
-        patched = patch.apply_json_patch(obj, operations)
+        patched_obj = patch.apply_json_patch(obj, operations)
     except errors.StatusError as error:
         if patch.is_failed_test_operation(error):
             return None
         raise NotApplicable(f"JSON Patch: {error.__cause__ or error.message}") from error
-    if not isinstance(patched, dict):
+    if not isinstance(patched_obj, dict):
         raise NotApplicable("JSON Patch: the patched object is not an object")
-    return patched
+    return patched_obj
 
 
 def _merge_apply_configuration(inputs: evaluation.Inputs, configuration: Object, kinds: Kinds) -> Object:
@@ -69,25 +69,25 @@ def _merge_apply_configuration(inputs: evaluation.Inputs, configuration: Object,
             f"Resource kind {_format_gvk(inputs)} not found. There can be a delay between when "
             "CustomResourceDefinitions are created and when they are available."
         )
-    applied = {
+    applied_config = {
         **configuration,
         "apiVersion": inputs.matched.kind.api_version,
         "kind": inputs.matched.kind.kind,
     }
     problems: list[str] = []
-    type_.check(applied, "", problems)
+    type_.check(applied_config, "", problems)
     if problems:
         raise NotApplicable(
             f"error applying patch: failed to convert patch object to typed object: {'; '.join(problems)}"
         )
-    atomics = _atomic_paths(type_, applied, "")
-    if atomics:
+    atomic_paths = _atomic_paths(type_, applied_config, "")
+    if atomic_paths:
         raise NotApplicable(
             "error applying patch: invalid ApplyConfiguration: may not mutate atomic arrays, maps or "
-            f"structs: {', '.join(atomics)}"
+            f"structs: {', '.join(atomic_paths)}"
         )
-    merged: Object = type_.merge(inputs.obj, applied)
-    return merged
+    merged_obj: Object = type_.merge(inputs.obj, applied_config)
+    return merged_obj
 
 
 def _atomic_paths(type_: structured.Type, value: Any, path: str) -> list[str]:

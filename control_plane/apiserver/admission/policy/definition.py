@@ -108,11 +108,13 @@ def _parse_match_criteria(resources: Object | None) -> tuple[matching.Criteria, 
 def parse_policy(obj: Object) -> Policy:
     spec: Object = obj.get("spec") or {}
     criteria, problem = _parse_match_criteria(spec.get("matchConstraints"))
-    kind = spec.get("paramKind")
+    param_kind = spec.get("paramKind")
     return Policy(
         name=meta.name_of(obj),
         criteria=criteria,
-        param_kind=None if kind is None else ParamKind(kind.get("apiVersion") or "", kind.get("kind") or ""),
+        param_kind=None
+        if param_kind is None
+        else ParamKind(param_kind.get("apiVersion") or "", param_kind.get("kind") or ""),
         conditions=_parse_conditions(spec.get("matchConditions")),
         variables=_parse_conditions(spec.get("variables")),
         validations=tuple(

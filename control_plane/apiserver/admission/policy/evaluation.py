@@ -113,57 +113,77 @@ class Evaluator:
 
     def __init__(self, policy: Policy, environments: admission.Environments | None = None) -> None:
         self.policy = policy
-        mutation = bool(policy.mutations)
-        params = policy.param_kind is not None
+        is_mutation = bool(policy.mutations)
+        has_params = policy.param_kind is not None
         compiler = (
             admission.Compiler(environments)
             if environments is not None
-            else admission.create_compiler(params=params, mutation=mutation)
+            else admission.create_compiler(params=has_params, mutation=is_mutation)
         )
         condition_compiler = admission.Compiler(
-            lambda authorizer: admission.build_admission_environment(params, authorizer, mutation)
+            lambda authorizer: admission.build_admission_environment(has_params, authorizer, is_mutation)
         )
-        compile_ = compiler.compile
+        compile_expression = compiler.compile
         self.match_conditions = [
-            (c, _compile_or_error(partial(condition_compiler.compile, c.expression, admission.CONDITION)))
-            for c in policy.conditions
+            (
+                condition,
+                _compile_or_error(
+                    partial(condition_compiler.compile, condition.expression, admission.CONDITION)
+                ),
+            )
+            for condition in policy.conditions
         ]
         self.variables = [
-            (v.name, _compile_or_error(partial(compiler.declare_variable, v.name, v.expression)))
-            for v in policy.variables
+            (
+                variable.name,
+                _compile_or_error(partial(compiler.declare_variable, variable.name, variable.expression)),
+            )
+            for variable in policy.variables
         ]
         self.validations = [
             (
-                v,
-                _compile_or_error(partial(compile_, v.expression, admission.CONDITION)),
+                validation,
+                _compile_or_error(partial(compile_expression, validation.expression, admission.CONDITION)),
                 _compile_or_error(
-                    partial(compile_, v.message_expression, admission.MESSAGE, authorizer=False)
+                    partial(
+                        compile_expression, validation.message_expression, admission.MESSAGE, authorizer=False
+                    )
                 )
-                if v.message_expression.strip()
+                if validation.message_expression.strip()
                 else None,
             )
-            for v in policy.validations
+            for validation in policy.validations
         ]
         self.audit_annotations = [
-            (a, _compile_or_error(partial(compile_, a.expression.strip(), admission.ANNOTATION)))
-            for a in policy.annotations
+            (
+                annotation,
+                _compile_or_error(
+                    partial(compile_expression, annotation.expression.strip(), admission.ANNOTATION)
+                ),
+            )
+            for annotation in policy.annotations
         ]
         self.mutations = [
-            (m, _compile_or_error(partial(compile_, m.expression, _RESULT_TYPES.get(m.patch_type))))
-            for m in policy.mutations
+            (
+                mutation,
+                _compile_or_error(
+                    partial(compile_expression, mutation.expression, _RESULT_TYPES.get(mutation.patch_type))
+                ),
+            )
+            for mutation in policy.mutations
         ]
 
     def matches(self, inputs: Inputs, check_cache: authz.CheckCache) -> MatchResult:
         """Whether all match conditions are true."""
         if not self.match_conditions:
             return MatchResult(True)
-        budget = Budget(limits.RUNTIME_CEL_COST_BUDGET_MATCH_CONDITIONS)
+        cel_budget = Budget(limits.RUNTIME_CEL_COST_BUDGET_MATCH_CONDITIONS)
         bindings = self._build_cel_bindings(inputs, check_cache)
         bindings["namespaceObject"] = None
         problems: list[str] = []
         for condition, program in self.match_conditions:
             try:
-                value = _evaluate(condition.expression, program, bindings, budget)
+                value = _evaluate(condition.expression, program, bindings, cel_budget)
             except errors.BudgetExceeded as error:
                 return MatchResult(False, len(problems), str(error))
             except EvaluationFailed as error:
@@ -181,30 +201,32 @@ class Evaluator:
     def validate(self, inputs: Inputs, check_cache: authz.CheckCache) -> Result:
         """Evaluates the match conditions, validations and audit annotations."""
         fail_closed = not self.policy.fail_open
-        matching = self.matches(inputs, check_cache)
-        if matching.failure:
-            return Result((Decision(fail_closed, matching.failure, error=True),), (), matching)
-        if not matching.fulfilled:
-            return Result((), (), matching)
-        budget = _CurrentBudget(limits.RUNTIME_CEL_COST_BUDGET)
-        bindings = self._build_cel_bindings(inputs, check_cache, budget)
+        match_result = self.matches(inputs, check_cache)
+        if match_result.failure:
+            return Result((Decision(fail_closed, match_result.failure, error=True),), (), match_result)
+        if not match_result.fulfilled:
+            return Result((), (), match_result)
+        cel_budget = _CurrentBudget(limits.RUNTIME_CEL_COST_BUDGET)
+        bindings = self._build_cel_bindings(inputs, check_cache, cel_budget)
         decisions = []
         try:
             for validation, program, message in self.validations:
-                started = time.perf_counter()
-                decision = self._evaluate_validation(validation, program, message, bindings, budget)
-                seconds = time.perf_counter() - started
+                start_time = time.perf_counter()
+                decision = self._evaluate_validation(validation, program, message, bindings, cel_budget)
+                seconds = time.perf_counter() - start_time
                 decisions.append(msgspec.structs.replace(decision, seconds=seconds))
         except errors.BudgetExceeded:
             return Result((Decision(fail_closed, _OUT_OF_BUDGET, error=True),))
         annotation_results: list[AuditAnnotationResult] = []
-        budget.cost_budget = Budget(limits.RUNTIME_CEL_COST_BUDGET)
+        cel_budget.cost_budget = Budget(limits.RUNTIME_CEL_COST_BUDGET)
         try:
             for annotation, program in self.audit_annotations:
-                annotation_results += self._evaluate_audit_annotation(annotation, program, bindings, budget)
+                annotation_results += self._evaluate_audit_annotation(
+                    annotation, program, bindings, cel_budget
+                )
         except errors.BudgetExceeded:
             return Result((Decision(fail_closed, _OUT_OF_BUDGET, error=True),))
-        return Result(tuple(decisions), tuple(annotation_results), matching)
+        return Result(tuple(decisions), tuple(annotation_results), match_result)
 
     def _evaluate_validation(
         self,
@@ -212,10 +234,10 @@ class Evaluator:
         program: Compiled,
         message: Compiled | None,
         bindings: dict[str, Any],
-        budget: _CurrentBudget,
+        cel_budget: _CurrentBudget,
     ) -> Decision:
         try:
-            value = _evaluate(validation.expression, program, bindings, budget.cost_budget)
+            value = _evaluate(validation.expression, program, bindings, cel_budget.cost_budget)
         except EvaluationFailed as error:
             return Decision(not self.policy.fail_open, str(error), error=True)
         if value is True:
@@ -223,13 +245,13 @@ class Evaluator:
         text = ""
         if isinstance(message, Program):
             try:
-                text = _sanitize_message(message.evaluate(bindings, budget.cost_budget))
+                text = _sanitize_message(message.evaluate(bindings, cel_budget.cost_budget))
             except errors.EvaluationError:
                 # Fall back to the static message or the expression text.
                 text = ""
             except errors.BudgetExceeded as error:
-                failed = f"failed messageExpression: {error}"
-                return Decision(not self.policy.fail_open, failed, error=True)
+                failure_message = f"failed messageExpression: {error}"
+                return Decision(not self.policy.fail_open, failure_message, error=True)
         text = text or validation.message.strip() or f"failed expression: {validation.expression.strip()}"
         return Decision(True, text, validation.reason or "Invalid")
 
@@ -238,19 +260,19 @@ class Evaluator:
         annotation: definition.Annotation,
         program: Compiled,
         bindings: dict[str, Any],
-        budget: _CurrentBudget,
+        cel_budget: _CurrentBudget,
     ) -> Iterable[AuditAnnotationResult]:
         try:
-            value = _evaluate(annotation.expression, program, bindings, budget.cost_budget)
+            value = _evaluate(annotation.expression, program, bindings, cel_budget.cost_budget)
         except EvaluationFailed as error:
             return () if self.policy.fail_open else (AuditAnnotationResult(annotation.key, error=str(error)),)
         if value is None or (isinstance(value, str) and not value.strip()):
             return ()
         if isinstance(value, str):
             return (AuditAnnotationResult(annotation.key, value.strip()),)
-        kind = _type_name(value)
+        type_name = _type_name(value)
         text = (
-            f"valueExpression '{annotation.expression}' resulted in unsupported return type: {kind}. "
+            f"valueExpression '{annotation.expression}' resulted in unsupported return type: {type_name}. "
             "Return type must be either string or null."
         )
         return (AuditAnnotationResult(annotation.key, error=text),)
@@ -261,12 +283,12 @@ class Evaluator:
         Raises: EvaluationFailed.
         """
         mutation, program = self.mutations[index]
-        budget = _CurrentBudget(limits.RUNTIME_CEL_COST_BUDGET)
-        bindings = self._build_cel_bindings(inputs, check_cache, budget)
+        cel_budget = _CurrentBudget(limits.RUNTIME_CEL_COST_BUDGET)
+        bindings = self._build_cel_bindings(inputs, check_cache, cel_budget)
         if isinstance(program, errors.CompileError):
             raise EvaluationFailed(str(program))
         try:
-            value = _evaluate(mutation.expression, program, bindings, budget.cost_budget)
+            value = _evaluate(mutation.expression, program, bindings, cel_budget.cost_budget)
         except errors.BudgetExceeded as error:
             raise EvaluationFailed(str(error)) from error
         if mutation.patch_type == "JSONPatch":
@@ -277,7 +299,7 @@ class Evaluator:
         return Patch(configuration=_cel_to_json(value))
 
     def _build_cel_bindings(
-        self, inputs: Inputs, check_cache: authz.CheckCache, budget: _CurrentBudget | None = None
+        self, inputs: Inputs, check_cache: authz.CheckCache, cel_budget: _CurrentBudget | None = None
     ) -> dict[str, Any]:
         authorizer = authz.Authorizer(check_cache.get_result)
         attributes = inputs.attributes
@@ -301,9 +323,9 @@ class Evaluator:
                 )
             ),
         }
-        if budget is not None and self.variables:
+        if cel_budget is not None and self.variables:
             bindings["variables"] = {
-                name: values.Lazy(_lazy_variable(name, program, bindings, budget))
+                name: values.Lazy(_lazy_variable(name, program, bindings, cel_budget))
                 for name, program in self.variables
             }
         return bindings
@@ -324,14 +346,14 @@ class _CurrentBudget:
         self.cost_budget = Budget(limit)
 
 
-def _compile_or_error(compile_: Callable[[], Program]) -> Compiled:
+def _compile_or_error(compile_expression: Callable[[], Program]) -> Compiled:
     try:
-        return compile_()
+        return compile_expression()
     except errors.CompileError as error:
         return error
 
 
-def _evaluate(expression: str, program: Compiled, bindings: dict[str, Any], budget: Budget) -> Any:
+def _evaluate(expression: str, program: Compiled, bindings: dict[str, Any], cel_budget: Budget) -> Any:
     """Evaluates one expression within the cost budget.
 
     Raises: EvaluationFailed, BudgetExceeded.
@@ -339,19 +361,19 @@ def _evaluate(expression: str, program: Compiled, bindings: dict[str, Any], budg
     if isinstance(program, errors.CompileError):
         raise EvaluationFailed(f"compilation error: {program}")
     try:
-        return program.evaluate(bindings, budget)
+        return program.evaluate(bindings, cel_budget)
     except errors.EvaluationError as error:
         raise EvaluationFailed(f"expression '{expression}' resulted in error: {error}") from error
 
 
 def _lazy_variable(
-    name: str, program: Compiled, bindings: dict[str, Any], budget: _CurrentBudget
+    name: str, program: Compiled, bindings: dict[str, Any], cel_budget: _CurrentBudget
 ) -> Callable[[], Any]:
     def evaluate_variable() -> Any:
         if isinstance(program, errors.CompileError):
             raise errors.EvaluationError(f'composited variable "{name}" fails to compile: {program}')
         try:
-            return program.evaluate(bindings, budget.cost_budget)
+            return program.evaluate(bindings, cel_budget.cost_budget)
         except errors.EvaluationError as error:
             raise errors.EvaluationError(
                 f'composited variable "{name}" fails to evaluate: {error}'

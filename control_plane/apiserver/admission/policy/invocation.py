@@ -31,8 +31,8 @@ def get_evaluator(hook: Hook) -> evaluation.Evaluator:
         from control_plane.apiserver.admission.policy import evaluation
 
         hook.evaluator = evaluation.Evaluator(hook.policy)
-    cached: evaluation.Evaluator = hook.evaluator
-    return cached
+    cached_evaluator: evaluation.Evaluator = hook.evaluator
+    return cached_evaluator
 
 
 def record_match_metrics(matching_: evaluation.MatchResult, policy: str, phase: str, operation: str) -> None:
@@ -69,13 +69,13 @@ class Invocations:
         """
         from control_plane.apiserver.admission.policy import evaluation
 
-        attributes, matched = self._attributes, policy_call.matched
+        attributes, matched_resource = self._attributes, policy_call.matched
         requested_resource = matching.requested_resource(attributes)
         new, old = attributes.object, attributes.old_object
-        if matched.kind != requested_resource.kind:
-            new = new and await self._kind_resolver.convert(new, requested_resource, matched)
-            old = old and await self._kind_resolver.convert(old, requested_resource, matched)
-        request = review.build_request("", attributes, matched, None, None)
+        if matched_resource.kind != requested_resource.kind:
+            new = new and await self._kind_resolver.convert(new, requested_resource, matched_resource)
+            old = old and await self._kind_resolver.convert(old, requested_resource, matched_resource)
+        request = review.build_request("", attributes, matched_resource, None, None)
         for name in _OMITTED_REQUEST_FIELDS:
             request.pop(name, None)
         return evaluation.Inputs(
@@ -84,7 +84,7 @@ class Invocations:
             request=request,
             params=policy_call.params,
             namespace=self._namespace,
-            matched=matched,
+            matched=matched_resource,
             attributes=attributes,
         )
 

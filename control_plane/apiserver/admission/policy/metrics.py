@@ -31,26 +31,27 @@ class PolicyMetrics:
         row[-1] += seconds
 
     def collect(self) -> Iterable[Metric]:
-        label = "Validation" if self._policy_type == "validating" else "Mutation"
+        policy_noun = "Validation" if self._policy_type == "validating" else "Mutation"
         total = CounterMetricFamily(
             self._metric_name_prefix,
-            f"{label} admission policy check total, labeled by policy and further identified by binding"
+            f"{policy_noun} admission policy check total, labeled by policy and further identified by binding"
             + (" and enforcement action taken." if "enforcement_action" in self._label_names else "."),
             labels=self._label_names,
         )
         durations = HistogramMetricFamily(
             f"{self._metric_name_prefix}_duration_seconds",
-            f"{label} admission latency for individual {label.lower()} expressions in seconds, labeled by "
+            f"{policy_noun} admission latency for individual "
+            f"{policy_noun.lower()} expressions in seconds, labeled by "
             "policy and binding.",
             labels=self._label_names,
         )
         for labels, row in self._latency_histograms.items():
             total.add_metric(labels, sum(row[:-1]))
-            cumulative = 0.0
+            cumulative_count = 0.0
             buckets = []
-            for bound, count in zip((*map(str, BUCKETS), "+Inf"), row, strict=False):
-                cumulative += count
-                buckets.append((bound, cumulative))
+            for upper_bound, count in zip((*map(str, BUCKETS), "+Inf"), row, strict=False):
+                cumulative_count += count
+                buckets.append((upper_bound, cumulative_count))
             durations.add_metric(labels, buckets, row[-1])
         yield total
         yield durations

@@ -64,12 +64,12 @@ class MutatingAdmissionPolicy(plugin.Plugin):
         problems: list[str] = []
         invocations: list[selection.PolicyInvocation] = []
         for hook in hooks:
-            async for selected in self._policy_selector.select_invocations(hook, attributes):
-                if isinstance(selected, selection.ConfigurationError):
+            async for policy_call in self._policy_selector.select_invocations(hook, attributes):
+                if isinstance(policy_call, selection.ConfigurationError):
                     if not hook.policy.fail_open:
-                        problems.append(_denial_message(hook.policy, selected.binding, str(selected)))
+                        problems.append(_denial_message(hook.policy, policy_call.binding, str(policy_call)))
                 else:
-                    invocations += selected[1]
+                    invocations += policy_call[1]
         if invocations:
             problems += await self._run_policies(invocations, attributes, reinvocation)
         if problems:
@@ -101,16 +101,16 @@ class MutatingAdmissionPolicy(plugin.Plugin):
             key = _invocation_key(policy_call)
             if reinvocation.again and key not in state.policies_to_reinvoke:
                 continue
-            before = attributes.object
+            previous_obj = attributes.object
             try:
-                matched = await self._apply_policy(policy_call, invocation_state, attributes)
+                did_match = await self._apply_policy(policy_call, invocation_state, attributes)
             except _MutationFailed as error:
                 if not policy.fail_open:
                     problems.append(_denial_message(policy, policy_call.binding, str(error)))
-                matched = True
-            if not matched:
+                did_match = True
+            if not did_match:
                 continue
-            if attributes.object is not before and attributes.object != before:
+            if attributes.object is not previous_obj and attributes.object != previous_obj:
                 state.require_reinvocation()
                 reinvocation.required = True
             if policy.reinvoke:
@@ -122,7 +122,7 @@ class MutatingAdmissionPolicy(plugin.Plugin):
     async def _apply_policy(
         self,
         policy_call: selection.PolicyInvocation,
-        shared: invocation.Invocations,
+        invocations: invocation.Invocations,
         attributes: AdmissionAttributes,
     ) -> bool:
         """Applies all mutations of one policy in order; False if its conditions exclude the request.
@@ -132,32 +132,34 @@ class MutatingAdmissionPolicy(plugin.Plugin):
         from control_plane.apiserver.admission.policy import evaluation
 
         evaluator = invocation.get_evaluator(policy_call.hook)
-        inputs = await shared.build_inputs(policy_call)
-        first = inputs
-        matching_ = await shared.run(lambda check_cache: evaluator.matches(first, check_cache))
-        invocation.record_match_metrics(
-            matching_, policy_call.hook.policy.name, "mutate", attributes.operation
+        inputs = await invocations.build_inputs(policy_call)
+        initial_inputs = inputs
+        match_result = await invocations.run(
+            lambda check_cache: evaluator.matches(initial_inputs, check_cache)
         )
-        if matching_.failure:
-            raise _MutationFailed(matching_.failure)
-        if not matching_.fulfilled:
+        invocation.record_match_metrics(
+            match_result, policy_call.hook.policy.name, "mutate", attributes.operation
+        )
+        if match_result.failure:
+            raise _MutationFailed(match_result.failure)
+        if not match_result.fulfilled:
             return False
         failure: _MutationFailed | None = None
         for index in range(len(evaluator.mutations)):
             if attributes.object is None:
                 break
-            started = time.perf_counter()
-            kind = "no_error"
+            start_time = time.perf_counter()
+            error_type = "no_error"
             try:
-                patch = await shared.run(partial(evaluator.mutate, index, inputs))
+                patch = await invocations.run(partial(evaluator.mutate, index, inputs))
                 await application.apply(patch, inputs, attributes, self._policy_selector.kind_resolver)
             except (evaluation.EvaluationFailed, application.NotApplicable) as error:
-                kind = evaluation.error_type(str(error))
+                error_type = evaluation.error_type(str(error))
                 failure = failure or _MutationFailed(str(error))
             finally:
-                seconds = time.perf_counter() - started
-                MUTATING.observe(seconds, policy_call.hook.policy.name, policy_call.binding.name, kind)
-            inputs = await shared.build_inputs(policy_call)
+                seconds = time.perf_counter() - start_time
+                MUTATING.observe(seconds, policy_call.hook.policy.name, policy_call.binding.name, error_type)
+            inputs = await invocations.build_inputs(policy_call)
         if failure is not None:
             raise failure
         return True
@@ -168,8 +170,8 @@ class _MutationFailed(Exception):
 
 
 def _denial_message(policy: Policy, binding: Binding | None, message: str) -> str:
-    bound = "" if binding is None else f" with binding '{binding.name}'"
-    return f"policy '{policy.name}'{bound} denied request: {message}"
+    binding_text = "" if binding is None else f" with binding '{binding.name}'"
+    return f"policy '{policy.name}'{binding_text} denied request: {message}"
 
 
 def _invocation_key(policy_call: selection.PolicyInvocation) -> _Key:

@@ -45,36 +45,39 @@ class PolicyParameters(plugin.Plugin):
             await self._check_binding_param_access(attributes, spec)
 
     async def _check_policy_param_access(self, attributes: AdmissionAttributes, spec: Object) -> None:
-        kind = spec.get("paramKind")
-        old = ((attributes.old_object or {}).get("spec") or {}).get("paramKind")
-        if kind is None or kind == old:
+        param_kind = spec.get("paramKind")
+        old_param_kind = ((attributes.old_object or {}).get("spec") or {}).get("paramKind")
+        if param_kind is None or param_kind == old_param_kind:
             return
-        if not await self._can_read_params(attributes, "get", kind, "*", "*"):
+        if not await self._can_read_params(attributes, "get", param_kind, "*", "*"):
             raise _permission_error(
                 attributes,
                 "spec.paramKind",
                 f'user {_format_user(attributes)} must have "get" permission on all objects of the '
-                f"referenced paramKind (kind={kind.get('kind')}, apiVersion={kind.get('apiVersion')})",
+                f"referenced paramKind (kind={param_kind.get('kind')}, "
+                f"apiVersion={param_kind.get('apiVersion')})",
             )
 
     async def _check_binding_param_access(self, attributes: AdmissionAttributes, spec: Object) -> None:
         ref = spec.get("paramRef")
-        old = (attributes.old_object or {}).get("spec") or {}
-        if ref is None or (ref == old.get("paramRef") and spec.get("policyName") == old.get("policyName")):
+        old_spec = (attributes.old_object or {}).get("spec") or {}
+        if ref is None or (
+            ref == old_spec.get("paramRef") and spec.get("policyName") == old_spec.get("policyName")
+        ):
             return
         policies = _BINDINGS[attributes.resource]
         policy = await self._object_cache.get(policies, "", spec.get("policyName") or "")
-        kind = ((policy or {}).get("spec") or {}).get("paramKind")
+        param_kind = ((policy or {}).get("spec") or {}).get("paramKind")
         name, namespace = ref.get("name") or "", ref.get("namespace") or ""
         verb = "get" if name else "list"
         # If the parameter kind is not known yet, the user must be able to read every kind.
-        if await self._can_read_params(attributes, verb, kind or _ANY_KIND, name, namespace):
+        if await self._can_read_params(attributes, verb, param_kind or _ANY_KIND, name, namespace):
             return
         denial = f'user {_format_user(attributes)} does not have "{verb}" permission'
         if policy is None:
-            unknown = f"get policy {spec.get('policyName')}"
-        elif kind is not None and self._param_resource_name(kind) == "*":
-            unknown = f"resolve paramKind &{{{kind.get('apiVersion')} {kind.get('kind')}}}"
+            lookup_text = f"get policy {spec.get('policyName')}"
+        elif param_kind is not None and self._param_resource_name(param_kind) == "*":
+            lookup_text = f"resolve paramKind &{{{param_kind.get('apiVersion')} {param_kind.get('kind')}}}"
         else:
             raise _permission_error(
                 attributes, "spec.paramRef", f"{denial} on the object referenced by paramRef"
@@ -82,20 +85,20 @@ class PolicyParameters(plugin.Plugin):
         raise _permission_error(
             attributes,
             "spec.paramRef",
-            f"unable to {unknown} to determine minimum required permissions and {denial} for all groups, "
+            f"unable to {lookup_text} to determine minimum required permissions and {denial} for all groups, "
             "versions and resources",
         )
 
-    def _param_resource_name(self, kind: Object) -> str:
+    def _param_resource_name(self, param_kind: Object) -> str:
         """Returns the resource that serves a ``paramKind``, or ``*`` if there is none."""
-        group, _, version = (kind.get("apiVersion") or "").rpartition("/")
-        resource = self._kind_resolver.resource_for_kind(group, version, kind.get("kind") or "")
+        group, _, version = (param_kind.get("apiVersion") or "").rpartition("/")
+        resource = self._kind_resolver.resource_for_kind(group, version, param_kind.get("kind") or "")
         return "*" if resource is None else resource.resource
 
     async def _can_read_params(
-        self, attributes: AdmissionAttributes, verb: str, kind: Object, name: str, namespace: str
+        self, attributes: AdmissionAttributes, verb: str, param_kind: Object, name: str, namespace: str
     ) -> bool:
-        group, _, version = (kind.get("apiVersion") or "").rpartition("/")
+        group, _, version = (param_kind.get("apiVersion") or "").rpartition("/")
         decision = await self._authorizer.authorize(
             AuthorizationAttributes(
                 user=attributes.context.user,
@@ -104,7 +107,7 @@ class PolicyParameters(plugin.Plugin):
                 group=group,
                 version=version,
                 namespace=namespace,
-                resource=self._param_resource_name(kind),
+                resource=self._param_resource_name(param_kind),
                 name=name,
             )
         )
@@ -121,5 +124,5 @@ def _permission_error(attributes: AdmissionAttributes, path: str, detail: str) -
 def _format_user(attributes: AdmissionAttributes) -> str:
     """Formats the requesting user as Go does."""
     user = attributes.context.user
-    extra = " ".join(f"{key}:[{' '.join(values)}]" for key, values in sorted(user.extra.items()))
-    return f"&{{{user.name} {user.uid} [{' '.join(user.groups)}] map[{extra}]}}"
+    extra_text = " ".join(f"{key}:[{' '.join(values)}]" for key, values in sorted(user.extra.items()))
+    return f"&{{{user.name} {user.uid} [{' '.join(user.groups)}] map[{extra_text}]}}"

@@ -65,11 +65,11 @@ class Selector:
         """Yields the evaluations for each matching binding, or its configuration error."""
         policy = hook.policy
         try:
-            matched = await self._matcher.match(policy.criteria, attributes)
+            matched_resource = await self._matcher.match(policy.criteria, attributes)
         except errors.StatusError as error:
             yield ConfigurationError(error.message)
             return
-        if matched is None:
+        if matched_resource is None:
             return
         if policy.problem:
             yield ConfigurationError(policy.problem)
@@ -86,17 +86,20 @@ class Selector:
                 yield problem
                 continue
             if binding_params is not None:
-                yield binding, [PolicyInvocation(hook, binding, matched, params) for params in binding_params]
+                yield (
+                    binding,
+                    [PolicyInvocation(hook, binding, matched_resource, params) for params in binding_params],
+                )
 
     def _param_resource(self, policy: Policy) -> scheme.Resource | None:
-        kind = policy.param_kind
-        if kind is None:
+        param_kind = policy.param_kind
+        if param_kind is None:
             return None
-        group, _, version = kind.api_version.rpartition("/")
-        resource = self.kind_resolver.resource_for_kind(group, version, kind.kind)
+        group, _, version = param_kind.api_version.rpartition("/")
+        resource = self.kind_resolver.resource_for_kind(group, version, param_kind.kind)
         if resource is None:
             raise ConfigurationError(
-                f"failed to find resource referenced by paramKind: '{_format_gvk(kind)}'"
+                f"failed to find resource referenced by paramKind: '{_format_gvk(param_kind)}'"
             )
         return resource
 
@@ -112,10 +115,10 @@ class Selector:
         Raises: ConfigurationError.
         """
         try:
-            matched = await self._matcher.match(binding.criteria, attributes)
+            matched_resource = await self._matcher.match(binding.criteria, attributes)
         except errors.StatusError as error:
             raise ConfigurationError(error.message, binding) from error
-        if matched is None:
+        if matched_resource is None:
             return None
         if binding.problem:
             raise ConfigurationError(binding.problem, binding)

@@ -32,17 +32,17 @@ def _build_hooks(
     policies: Mapping[str, Policy], bindings: Mapping[str, Binding], existing_hooks: Mapping[Policy, Hook]
 ) -> tuple[Hook, ...]:
     """Pairs policies with their bindings, both sorted by name."""
-    bound: dict[str, list[Binding]] = {}
+    bindings_by_policy: dict[str, list[Binding]] = {}
     for _, binding in sorted(bindings.items()):
-        bound.setdefault(binding.policy, []).append(binding)
+        bindings_by_policy.setdefault(binding.policy, []).append(binding)
     hooks = []
     for name, policy in sorted(policies.items()):
-        if name in bound:
-            hook = Hook(policy, tuple(bound[name]))
-            before = existing_hooks.get(policy)
-            if before is not None:
+        if name in bindings_by_policy:
+            hook = Hook(policy, tuple(bindings_by_policy[name]))
+            old_hook = existing_hooks.get(policy)
+            if old_hook is not None:
                 # The policy is unchanged, so its compiled expressions are reused.
-                hook.evaluator = before.evaluator
+                hook.evaluator = old_hook.evaluator
             hooks.append(hook)
     return tuple(hooks)
 

@@ -32,8 +32,8 @@ class _Denial(msgspec.Struct, frozen=True):
     reason: str = ""
 
     def __str__(self) -> str:
-        bound = "" if self.binding is None else f" with binding '{self.binding.name}'"
-        return f"{NAME} '{self.policy.name}'{bound} denied request: {self.message}"
+        binding_text = "" if self.binding is None else f" with binding '{self.binding.name}'"
+        return f"{NAME} '{self.policy.name}'{binding_text} denied request: {self.message}"
 
 
 class ValidatingAdmissionPolicy(plugin.Plugin):
@@ -53,16 +53,16 @@ class ValidatingAdmissionPolicy(plugin.Plugin):
         hooks = self._policy_source.hooks_for(attributes)
         if not hooks:
             return
-        denied: list[_Denial] = []
+        denials: list[_Denial] = []
         invocations: invocation.Invocations | None = None
         for hook in hooks:
             audit_values: dict[str, list[str]] = {}
-            async for selected in self._policy_selector.select_invocations(hook, attributes):
-                if isinstance(selected, selection.ConfigurationError):
+            async for selected_call in self._policy_selector.select_invocations(hook, attributes):
+                if isinstance(selected_call, selection.ConfigurationError):
                     if not hook.policy.fail_open:
-                        denied.append(_Denial(hook.policy, selected.binding, str(selected)))
+                        denials.append(_Denial(hook.policy, selected_call.binding, str(selected_call)))
                     continue
-                binding, policy_calls = selected
+                binding, policy_calls = selected_call
                 if policy_calls and invocations is None:
                     namespace = await self._policy_selector.get_namespace(attributes)
                     invocations = invocation.Invocations(
@@ -70,29 +70,29 @@ class ValidatingAdmissionPolicy(plugin.Plugin):
                     )
                 for policy_call in policy_calls:
                     assert invocations is not None
-                    denied += await self._evaluate_policy(
+                    denials += await self._evaluate_policy(
                         hook, binding, policy_call, invocations, attributes, audit_values
                     )
             for key, values in audit_values.items():
                 call.add_audit_annotation(attributes, f"{hook.policy.name}/{key}", ", ".join(values))
-        if denied:
-            raise _denial_error(attributes, denied[0])
+        if denials:
+            raise _denial_error(attributes, denials[0])
 
     async def _evaluate_policy(
         self,
         hook: Hook,
         binding: Binding,
         policy_call: selection.PolicyInvocation,
-        shared: invocation.Invocations,
+        invocations: invocation.Invocations,
         attributes: AdmissionAttributes,
         audit_values: dict[str, list[str]],
     ) -> list[_Denial]:
         policy = hook.policy
         evaluator = invocation.get_evaluator(hook)
-        inputs = await shared.build_inputs(policy_call)
-        result = await shared.run(lambda check_cache: evaluator.validate(inputs, check_cache))
+        inputs = await invocations.build_inputs(policy_call)
+        result = await invocations.run(lambda check_cache: evaluator.validate(inputs, check_cache))
         invocation.record_match_metrics(result.matching, policy.name, "validate", attributes.operation)
-        denied: list[_Denial] = []
+        denials: list[_Denial] = []
         for index, decision in enumerate(result.decisions):
             labels = (policy.name, binding.name, decision.error_type)
             if not decision.deny:
@@ -102,7 +102,7 @@ class ValidatingAdmissionPolicy(plugin.Plugin):
             for action in binding.actions:
                 VALIDATING.observe(decision.seconds, *labels, action.lower())
                 if action == "Deny":
-                    denied.append(_Denial(policy, binding, decision.message, decision.reason))
+                    denials.append(_Denial(policy, binding, decision.message, decision.reason))
                 elif action == "Warn":
                     attributes.context.warnings.append(
                         f"Validation failed for {NAME} '{policy.name}' with binding '{binding.name}': "
@@ -112,22 +112,22 @@ class ValidatingAdmissionPolicy(plugin.Plugin):
                     _annotate_failure(attributes, binding, index, decision.message)
         for annotation in result.annotations:
             if annotation.error:
-                denied.append(_Denial(policy, binding, annotation.error))
+                denials.append(_Denial(policy, binding, annotation.error))
                 VALIDATING.observe(0.0, policy.name, binding.name, "invalid_error", "deny")
                 continue
             value = annotation.value.encode()[:_MAX_ANNOTATION].decode("utf-8", "ignore")
             values = audit_values.setdefault(annotation.key, [])
             if value not in values:
                 values.append(value)
-        return denied
+        return denials
 
 
-def _denial_error(attributes: AdmissionAttributes, denied: _Denial) -> errors.StatusError:
+def _denial_error(attributes: AdmissionAttributes, denial: _Denial) -> errors.StatusError:
     """Builds the error with the validation's reason and the corresponding status code."""
-    forbidden = plugin.forbidden_error(attributes, str(denied))
-    reason = denied.reason or "Invalid"
-    details = {**forbidden.details, "causes": [{"message": str(denied)}]}
-    return errors.StatusError(_CODES.get(reason, 422), reason, forbidden.message, details)
+    forbidden_error = plugin.forbidden_error(attributes, str(denial))
+    reason = denial.reason or "Invalid"
+    details = {**forbidden_error.details, "causes": [{"message": str(denial)}]}
+    return errors.StatusError(_CODES.get(reason, 422), reason, forbidden_error.message, details)
 
 
 def _annotate_failure(attributes: AdmissionAttributes, binding: Binding, index: int, message: str) -> None:

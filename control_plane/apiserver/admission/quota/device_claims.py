@@ -47,8 +47,10 @@ def resource_claim_usage(claim: Object, store: Store | None) -> dict[str, str]:
 def _extended_resource_names(device_class: str, store: Store) -> set[str]:
     """Returns the resource names under which pods can request a DeviceClass."""
     entry = store.peek("deviceclasses", "", device_class) if store.is_registered("deviceclasses") else None
-    extended = (entry.decode().get("spec") or {}).get("extendedResourceName") if entry is not None else None
-    return {resource_claims.CLASS_PREFIX + device_class, *([extended] if extended else [])}
+    extended_resource = (
+        (entry.decode().get("spec") or {}).get("extendedResourceName") if entry is not None else None
+    )
+    return {resource_claims.CLASS_PREFIX + device_class, *([extended_resource] if extended_resource else [])}
 
 
 def _owning_pod(claim: Object, store: Store) -> Object | None:
@@ -59,8 +61,8 @@ def _owning_pod(claim: Object, store: Store) -> Object | None:
     entry = store.peek("pods", namespace_of(claim), owner["name"]) if owner["kind"] == "Pod" else None
     pod = entry.decode() if entry is not None else {}
     claim_name = resource_claims.extended_claim_name(pod)
-    is_its = uid_of(pod) == owner["uid"] and claim_name in ("", (claim.get("metadata") or {}).get("name"))
-    return pod if is_its else None
+    is_owner = uid_of(pod) == owner["uid"] and claim_name in ("", (claim.get("metadata") or {}).get("name"))
+    return pod if is_owner else None
 
 
 def _pod_resource_for_request(pod: Object, request: str) -> str:

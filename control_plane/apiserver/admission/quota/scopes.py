@@ -81,12 +81,12 @@ def _matches_selector_values(selector: Mapping[str, Any], value: str) -> bool:
 
 def _has_cross_namespace_affinity(spec: Object) -> bool:
     affinity = spec.get("affinity") or {}
-    for kind in ("podAffinity", "podAntiAffinity"):
-        rules = affinity.get(kind) or {}
+    for affinity_type in ("podAffinity", "podAntiAffinity"):
+        rules = affinity.get(affinity_type) or {}
         terms = list(rules.get("requiredDuringSchedulingIgnoredDuringExecution") or ())
         terms += [
-            weighted.get("podAffinityTerm") or {}
-            for weighted in rules.get("preferredDuringSchedulingIgnoredDuringExecution") or ()
+            weighted_term.get("podAffinityTerm") or {}
+            for weighted_term in rules.get("preferredDuringSchedulingIgnoredDuringExecution") or ()
         ]
         if any(term.get("namespaces") or term.get("namespaceSelector") is not None for term in terms):
             return True

@@ -60,11 +60,11 @@ def calculate_usage(
             continue
         count_key = usage.object_count_quota_name(group, resource)
         entries = store.scan(prefix, namespace)
-        scoped = bool(scopes.scopes_of(quota))
+        has_scopes = bool(scopes.scopes_of(quota))
         relevant_names = {
             name for name in resource_names if (group, resource) in usage.counted_resources((name,))
         }
-        if not scoped and relevant_names <= {count_key}:
+        if not has_scopes and relevant_names <= {count_key}:
             quota_usage[count_key] = str(len(entries))
             continue
         for entry in entries:
@@ -78,13 +78,13 @@ def calculate_usage(
 
 def fill_missing_usage(quota: Object, store: Store) -> usage.Usage:
     """Counts only the new entries of ``status.used``, because the others may hold reservations."""
-    hard = (quota.get("spec") or {}).get("hard") or {}
-    recorded = (quota.get("status") or {}).get("used") or {}
-    quota_usage = {name: amount for name, amount in recorded.items() if name in hard}
-    unknown = set(hard) - set(recorded)
+    hard_limits = (quota.get("spec") or {}).get("hard") or {}
+    recorded_usage = (quota.get("status") or {}).get("used") or {}
+    quota_usage = {name: amount for name, amount in recorded_usage.items() if name in hard_limits}
+    uncounted_names = set(hard_limits) - set(recorded_usage)
     return (
-        quota_usage | calculate_usage(quota, store, quota["metadata"]["namespace"], unknown)
-        if unknown
+        quota_usage | calculate_usage(quota, store, quota["metadata"]["namespace"], uncounted_names)
+        if uncounted_names
         else quota_usage
     )
 
@@ -128,25 +128,25 @@ class QuotaStatusController:
         self._quota_changed_at[namespace, name] = now
         self._idle_recount_namespaces.add(namespace)
         quota = event.entry.decode()
-        hard = (quota.get("spec") or {}).get("hard") or {}
-        if hard != ((quota.get("status") or {}).get("hard") or {}):
+        hard_limits = (quota.get("spec") or {}).get("hard") or {}
+        if hard_limits != ((quota.get("status") or {}).get("hard") or {}):
             self._uncounted_quotas.add((namespace, name))
             self._uncounted_quotas_event.set()
             # An object that was admitted before the quota existed may be stored later.
             self._dirty_since_by_namespace.setdefault(namespace, now)
-        self._unwatched_resources |= usage.counted_resources(hard)
+        self._unwatched_resources |= usage.counted_resources(hard_limits)
         self._watch_counted_resources()
 
     def _watch_counted_resources(self) -> None:
         """Watches the counted resources that are now served. A CRD can be created after its quota."""
-        for kind in list(self._unwatched_resources):
-            prefix = usage.storage_prefix(self._store, *kind)
+        for group_resource in list(self._unwatched_resources):
+            prefix = usage.storage_prefix(self._store, *group_resource)
             if prefix is None:
                 continue
-            self._unwatched_resources.discard(kind)
+            self._unwatched_resources.discard(group_resource)
             if prefix not in self._subscriptions:
-                follow = functools.partial(self._on_counted_object_event, prefix)
-                self._subscriptions[prefix] = self._store.subscribe(prefix, follow)
+                on_event = functools.partial(self._on_counted_object_event, prefix)
+                self._subscriptions[prefix] = self._store.subscribe(prefix, on_event)
 
     def _on_counted_object_event(self, prefix: str, event: Event) -> None:
         namespace = event.entry.namespace
@@ -165,10 +165,10 @@ class QuotaStatusController:
             if b'"deletionTimestamp"' in event.entry.data:
                 self._terminating_pods.setdefault(namespace, set()).add(name)
             return
-        terminating = self._terminating_pods.get(namespace)
-        if terminating is not None:
-            terminating.discard(name)
-            if not terminating:
+        terminating_pods = self._terminating_pods.get(namespace)
+        if terminating_pods is not None:
+            terminating_pods.discard(name)
+            if not terminating_pods:
                 del self._terminating_pods[namespace]
 
     async def run(self) -> None:
@@ -203,47 +203,52 @@ class QuotaStatusController:
         await self._count_pending_quotas()
         for namespace in self._dirty_since_by_namespace.keys() | self._idle_recount_namespaces:
             names = self._quota_names_by_namespace.get(namespace, set())
-            moving = any(
+            is_changing = any(
                 now - self._quota_changed_at.get((namespace, name), 0.0) < IDLE_SECONDS for name in names
             )
-            overdue = now - self._dirty_since_by_namespace.get(namespace, now) >= MAX_WAIT_SECONDS
-            if moving and not overdue:
+            is_overdue = now - self._dirty_since_by_namespace.get(namespace, now) >= MAX_WAIT_SECONDS
+            if is_changing and not is_overdue:
                 continue
             self._dirty_since_by_namespace.pop(namespace, None)
             self._idle_recount_namespaces.discard(namespace)
             for entry in list(self._store.scan(PREFIX, namespace)):
-                counting = functools.partial(self._recount_if_unchanged, entry)
-                if not await self._try_update_status(namespace, entry.name, counting):
+                recount = functools.partial(self._recount_if_unchanged, entry)
+                if not await self._try_update_status(namespace, entry.name, recount):
                     self._dirty_since_by_namespace.setdefault(namespace, now)
 
     async def _fill_missing_quota_usage(self, quota: Object, revision: int) -> usage.Usage:
         return fill_missing_usage(quota, self._store)
 
-    async def _recount_if_unchanged(self, observed: Entry, quota: Object, revision: int) -> usage.Usage:
-        """Recounts a quota, unless it has changed since ``observed`` and may have new reservations."""
-        namespace = observed.namespace
-        if revision == observed.revision:
+    async def _recount_if_unchanged(self, observed_entry: Entry, quota: Object, revision: int) -> usage.Usage:
+        """Recounts a quota, unless it has changed since ``observed_entry`` and may have new reservations."""
+        namespace = observed_entry.namespace
+        if revision == observed_entry.revision:
             quota_usage = calculate_usage(quota, self._store, namespace, now=self._clock.now())
-            reserved = (quota.get("status") or {}).get("used") or {}
+            reserved_usage = (quota.get("status") or {}).get("used") or {}
             if all(
-                quantity.parse(quota_usage[name]) >= quantity.parse(reserved.get(name, "0"))
+                quantity.parse(quota_usage[name]) >= quantity.parse(reserved_usage.get(name, "0"))
                 for name in quota_usage
             ):
                 return quota_usage
-            if await self._store.fence(fence_key(namespace, observed.name), (observed.key, revision)):
+            if await self._store.fence(
+                fence_key(namespace, observed_entry.name), (observed_entry.key, revision)
+            ):
                 return calculate_usage(quota, self._store, namespace, now=self._clock.now())
         self._dirty_since_by_namespace.setdefault(namespace, self._clock.monotonic())
         return fill_missing_usage(quota, self._store)
 
     async def _try_update_status(
-        self, namespace: str, name: str, used: Callable[[Object, int], Awaitable[usage.Usage]]
+        self, namespace: str, name: str, compute_usage: Callable[[Object, int], Awaitable[usage.Usage]]
     ) -> bool:
         """Updates a quota's status. Returns False if the datastore is unavailable, lagging or full."""
 
         async def transform(quota: Object | None, revision: int) -> Object:
             assert quota is not None
-            hard = (quota.get("spec") or {}).get("hard") or {}
-            return {**quota, "status": {"hard": dict(hard), "used": await used(quota, revision)}}
+            hard_limits = (quota.get("spec") or {}).get("hard") or {}
+            return {
+                **quota,
+                "status": {"hard": dict(hard_limits), "used": await compute_usage(quota, revision)},
+            }
 
         try:
             await self._store.update(PREFIX, namespace, name, transform)

@@ -64,10 +64,10 @@ def is_pod_finished(pod: Object, now: datetime | None = None) -> bool:
     if (pod.get("status") or {}).get("phase") in ("Succeeded", "Failed"):
         return True
     metadata = pod.get("metadata") or {}
-    deleted, grace = metadata.get("deletionTimestamp"), metadata.get("deletionGracePeriodSeconds")
-    if now is None or not deleted or grace is None:
+    deleted_at, grace = metadata.get("deletionTimestamp"), metadata.get("deletionGracePeriodSeconds")
+    if now is None or not deleted_at or grace is None:
         return False
-    return (now - parse_time(str(deleted))).total_seconds() > int(grace)
+    return (now - parse_time(str(deleted_at))).total_seconds() > int(grace)
 
 
 def _pod_usage(pod: Object) -> Usage:
@@ -106,9 +106,9 @@ def _spec_with_allocations(pod: Object) -> Object:
         if state is None:
             return container
         # The kubelet will never apply an infeasible resize.
-        desired = {} if is_infeasible else container.get("resources") or {}
+        desired_resources = {} if is_infeasible else container.get("resources") or {}
         requests, limits = (
-            _max_usage(desired.get(field) or {}, state["resources"].get(field) or {})
+            _max_usage(desired_resources.get(field) or {}, state["resources"].get(field) or {})
             for field in ("requests", "limits")
         )
         requests = _max_usage(requests, state.get("allocatedResources") or {})
@@ -131,16 +131,16 @@ def pod_resources(spec: Object, field: str, overhead: Mapping[str, str]) -> Usag
     for container in spec.get("containers") or ():
         total = add(total, (container.get("resources") or {}).get(field) or {})
     sidecars: Usage = {}
-    largest: Usage = {}
+    init_peak: Usage = {}
     for container in spec.get("initContainers") or ():
         amounts = (container.get("resources") or {}).get(field) or {}
         if container.get("restartPolicy") == "Always":
             total = add(total, amounts)
             sidecars = add(sidecars, amounts)
-            largest = _max_usage(largest, sidecars)
+            init_peak = _max_usage(init_peak, sidecars)
         else:
-            largest = _max_usage(largest, add(sidecars, amounts))
-    total = _max_usage(total, largest)
+            init_peak = _max_usage(init_peak, add(sidecars, amounts))
+    total = _max_usage(total, init_peak)
     if pod_level:
         total = {**total, **pod_level}
     if field == "limits":
@@ -173,8 +173,10 @@ def _pvc_usage(claim: Object) -> Usage:
     storage = ((spec.get("resources") or {}).get("requests") or {}).get("storage")
     if storage is not None:
         # A volume keeps its size when the request is lowered after an expansion.
-        allocated = ((claim.get("status") or {}).get("allocatedResources") or {}).get("storage", storage)
-        storage = max(str(storage), str(allocated), key=quantity.parse)
+        allocated_storage = ((claim.get("status") or {}).get("allocatedResources") or {}).get(
+            "storage", storage
+        )
+        storage = max(str(storage), str(allocated_storage), key=quantity.parse)
         if quantity.parse(storage).denominator != 1:
             storage = str(quantity.value(storage))
         result["requests.storage"] = storage
@@ -233,11 +235,11 @@ def storage_prefix(store: Store, group: str, resource: str) -> str | None:
     for candidate in scheme.RESOURCES:
         if (candidate.group, candidate.resource) == (group, resource) and candidate.storage_prefix:
             return candidate.storage_prefix
-    custom = f"{group}/{resource}"
-    return custom if group and store.is_registered(custom) else None
+    custom_prefix = f"{group}/{resource}"
+    return custom_prefix if group and store.is_registered(custom_prefix) else None
 
 
 def limited_resource_names(quota: Object, group: str, resource: str) -> set[str]:
     """Names in ``spec.hard`` that objects of this kind may use."""
-    hard = (quota.get("spec") or {}).get("hard") or {}
-    return {name for name in hard if (group, resource) in counted_resources((name,))}
+    hard_limits = (quota.get("spec") or {}).get("hard") or {}
+    return {name for name in hard_limits if (group, resource) in counted_resources((name,))}

@@ -79,29 +79,29 @@ async def call_webhook(
     except ValueError as error:
         raise CallingFailed(webhook.name, f"could not get REST client: {error}", 400) from error
     body = review.build_review(version, review.build_request(uid, attributes, invocation.matched, obj, old))
-    accidents = attributes.context.accidents
+    injected_faults = attributes.context.accidents
     try:
-        if accidents is not None and accidents.is_webhook_unavailable(webhook.name):
+        if injected_faults is not None and injected_faults.is_webhook_unavailable(webhook.name):
             raise target.connection_refused_error(webhook.timeout)
         response = await target.post(body, webhook.timeout, deadline=attributes.context.deadline)
     except CallFailed as error:
         raise CallingFailed(webhook.name, f"failed to call webhook: {error}", error.code) from error
     try:
-        verdict = review.verify_response(response, version, uid, mutating=webhook.phase == "admit")
+        webhook_result = review.verify_response(response, version, uid, mutating=webhook.phase == "admit")
     except review.InvalidResponse as error:
         raise CallingFailed(webhook.name, f"received invalid webhook response: {error}", 503) from error
-    attributes.context.warnings.extend(verdict.warnings)
-    for key, value in verdict.audit_annotations.items():
+    attributes.context.warnings.extend(webhook_result.warnings)
+    for key, value in webhook_result.audit_annotations.items():
         add_audit_annotation(attributes, f"{webhook.name}/{key}", value)
-    if not verdict.allowed:
-        raise Rejected(review.denial_error(webhook.name, verdict.status))
-    return verdict
+    if not webhook_result.allowed:
+        raise Rejected(review.denial_error(webhook.name, webhook_result.status))
+    return webhook_result
 
 
 def add_audit_annotation(attributes: AdmissionAttributes, key: str, value: str) -> None:
     """Sets an audit annotation unless it already has a value."""
-    existing = attributes.context.audit_annotations.setdefault(key, value)
-    if existing != value:
+    existing_value = attributes.context.audit_annotations.setdefault(key, value)
+    if existing_value != value:
         log.warning("failed to set audit annotation %s: it is already set to another value", key)
 
 

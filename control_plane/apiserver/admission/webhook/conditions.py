@@ -58,7 +58,7 @@ class Conditions:
         async def authorize(check: authz.Check) -> authz.CheckResult:
             return await resolve_authz_check(self._authorizer, attributes.context.user, check)
 
-        fulfilled, problems = await expressions.evaluate(
+        is_match, problems = await expressions.evaluate(
             attributes.context.user.name,
             lambda: self._evaluate_conditions(webhook, bindings),
             check_cache,
@@ -66,8 +66,8 @@ class Conditions:
         )
         for _ in range(len(problems)):
             METRICS.count_condition_error(webhook.name, webhook.phase, attributes.operation)
-        if not problems or not fulfilled:
-            return fulfilled
+        if not problems or not is_match:
+            return is_match
         if webhook.fail_open:
             # The conditions failed and the webhook fails open, so it is skipped.
             return False
@@ -75,26 +75,26 @@ class Conditions:
 
     def _evaluate_conditions(self, webhook: Webhook, bindings: dict[str, Any]) -> tuple[bool, list[str]]:
         """Returns whether no condition is false, and the evaluation errors."""
-        budget = Budget(limits.RUNTIME_CEL_COST_BUDGET_MATCH_CONDITIONS)
+        cel_budget = Budget(limits.RUNTIME_CEL_COST_BUDGET_MATCH_CONDITIONS)
         problems: list[str] = []
         for condition in webhook.conditions:
             try:
-                fulfilled = self._evaluate(condition, bindings, budget)
+                is_match = self._evaluate(condition, bindings, cel_budget)
             except errors.BudgetExceeded as error:
                 return True, [str(error)]
             except _ExpressionFailed as error:
                 problems.append(str(error))
                 continue
-            if fulfilled is False:
+            if is_match is False:
                 return False, problems
         return True, problems
 
-    def _evaluate(self, condition: Condition, bindings: dict[str, Any], budget: Budget) -> Any:
+    def _evaluate(self, condition: Condition, bindings: dict[str, Any], cel_budget: Budget) -> Any:
         program = self._compile_cached(condition.expression)
         if isinstance(program, errors.CompileError):
             raise _ExpressionFailed(f"compilation error: {program}")
         try:
-            return program.evaluate(bindings, budget)
+            return program.evaluate(bindings, cel_budget)
         except errors.EvaluationError as error:
             raise _ExpressionFailed(
                 f"expression '{condition.expression}' resulted in error: {error}"

@@ -61,8 +61,8 @@ def compile_configuration(obj: Object, phase: Phase) -> tuple[Webhook, ...]:
     result = []
     for entry in obj.get("webhooks") or ():
         # Names may repeat in objects that were stored by old releases.
-        number = name_counts[entry["name"]] = name_counts.get(entry["name"], -1) + 1
-        result.append(_compile_webhook(name, f"{name}/{entry['name']}/{number}", entry, phase))
+        occurrence = name_counts[entry["name"]] = name_counts.get(entry["name"], -1) + 1
+        result.append(_compile_webhook(name, f"{name}/{entry['name']}/{occurrence}", entry, phase))
     return tuple(result)
 
 

@@ -54,27 +54,29 @@ class WebhookMatcher:
 
         Raises: StatusError for a missing namespace, an invalid selector or failing conditions.
         """
-        matched = await self._rule_matcher.match(webhook.criteria, attributes)
-        if matched is None:
+        matched_resource = await self._rule_matcher.match(webhook.criteria, attributes)
+        if matched_resource is None:
             return None
         if webhook.problem:
             raise errors.internal_error(webhook.problem)
-        if webhook.conditions and not await self._evaluate_match_conditions(webhook, attributes, matched):
+        if webhook.conditions and not await self._evaluate_match_conditions(
+            webhook, attributes, matched_resource
+        ):
             return None
-        return call.Invocation(webhook, index, matched)
+        return call.Invocation(webhook, index, matched_resource)
 
     async def _evaluate_match_conditions(
-        self, webhook: Webhook, attributes: AdmissionAttributes, matched: matching.MatchedResource
+        self, webhook: Webhook, attributes: AdmissionAttributes, matched_resource: matching.MatchedResource
     ) -> bool:
         requested_resource = matching.requested_resource(attributes)
         new, old = attributes.object, attributes.old_object
-        if matched.kind != requested_resource.kind:
-            new = new and await self.version_converter.convert(new, requested_resource, matched)
-            old = old and await self.version_converter.convert(old, requested_resource, matched)
+        if matched_resource.kind != requested_resource.kind:
+            new = new and await self.version_converter.convert(new, requested_resource, matched_resource)
+            old = old and await self.version_converter.convert(old, requested_resource, matched_resource)
         try:
-            fulfilled = await self._condition_evaluator.match(webhook, attributes, matched, new, old)
+            is_match = await self._condition_evaluator.match(webhook, attributes, matched_resource, new, old)
         except ConditionsFailed as error:
             raise plugin.forbidden_error(attributes, str(error)) from error
-        if not fulfilled:
+        if not is_match:
             METRICS.count_exclusion(webhook.name, webhook.phase, attributes.operation)
-        return fulfilled
+        return is_match

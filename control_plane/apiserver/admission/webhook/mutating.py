@@ -71,8 +71,8 @@ class MutatingAdmissionWebhook(plugin.Plugin):
             webhook_call = await self._webhook_matcher.match_webhook(webhook, index, attributes)
             if webhook_call is None:
                 continue
-            changed = await self._invoke_with_failure_policy(webhook_call, attributes, reinvocation)
-            if changed:
+            has_changed = await self._invoke_with_failure_policy(webhook_call, attributes, reinvocation)
+            if has_changed:
                 state.require_reinvocation()
                 reinvocation.required = True
             if webhook.reinvoke:
@@ -89,15 +89,15 @@ class MutatingAdmissionWebhook(plugin.Plugin):
         """
         webhook = webhook_call.webhook
         audit_key = f"round_{int(reinvocation.again)}_index_{webhook_call.index}"
-        changed = False
+        has_changed = False
         try:
             with failure_policy.apply(webhook, attributes, FAILED_OPEN_PREFIX + audit_key):
-                changed = await self._call_and_apply_patch(webhook_call, attributes, audit_key)
+                has_changed = await self._call_and_apply_patch(webhook_call, attributes, audit_key)
         finally:
             call.add_audit_annotation(
-                attributes, MUTATION_PREFIX + audit_key, _mutation_annotation(webhook, changed)
+                attributes, MUTATION_PREFIX + audit_key, _mutation_annotation(webhook, has_changed)
             )
-        return changed
+        return has_changed
 
     async def _call_and_apply_patch(
         self, webhook_call: call.Invocation, attributes: AdmissionAttributes, audit_key: str
@@ -108,17 +108,17 @@ class MutatingAdmissionWebhook(plugin.Plugin):
         if matched.kind != requested_resource.kind:
             new = new and await versions.convert(new, requested_resource, matched)
             old = old and await versions.convert(old, requested_resource, matched)
-        verdict = await call.call_webhook(
+        webhook_result = await call.call_webhook(
             self._client_manager,
             webhook_call,
             attributes,
             call.pre_encode_object(new),
             call.pre_encode_object(old),
         )
-        if not verdict.patch:
+        if not webhook_result.patch:
             return False
         name = webhook_call.webhook.name
-        operations = _decode_patch_operations(verdict.patch)
+        operations = _decode_patch_operations(webhook_result.patch)
         if not operations:
             return False
         if new is None:
@@ -126,23 +126,23 @@ class MutatingAdmissionWebhook(plugin.Plugin):
                 f'admission webhook "{name}" attempted to modify the object, which is not supported for '
                 "this operation"
             )
-        if verdict.patch_type != review.JSON_PATCH:
-            raise call.CallingFailed(name, f'unsupported patch type "{verdict.patch_type}"', 400)
-        patched = await offloading.run(_apply_json_patch, new, operations)
+        if webhook_result.patch_type != review.JSON_PATCH:
+            raise call.CallingFailed(name, f'unsupported patch type "{webhook_result.patch_type}"', 400)
+        patched_obj = await offloading.run(_apply_json_patch, new, operations)
         try:
-            result = await offloading.run(versions.check, patched, matched)
+            result = await offloading.run(versions.check, patched_obj, matched)
         except errors.StatusError as error:
             raise errors.internal_error(error.message) from error
-        changed = result != new
+        has_changed = result != new
         if attributes.context.audit_level in _AUDIT_LEVELS_WITH_OBJECTS:
             # A patch can contain secrets, so it is only logged at audit levels that log objects.
-            annotation = _patch_annotation(webhook_call.webhook, operations, verdict.patch_type)
+            annotation = _patch_annotation(webhook_call.webhook, operations, webhook_result.patch_type)
             call.add_audit_annotation(attributes, PATCH_PREFIX + audit_key, annotation)
         await offloading.run(versions.default, result, matched)
         if matched.kind != requested_resource.kind:
             result = await versions.convert(result, matched, requested_resource)
         attributes.object = result
-        return changed
+        return has_changed
 
 
 def deep_copy(obj: Object | None) -> Any:
@@ -161,19 +161,19 @@ def _decode_patch_operations(data: bytes) -> list[Any]:
 
 def _apply_json_patch(obj: Object, operations: list[Any]) -> Object:
     try:
-        patched = patch.apply_json_patch(obj, operations)
+        patched_obj = patch.apply_json_patch(obj, operations)
     except errors.StatusError as error:
         # The cause names the operation that failed.
         raise errors.internal_error(str(error.__cause__ or error.message)) from error
-    if not isinstance(patched, dict):
+    if not isinstance(patched_obj, dict):
         raise errors.internal_error(
             "json: cannot unmarshal array into Go value of type map[string]interface {}"
         )
-    return patched
+    return patched_obj
 
 
-def _mutation_annotation(webhook: Webhook, changed: bool) -> str:
-    payload = {"configuration": webhook.configuration, "webhook": webhook.name, "mutated": changed}
+def _mutation_annotation(webhook: Webhook, has_changed: bool) -> str:
+    payload = {"configuration": webhook.configuration, "webhook": webhook.name, "mutated": has_changed}
     return msgspec.json.encode(payload).decode()
 
 

@@ -120,13 +120,13 @@ def verify_response(review_body: Object, version: str, uid: str, *, mutating: bo
     response = review_body.get("response")
     if response is None:
         raise InvalidResponse("webhook response was absent")
-    parsed = _parse_response(response)
-    declared_type, patch_type = parsed.patchType, ""
-    patch = _decode_patch(parsed.patch)
+    parsed_response = _parse_response(response)
+    declared_type, patch_type = parsed_response.patchType, ""
+    patch = _decode_patch(parsed_response.patch)
     if version == "v1":
         actual_type = str(review_body.get("apiVersion") or ""), str(review_body.get("kind") or "")
-        if parsed.uid != uid:
-            raise InvalidResponse(f'expected response.uid="{uid}", got "{parsed.uid}"')
+        if parsed_response.uid != uid:
+            raise InvalidResponse(f'expected response.uid="{uid}", got "{parsed_response.uid}"')
         if actual_type != (f"{GROUP}/v1", "AdmissionReview"):
             group_version = actual_type[0] or "/"
             if "/" not in group_version:
@@ -152,12 +152,12 @@ def verify_response(review_body: Object, version: str, uid: str, *, mutating: bo
         # v1beta1 ignores the patch type.
         patch_type = JSON_PATCH
     return Verdict(
-        allowed=parsed.allowed,
-        status=None if parsed.status is None else msgspec.to_builtins(parsed.status),
+        allowed=parsed_response.allowed,
+        status=None if parsed_response.status is None else msgspec.to_builtins(parsed_response.status),
         patch=patch if mutating else b"",
         patch_type=patch_type,
-        warnings=tuple(parsed.warnings or ()),
-        audit_annotations=parsed.auditAnnotations or {},
+        warnings=tuple(parsed_response.warnings or ()),
+        audit_annotations=parsed_response.auditAnnotations or {},
     )
 
 
@@ -212,17 +212,17 @@ def _decode_patch(text: str | None) -> bytes:
 def denial_error(name: str, status: Object | None) -> errors.StatusError:
     """Builds the client's error for a webhook denial."""
     fields: Object = status or {}
-    denied = f'admission webhook "{name}" denied the request'
+    denial_prefix = f'admission webhook "{name}" denied the request'
     code = fields.get("code") or 0
     if not 400 <= code <= 599:
         code = 400 if code < 400 else 500
     reason, message = fields.get("reason") or "", fields.get("message") or ""
     if message:
-        text = f"{denied}: {message}"
+        text = f"{denial_prefix}: {message}"
     elif reason:
-        text = f"{denied}: {reason}"
+        text = f"{denial_prefix}: {reason}"
     else:
-        text = f"{denied} without explanation"
+        text = f"{denial_prefix} without explanation"
     return errors.StatusError(code, reason, text, fields.get("details"))
 
 

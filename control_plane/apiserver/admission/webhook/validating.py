@@ -51,35 +51,35 @@ class ValidatingAdmissionWebhook(plugin.Plugin):
                 webhook_calls.append(webhook_call)
         if not webhook_calls:
             return
-        forms = await self._versioned_objects(webhook_calls, attributes)
+        versioned_objects = await self._versioned_objects(webhook_calls, attributes)
         if len(webhook_calls) == 1:
-            await self._call_webhook(webhook_calls[0], attributes, forms)
+            await self._call_webhook(webhook_calls[0], attributes, versioned_objects)
             return
-        refusals: list[errors.StatusError] = []
+        rejections: list[errors.StatusError] = []
 
         async def one(webhook_call: call.Invocation) -> None:
             try:
-                await self._call_webhook(webhook_call, attributes, forms)
+                await self._call_webhook(webhook_call, attributes, versioned_objects)
             except errors.StatusError as error:
-                refusals.append(error)
+                rejections.append(error)
 
         async with asyncio.TaskGroup() as group:
             for pending_call in webhook_calls:
                 group.create_task(one(pending_call), name=f"webhook {pending_call.webhook.name}")
         # The client only gets the first error, so the others are logged.
-        for refusal in refusals[1:]:
+        for refusal in rejections[1:]:
             log.error("%s", refusal.message)
-        if refusals:
-            raise refusals[0]
+        if rejections:
+            raise rejections[0]
 
     async def _versioned_objects(
         self, webhook_calls: list[call.Invocation], attributes: AdmissionAttributes
     ) -> VersionedObjects:
         requested_resource = matching.requested_resource(attributes)
-        forms: VersionedObjects = {}
+        versioned_objects: VersionedObjects = {}
         for webhook_call in webhook_calls:
             kind = webhook_call.matched.kind
-            if kind in forms:
+            if kind in versioned_objects:
                 continue
             new, old = attributes.object, attributes.old_object
             if kind != requested_resource.kind:
@@ -89,14 +89,17 @@ class ValidatingAdmissionWebhook(plugin.Plugin):
                 old = old and await self._webhook_matcher.version_converter.convert(
                     old, requested_resource, webhook_call.matched
                 )
-            forms[kind] = (call.pre_encode_object(new), call.pre_encode_object(old))
-        return forms
+            versioned_objects[kind] = (call.pre_encode_object(new), call.pre_encode_object(old))
+        return versioned_objects
 
     async def _call_webhook(
-        self, webhook_call: call.Invocation, attributes: AdmissionAttributes, forms: VersionedObjects
+        self,
+        webhook_call: call.Invocation,
+        attributes: AdmissionAttributes,
+        versioned_objects: VersionedObjects,
     ) -> None:
         annotation = f"{FAILED_OPEN_PREFIX}round_0_index_{webhook_call.index}"
         with failure_policy.apply(webhook_call.webhook, attributes, annotation):
             await call.call_webhook(
-                self._client_manager, webhook_call, attributes, *forms[webhook_call.matched.kind]
+                self._client_manager, webhook_call, attributes, *versioned_objects[webhook_call.matched.kind]
             )

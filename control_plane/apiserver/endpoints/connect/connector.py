@@ -75,7 +75,7 @@ def apply_option_changes(query: options.Query, before: Object, after: Object) ->
     for name in _STRING_OPTIONS.get(kind, ()):
         result[name] = [str(after.get(name) or "")]
     if kind == "PodExecOptions":
-        result["command"] = [str(word) for word in after.get("command") or ()]
+        result["command"] = [str(argument) for argument in after.get("command") or ()]
     return result
 
 

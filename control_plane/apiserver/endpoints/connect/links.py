@@ -58,10 +58,10 @@ class Rewriter:
         """The start of a tag is held back until its end has arrived."""
         text = self._incomplete_tag + data
         start = text.rfind(b"<")
-        complete = last or start < 0 or b">" in text[start:] or len(text) - start > _MAX_TAG_LENGTH
-        cut = len(text) if complete else start
-        self._incomplete_tag = text[cut:]
-        return _TAG.sub(lambda tag: _LINK.sub(self._prefix_link, tag[0]), text[:cut])
+        is_complete = last or start < 0 or b">" in text[start:] or len(text) - start > _MAX_TAG_LENGTH
+        cut_index = len(text) if is_complete else start
+        self._incomplete_tag = text[cut_index:]
+        return _TAG.sub(lambda tag: _LINK.sub(self._prefix_link, tag[0]), text[:cut_index])
 
     def _prefix_link(self, match: re.Match[bytes]) -> bytes:
         if match[2].startswith(self._link_prefix):

@@ -35,13 +35,13 @@ def kubelet_query(query: options.Query, pod_name: str = "") -> dict[str, str]:
             detail = "must be greater than or equal to 0" if minimum == 0 else "must be greater than 0"
             problems.append(errors.field_invalid(name, value, detail))
         result[name] = str(value)
-    since = options.first_query_value(query, "sinceTime")
-    if since:
+    since_time = options.first_query_value(query, "sinceTime")
+    if since_time:
         if "sinceSeconds" in result:
             problems.append(
                 errors.field_forbidden("", "at most one of `sinceTime` or `sinceSeconds` may be specified")
             )
-        result["sinceTime"] = since
+        result["sinceTime"] = since_time
     stream = options.first_query_value(query, "stream")
     if stream and stream != "All":
         if stream not in ("Stdout", "Stderr"):
@@ -115,8 +115,8 @@ async def _send_over_websocket(request: http.Request, source: upstream.Upstream)
     socket = websocket.accept(request, subprotocol)
     try:
         while data := await source.read():
-            encoded = subprotocol == _BASE64
-            await socket.send(base64.b64encode(data) if encoded else data, text=encoded)
+            use_base64 = subprotocol == _BASE64
+            await socket.send(base64.b64encode(data) if use_base64 else data, text=use_base64)
     finally:
         await relay.close(socket, source)
         socket.drop()

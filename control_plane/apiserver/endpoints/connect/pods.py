@@ -27,8 +27,8 @@ def resolve_container_name(pod: Object, requested: str) -> str:
         return str(names["containers"][0])
     text = f"a container name must be specified for pod {name}"
     if names["containers"]:
-        ordered = (*names["initContainers"], *names["containers"], *names["ephemeralContainers"])
-        text += f", choose one of: [{' '.join(ordered)}]"
+        all_names = (*names["initContainers"], *names["containers"], *names["ephemeralContainers"])
+        text += f", choose one of: [{' '.join(all_names)}]"
     raise errors.bad_request(text)
 
 

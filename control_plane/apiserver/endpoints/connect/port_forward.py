@@ -47,14 +47,14 @@ class _Forwarder:
         self._stream_by_channel: dict[int, int] = {}
         self._channel_by_stream: dict[int, int] = {}
         for index, port in enumerate(ports):
-            for kind in ("error", "data"):
-                headers = {"streamtype": kind, "port": str(port), "requestid": str(index)}
+            for stream_type in ("error", "data"):
+                headers = {"streamtype": stream_type, "port": str(port), "requestid": str(index)}
                 stream, frame = self._spdy_session.open_stream(headers)
                 source.put(frame)
-                if kind == "error":
+                if stream_type == "error":
                     # The kubelet waits for our side of the error stream to close.
                     source.put(self._spdy_session.data(stream, b"", fin=True))
-                channel = 2 * index + (kind == "error")
+                channel = 2 * index + (stream_type == "error")
                 self._stream_by_channel[channel], self._channel_by_stream[stream] = stream, channel
         self._open_streams = {
             stream for stream, channel in self._channel_by_stream.items() if channel % 2 == 0

@@ -64,8 +64,8 @@ def split_scheme_name_port(name: str) -> tuple[str, str, str]:
     match parts:
         case [bare_name]:
             return "", bare_name, ""
-        case [first, port]:
-            return "", first, port
+        case [service_name, port]:
+            return "", service_name, port
         case [("http" | "https" | "") as scheme, target_name, port]:
             return scheme, target_name, port
     raise errors.bad_request(f'invalid request "{name}"')
@@ -85,12 +85,12 @@ def _check_proxyable_address(address: str, *, allow_loopback: bool = False) -> s
     Raises: StatusError 400 unless it is a global unicast address (Go's ``IsGlobalUnicast``).
     """
     try:
-        parsed = ipaddress.ip_address(address)
+        ip = ipaddress.ip_address(address)
     except ValueError:
         raise errors.bad_request("address not allowed") from None
-    parsed = getattr(parsed, "ipv4_mapped", None) or parsed
-    special = parsed.is_link_local or parsed.is_multicast or parsed.is_unspecified or parsed == _BROADCAST
-    if special or (parsed.is_loopback and not allow_loopback):
+    ip = getattr(ip, "ipv4_mapped", None) or ip
+    is_special_address = ip.is_link_local or ip.is_multicast or ip.is_unspecified or ip == _BROADCAST
+    if is_special_address or (ip.is_loopback and not allow_loopback):
         raise errors.bad_request("address not allowed")
     return address
 
@@ -127,10 +127,10 @@ class Locator:
                 location.host, allow_loopback=self._kubelet_resolver.settings.allow_loopback
             )
             return Destination(location.host, location.port, location.context, addresses)
-        number = _parse_port(port, text)
+        port_number = _parse_port(port, text)
         addresses = await _resolve_node_addresses(location.host, allow_loopback=False)
         return Destination(
-            location.host, number, _insecure_tls_context() if scheme == "https" else None, addresses
+            location.host, port_number, _insecure_tls_context() if scheme == "https" else None, addresses
         )
 
     def pod(self, namespace: str, text: str) -> Destination:
@@ -142,9 +142,11 @@ class Locator:
         address = str((pod.get("status") or {}).get("podIP") or "")
         if not address:
             raise errors.bad_request("address not allowed")
-        number = _parse_port(port, text) if port else _first_container_port(pod)
+        port_number = _parse_port(port, text) if port else _first_container_port(pod)
         return Destination(
-            _check_proxyable_address(address), number, _insecure_tls_context() if scheme == "https" else None
+            _check_proxyable_address(address),
+            port_number,
+            _insecure_tls_context() if scheme == "https" else None,
         )
 
     def locate_service(self, namespace: str, text: str) -> Destination:
@@ -160,10 +162,12 @@ class Locator:
             port = str(matches[0].get("name") or "") if matches else port
         candidates = self._service_endpoints(namespace, name, port)
         random.shuffle(candidates)
-        for endpoint, number in candidates:
+        for endpoint, port_number in candidates:
             if self._is_endpoint_backed_by_pod(namespace, endpoint):
                 address = _check_proxyable_address(endpoint["addresses"][0])
-                return Destination(address, number, _insecure_tls_context() if scheme == "https" else None)
+                return Destination(
+                    address, port_number, _insecure_tls_context() if scheme == "https" else None
+                )
         raise errors.service_unavailable(f'no endpoints available for service "{text}"')
 
     def _is_endpoint_backed_by_pod(self, namespace: str, endpoint: Object) -> bool:
@@ -185,7 +189,7 @@ class Locator:
             if entry.labels.get("kubernetes.io/service-name") != name:
                 continue
             obj = entry.decode()
-            numbers = [
+            port_numbers = [
                 item["port"]
                 for item in obj.get("ports") or ()
                 if item.get("port") and (item.get("name") or "") == port
@@ -193,7 +197,7 @@ class Locator:
             for endpoint in obj.get("endpoints") or ():
                 if (endpoint.get("conditions") or {}).get("ready") is False:
                     continue
-                result += [(endpoint, number) for number in numbers]
+                result += [(endpoint, port_number) for port_number in port_numbers]
         return result
 
 
@@ -273,10 +277,10 @@ def forwarded_headers(request: http.Request, *, keep: bool = False) -> list[tupl
         for value in request.values(name)
         if name != "sec-websocket-protocol" or not _is_token_subprotocol(value)
     ]
-    forwarded = request.headers.get("x-forwarded-for", "")
+    forwarded_for = request.headers.get("x-forwarded-for", "")
     headers = [(name, value) for name, value in headers if not name.startswith("x-forwarded-")]
     address = request.remote_address
-    headers.append(("X-Forwarded-For", f"{forwarded}, {address}" if forwarded else address))
+    headers.append(("X-Forwarded-For", f"{forwarded_for}, {address}" if forwarded_for else address))
     headers.append(("X-Forwarded-Uri", request.raw_path))
     headers.append(("X-Forwarded-Proto", "https"))
     if request.is_upgrade:
@@ -296,11 +300,11 @@ def _is_token_subprotocol(value: str) -> bool:
 
 async def send_body(request: http.Request, source: upstream.Upstream, headers: list[tuple[str, str]]) -> None:
     """Sends the body with exactly the framing that ``headers`` announced, to prevent request smuggling."""
-    chunked = _CHUNKED in headers
+    is_chunked = _CHUNKED in headers
     async for chunk in request.iter_body_chunks():
         if chunk:  # An empty chunk would end the body.
-            await source.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if chunked else chunk)
-    if chunked:
+            await source.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if is_chunked else chunk)
+    if is_chunked:
         await source.write(b"0\r\n\r\n")
 
 
@@ -314,26 +318,26 @@ async def _relay_response(
     request: http.Request, root: str, source: upstream.Upstream
 ) -> http.Response | None:
     encoding = source.header("content-encoding").lower()
-    page = None
+    link_rewriter = None
     if links.Rewriter.can_rewrite(source.header("content-type").lower(), encoding):
-        page = links.Rewriter(root, encoding)
-    dropped = ("content-length", "date", *(("content-encoding",) if page else ()))
+        link_rewriter = links.Rewriter(root, encoding)
+    dropped_headers = ("content-length", "date", *(("content-encoding",) if link_rewriter else ()))
     headers = [
         (name, _rewrite_location(root, value) if name.lower() == "location" else value)
         for name, value in source.headers
-        if name.lower() not in HOP_BY_HOP and name.lower() not in dropped
+        if name.lower() not in HOP_BY_HOP and name.lower() not in dropped_headers
     ]
     if source.status in (204, 304) or request.method == "HEAD":
         return http.Response(source.status, b"", "", headers)
     stream = request.start(source.status, "", headers)
     pacer = offloading.Pacer()
     while data := await source.read():
-        for chunk in page.rewrite_in_chunks(data) if page else (data,):
+        for chunk in link_rewriter.rewrite_in_chunks(data) if link_rewriter else (data,):
             await stream.write(chunk)
-            if page and pacer.is_pause_due:
+            if link_rewriter and pacer.is_pause_due:
                 await pacer.pause()
-    if page and not source.is_broken:
-        await stream.write(page.feed(b"", last=True))
+    if link_rewriter and not source.is_broken:
+        await stream.write(link_rewriter.feed(b"", last=True))
     if source.is_broken:
         # The client must not mistake a truncated response for a complete one.
         stream.abort()

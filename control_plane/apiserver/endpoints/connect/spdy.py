@@ -166,27 +166,29 @@ class Session:
         position = 0
         buffer = self._buffer
         while len(buffer) - position >= 8:
-            first, flags_and_length = struct.unpack_from(">II", buffer, position)
+            first_word, flags_and_length = struct.unpack_from(">II", buffer, position)
             size = flags_and_length & 0xFFFFFF
             if len(buffer) - position - 8 < size:
                 break
             body = bytes(buffer[position + 8 : position + 8 + size])
             position += 8 + size
             flags = flags_and_length >> 24
-            if first >> 31:
-                event = self._parse_control_frame(first >> 16 & 0x7FFF, first & 0xFFFF, flags, body)
+            if first_word >> 31:
+                event = self._parse_control_frame(first_word >> 16 & 0x7FFF, first_word & 0xFFFF, flags, body)
                 if event is not None:
                     events.append(event)
             else:
-                events.append(Data(first, body, bool(flags & FLAG_FIN)))
+                events.append(Data(first_word, body, bool(flags & FLAG_FIN)))
         del buffer[:position]
         return events
 
-    def _parse_control_frame(self, version: int, kind: int, flags: int, body: bytes) -> FrameEvent | None:
+    def _parse_control_frame(
+        self, version: int, frame_type: int, flags: int, body: bytes
+    ) -> FrameEvent | None:
         if version != VERSION:
             raise ProtocolError(f"SPDY version {version} is not supported")
         try:
-            match kind:
+            match frame_type:
                 case 1:
                     (stream,) = struct.unpack_from(">I", body)
                     return Opened(
@@ -200,11 +202,11 @@ class Session:
                     stream, status = struct.unpack_from(">II", body)
                     return Reset(stream & 0x7FFFFFFF, status)
                 case 6:
-                    (number,) = struct.unpack_from(">I", body)
+                    (ping_id,) = struct.unpack_from(">I", body)
                     # A ping with our own parity is the answer to one of ours.
                     return (
                         None
-                        if number % 2 == self._own_id_parity
+                        if ping_id % 2 == self._own_id_parity
                         else Pinged(_control_frame(PING, 0, body[:4]))
                     )
                 case 7:
@@ -212,16 +214,16 @@ class Session:
                 case 8:
                     self._decode_header_block(body[4:])
         except (struct.error, zlib.error, UnicodeDecodeError) as error:
-            raise ProtocolError(f"malformed SPDY frame of type {kind}: {error}") from error
+            raise ProtocolError(f"malformed SPDY frame of type {frame_type}: {error}") from error
         return None
 
     def _decode_header_block(self, block: bytes) -> dict[str, str]:
-        decompressed = self._header_decompressor.decompress(block, limits.SPDY_HEADER_BYTES + 1)
-        if len(decompressed) > limits.SPDY_HEADER_BYTES or self._header_decompressor.unused_data:
+        decompressed_block = self._header_decompressor.decompress(block, limits.SPDY_HEADER_BYTES + 1)
+        if len(decompressed_block) > limits.SPDY_HEADER_BYTES or self._header_decompressor.unused_data:
             raise ProtocolError("a SPDY header block is too large or has trailing data")
-        if not decompressed:
+        if not decompressed_block:
             return {}
-        (count,) = struct.unpack_from(">I", decompressed)
+        (count,) = struct.unpack_from(">I", decompressed_block)
         if count > _MAX_HEADERS:
             raise ProtocolError("a SPDY header block has too many headers")
         position = 4
@@ -229,13 +231,13 @@ class Session:
         for _ in range(count):
             names_and_values = []
             for _ in range(2):
-                (size,) = struct.unpack_from(">I", decompressed, position)
+                (size,) = struct.unpack_from(">I", decompressed_block, position)
                 position += 4
-                names_and_values.append(decompressed[position : position + size].decode())
+                names_and_values.append(decompressed_block[position : position + size].decode())
                 position += size
             headers[names_and_values[0]] = names_and_values[1]
         return headers
 
 
-def _control_frame(kind: int, flags: int, body: bytes) -> bytes:
-    return struct.pack(">HHI", 0x8000 | VERSION, kind, flags << 24 | len(body)) + body
+def _control_frame(frame_type: int, flags: int, body: bytes) -> bytes:
+    return struct.pack(">HHI", 0x8000 | VERSION, frame_type, flags << 24 | len(body)) + body

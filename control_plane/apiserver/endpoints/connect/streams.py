@@ -78,13 +78,13 @@ def parse_session(subresource: str, pod: Object, query: options.Query) -> Sessio
         stream_flags["stderr"] = False
     pairs = [
         (name, "1")
-        for name, enabled in (
+        for name, is_enabled in (
             ("input", stream_flags["stdin"]),
             ("output", stream_flags["stdout"]),
             ("error", stream_flags["stderr"]),
             ("tty", stream_flags["tty"]),
         )
-        if enabled
+        if is_enabled
     ]
     if not any((stream_flags["stdin"], stream_flags["stdout"], stream_flags["stderr"])):
         raise errors.bad_request("you must specify at least 1 of stdin, stdout, stderr")
@@ -92,7 +92,7 @@ def parse_session(subresource: str, pod: Object, query: options.Query) -> Sessio
         command = query.get("command", [])
         if not command:
             raise errors.bad_request("you must specify at least one command for the container")
-        pairs += [("command", word) for word in command]
+        pairs += [("command", argument) for argument in command]
     return Session(
         f"/{subresource}/{pod_path}/{quote(container, safe='')}?{urlencode(pairs)}",
         stdin=stream_flags["stdin"],
@@ -180,12 +180,12 @@ async def _proxy_spdy(request: http.Request, session: Session, node: str, kubele
     source = await _dial_kubelet(session, node, kubelets, request.values("x-stream-protocol-version"))
     subprotocol = source.header("x-stream-protocol-version")
     version = f"X-Stream-Protocol-Version: {subprotocol}\r\n" if subprotocol else ""
-    audit = "".join(f"{name}: {value}\r\n" for name, value in request.extra_headers)
-    head = (
+    extra_headers = "".join(f"{name}: {value}\r\n" for name, value in request.extra_headers)
+    response_head = (
         "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n"
-        f"{version}{audit}\r\n"
+        f"{version}{extra_headers}\r\n"
     )
-    raw = request.hijack(head.encode("latin-1"))
+    raw = request.hijack(response_head.encode("latin-1"))
     await pipe_hijacked_connection(request, raw, source)
 
 
@@ -284,8 +284,8 @@ class _Translator:
             (STDERR, session.stderr),
             (RESIZE, session.tty),
         )
-        for channel, enabled in requested_channels:
-            if enabled:
+        for channel, is_enabled in requested_channels:
+            if is_enabled:
                 stream, frame = self._spdy_session.open_stream({"streamtype": _STREAM_TYPES[channel]})
                 self._channel_by_stream[stream] = channel
                 self._stream_by_channel[channel] = stream

@@ -131,7 +131,9 @@ def send_request_head(
     """
     host_header = f"[{host}]" if ":" in host else host
     try:
-        head = protocol.format_request_head(method, target, [("Host", f"{host_header}:{port}"), *headers])
+        request_head = protocol.format_request_head(
+            method, target, [("Host", f"{host_header}:{port}"), *headers]
+        )
     except ValueError as error:
         raise errors.bad_request("a header contains a line break") from error
-    upstream.put(head.encode("latin-1", "replace"))
+    upstream.put(request_head.encode("latin-1", "replace"))

@@ -48,11 +48,11 @@ def accept(request: http.Request, protocol: str) -> WebSocket:
     key = request.headers["sec-websocket-key"]
     digest = base64.b64encode(hashlib.sha1((key + _GUID).encode()).digest()).decode()
     protocol_header = f"Sec-WebSocket-Protocol: {protocol}\r\n" if protocol else ""
-    head = (
+    response_head = (
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
         f"Sec-WebSocket-Accept: {digest}\r\n{protocol_header}\r\n"
     )
-    return WebSocket(request.hijack(head.encode("latin-1")))
+    return WebSocket(request.hijack(response_head.encode("latin-1")))
 
 
 class ProtocolError(Exception):
@@ -85,7 +85,7 @@ class WebSocket:
             frame = await self._read_frame()
             if frame is None:
                 return None
-            final, opcode, data = frame
+            is_final, opcode, data = frame
             if opcode == PING:
                 await self._send_frame(PONG, data)
             elif opcode == CLOSE:
@@ -98,7 +98,7 @@ class WebSocket:
                 message += data
                 if len(message) > MESSAGE_LIMIT:
                     raise ProtocolError("the message is too large", TOO_BIG)
-                if final:
+                if is_final:
                     return bytes(message)
 
     async def _fill_buffer(self) -> bool:
@@ -112,18 +112,20 @@ class WebSocket:
 
         if not self._reader.buffer and not await self._fill_buffer():
             return None
-        control = self._reader.buffer[0] & 0x08
-        limit = _CONTROL_BYTES if control else MESSAGE_LIMIT
+        is_control_frame = self._reader.buffer[0] & 0x08
+        limit = _CONTROL_BYTES if is_control_frame else MESSAGE_LIMIT
         parser = frames.Frame.parse(self._reader.read_exact, mask=True, max_size=limit)
         try:
             while True:
                 next(parser)  # The parser yields whenever it needs more data.
                 if not await self._fill_buffer():
                     return None
-        except StopIteration as parsed:
-            return parsed.value.fin, parsed.value.opcode, bytes(parsed.value.data)
+        except StopIteration as parser_stop:
+            return parser_stop.value.fin, parser_stop.value.opcode, bytes(parser_stop.value.data)
         except exceptions.PayloadTooBig as error:
-            raise ProtocolError("the frame is too large", PROTOCOL_ERROR if control else TOO_BIG) from error
+            raise ProtocolError(
+                "the frame is too large", PROTOCOL_ERROR if is_control_frame else TOO_BIG
+            ) from error
         except exceptions.ProtocolError as error:
             raise ProtocolError(str(error)) from error
 

@@ -24,11 +24,11 @@ from control_plane.apiserver.endpoints.printers.common import (
 def _role_binding_cells(obj: meta.Object, now: datetime) -> Cells:
     role = obj.get("roleRef") or {}
     subjects = obj.get("subjects") or ()
-    accounts = (s for s in subjects if s.get("kind") == "ServiceAccount")
+    accounts = (subject for subject in subjects if subject.get("kind") == "ServiceAccount")
     return [
         meta.name_of(obj), f"{role.get('kind', '')}/{role.get('name', '')}", common.age(obj, now),
         _subject_names(subjects, "User"), _subject_names(subjects, "Group"),
-        ", ".join(f"{s.get('namespace', '')}/{s.get('name', '')}" for s in accounts),
+        ", ".join(f"{subject.get('namespace', '')}/{subject.get('name', '')}" for subject in accounts),
     ]  # fmt: skip
 
 
@@ -71,8 +71,8 @@ def _webhooks_cells(obj: meta.Object, now: datetime) -> Cells:
 
 def _admission_policy_cells(obj: meta.Object, now: datetime) -> Cells:
     rules = nested_value(obj, "spec", "validations") or nested_value(obj, "spec", "mutations") or ()
-    kind = nested_value(obj, "spec", "paramKind")
-    param_kind = f"{kind.get('apiVersion', '')}/{kind.get('kind', '')}" if kind else common.UNSET
+    kind_ref = nested_value(obj, "spec", "paramKind")
+    param_kind = f"{kind_ref.get('apiVersion', '')}/{kind_ref.get('kind', '')}" if kind_ref else common.UNSET
     return [meta.name_of(obj), len(rules), param_kind, common.age(obj, now)]
 
 
@@ -87,23 +87,23 @@ def _policy_binding_cells(obj: meta.Object, now: datetime) -> Cells:
 
 
 def _flow_schema_cells(obj: meta.Object, now: datetime) -> Cells:
-    dangling = common.get_condition(obj, "Dangling")
+    dangling_condition = common.get_condition(obj, "Dangling")
     return [
         meta.name_of(obj),
         nested_string(obj, "spec", "priorityLevelConfiguration", "name", default=common.NONE),
         nested_int(obj, "spec", "matchingPrecedence"),
         nested_string(obj, "spec", "distinguisherMethod", "type", default=common.NONE), common.age(obj, now),
-        "?" if dangling is None else nested_string(dangling, "status"),
+        "?" if dangling_condition is None else nested_string(dangling_condition, "status"),
     ]  # fmt: skip
 
 
 def _priority_level_cells(obj: meta.Object, now: datetime) -> Cells:
     level = nested_value(obj, "spec", "limited") or {}
-    queuing = nested_value(level, "limitResponse", "queuing") or {}
+    queuing_config = nested_value(level, "limitResponse", "queuing") or {}
     return [
         meta.name_of(obj), nested_string(obj, "spec", "type"),
         level.get("nominalConcurrencyShares", common.NONE),
-        *(queuing.get(field, common.NONE) for field in ("queues", "handSize", "queueLengthLimit")),
+        *(queuing_config.get(field, common.NONE) for field in ("queues", "handSize", "queueLengthLimit")),
         common.age(obj, now),
     ]  # fmt: skip
 

@@ -36,8 +36,14 @@ def _node_cells(node: meta.Object, now: datetime) -> Cells:
 
 
 def _node_status(node: meta.Object) -> str:
-    ready = common.get_condition(node, "Ready")
-    status = "Unknown" if ready is None else "Ready" if ready.get("status") == "True" else "NotReady"
+    ready_condition = common.get_condition(node, "Ready")
+    status = (
+        "Unknown"
+        if ready_condition is None
+        else "Ready"
+        if ready_condition.get("status") == "True"
+        else "NotReady"
+    )
     return f"{status},SchedulingDisabled" if nested_value(node, "spec", "unschedulable") else status
 
 
@@ -61,20 +67,20 @@ def _node_address(node: meta.Object, type_: str) -> str:
 def _event_cells(event: meta.Object, now: datetime) -> Cells:
     if _EVENTS_V1 is not None and event.get("apiVersion") == _EVENTS_V1.api_version:
         event = conversion.to_storage_version(event, _EVENTS_V1)
-    first = common.time_since(event.get("firstTimestamp") or event.get("eventTime"), now)
-    last = common.time_since(event["lastTimestamp"], now) if event.get("lastTimestamp") else first
+    first_seen = common.time_since(event.get("firstTimestamp") or event.get("eventTime"), now)
+    last_seen = common.time_since(event["lastTimestamp"], now) if event.get("lastTimestamp") else first_seen
     count = nested_int(event, "count") or 1
     series = event.get("series")
     if series is not None:
-        last, count = common.time_since(series.get("lastObservedTime"), now), nested_int(series, "count")
-    involved = event.get("involvedObject") or {}
-    target = nested_string(involved, "kind").lower()
-    if involved.get("name"):
-        target = f"{target}/{involved['name']}"
+        last_seen, count = common.time_since(series.get("lastObservedTime"), now), nested_int(series, "count")
+    regarding = event.get("involvedObject") or {}
+    target = nested_string(regarding, "kind").lower()
+    if regarding.get("name"):
+        target = f"{target}/{regarding['name']}"
     return [
-        last, nested_string(event, "type"), nested_string(event, "reason"), target,
-        nested_string(involved, "fieldPath"), _event_source(event), nested_string(event, "message").strip(),
-        first, count, meta.name_of(event),
+        last_seen, nested_string(event, "type"), nested_string(event, "reason"), target,
+        nested_string(regarding, "fieldPath"), _event_source(event), nested_string(event, "message").strip(),
+        first_seen, count, meta.name_of(event),
     ]  # fmt: skip
 
 
@@ -112,10 +118,15 @@ def _component_status_cells(obj: meta.Object, now: datetime) -> Cells:
 
 
 def _resource_quota_cells(obj: meta.Object, now: datetime) -> Cells:
-    hard, used = nested_value(obj, "status", "hard") or {}, nested_value(obj, "status", "used") or {}
+    hard_limits, used_amounts = (
+        nested_value(obj, "status", "hard") or {},
+        nested_value(obj, "status", "used") or {},
+    )
     usage_by_is_limit: dict[bool, list[str]] = {True: [], False: []}
-    for name in sorted(hard):
-        usage_by_is_limit[name.startswith("limits")].append(f"{name}: {used.get(name, '0')}/{hard[name]}")
+    for name in sorted(hard_limits):
+        usage_by_is_limit[name.startswith("limits")].append(
+            f"{name}: {used_amounts.get(name, '0')}/{hard_limits[name]}"
+        )
     return [
         meta.name_of(obj),
         ", ".join(usage_by_is_limit[False]),

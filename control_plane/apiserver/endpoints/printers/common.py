@@ -136,8 +136,10 @@ def human_duration(seconds: float) -> str:
     return f"{years}y"
 
 
-def _format_two_units(large: int, large_unit: str, small: int, small_unit: str) -> str:
-    return f"{large}{large_unit}{small}{small_unit}" if small else f"{large}{large_unit}"
+def _format_two_units(large_count: int, large_unit: str, small_count: int, small_unit: str) -> str:
+    return (
+        f"{large_count}{large_unit}{small_count}{small_unit}" if small_count else f"{large_count}{large_unit}"
+    )
 
 
 def format_labels(values: Mapping[str, str] | None) -> str:
@@ -156,7 +158,9 @@ def format_label_selector(selector: Mapping[str, Any] | None) -> str:
 def container_names_and_images(template: Mapping[str, Any] | None) -> tuple[str, str]:
     """Names and images of a pod template's containers."""
     specs: Sequence[Mapping[str, Any]] = nested_value(template or {}, "spec", "containers") or ()
-    return ",".join(c.get("name", "") for c in specs), ",".join(c.get("image", "") for c in specs)
+    return ",".join(container.get("name", "") for container in specs), ",".join(
+        container.get("image", "") for container in specs
+    )
 
 
 def format_bool(value: bool | None) -> str:
@@ -167,8 +171,8 @@ def format_truncated_list(items: Iterable[str], limit: int, total: int | None = 
     """The first items, and how many more there are."""
     listed_items = list(items)
     count = len(listed_items) if total is None else total
-    joined = ",".join(listed_items[:limit])
-    return f"{joined} + {count - limit} more..." if count > limit else joined
+    joined_text = ",".join(listed_items[:limit])
+    return f"{joined_text} + {count - limit} more..." if count > limit else joined_text
 
 
 def get_condition(obj: meta.Object, type_: str) -> meta.Object | None:

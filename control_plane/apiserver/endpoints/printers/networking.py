@@ -30,13 +30,16 @@ def _service_cells(obj: meta.Object, now: datetime) -> Cells:
 
 
 def _external_ip(service: meta.Object) -> str:
-    external = nested_value(service, "spec", "externalIPs") or []
+    external_ips = nested_value(service, "spec", "externalIPs") or []
     match nested_string(service, "spec", "type"):
         case "ClusterIP" | "NodePort":
-            return ",".join(external) or common.NONE
+            return ",".join(external_ips) or common.NONE
         case "LoadBalancer":
-            balanced = _load_balancer_addresses(service)
-            return ",".join([*([balanced] if balanced else []), *external]) or "<pending>"
+            balancer_addresses = _load_balancer_addresses(service)
+            return (
+                ",".join([*([balancer_addresses] if balancer_addresses else []), *external_ips])
+                or "<pending>"
+            )
         case "ExternalName":
             return nested_string(service, "spec", "externalName")
         case _:
@@ -49,11 +52,11 @@ def _load_balancer_addresses(obj: meta.Object) -> str:
 
 
 def _service_ports(service: meta.Object) -> str:
-    pieces = []
+    port_texts = []
     for port in nested_value(service, "spec", "ports") or ():
         node_port = f":{port['nodePort']}" if port.get("nodePort") else ""
-        pieces.append(f"{port.get('port', 0)}{node_port}/{port.get('protocol', '')}")
-    return ",".join(pieces) or common.NONE
+        port_texts.append(f"{port.get('port', 0)}{node_port}/{port.get('protocol', '')}")
+    return ",".join(port_texts) or common.NONE
 
 
 def _endpoints_cells(obj: meta.Object, now: datetime) -> Cells:

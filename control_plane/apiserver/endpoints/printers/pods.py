@@ -45,9 +45,9 @@ class _Restarts(msgspec.Struct):
 
     def add(self, status: Mapping[str, Any]) -> None:
         self.count += status.get("restartCount") or 0
-        finished = nested_string(status, "lastState", "terminated", "finishedAt")
+        finished_at = nested_string(status, "lastState", "terminated", "finishedAt")
         # Times are RFC 3339 in UTC with whole seconds, which sort as text.
-        self.last = max(self.last, finished)
+        self.last = max(self.last, finished_at)
 
     def format_cell(self, now: datetime) -> str:
         if self.count and self.last:
@@ -62,16 +62,16 @@ def _pod_cells(pod: meta.Object, now: datetime) -> Cells:
     total = len(spec.get("containers") or ()) + len(sidecars)
 
     reason = _phase_reason(status)
-    initializing, init_reason, ready, restarts, sidecar_restarts = _init_container_state(
+    is_initializing, init_reason, ready_count, restarts, sidecar_restarts = _init_container_state(
         status, init, sidecars
     )
     if init_reason:
         reason = init_reason
-    if not initializing or meta.is_condition_true(pod, "Initialized"):
+    if not is_initializing or meta.is_condition_true(pod, "Initialized"):
         restarts = sidecar_restarts
-        reason, running = _container_reason(status, reason, restarts)
-        ready += running
-        if reason == "Completed" and running:
+        reason, running_count = _container_reason(status, reason, restarts)
+        ready_count += running_count
+        if reason == "Completed" and running_count:
             # A pod is not Completed while other containers still run.
             reason = "Running" if meta.is_condition_true(pod, "Ready") else "NotReady"
     if meta.is_deleting(pod):
@@ -80,7 +80,7 @@ def _pod_cells(pod: meta.Object, now: datetime) -> Cells:
         elif status.get("phase") not in _COMPLETION_MESSAGES:
             reason = "Terminating"
     return [
-        meta.name_of(pod), f"{ready}/{total}", reason, restarts.format_cell(now), common.age(pod, now),
+        meta.name_of(pod), f"{ready_count}/{total}", reason, restarts.format_cell(now), common.age(pod, now),
         nested_string((status.get("podIPs") or [{}])[0], "ip",
                       default=nested_string(status, "podIP", default=common.NONE)),
         nested_string(spec, "nodeName", default=common.NONE),
@@ -99,59 +99,59 @@ def _init_container_state(
     status: Mapping[str, Any], init: Mapping[str, Any], sidecars: set[str]
 ) -> tuple[bool, str, int, _Restarts, _Restarts]:
     """Returns (initializing, reason, ready sidecars, all init restarts, sidecar restarts)."""
-    ready, restarts, sidecar_restarts = 0, _Restarts(), _Restarts()
+    ready_count, restarts, sidecar_restarts = 0, _Restarts(), _Restarts()
     for index, container in enumerate(status.get("initContainerStatuses") or ()):
         restarts.add(container)
         state = container.get("state") or {}
-        terminated, waiting_state = state.get("terminated"), state.get("waiting") or {}
-        sidecar = container.get("name") in sidecars
-        if sidecar:
+        terminated_state, waiting_state = state.get("terminated"), state.get("waiting") or {}
+        is_sidecar = container.get("name") in sidecars
+        if is_sidecar:
             sidecar_restarts.add(container)
-        if terminated is not None and not terminated.get("exitCode"):
+        if terminated_state is not None and not terminated_state.get("exitCode"):
             continue
-        if sidecar and container.get("started"):
-            ready += bool(container.get("ready"))
+        if is_sidecar and container.get("started"):
+            ready_count += bool(container.get("ready"))
             continue
-        if terminated is not None:
-            reason = f"Init:{_terminated_reason(terminated)}"
+        if terminated_state is not None:
+            reason = f"Init:{_terminated_reason(terminated_state)}"
         elif waiting_state.get("reason") and waiting_state["reason"] != "PodInitializing":
             reason = f"Init:{waiting_state['reason']}"
         else:
             reason = f"Init:{index}/{len(init)}"
-        return True, reason, ready, restarts, sidecar_restarts
-    return False, "", ready, restarts, sidecar_restarts
+        return True, reason, ready_count, restarts, sidecar_restarts
+    return False, "", ready_count, restarts, sidecar_restarts
 
 
 def _container_reason(status: Mapping[str, Any], reason: str, restarts: _Restarts) -> tuple[str, int]:
     """Returns the reason of the first waiting or terminated container, and the ready count."""
-    running = 0
+    running_count = 0
     for container in reversed(status.get("containerStatuses") or ()):
         restarts.add(container)
         state = container.get("state") or {}
-        terminated, waiting_state = state.get("terminated"), state.get("waiting") or {}
+        terminated_state, waiting_state = state.get("terminated"), state.get("waiting") or {}
         if waiting_state.get("reason"):
             reason = waiting_state["reason"]
-        elif terminated is not None:
-            reason = _terminated_reason(terminated)
+        elif terminated_state is not None:
+            reason = _terminated_reason(terminated_state)
         elif container.get("ready") and state.get("running") is not None:
-            running += 1
-    return reason, running
+            running_count += 1
+    return reason, running_count
 
 
-def _terminated_reason(terminated: Mapping[str, Any]) -> str:
-    if terminated.get("reason"):
-        return str(terminated["reason"])
-    if terminated.get("signal"):
-        return f"Signal:{terminated['signal']}"
-    return f"ExitCode:{terminated.get('exitCode') or 0}"
+def _terminated_reason(terminated_state: Mapping[str, Any]) -> str:
+    if terminated_state.get("reason"):
+        return str(terminated_state["reason"])
+    if terminated_state.get("signal"):
+        return f"Signal:{terminated_state['signal']}"
+    return f"ExitCode:{terminated_state.get('exitCode') or 0}"
 
 
 def _readiness_gates_cell(pod: meta.Object) -> str:
     gates = nested_value(pod, "spec", "readinessGates") or ()
     if not gates:
         return common.NONE
-    ready = sum(meta.is_condition_true(pod, gate.get("conditionType", "")) for gate in gates)
-    return f"{ready}/{len(gates)}"
+    ready_count = sum(meta.is_condition_true(pod, gate.get("conditionType", "")) for gate in gates)
+    return f"{ready_count}/{len(gates)}"
 
 
 def _pod_row_conditions(pod: meta.Object) -> list[meta.Object]:

@@ -121,10 +121,11 @@ def _resource_slice_cells(obj: meta.Object, now: datetime) -> Cells:
 
 def _device_taint_cells(obj: meta.Object, now: datetime) -> Cells:
     taint = nested_value(obj, "spec", "taint") or {}
-    added = taint.get("timeAdded")
+    time_added = taint.get("timeAdded")
     return [
         meta.name_of(obj), nested_string(taint, "key"), nested_string(taint, "value"),
-        nested_string(taint, "effect"), common.time_since(added, now) if added else "", common.age(obj, now),
+        nested_string(taint, "effect"), common.time_since(time_added, now) if time_added else "",
+        common.age(obj, now),
     ]  # fmt: skip
 
 

@@ -48,10 +48,10 @@ def _deployment_cells(obj: meta.Object, now: datetime) -> Cells:
 
 
 def _stateful_set_cells(obj: meta.Object, now: datetime) -> Cells:
-    ready = f"{nested_int(obj, 'status', 'readyReplicas')}/{nested_int(obj, 'spec', 'replicas')}"
+    ready_cell = f"{nested_int(obj, 'status', 'readyReplicas')}/{nested_int(obj, 'spec', 'replicas')}"
     return [
         meta.name_of(obj),
-        ready,
+        ready_cell,
         common.age(obj, now),
         *common.container_names_and_images(nested_value(obj, "spec", "template")),
     ]
@@ -102,12 +102,12 @@ def _job_status(job: meta.Object) -> str:
 
 
 def _job_completions(job: meta.Object) -> str:
-    succeeded = nested_int(job, "status", "succeeded")
+    succeeded_count = nested_int(job, "status", "succeeded")
     completions = nested_value(job, "spec", "completions")
     if completions is not None:
-        return f"{succeeded}/{completions}"
+        return f"{succeeded_count}/{completions}"
     parallelism = nested_int(job, "spec", "parallelism")
-    return f"{succeeded}/1 of {parallelism}" if parallelism > 1 else f"{succeeded}/1"
+    return f"{succeeded_count}/1 of {parallelism}" if parallelism > 1 else f"{succeeded_count}/1"
 
 
 def _job_duration(job: meta.Object, now: datetime) -> str:
@@ -118,14 +118,14 @@ def _job_duration(job: meta.Object, now: datetime) -> str:
 
 
 def _cron_job_cells(obj: meta.Object, now: datetime) -> Cells:
-    last = nested_value(obj, "status", "lastScheduleTime")
+    last_run_at = nested_value(obj, "status", "lastScheduleTime")
     job = nested_value(obj, "spec", "jobTemplate", "spec") or {}
     return [
         meta.name_of(obj), nested_string(obj, "spec", "schedule"),
         nested_string(obj, "spec", "timeZone", default=common.NONE),
         common.format_bool(nested_value(obj, "spec", "suspend")),
         len(nested_value(obj, "status", "active") or ()),
-        common.time_since(last, now) if last else common.NONE, common.age(obj, now),
+        common.time_since(last_run_at, now) if last_run_at else common.NONE, common.age(obj, now),
         *common.container_names_and_images(job.get("template")),
         common.format_label_selector(job.get("selector")),
     ]  # fmt: skip
@@ -145,40 +145,48 @@ def _format_hpa_targets(scaler: meta.Object) -> str:
     metrics = nested_value(scaler, "spec", "metrics") or ()
     if not metrics:
         return common.NONE
-    current = nested_value(scaler, "status", "currentMetrics") or ()
+    current_metrics = nested_value(scaler, "status", "currentMetrics") or ()
     targets = [
-        _format_hpa_target(metric, current[index] if index < len(current) else {})
+        _format_hpa_target(metric, current_metrics[index] if index < len(current_metrics) else {})
         for index, metric in enumerate(metrics)
     ]
-    joined = ", ".join(targets[:_MAX_LISTED_METRICS])
+    joined_text = ", ".join(targets[:_MAX_LISTED_METRICS])
     return (
-        f"{joined} + {len(targets) - _MAX_LISTED_METRICS} more..."
+        f"{joined_text} + {len(targets) - _MAX_LISTED_METRICS} more..."
         if len(targets) > _MAX_LISTED_METRICS
-        else joined
+        else joined_text
     )
 
 
-def _format_hpa_target(metric: Mapping[str, Any], current: Mapping[str, Any]) -> str:
+def _format_hpa_target(metric: Mapping[str, Any], current_metric: Mapping[str, Any]) -> str:
     type_ = nested_string(metric, "type")
     source = type_[:1].lower() + type_[1:]
     target = nested_value(metric, source, "target") or {}
-    actual = nested_value(current, source, "current") or {}
+    current_value = nested_value(current_metric, source, "current") or {}
     if type_ in ("Resource", "ContainerResource"):
         prefix = f"{nested_string(metric, source, 'name')}: "
         if target.get("averageValue") is not None:
-            current_average = nested_string(actual, "averageValue", default=common.UNKNOWN)
+            current_average = nested_string(current_value, "averageValue", default=common.UNKNOWN)
             return f"{prefix}{current_average}/{target['averageValue']}"
-        utilization, desired = actual.get("averageUtilization"), target.get("averageUtilization")
+        utilization, target_utilization = (
+            current_value.get("averageUtilization"),
+            target.get("averageUtilization"),
+        )
         current_text = common.UNKNOWN if utilization is None else f"{utilization}%"
-        return f"{prefix}{current_text}/{'<auto>' if desired is None else f'{desired}%'}"
+        return (
+            f"{prefix}{current_text}/{'<auto>' if target_utilization is None else f'{target_utilization}%'}"
+        )
     if type_ == "Pods":
-        current_average = nested_string(actual, "averageValue", default=common.UNKNOWN)
+        current_average = nested_string(current_value, "averageValue", default=common.UNKNOWN)
         return f"{current_average}/{nested_string(target, 'averageValue')}"
     if type_ in ("Object", "External"):
         if target.get("averageValue") is not None:
-            current_average = nested_string(actual, "averageValue", default=common.UNKNOWN)
+            current_average = nested_string(current_value, "averageValue", default=common.UNKNOWN)
             return f"{current_average}/{target['averageValue']} (avg)"
-        return f"{nested_string(actual, 'value', default=common.UNKNOWN)}/{nested_string(target, 'value')}"
+        return (
+            f"{nested_string(current_value, 'value', default=common.UNKNOWN)}/"
+            f"{nested_string(target, 'value')}"
+        )
     return "<unknown type>"
 
 

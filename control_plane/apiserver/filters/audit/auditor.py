@@ -101,15 +101,17 @@ class Auditor:
         request = exchange.request
         # The request was received before authentication began.
         elapsed = timedelta(seconds=request.connection.server.clock() - request.started_at)
-        received = self._clock.now() - elapsed
-        return events.Caller(request, exchange.info.verb, exchange.authenticated_user, received)
+        received_at = self._clock.now() - elapsed
+        return events.Caller(request, exchange.info.verb, exchange.authenticated_user, received_at)
 
     # -- stages
 
     def _on_response_started(self, exchange: Exchange, record: Record) -> None:
         status = {"metadata": {}, "code": exchange.request.status}
-        work = self._emit_event(exchange, record, policy.STARTED, status)
-        record.response_started_task = asyncio.get_running_loop().create_task(work, name="audit/answer-began")
+        emit_call = self._emit_event(exchange, record, policy.STARTED, status)
+        record.response_started_task = asyncio.get_running_loop().create_task(
+            emit_call, name="audit/answer-began"
+        )
 
     async def on_response_complete(
         self, exchange: Exchange, response: http.Response | None, error: errors.StatusError | None
@@ -175,8 +177,8 @@ class Auditor:
         event = self._build_event(exchange, record, stage, status, body)
         self._audit_counters.event_count += 1
         succeeded = True
-        for backend, strict in self._backends:
-            if not await backend.process([event]) and strict:
+        for backend, is_strict in self._backends:
+            if not await backend.process([event]) and is_strict:
                 succeeded = False
         return succeeded
 
@@ -184,8 +186,8 @@ class Auditor:
         self, exchange: Exchange, record: Record, stage: str, status: Object | None, body: Any
     ) -> Object:
         reference = events.object_reference(exchange.info)
-        received = stage == policy.RECEIVED
-        if reference is not None and not received and record.object_metadata:
+        is_received_stage = stage == policy.RECEIVED
+        if reference is not None and not is_received_stage and record.object_metadata:
             reference = events.fill_object_reference(reference, record.object_metadata)
         event = events.build_event(
             level=record.policy_decision.level,
@@ -196,10 +198,10 @@ class Auditor:
             constraint=exchange.impersonation,
             reference=reference,
             response_status=status,
-            request_object=None if received else record.request_object,
+            request_object=None if is_received_stage else record.request_object,
             response_object=body,
             now=self._clock.now(),
-            annotations={} if received else exchange.audit_annotations,
+            annotations={} if is_received_stage else exchange.audit_annotations,
         )
         if exchange.impersonation:
             event["authenticationMetadata"] = {"impersonationConstraint": exchange.impersonation}
@@ -212,9 +214,13 @@ class Auditor:
         data = exchange.request.body
         if not data:
             return None
-        decoded = _decode_body(data, exchange.request.headers.get("content-type", ""), exchange.info.version)
+        decoded_body = _decode_body(
+            data, exchange.request.headers.get("content-type", ""), exchange.info.version
+        )
         return (
-            events.without_managed_fields(decoded) if record.policy_decision.omit_managed_fields else decoded
+            events.without_managed_fields(decoded_body)
+            if record.policy_decision.omit_managed_fields
+            else decoded_body
         )
 
     def _response_status(
@@ -229,18 +235,22 @@ class Auditor:
             body = response.body if isinstance(response.body, bytes) else b"".join(response.body[:2])
             if body.startswith(b'{"kind":"Status"'):
                 # A deletion responds with a Status.
-                decoded = _decode_body(body, "application/json", "")
-                if isinstance(decoded, dict):
-                    return {**_audit_status_fields(decoded), "code": code}
+                decoded_body = _decode_body(body, "application/json", "")
+                if isinstance(decoded_body, dict):
+                    return {**_audit_status_fields(decoded_body), "code": code}
         return {"metadata": {}, "code": code}
 
     def _response_object(self, exchange: Exchange, record: Record, response: http.Response | None) -> Any:
-        captured = exchange.request.captured_response
+        captured_response = exchange.request.captured_response
         if response is not None:
             body = response.body if isinstance(response.body, bytes) else b"".join(response.body)
-            media, headers = response.content_type, dict(response.headers)
-        elif captured:
-            body, media, headers = b"".join(captured), exchange.request.captured_content_type, {}
+            media_type, headers = response.content_type, dict(response.headers)
+        elif captured_response:
+            body, media_type, headers = (
+                b"".join(captured_response),
+                exchange.request.captured_content_type,
+                {},
+            )
         else:
             return None
         if headers.get("Content-Encoding") == "gzip" or body.startswith(b"\x1f\x8b"):
@@ -248,9 +258,11 @@ class Auditor:
         if not exchange.info.is_resource_request:
             return None
         with nesting.with_increased_limits(nesting.UNLIMITED):
-            decoded = _decode_body(body, media, exchange.info.version)
+            decoded_body = _decode_body(body, media_type, exchange.info.version)
         return (
-            events.without_managed_fields(decoded) if record.policy_decision.omit_managed_fields else decoded
+            events.without_managed_fields(decoded_body)
+            if record.policy_decision.omit_managed_fields
+            else decoded_body
         )
 
     async def run(self) -> None:
@@ -285,8 +297,8 @@ def _body_size(response: http.Response) -> int:
 async def _parse_in_worker_if_large(exchange: Exchange, size: int, parse: Callable[[], Any]) -> Any:
     """Calls ``parse`` for a body of ``size`` bytes, in a worker if that can take long."""
     headers = exchange.request.headers
-    slow = _YAML in headers.get("accept", "") or _YAML in headers.get("content-type", "")
-    if size > (_MAX_INLINE_YAML_BYTES if slow else _MAX_INLINE_BYTES) or offloading.is_request_heavy():
+    uses_yaml = _YAML in headers.get("accept", "") or _YAML in headers.get("content-type", "")
+    if size > (_MAX_INLINE_YAML_BYTES if uses_yaml else _MAX_INLINE_BYTES) or offloading.is_request_heavy():
         return await offloading.offload(exchange.user.name, parse)
     return parse()
 
@@ -299,12 +311,12 @@ def _is_json(data: bytes) -> bool:
     return True
 
 
-def _decode_body(data: bytes, media: str, version: str) -> Any:
+def _decode_body(data: bytes, media_type: str, version: str) -> Any:
     """Decodes a body for an event, or returns None if that fails."""
     try:
-        if _YAML in media and not _is_json(data):
+        if _YAML in media_type and not _is_json(data):
             return yamltext.load(data)
-        if "protobuf" in media:
+        if "protobuf" in media_type:
             return protobuf.decode(data, _UNKNOWN)
         if nesting.get_limits() != nesting.UNLIMITED:
             nesting.check(data)

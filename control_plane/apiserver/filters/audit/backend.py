@@ -93,14 +93,14 @@ class TruncatingBackend:
         sub_batch: list[Object] = []
         size = 0
         for event in batch:
-            truncated, event_size = self._truncate_event(event)
-            if truncated is None:
+            truncated_event, event_size = self._truncate_event(event)
+            if truncated_event is None:
                 self._audit_counters.record_failure("truncate", 1, "event is too large even after truncating")
                 continue
             if sub_batch and size + event_size > self._max_batch_bytes:
                 succeeded = await self._backend.process(sub_batch) and succeeded
                 sub_batch, size = [], 0
-            sub_batch.append(truncated)
+            sub_batch.append(truncated_event)
             size += event_size
         if sub_batch:
             succeeded = await self._backend.process(sub_batch) and succeeded
@@ -112,12 +112,12 @@ class TruncatingBackend:
             return event, size
         if event["level"] not in ("Request", "RequestResponse"):
             return None, size
-        stripped = {
+        stripped_event = {
             key: value for key, value in event.items() if key not in ("requestObject", "responseObject")
         }
-        stripped["annotations"] = {**(event.get("annotations") or {}), TRUNCATED: "true"}
-        size = len(events.encode(stripped))
-        return (stripped, size) if size <= self._max_event_bytes else (None, size)
+        stripped_event["annotations"] = {**(event.get("annotations") or {}), TRUNCATED: "true"}
+        size = len(events.encode(stripped_event))
+        return (stripped_event, size) if size <= self._max_event_bytes else (None, size)
 
     async def run(self) -> None:
         await self._backend.run()

@@ -51,8 +51,8 @@ class BufferedBackend:
         self._event_queue.extend(batch[:capacity] if capacity < len(batch) else batch)
         self._wake_event.set()
         if capacity < len(batch):
-            dropped = len(batch) - max(capacity, 0)
-            self._audit_counters.record_failure(self.name, dropped, "audit buffer queue blocked")
+            dropped_count = len(batch) - max(capacity, 0)
+            self._audit_counters.record_failure(self.name, dropped_count, "audit buffer queue blocked")
             return False
         return True
 
@@ -81,16 +81,16 @@ class BufferedBackend:
         wake_at = self._clock.monotonic() + self._batch_options.max_wait
         while (
             len(self._event_queue) < self._batch_options.max_size
-            and (remaining := wake_at - self._clock.monotonic()) > 0
+            and (remaining_seconds := wake_at - self._clock.monotonic()) > 0
         ):
             self._wake_event.clear()
             wake_task = asyncio.create_task(self._wake_event.wait(), name="audit/full")
-            pausing = asyncio.create_task(self._clock.sleep(remaining), name="audit/wait")
+            sleep_task = asyncio.create_task(self._clock.sleep(remaining_seconds), name="audit/wait")
             try:
-                await asyncio.wait((wake_task, pausing), return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait((wake_task, sleep_task), return_when=asyncio.FIRST_COMPLETED)
             finally:
                 wake_task.cancel()
-                pausing.cancel()
+                sleep_task.cancel()
 
     def _pop_batch(self) -> list[Object]:
         queue = self._event_queue

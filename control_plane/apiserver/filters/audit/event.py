@@ -37,10 +37,10 @@ def user_fields(info: UserInfo) -> Object:
 
 def source_addresses(request: http.Request) -> list[str]:
     """Returns ``sourceIPs``: the addresses from proxy headers, followed by the peer's."""
-    remote = request.remote_address.removeprefix("::ffff:")
+    remote_address = request.remote_address.removeprefix("::ffff:")
     headers = request.headers
     if "x-forwarded-for" not in headers and "x-real-ip" not in headers:
-        return [remote] if remote else []
+        return [remote_address] if remote_address else []
     addresses = [
         address
         for forwarded_ip in headers.get("x-forwarded-for", "")[: limits.PARSED_HEADER_BYTES].split(",")
@@ -49,8 +49,8 @@ def source_addresses(request: http.Request) -> list[str]:
     real_ip = _parse_ip(headers.get("x-real-ip", ""))
     if real_ip is not None and real_ip not in addresses:
         addresses.append(real_ip)
-    if remote and (not addresses or addresses[-1] != remote):
-        addresses.append(remote)
+    if remote_address and (not addresses or addresses[-1] != remote_address):
+        addresses.append(remote_address)
     return addresses
 
 
@@ -93,12 +93,12 @@ _REFERENCE_ORDER = (
 
 def fill_object_reference(reference: Object, metadata: Object) -> Object:
     """Fills the gaps in an object reference from the object's metadata."""
-    completed = dict(reference)
+    completed_reference = dict(reference)
     for field in ("namespace", "name", "uid", "resourceVersion"):
         value = metadata.get(field)
-        if not completed.get(field) and isinstance(value, str) and value:
-            completed[field] = value
-    return {field: completed[field] for field in _REFERENCE_ORDER if field in completed}
+        if not completed_reference.get(field) and isinstance(value, str) and value:
+            completed_reference[field] = value
+    return {field: completed_reference[field] for field in _REFERENCE_ORDER if field in completed_reference}
 
 
 class Caller:
@@ -175,7 +175,7 @@ def encode(event: Object) -> bytes:
 def format_legacy_line(event: Object) -> str:
     """One line of ``--audit-log-format=legacy``."""
     user_info = event.get("user") or {}
-    acting = event.get("impersonatedUser")
+    impersonated_user = event.get("impersonatedUser")
     status = event.get("responseStatus")
     fields = {
         "id": event["auditID"],
@@ -184,8 +184,8 @@ def format_legacy_line(event: Object) -> str:
         "method": event["verb"],
         "user": user_info.get("username") or "<none>",
         "groups": _join_quoted(user_info.get("groups")) or "<none>",
-        "as": (acting or {}).get("username") or "<self>",
-        "asgroups": _join_quoted((acting or {}).get("groups")) or "<lookup>",
+        "as": (impersonated_user or {}).get("username") or "<self>",
+        "asgroups": _join_quoted((impersonated_user or {}).get("groups")) or "<lookup>",
         "user-agent": event.get("userAgent", ""),
         "namespace": (event.get("objectRef") or {}).get("namespace") or "<none>",
         "uri": event["requestURI"],
@@ -207,15 +207,15 @@ def without_managed_fields(obj: Any) -> Any:
     """Strips managed fields from an object, a list's items or a table's rows."""
     if not isinstance(obj, dict):
         return obj
-    changed = dict(obj)
-    metadata = changed.get("metadata")
+    stripped_obj = dict(obj)
+    metadata = stripped_obj.get("metadata")
     if isinstance(metadata, dict) and "managedFields" in metadata:
-        changed["metadata"] = {key: value for key, value in metadata.items() if key != "managedFields"}
-    if isinstance(changed.get("items"), list):
-        changed["items"] = [without_managed_fields(item) for item in changed["items"]]
-    if changed.get("kind") == "Table" and isinstance(changed.get("rows"), list):
-        changed["rows"] = [
+        stripped_obj["metadata"] = {key: value for key, value in metadata.items() if key != "managedFields"}
+    if isinstance(stripped_obj.get("items"), list):
+        stripped_obj["items"] = [without_managed_fields(item) for item in stripped_obj["items"]]
+    if stripped_obj.get("kind") == "Table" and isinstance(stripped_obj.get("rows"), list):
+        stripped_obj["rows"] = [
             {**row, "object": without_managed_fields(row.get("object"))} if isinstance(row, dict) else row
-            for row in changed["rows"]
+            for row in stripped_obj["rows"]
         ]
-    return changed
+    return stripped_obj

@@ -28,11 +28,11 @@ def check(values: Values) -> None:
 
     Raises: UsageError with the first flag that is wrong.
     """
-    for sink in ("log", "webhook"):
-        prefix = f"audit-{sink}"
+    for backend_name in ("log", "webhook"):
+        prefix = f"audit-{backend_name}"
         mode = values.get_string(f"{prefix}-mode")
         if mode not in MODES:
-            raise UsageError(f"invalid audit {sink} mode {mode}, allowed modes are {','.join(MODES)}")
+            raise UsageError(f"invalid audit {backend_name} mode {mode}, allowed modes are {','.join(MODES)}")
         if values.get_string(f"{prefix}-version") != policy.API_VERSION:
             raise UsageError(f"--{prefix}-version: only {policy.API_VERSION} is known")
         if mode == "batch":
@@ -81,14 +81,14 @@ def build_auditor(values: Values, clock: Clock) -> Auditor | None:
     counters = Counters()
     backends: list[tuple[Backend, bool]] = []
     if path:
-        rotation = Rotation(
+        rotation_limits = Rotation(
             max_age=values.get_int("audit-log-maxage"),
             max_backups=values.get_int("audit-log-maxbackup"),
             max_size=values.get_int("audit-log-maxsize"),
             compress=values.get_bool("audit-log-compress"),
         )
-        sink = LogBackend(path, values.get_string("audit-log-format"), rotation, counters)
-        backends.append(_wrap_backend(sink, "audit-log", values, counters, clock))
+        log_backend = LogBackend(path, values.get_string("audit-log-format"), rotation_limits, counters)
+        backends.append(_wrap_backend(log_backend, "audit-log", values, counters, clock))
     if webhook:
         backoff = values.get_duration_seconds("audit-webhook-initial-backoff")
         backends.append(
@@ -114,12 +114,12 @@ def _wrap_backend(
         )
     mode = values.get_string(f"{prefix}-mode")
     if mode == "batch":
-        throttled = values.get_bool(f"{prefix}-batch-throttle-enable")
+        is_throttled = values.get_bool(f"{prefix}-batch-throttle-enable")
         options = BatchOptions(
             buffer_size=values.get_int(f"{prefix}-batch-buffer-size"),
             max_size=values.get_int(f"{prefix}-batch-max-size"),
             max_wait=values.get_duration_seconds(f"{prefix}-batch-max-wait"),
-            qps=values.get_float(f"{prefix}-batch-throttle-qps") if throttled else 0.0,
+            qps=values.get_float(f"{prefix}-batch-throttle-qps") if is_throttled else 0.0,
             burst=values.get_int(f"{prefix}-batch-throttle-burst"),
         )
         backend = BufferedBackend(backend, options, counters, clock)

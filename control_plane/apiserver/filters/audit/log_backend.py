@@ -90,24 +90,24 @@ class RotatingFile:
 
     def _rotate_with_lock(self) -> None:
         """Worker processes reach the limit together. Only the first to lock the full file rotates it."""
-        inode, locked = self._inode, os.dup(self._file.fileno())
+        inode, locked_fd = self._inode, os.dup(self._file.fileno())
         try:
-            fcntl.flock(locked, fcntl.LOCK_EX)
+            fcntl.flock(locked_fd, fcntl.LOCK_EX)
             self._reopen_if_rotated()
             if self._inode == inode:
                 self._rotate()
         finally:
-            fcntl.flock(locked, fcntl.LOCK_UN)
-            os.close(locked)
+            fcntl.flock(locked_fd, fcntl.LOCK_UN)
+            os.close(locked_fd)
 
     def _rotate(self) -> None:
         now = datetime.now(UTC)
-        stamp = f"{now.strftime(_STAMP)}.{now.microsecond // 1000:03d}"
-        backup = self._path.with_name(f"{self._path.stem}-{stamp}{self._path.suffix}")
+        timestamp = f"{now.strftime(_STAMP)}.{now.microsecond // 1000:03d}"
+        backup = self._path.with_name(f"{self._path.stem}-{timestamp}{self._path.suffix}")
         # In this order, a failure always leaves a usable file open.
         self._path.rename(backup)
-        full, self._file = self._file, self._open_log_file()
-        full.close()
+        rotated_file, self._file = self._file, self._open_log_file()
+        rotated_file.close()
         self._file_size_bytes, self._inode = 0, os.fstat(self._file.fileno()).st_ino
         threading.Thread(
             target=self._prune_and_compress_backups, args=(now,), name="audit-log-clean", daemon=True
@@ -120,10 +120,10 @@ class RotatingFile:
             name = path.name.removesuffix(".gz")
             if not name.startswith(prefix) or not name.endswith(suffix):
                 continue
-            stamp = name[len(prefix) : len(name) - len(suffix)]
+            timestamp = name[len(prefix) : len(name) - len(suffix)]
             try:
-                rotated_at = datetime.strptime(stamp.rpartition(".")[0], _STAMP).replace(tzinfo=UTC)
-                milliseconds = int(stamp.rpartition(".")[2])
+                rotated_at = datetime.strptime(timestamp.rpartition(".")[0], _STAMP).replace(tzinfo=UTC)
+                milliseconds = int(timestamp.rpartition(".")[2])
             except ValueError:
                 continue
             backups.append((rotated_at + timedelta(milliseconds=milliseconds), path))
@@ -133,12 +133,14 @@ class RotatingFile:
         """Removes backups that are too many or too old, compresses the others if wanted."""
         try:
             for index, (rotated_at, path) in enumerate(self._list_backups()):
-                rotation = self._rotation_limits
-                too_many = rotation.max_backups and index >= rotation.max_backups
-                too_old = rotation.max_age and now - rotated_at > timedelta(days=rotation.max_age)
+                rotation_limits = self._rotation_limits
+                too_many = rotation_limits.max_backups and index >= rotation_limits.max_backups
+                too_old = rotation_limits.max_age and now - rotated_at > timedelta(
+                    days=rotation_limits.max_age
+                )
                 if too_many or too_old:
                     path.unlink(missing_ok=True)
-                elif rotation.compress and path.suffix != ".gz":
+                elif rotation_limits.compress and path.suffix != ".gz":
                     self._compress_backup(path)
         except OSError as error:
             log.error("cannot clean up old audit logs: %s", error)
@@ -146,8 +148,8 @@ class RotatingFile:
     def _compress_backup(self, path: Path) -> None:
         target = path.with_name(path.name + ".gz")
         descriptor = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        with path.open("rb") as source, os.fdopen(descriptor, "wb") as raw, gzip.open(raw, "wb") as packed:
-            shutil.copyfileobj(source, packed)
+        with path.open("rb") as source, os.fdopen(descriptor, "wb") as raw, gzip.open(raw, "wb") as gzip_file:
+            shutil.copyfileobj(source, gzip_file)
         path.unlink()
 
     def close(self) -> None:

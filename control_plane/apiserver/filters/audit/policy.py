@@ -107,8 +107,8 @@ class Evaluator:
 
 
 def _decision_for_rule(policy: Policy, rule: Rule) -> Decision:
-    omit = policy.omit_managed_fields if rule.omit_managed_fields is None else rule.omit_managed_fields
-    return Decision(rule.level, frozenset((*policy.omit_stages, *rule.omit_stages)), omit)
+    omit_fields = policy.omit_managed_fields if rule.omit_managed_fields is None else rule.omit_managed_fields
+    return Decision(rule.level, frozenset((*policy.omit_stages, *rule.omit_stages)), omit_fields)
 
 
 def _path_matches(pattern: str, path: str) -> bool:
@@ -123,11 +123,11 @@ def _resource_matches(entry: GroupResources, info: RequestInfo) -> bool:
         return False
     if not entry.resources:
         return True
-    combined = f"{info.resource}/{info.subresource}" if info.subresource else info.resource
+    full_resource = f"{info.resource}/{info.subresource}" if info.subresource else info.resource
     if entry.resource_names and info.name not in entry.resource_names:
         return False
     for resource in entry.resources:
-        if resource in (combined, "*"):
+        if resource in (full_resource, "*"):
             return True
         if info.subresource and resource.startswith("*/") and resource[2:] == info.subresource:
             return True
@@ -181,9 +181,9 @@ def _validate_stages(stages: tuple[str, ...], path: str) -> list[str]:
 def _validate_rule(rule: Rule, path: str) -> list[str]:
     problems: list[str] = []
     if rule.level not in LEVELS:
-        supported = ", ".join(f'"{level}"' for level in LEVELS)
+        supported_levels = ", ".join(f'"{level}"' for level in LEVELS)
         problems.append(
-            f'{path}.level: Unsupported value: "{rule.level}": supported values: {supported}'
+            f'{path}.level: Unsupported value: "{rule.level}": supported values: {supported_levels}'
             if rule.level
             else f"{path}.level: Required value"
         )

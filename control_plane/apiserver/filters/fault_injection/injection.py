@@ -40,10 +40,10 @@ def is_continuation(exchange: Exchange) -> bool:
     query = exchange.query
     if exchange.info.verb == "list":
         return bool(_first_query_value(query, "continue"))
-    from_version = _first_query_value(query, "resourceVersion") not in ("", "0")
+    has_resource_version = _first_query_value(query, "resourceVersion") not in ("", "0")
     return (
         exchange.info.verb == "watch"
-        and from_version
+        and has_resource_version
         and _first_query_value(query, "sendInitialEvents") != "true"
     )
 
@@ -115,17 +115,17 @@ class HandlerFaults:
         self._fault_timers: list[asyncio.TimerHandle] = []
 
     def is_webhook_unavailable(self, name: str) -> bool:
-        for running in self._list_active_rules():
-            if name in running.rule.fail_webhooks and running.should_inject(self._request_attributes):
-                _log_fault(running.rule, self._exchange)
+        for active_rule in self._list_active_rules():
+            if name in active_rule.rule.fail_webhooks and active_rule.should_inject(self._request_attributes):
+                _log_fault(active_rule.rule, self._exchange)
                 return True
         return False
 
     def on_watch_started(self, watch: OpenedWatch) -> None:
         self._watch = watch
-        for running in self._list_active_rules():
-            if running.rule.expire_versions and running.should_inject(self._request_attributes):
-                _log_fault(running.rule, self._exchange)
+        for active_rule in self._list_active_rules():
+            if active_rule.rule.expire_versions and active_rule.should_inject(self._request_attributes):
+                _log_fault(active_rule.rule, self._exchange)
                 requested_version = _first_query_value(self._exchange.query, "resourceVersion")
                 watch.end_with_error(
                     errors.resource_expired(
@@ -140,9 +140,9 @@ class HandlerFaults:
     def schedule_watch_faults(self, ordered: Iterable[rules.ActiveRule]) -> None:
         """Starts the timers of the rules that end this watch."""
         loop = asyncio.get_running_loop()
-        for running in ordered:
-            rule = running.rule
-            if (rule.cut_watches or rule.end_watches) and running.should_inject(self._request_attributes):
+        for active_rule in ordered:
+            rule = active_rule.rule
+            if (rule.cut_watches or rule.end_watches) and active_rule.should_inject(self._request_attributes):
                 seconds = parse_duration(rule.cut_watches or rule.end_watches)
                 self._fault_timers.append(loop.call_later(seconds, self._terminate_watch, rule))
 
@@ -160,8 +160,8 @@ class HandlerFaults:
 
 
 def _log_fault(rule: rules.Rule, exchange: Exchange) -> None:
-    happened = ", ".join(rule.fault_names() or ["delay"])
+    fault_text = ", ".join(rule.fault_names() or ["delay"])
     info = exchange.info
     log.info(
-        "injected fault %s (%s): %s %s of %s", rule.name, happened, info.verb, info.path, exchange.user.name
+        "injected fault %s (%s): %s %s of %s", rule.name, fault_text, info.verb, info.path, exchange.user.name
     )

@@ -73,13 +73,13 @@ class Rule(
     fail_webhooks: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
-        accidents = self.fault_names()
-        if len(accidents) > 1:
-            raise ValueError(f"a rule injects one fault, not {' and '.join(accidents)}; use two rules")
-        if not accidents and not self.delay:
+        fault_types = self.fault_names()
+        if len(fault_types) > 1:
+            raise ValueError(f"a rule injects one fault, not {' and '.join(fault_types)}; use two rules")
+        if not fault_types and not self.delay:
             raise ValueError("the rule injects no fault; add one, for example refuse: 429")
-        if self.delay and set(accidents) & set(_HANDLER_FAULTS):
-            raise ValueError(f"delay and {accidents[0]} cannot be combined; use two rules")
+        if self.delay and set(fault_types) & set(_HANDLER_FAULTS):
+            raise ValueError(f"delay and {fault_types[0]} cannot be combined; use two rules")
         if self.refuse is not None and self.refuse not in CODES:
             raise ValueError(f"refuse must be one of {', '.join(map(str, CODES))}, not {self.refuse}")
         if not 0 < self.probability <= 1:
@@ -166,8 +166,8 @@ class ActiveRule:
         rule = self.rule
         self.matched_count += 1
         # Draw for every match, so that the limits do not shift the random sequence.
-        drawn = self._rng.random() < rule.probability
-        if self.matched_count <= rule.after or self.is_exhausted or not drawn:
+        is_selected = self._rng.random() < rule.probability
+        if self.matched_count <= rule.after or self.is_exhausted or not is_selected:
             return False
         self.injected_count += 1
         return True
@@ -198,7 +198,7 @@ class RuleSet:
         ]
 
     def status_report(self) -> Object:
-        return {"seed": self.seed, "rules": [running.status_report() for running in self.rules]}
+        return {"seed": self.seed, "rules": [active_rule.status_report() for active_rule in self.rules]}
 
 
 def _matches_any_pattern(patterns: Iterable[str], text: str) -> bool:

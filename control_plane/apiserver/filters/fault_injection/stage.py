@@ -28,11 +28,11 @@ def build_fault_injector(text: str) -> FaultInjector:
 
     Raises: UsageError.
     """
-    accidents = FaultInjector()
-    inline = text.lstrip().startswith("{")
-    data = text.encode() if inline else read_file(text, "faults")
-    accidents.set_rules(FLAG_RULE_SET, rules.parse(data, "--faults" if inline else text))
-    return accidents
+    injector = FaultInjector()
+    is_inline = text.lstrip().startswith("{")
+    data = text.encode() if is_inline else read_file(text, "faults")
+    injector.set_rules(FLAG_RULE_SET, rules.parse(data, "--faults" if is_inline else text))
+    return injector
 
 
 class FaultInjector:
@@ -47,10 +47,10 @@ class FaultInjector:
     def set_rules(self, name: str, document: rules.Document) -> None:
         """Replaces a rule set and resets its counters. It also applies to open watches."""
         self.remove_rules(name)
-        ordered = self._rule_sets[name] = rules.RuleSet(document)
-        log.info("fault injection %s: %d rules with seed %d", name, len(ordered.rules), ordered.seed)
-        for watching in list(self._open_watches):
-            watching.schedule_watch_faults(ordered.rules)
+        rule_set = self._rule_sets[name] = rules.RuleSet(document)
+        log.info("fault injection %s: %d rules with seed %d", name, len(rule_set.rules), rule_set.seed)
+        for watch_faults in list(self._open_watches):
+            watch_faults.schedule_watch_faults(rule_set.rules)
 
     def remove_rules(self, name: str) -> bool:
         self._expired_tokens = {
@@ -59,7 +59,7 @@ class FaultInjector:
         return self._rule_sets.pop(name, None) is not None
 
     def active_rules(self) -> list[rules.ActiveRule]:
-        return [running for ordered in self._rule_sets.values() for running in ordered.rules]
+        return [active_rule for rule_set in self._rule_sets.values() for active_rule in rule_set.rules]
 
     async def __call__(self, exchange: Exchange) -> None:
         if not exchange.info.is_resource_request:
@@ -76,12 +76,12 @@ class FaultInjector:
         exchange.fault_hooks = injection.HandlerFaults(
             exchange, request, self.active_rules, self._open_watches
         )
-        for name, ordered in list(self._rule_sets.items()):
-            for running in ordered.rules:
-                rule = running.rule
+        for name, rule_set in list(self._rule_sets.items()):
+            for active_rule in rule_set.rules:
+                rule = active_rule.rule
                 if injection.applies_in_handler(rule, exchange) or (rule.expire_tokens and not token):
                     continue
-                if running.should_inject(request):
+                if active_rule.should_inject(request):
                     if rule.expire_tokens:
                         self._expired_tokens[token] = name
                     await injection.inject_fault(rule, exchange)
@@ -90,7 +90,7 @@ class FaultInjector:
         """Lists all rule sets, or gets, replaces or deletes one. Raises: StatusError."""
         if request.method == "GET" and not name:
             return _json_response(
-                {name: ordered.status_report() for name, ordered in self._rule_sets.items()}
+                {name: rule_set.status_report() for name, rule_set in self._rule_sets.items()}
             )
         if not name:
             raise errors.StatusError(405, "MethodNotAllowed", "name the set of rules: /debug/faults/NAME")

@@ -38,9 +38,9 @@ class SeatDemand:
         elapsed = now - self._changed_at
         value = self.current_seats
         if elapsed > 0:
-            area = value * elapsed
-            self._integral += area
-            self._integral_of_squares += value * area
+            seat_seconds = value * elapsed
+            self._integral += seat_seconds
+            self._integral_of_squares += value * seat_seconds
             self._changed_at = now
         value += difference
         self.current_seats = value
@@ -86,24 +86,24 @@ def allocate_seats(total: int, claims: Sequence[SeatClaim]) -> tuple[list[float]
     """Each claim's share of ``total``, and the common fraction."""
     if not claims:
         return [], 0.0
-    lowest = sum(claim.lowest for claim in claims)
-    highest = sum(claim.highest for claim in claims)
-    if lowest >= total:
+    min_seats = sum(claim.lowest for claim in claims)
+    max_seats = sum(claim.highest for claim in claims)
+    if min_seats >= total:
         return [claim.lowest for claim in claims], 0.0
 
     def shares_at_fraction(fraction: float) -> list[float]:
         return [min(claim.highest, max(claim.lowest, fraction * claim.target)) for claim in claims]
 
-    if highest <= total:
+    if max_seats <= total:
         return [claim.highest for claim in claims], math.inf
-    low, high = 0.0, max(claim.highest / max(claim.target, 0.001) for claim in claims)
+    low_fraction, high_fraction = 0.0, max(claim.highest / max(claim.target, 0.001) for claim in claims)
     for _ in range(_ROUNDS):
-        middle = (low + high) / 2
-        if sum(shares_at_fraction(middle)) < total:
-            low = middle
+        midpoint = (low_fraction + high_fraction) / 2
+        if sum(shares_at_fraction(midpoint)) < total:
+            low_fraction = midpoint
         else:
-            high = middle
-    return shares_at_fraction(high), high
+            high_fraction = midpoint
+    return shares_at_fraction(high_fraction), high_fraction
 
 
 class Limits(msgspec.Struct, frozen=True):
@@ -117,9 +117,9 @@ class Limits(msgspec.Struct, frozen=True):
 def seat_limits(
     total: int, shares: int, all_shares: int, lendable_percent: int, borrowing_percent: int | None
 ) -> Limits:
-    nominal = math.ceil(total * shares / all_shares) if all_shares else 0
-    lendable = round(nominal * lendable_percent / 100)
-    highest = nominal + total
+    nominal_seats = math.ceil(total * shares / all_shares) if all_shares else 0
+    lendable_seats = round(nominal_seats * lendable_percent / 100)
+    max_seats = nominal_seats + total
     if borrowing_percent is not None:
-        highest = nominal + round(nominal * borrowing_percent / 100)
-    return Limits(nominal, nominal - lendable, highest)
+        max_seats = nominal_seats + round(nominal_seats * borrowing_percent / 100)
+    return Limits(nominal_seats, nominal_seats - lendable_seats, max_seats)

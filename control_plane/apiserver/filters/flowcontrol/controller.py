@@ -123,11 +123,11 @@ class Controller:
             unsubscribe()
 
     def _on_config_change(self, event: Event) -> None:
-        previous = event.previous
+        previous_entry = event.previous
         if (
             event.type == "MODIFIED"
-            and previous is not None
-            and _is_status_only_change(event.entry, previous)
+            and previous_entry is not None
+            and _is_status_only_change(event.entry, previous_entry)
         ):
             return
         self._is_config_dirty = True
@@ -166,16 +166,21 @@ class Controller:
             level = self.priority_levels[table.CATCH_ALL]
         distinguisher = schema.flow_distinguisher(user, info)
         queues = level.queues
-        hand: tuple[int, ...] = ()
+        queue_indexes: tuple[int, ...] = ()
         if queues.queues:
             value = shuffle_sharding.flow_hash(schema.name, distinguisher)
-            hand = shuffle_sharding.deal_hand(value, len(queues.queues), queues.hand_size)
+            queue_indexes = shuffle_sharding.deal_hand(value, len(queues.queues), queues.hand_size)
         headers = (
             ("X-Kubernetes-PF-FlowSchema-UID", schema.uid),
             ("X-Kubernetes-PF-PriorityLevel-UID", level.uid),
         )
         return Flow(
-            level, schema, distinguisher, hand, self._get_flow_statistics(level.name, schema.name), headers
+            level,
+            schema,
+            distinguisher,
+            queue_indexes,
+            self._get_flow_statistics(level.name, schema.name),
+            headers,
         )
 
     def _get_flow_statistics(self, level: str, schema: str) -> FlowStatistics:
@@ -186,13 +191,13 @@ class Controller:
 
     # -- configuration
 
-    def _list_with_mandatory(self, prefix: str, mandatory: tuple[Object, ...]) -> list[Object]:
+    def _list_with_mandatory(self, prefix: str, mandatory_objects: tuple[Object, ...]) -> list[Object]:
         try:
-            stored = [entry.decode() for entry in self._store.scan(prefix)]
+            stored_objects = [entry.decode() for entry in self._store.scan(prefix)]
         except KeyError:
-            stored = []
-        names = {meta.name_of(obj) for obj in stored}
-        return [*stored, *(obj for obj in mandatory if meta.name_of(obj) not in names)]
+            stored_objects = []
+        names = {meta.name_of(obj) for obj in stored_objects}
+        return [*stored_objects, *(obj for obj in mandatory_objects if meta.name_of(obj) not in names)]
 
     def apply_configuration(self) -> None:
         self._is_config_dirty = False
@@ -214,64 +219,72 @@ class Controller:
 
     def _configure_level(self, name: str, obj: Object) -> None:
         spec = obj.get("spec") or {}
-        exempt = spec.get("type") == "Exempt"
+        is_exempt = spec.get("type") == "Exempt"
         level = self.priority_levels.get(name)
-        if level is None or level.queues.is_exempt != exempt:
-            shared_usage = self._get_shared_usage(name) if self._get_shared_usage and not exempt else None
-            queues = QueueSet(name, self._clock.monotonic, exempt=exempt, shared=shared_usage)
+        if level is None or level.queues.is_exempt != is_exempt:
+            shared_usage = self._get_shared_usage(name) if self._get_shared_usage and not is_exempt else None
+            queues = QueueSet(name, self._clock.monotonic, exempt=is_exempt, shared=shared_usage)
             level = self.priority_levels[name] = Level(name, queues)
         level.quiescing = False
         level.uid = obj["metadata"].get("uid") or ""
-        settings = spec.get("exempt" if exempt else "limited") or {}
+        settings = spec.get("exempt" if is_exempt else "limited") or {}
         level.shares = int(settings.get("nominalConcurrencyShares") or 0)
         level.lendable_percent = int(settings.get("lendablePercent") or 0)
-        borrowing = settings.get("borrowingLimitPercent")
-        level.borrowing_percent = None if borrowing is None else int(borrowing)
-        queuing = (settings.get("limitResponse") or {}).get("queuing")
-        if queuing:
+        borrowing_percent = settings.get("borrowingLimitPercent")
+        level.borrowing_percent = None if borrowing_percent is None else int(borrowing_percent)
+        queuing_config = (settings.get("limitResponse") or {}).get("queuing")
+        if queuing_config:
             level.queues.configure(
-                int(queuing["queues"]), int(queuing["handSize"]), int(queuing["queueLengthLimit"])
+                int(queuing_config["queues"]),
+                int(queuing_config["handSize"]),
+                int(queuing_config["queueLengthLimit"]),
             )
         else:
             level.queues.configure(0, 0, 0)
 
     def _recompute_nominal_seats(self) -> None:
         """Recomputes nominal seats from the shares, and clamps each current limit to its new bounds."""
-        shares = sum(level.shares for level in self.priority_levels.values())
+        concurrency_shares = sum(level.shares for level in self.priority_levels.values())
         for level in self.priority_levels.values():
-            new = allocation.seat_limits(
-                self.total_seats, level.shares, shares, level.lendable_percent, level.borrowing_percent
+            new_limits = allocation.seat_limits(
+                self.total_seats,
+                level.shares,
+                concurrency_shares,
+                level.lendable_percent,
+                level.borrowing_percent,
             )
             is_new = not level.limits.nominal
-            changed = new.nominal != level.limits.nominal
-            level.limits = new
-            level.most_seats = work_estimator.max_seats_per_request(new.nominal)
-            if is_new or changed:
-                level.queues.set_seat_limit(new.nominal)
+            has_changed = new_limits.nominal != level.limits.nominal
+            level.limits = new_limits
+            level.most_seats = work_estimator.max_seats_per_request(new_limits.nominal)
+            if is_new or has_changed:
+                level.queues.set_seat_limit(new_limits.nominal)
             else:
-                level.queues.set_seat_limit(min(max(level.queues.seat_limit, new.lowest), new.highest))
+                level.queues.set_seat_limit(
+                    min(max(level.queues.seat_limit, new_limits.lowest), new_limits.highest)
+                )
 
     def rebalance_seats(self) -> None:
         """Moves seats to where the past period's demand was."""
         now = self._clock.monotonic()
-        remaining = sum(level.limits.nominal for level in self.priority_levels.values())
+        remaining_seats = sum(level.limits.nominal for level in self.priority_levels.values())
         claims: list[allocation.SeatClaim] = []
-        limited: list[Level] = []
+        limited_levels: list[Level] = []
         for level in self.priority_levels.values():
             level.queues.release_expired_seats(now)
-            demand = level.demand = level.queues.seat_demand.end_period(now)
-            level.smoothed = allocation.smoothed_demand(level.smoothed, demand)
-            lowest = max(level.limits.lowest, min(level.limits.nominal, demand.high))
-            level.target = max(float(lowest), level.smoothed)
+            seat_demand = level.demand = level.queues.seat_demand.end_period(now)
+            level.smoothed = allocation.smoothed_demand(level.smoothed, seat_demand)
+            min_seats = max(level.limits.lowest, min(level.limits.nominal, seat_demand.high))
+            level.target = max(float(min_seats), level.smoothed)
             if level.queues.is_exempt:
-                level.queues.seat_limit = lowest
-                remaining -= lowest
+                level.queues.seat_limit = min_seats
+                remaining_seats -= min_seats
                 continue
-            claims.append(allocation.SeatClaim(lowest, level.limits.highest, level.target))
-            limited.append(level)
-        shares, self.fair_fraction = allocation.allocate_seats(remaining, claims)
-        for level, share in zip(limited, shares, strict=True):
-            level.queues.set_seat_limit(round(share))
+            claims.append(allocation.SeatClaim(min_seats, level.limits.highest, level.target))
+            limited_levels.append(level)
+        seat_shares, self.fair_fraction = allocation.allocate_seats(remaining_seats, claims)
+        for level, seat_share in zip(limited_levels, seat_shares, strict=True):
+            level.queues.set_seat_limit(round(seat_share))
 
     # -- upkeep
 
@@ -287,21 +300,21 @@ class Controller:
                 self.apply_configuration()
             self.rebalance_seats()
 
-    async def _run_dangling_status_loop(self, write: writer.Writer) -> None:
+    async def _run_dangling_status_loop(self, object_writer: writer.Writer) -> None:
         while True:
             self._config_changed_event.clear()
             if self._is_config_dirty:
                 self.apply_configuration()
             try:
                 for schema in self.flow_schemas:
-                    await self._update_dangling_condition(write, schema)
+                    await self._update_dangling_condition(object_writer, schema)
             except (errors.StatusError, BackendUnavailable) as error:
                 log.error("unable to write the status of flow schemas: %s", error)
                 await self._clock.sleep(_RETRY)
                 continue
             await self._config_changed_event.wait()
 
-    async def _update_dangling_condition(self, write: writer.Writer, schema: FlowSchema) -> None:
+    async def _update_dangling_condition(self, object_writer: writer.Writer, schema: FlowSchema) -> None:
         entry = self._store.peek(_SCHEMAS, "", schema.name)
         if entry is None:
             return
@@ -310,25 +323,31 @@ class Controller:
             schema.priority_level_name, exists=level is not None and not level.quiescing
         )
         conditions = (entry.decode().get("status") or {}).get("conditions") or []
-        if any(_condition_matches(existing, condition) for existing in conditions):
+        if any(_condition_matches(existing_condition, condition) for existing_condition in conditions):
             return
         condition["lastTransitionTime"] = meta.format_time(self._clock.now())
 
-        def change(existing: Object) -> Object:
-            status = existing.get("status") or {}
+        def change(existing_schema: Object) -> Object:
+            status = existing_schema.get("status") or {}
             other_conditions = [
                 item for item in status.get("conditions") or () if item.get("type") != _DANGLING
             ]
-            changed = {**existing, "status": {**status, "conditions": [*other_conditions, condition]}}
-            owners = existing["metadata"].get("managedFields")
+            updated_schema = {
+                **existing_schema,
+                "status": {**status, "conditions": [*other_conditions, condition]},
+            }
+            owners = existing_schema["metadata"].get("managedFields")
             if owners:
                 other_owners = [entry for entry in owners if entry.get("manager") != _MANAGER]
                 entry = {**_MANAGED_FIELDS_ENTRY, "time": condition["lastTransitionTime"]}
-                changed["metadata"] = {**existing["metadata"], "managedFields": [entry, *other_owners]}
-            return changed
+                updated_schema["metadata"] = {
+                    **existing_schema["metadata"],
+                    "managedFields": [entry, *other_owners],
+                }
+            return updated_schema
 
         try:
-            await write.update(flow_control.SCHEMAS, "", schema.name, change, subresource="status")
+            await object_writer.update(flow_control.SCHEMAS, "", schema.name, change, subresource="status")
         except errors.StatusError as error:
             if not errors.is_not_found(error):
                 raise
@@ -342,11 +361,11 @@ def _dangling_condition(level: str, *, exists: bool) -> Object:
     return {"type": _DANGLING, "status": status, "reason": reason, "message": message}
 
 
-def _condition_matches(existing: Object, condition: Object) -> bool:
-    return all(existing.get(field) == value for field, value in condition.items())
+def _condition_matches(existing_condition: Object, condition: Object) -> bool:
+    return all(existing_condition.get(field) == value for field, value in condition.items())
 
 
-def _is_status_only_change(entry: Entry, previous: Entry) -> bool:
+def _is_status_only_change(entry: Entry, previous_entry: Entry) -> bool:
     """Whether only status or bookkeeping has changed."""
-    new, old = entry.decode(), previous.decode()
+    new, old = entry.decode(), previous_entry.decode()
     return bool(new.get("spec") == old.get("spec") and meta.uid_of(new) == meta.uid_of(old))

@@ -25,11 +25,14 @@ def dump_priority_levels(controller: Controller) -> str:
     for name, level in sorted(controller.priority_levels.items()):
         queues = level.queues
         flows = [flow for flow in controller.flow_statistics.values() if flow.priority_level_name == name]
-        rejected: dict[str, int] = {}
+        rejected_by_reason: dict[str, int] = {}
         for flow in flows:
             for reason, count in flow.rejections_by_reason.items():
-                rejected[reason] = rejected.get(reason, 0) + count
-        timed_out, cancelled = rejected.pop("time-out", 0), rejected.pop("cancelled", 0)
+                rejected_by_reason[reason] = rejected_by_reason.get(reason, 0) + count
+        timed_out, cancelled_count = (
+            rejected_by_reason.pop("time-out", 0),
+            rejected_by_reason.pop("cancelled", 0),
+        )
         rows.append(
             (
                 name,
@@ -39,9 +42,9 @@ def dump_priority_levels(controller: Controller) -> str:
                 str(queues.waiting_count),
                 str(queues.executing_count),
                 str(sum(flow.dispatched_count for flow in flows)),
-                str(sum(rejected.values())),
+                str(sum(rejected_by_reason.values())),
                 str(timed_out),
-                str(cancelled),
+                str(cancelled_count),
             )
         )
     return _format_table(rows)
@@ -74,11 +77,20 @@ def dump_queues(controller: Controller) -> str:
 
 
 def dump_requests(controller: Controller, clock: Clock, *, details: bool) -> str:
-    head: tuple[str, ...] = ("PriorityLevelName", "FlowSchemaName", "QueueIndex", "RequestIndexInQueue",
+    headings: tuple[str, ...] = ("PriorityLevelName", "FlowSchemaName", "QueueIndex", "RequestIndexInQueue",
         "FlowDistingsher", "ArriveTime", "InitialSeats", "FinalSeats", "AdditionalLatency")  # fmt: skip
     if details:
-        head += ("UserName", "Verb", "APIPath", "Namespace", "Name", "APIVersion", "Resource", "SubResource")
-    rows = [head]
+        headings += (
+            "UserName",
+            "Verb",
+            "APIPath",
+            "Namespace",
+            "Name",
+            "APIVersion",
+            "Resource",
+            "SubResource",
+        )
+    rows = [headings]
     for name, level in sorted(controller.priority_levels.items()):
         for queue in level.queues.queues:
             for index, ticket in enumerate(queue.waiting_tickets):
@@ -89,12 +101,12 @@ def dump_requests(controller: Controller, clock: Clock, *, details: bool) -> str
 def _request_cells(ticket: Ticket, queue: int, index: int, clock: Clock, *, details: bool) -> Iterator[str]:
     exchange = ticket.request_details
     assert isinstance(exchange, Exchange)
-    arrived = clock.now() - timedelta(seconds=clock.monotonic() - ticket.arrived_at)
+    arrived_at = clock.now() - timedelta(seconds=clock.monotonic() - ticket.arrived_at)
     yield ticket.flow_statistics.flow_schema_name
     yield str(queue)
     yield str(index)
     yield exchange.flow_distinguisher
-    yield arrived.strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    yield arrived_at.strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     yield str(ticket.seats)
     yield str(ticket.final_seats)
     yield f"{ticket.extra_latency_seconds * 1000:g}ms" if ticket.extra_latency_seconds else "0s"

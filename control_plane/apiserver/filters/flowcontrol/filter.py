@@ -30,8 +30,12 @@ class InFlightCounts(Mapping[str, int]):
 
     def __getitem__(self, kind: str) -> int:
         flows = self._controller.flow_statistics.values()
-        mutating = sum(flow.mutating_count for flow in flows)
-        return mutating if kind == "mutating" else sum(flow.executing_count for flow in flows) - mutating
+        mutating_count = sum(flow.mutating_count for flow in flows)
+        return (
+            mutating_count
+            if kind == "mutating"
+            else sum(flow.executing_count for flow in flows) - mutating_count
+        )
 
     def __iter__(self) -> Iterator[str]:
         return iter(("readOnly", "mutating"))
@@ -59,13 +63,13 @@ class PriorityAndFairness:
         request = exchange.request
         request.extra_headers.extend(flow.headers)
         level = flow.level
-        estimate = self._work_estimator(exchange, level.most_seats)
+        work_estimate = self._work_estimator(exchange, level.most_seats)
         try:
             ticket = level.queues.start_request(
-                flow.statistics, estimate, flow.hand, exchange, level.queues.clock()
+                flow.statistics, work_estimate, flow.hand, exchange, level.queues.clock()
             )
-        except queueset.Rejected as rejected:
-            raise self._reject_request(flow, rejected.reason, 0.0) from None
+        except queueset.Rejected as rejection:
+            raise self._reject_request(flow, rejection.reason, 0.0) from None
         if ticket.waiter is not None and not ticket.started_at:
             await self._wait_for_seats(flow, ticket)
             exchange.queue_wait_seconds = ticket.started_at - ticket.arrived_at
@@ -114,8 +118,8 @@ class PriorityAndFairness:
             self.watch_counts.add(key)
             exchange.release.append(lambda: self.watch_counts.remove(key))
 
-    def _reject_request(self, flow: Flow, reason: str, waited: float) -> EarlyResponse:
-        flow.statistics.record_rejection(reason, waited)
+    def _reject_request(self, flow: Flow, reason: str, wait_seconds: float) -> EarlyResponse:
+        flow.statistics.record_rejection(reason, wait_seconds)
         level = flow.level
         seconds = level.dropped.record_rejection(level.queues.clock())
         headers = (("Retry-After", str(seconds)), inflight.NOSNIFF)

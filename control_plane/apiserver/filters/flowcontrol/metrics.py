@@ -98,32 +98,34 @@ class FlowControlMetrics:
             for flow in flows:
                 gauge.add_metric((flow.priority_level_name, flow.flow_schema_name), value(flow))
             yield gauge
-        dispatched = CounterMetricFamily(
+        dispatched_metric = CounterMetricFamily(
             _PREFIX + "dispatched_requests",
             "Number of requests executed by API Priority and Fairness subsystem",
             labels=_FLOW,
         )
-        rejected = CounterMetricFamily(
+        rejected_metric = CounterMetricFamily(
             _PREFIX + "rejected_requests",
             "Number of requests rejected by API Priority and Fairness subsystem",
             labels=(*_FLOW, "reason"),
         )
         for flow in flows:
-            dispatched.add_metric((flow.priority_level_name, flow.flow_schema_name), flow.dispatched_count)
+            dispatched_metric.add_metric(
+                (flow.priority_level_name, flow.flow_schema_name), flow.dispatched_count
+            )
             for reason, count in flow.rejections_by_reason.items():
-                rejected.add_metric((flow.priority_level_name, flow.flow_schema_name, reason), count)
-        yield dispatched
-        yield rejected
+                rejected_metric.add_metric((flow.priority_level_name, flow.flow_schema_name, reason), count)
+        yield dispatched_metric
+        yield rejected_metric
         yield from self._collect_histograms(flows)
         yield from self._collect_level_metrics()
 
     def _collect_histograms(self, flows: list[FlowStatistics]) -> Iterable[Metric]:
-        waited = HistogramMetricFamily(
+        wait_metric = HistogramMetricFamily(
             _PREFIX + "request_wait_duration_seconds",
             "Length of time a request spent waiting in its queue",
             labels=(*_FLOW, "execute"),
         )
-        execution = HistogramMetricFamily(
+        execution_metric = HistogramMetricFamily(
             _PREFIX + "request_execution_seconds",
             "Duration of initial stage (for a WATCH) or any (for a non-WATCH) stage of request execution in "
             "the API Priority and Fairness subsystem",
@@ -137,22 +139,22 @@ class FlowControlMetrics:
         )
         for flow in flows:
             labels = (flow.priority_level_name, flow.flow_schema_name)
-            waited.add_metric((*labels, "true"), flow.wait_buckets(), flow.wait_histogram.observed_sum)
+            wait_metric.add_metric((*labels, "true"), flow.wait_buckets(), flow.wait_histogram.observed_sum)
             if flow.rejections_by_reason:
-                waited.add_metric(
+                wait_metric.add_metric(
                     (*labels, "false"),
                     flow.rejected_wait_histogram.cumulative_buckets(),
                     flow.rejected_wait_histogram.observed_sum,
                 )
-            execution.add_metric(
+            execution_metric.add_metric(
                 (*labels, "regular"),
                 flow.execution_histogram.cumulative_buckets(),
                 flow.execution_histogram.observed_sum,
             )
             seat_buckets, total = flow.seat_buckets_and_sum()
             seats.add_metric(labels, seat_buckets, total)
-        yield waited
-        yield execution
+        yield wait_metric
+        yield execution_metric
         yield seats
 
     def _collect_level_metrics(self) -> Iterable[Metric]:
@@ -168,12 +170,12 @@ class FlowControlMetrics:
             "Fair fraction of server's concurrency to allocate to each priority level that can use it",
             value=0.0 if math.isinf(fraction) else fraction,
         )
-        no_accommodation = CounterMetricFamily(
+        no_accommodation_metric = CounterMetricFamily(
             _PREFIX + "request_dispatch_no_accommodation",
             "Number of times a dispatch attempt resulted in a non accommodation due to lack of available "
             "seats",
             labels=("priority_level",),
         )
         for level in levels:
-            no_accommodation.add_metric((level.name,), level.queues.no_accommodation_count)
-        yield no_accommodation
+            no_accommodation_metric.add_metric((level.name,), level.queues.no_accommodation_count)
+        yield no_accommodation_metric

@@ -292,12 +292,14 @@ class QueueSet:
             # Replace the estimated duration with the actual one.
             queue.next_dispatch_virtual_time += (elapsed - SERVICE_SECONDS) * seats
             if queue.waiting_tickets:
-                oldest = next(iter(queue.waiting_tickets))
-                queue.next_dispatch_virtual_time = max(queue.next_dispatch_virtual_time, oldest.arrival_r)
+                oldest_ticket = next(iter(queue.waiting_tickets))
+                queue.next_dispatch_virtual_time = max(
+                    queue.next_dispatch_virtual_time, oldest_ticket.arrival_r
+                )
         if ticket.extra_latency_seconds and not self.is_exempt:
-            released = seats - ticket.final_seats
-            if released:
-                self._release_seats(queue, released, now)
+            released_seats = seats - ticket.final_seats
+            if released_seats:
+                self._release_seats(queue, released_seats, now)
             self._held_seats_sequence += 1
             heapq.heappush(
                 self._held_seats_heap,
@@ -388,16 +390,16 @@ class QueueSet:
         self._dispatch_waiting_requests(now)
 
     def _next_queue(self) -> Queue:
-        best: Queue | None = None
+        best_queue: Queue | None = None
         best_key = (0.0, 0)
         size = len(self.queues) or 1
         for queue in self._backlogged_queues:
-            finish = queue.next_dispatch_virtual_time + next(iter(queue.waiting_tickets)).work
-            key = (finish, (queue.index - self._round_robin_index - 1) % size)
-            if best is None or key < best_key:
-                best, best_key = queue, key
-        assert best is not None
-        return best
+            finish_time = queue.next_dispatch_virtual_time + next(iter(queue.waiting_tickets)).work
+            key = (finish_time, (queue.index - self._round_robin_index - 1) % size)
+            if best_queue is None or key < best_key:
+                best_queue, best_key = queue, key
+        assert best_queue is not None
+        return best_queue
 
 
 def _queue_load(queue: Queue) -> float:

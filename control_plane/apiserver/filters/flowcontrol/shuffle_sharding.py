@@ -17,13 +17,13 @@ def flow_hash(schema: str, distinguisher: str) -> int:
 def deal_hand(hash_value: int, deck_size: int, hand_size: int) -> tuple[int, ...]:
     """Derives ``hand_size`` distinct numbers below ``deck_size`` from the hash."""
     remainders: list[int] = []
-    for dealt in range(hand_size):
-        hash_value, remainder = divmod(hash_value, deck_size - dealt)
+    for dealt_count in range(hand_size):
+        hash_value, remainder = divmod(hash_value, deck_size - dealt_count)
         remainders.append(remainder)
-    hand: list[int] = []
-    for index, card in enumerate(remainders):
-        for previous in range(index, 0, -1):
-            if card >= remainders[previous - 1]:
-                card += 1
-        hand.append(card)
-    return tuple(hand)
+    queue_indexes: list[int] = []
+    for index, queue_index in enumerate(remainders):
+        for previous_index in range(index, 0, -1):
+            if queue_index >= remainders[previous_index - 1]:
+                queue_index += 1
+        queue_indexes.append(queue_index)
+    return tuple(queue_indexes)

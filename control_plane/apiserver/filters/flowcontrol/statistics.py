@@ -25,11 +25,11 @@ class Histogram:
 
     def cumulative_buckets(self) -> list[tuple[str, float]]:
         result: list[tuple[str, float]] = []
-        cumulative = 0
-        for bound, count in zip(self.bucket_bounds, self.bucket_counts, strict=False):
-            cumulative += count
-            result.append((str(bound), float(cumulative)))
-        result.append(("+Inf", float(cumulative + self.bucket_counts[-1])))
+        cumulative_count = 0
+        for upper_bound, count in zip(self.bucket_bounds, self.bucket_counts, strict=False):
+            cumulative_count += count
+            result.append((str(upper_bound), float(cumulative_count)))
+        result.append(("+Inf", float(cumulative_count + self.bucket_counts[-1])))
         return result
 
 
@@ -78,10 +78,10 @@ class FlowStatistics:
         return _buckets_with_unrecorded(self.wait_histogram, self.dispatched_count)
 
     def seat_buckets_and_sum(self) -> tuple[list[tuple[str, float]], float]:
-        single = self.dispatched_count - sum(self.seats_histogram.bucket_counts)
+        single_seat_count = self.dispatched_count - sum(self.seats_histogram.bucket_counts)
         return _buckets_with_unrecorded(
             self.seats_histogram, self.dispatched_count
-        ), self.seats_histogram.observed_sum + single
+        ), self.seats_histogram.observed_sum + single_seat_count
 
     def record_finish(self, seats: int, seconds: float) -> None:
         self.executing_count -= 1
@@ -93,7 +93,7 @@ class FlowStatistics:
         self.rejected_wait_histogram.observe(waited)
 
 
-def _buckets_with_unrecorded(histogram: Histogram, all_of_them: int) -> list[tuple[str, float]]:
+def _buckets_with_unrecorded(histogram: Histogram, total_count: int) -> list[tuple[str, float]]:
     """Returns the buckets with the unrecorded observations added to the first one."""
-    untold = all_of_them - sum(histogram.bucket_counts)
-    return [(bound, count + untold) for bound, count in histogram.cumulative_buckets()]
+    unrecorded_count = total_count - sum(histogram.bucket_counts)
+    return [(upper_bound, count + unrecorded_count) for upper_bound, count in histogram.cumulative_buckets()]

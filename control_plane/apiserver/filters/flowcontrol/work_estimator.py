@@ -53,9 +53,9 @@ class WatchCounts:
         self._watcher_counts[key] = self._watcher_counts.get(key, 0) + 1
 
     def remove(self, key: tuple[str, str, str, str]) -> None:
-        remaining = self._watcher_counts.get(key, 0) - 1
-        if remaining > 0:
-            self._watcher_counts[key] = remaining
+        remaining_watchers = self._watcher_counts.get(key, 0) - 1
+        if remaining_watchers > 0:
+            self._watcher_counts[key] = remaining_watchers
         else:
             self._watcher_counts.pop(key, None)
 
@@ -90,10 +90,10 @@ class Estimator:
         if verb in _MUTATING:
             if verb == "create" and info.subresource == "token":
                 return _MINIMUM_ESTIMATE
-            watchers = self._watch_counts.interested_watch_count(exchange)
-            if watchers < WATCHES_PER_SEAT:
+            watcher_count = self._watch_counts.interested_watch_count(exchange)
+            if watcher_count < WATCHES_PER_SEAT:
                 return _MINIMUM_ESTIMATE
-            needed_seats = -(-watchers // WATCHES_PER_SEAT)
+            needed_seats = -(-watcher_count // WATCHES_PER_SEAT)
             seats = min(needed_seats, most)
             return (MINIMUM_SEATS, seats, EVENT_SECONDS * needed_seats / seats)
         return _MINIMUM_ESTIMATE
@@ -102,15 +102,15 @@ class Estimator:
         info, query = exchange.info, exchange.query
         if info.name:
             return MINIMUM_SEATS
-        stored = self._count_objects(info.group, info.version, info.resource)
-        if stored is None:
+        object_count = self._count_objects(info.group, info.version, info.resource)
+        if object_count is None:
             return MINIMUM_SEATS
         limit = query.get("limit") if query else None
-        objects = stored
+        objects = object_count
         if limit and not info.label_selector:
             with contextlib.suppress(ValueError):  # The handler rejects an invalid limit.
-                if (page := go_numbers.parse(limit[0])) > 0:
-                    objects = min(stored, page)
+                if (page_size := go_numbers.parse(limit[0])) > 0:
+                    objects = min(object_count, page_size)
         return max(MINIMUM_SEATS, min(max_seats, -(-objects // OBJECTS_PER_SEAT)))
 
     def _estimate_watch_seats(self, exchange: Exchange, max_seats: int) -> int:

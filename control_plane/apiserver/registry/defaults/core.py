@@ -31,8 +31,8 @@ def default_service(obj: Object) -> None:
             port["protocol"] = "TCP"
         if port.get("targetPort") in (None, 0, "") and "port" in port:
             port["targetPort"] = port["port"]
-    external = service_type in EXTERNAL_TYPES or (service_type == "ClusterIP" and spec.get("externalIPs"))
-    if external and not spec.get("externalTrafficPolicy"):
+    is_external = service_type in EXTERNAL_TYPES or (service_type == "ClusterIP" and spec.get("externalIPs"))
+    if is_external and not spec.get("externalTrafficPolicy"):
         spec["externalTrafficPolicy"] = "Cluster"
     if spec.get("internalTrafficPolicy") is None and service_type in (
         "NodePort",
@@ -45,8 +45,8 @@ def default_service(obj: Object) -> None:
     if service_type == "LoadBalancer":
         if spec.get("allocateLoadBalancerNodePorts") is None:
             spec["allocateLoadBalancerNodePorts"] = True
-        balancer = (obj.get("status") or {}).get("loadBalancer") or {}
-        for ingress in balancer.get("ingress") or ():
+        lb_status = (obj.get("status") or {}).get("loadBalancer") or {}
+        for ingress in lb_status.get("ingress") or ():
             if ingress.get("ip") and ingress.get("ipMode") is None:
                 ingress["ipMode"] = "VIP"
 
@@ -86,10 +86,10 @@ def default_persistent_volume(obj: Object) -> None:
     status = obj.setdefault("status", {})
     if not status.get("phase"):
         status["phase"] = "Pending"
-    for name, fill in pods.SOURCE_DEFAULTS.items():
+    for name, set_defaults in pods.SOURCE_DEFAULTS.items():
         source = spec.get(name)
         if source is not None:
-            fill(source)
+            set_defaults(source)
 
 
 def default_pvc(obj: Object) -> None:
@@ -125,10 +125,10 @@ def default_node(obj: Object) -> None:
     if spec is None:
         spec = obj["spec"] = {}
     # Keep both fields in sync for clients that know only one. podCIDR wins a conflict.
-    first, ranges = spec.get("podCIDR"), spec.get("podCIDRs")
-    if first and first != (ranges or [""])[0]:
-        spec["podCIDRs"] = [first]
-    elif ranges and not first:
+    pod_cidr, ranges = spec.get("podCIDR"), spec.get("podCIDRs")
+    if pod_cidr and pod_cidr != (ranges or [""])[0]:
+        spec["podCIDRs"] = [pod_cidr]
+    elif ranges and not pod_cidr:
         spec["podCIDR"] = ranges[0]
     status = obj.setdefault("status", {})
     capacity = status.get("capacity")

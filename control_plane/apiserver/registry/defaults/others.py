@@ -14,9 +14,9 @@ from control_plane.api.meta import Object
 RBAC_GROUP = "rbac.authorization.k8s.io"
 
 
-def _set_if_unset(holder: Object, name: str, value: object) -> None:
-    if holder.get(name) is None:
-        holder[name] = value
+def _set_if_unset(parent: Object, name: str, value: object) -> None:
+    if parent.get(name) is None:
+        parent[name] = value
 
 
 def default_network_policy(obj: Object) -> None:
@@ -189,19 +189,19 @@ def default_flow_schema(obj: Object) -> None:
 
 def default_priority_level(obj: Object) -> None:
     spec = obj.get("spec") or {}
-    limited = spec.get("limited")
-    if limited is not None:
-        _set_if_unset(limited, "nominalConcurrencyShares", 30)
-        _set_if_unset(limited, "lendablePercent", 0)
-        queuing = (limited.get("limitResponse") or {}).get("queuing")
-        if queuing is not None:
+    limited_config = spec.get("limited")
+    if limited_config is not None:
+        _set_if_unset(limited_config, "nominalConcurrencyShares", 30)
+        _set_if_unset(limited_config, "lendablePercent", 0)
+        queuing_config = (limited_config.get("limitResponse") or {}).get("queuing")
+        if queuing_config is not None:
             for field, value in (("handSize", 8), ("queues", 64), ("queueLengthLimit", 50)):
-                if not queuing.get(field):
-                    queuing[field] = value
-    exempt = spec.get("exempt")
-    if exempt is not None:
-        _set_if_unset(exempt, "nominalConcurrencyShares", 0)
-        _set_if_unset(exempt, "lendablePercent", 0)
+                if not queuing_config.get(field):
+                    queuing_config[field] = value
+    exempt_config = spec.get("exempt")
+    if exempt_config is not None:
+        _set_if_unset(exempt_config, "nominalConcurrencyShares", 0)
+        _set_if_unset(exempt_config, "lendablePercent", 0)
 
 
 def _default_device_request(request: Object) -> None:

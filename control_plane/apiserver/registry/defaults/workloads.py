@@ -13,16 +13,16 @@ from control_plane.api.meta import Object
 TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"
 
 
-def _ensure_section(holder: Object, name: str) -> Object:
-    section: Object | None = holder.get(name)
+def _ensure_section(parent: Object, name: str) -> Object:
+    section: Object | None = parent.get(name)
     if section is None:
-        section = holder[name] = {}
+        section = parent[name] = {}
     return section
 
 
-def _set_if_unset(holder: Object, name: str, value: object) -> None:
-    if holder.get(name) is None:
-        holder[name] = value
+def _set_if_unset(parent: Object, name: str, value: object) -> None:
+    if parent.get(name) is None:
+        parent[name] = value
 
 
 def default_deployment(obj: Object) -> None:
@@ -33,9 +33,9 @@ def default_deployment(obj: Object) -> None:
     if not strategy.get("type"):
         strategy["type"] = "RollingUpdate"
     if strategy["type"] == "RollingUpdate":
-        rolling = _ensure_section(strategy, "rollingUpdate")
-        _set_if_unset(rolling, "maxUnavailable", "25%")
-        _set_if_unset(rolling, "maxSurge", "25%")
+        rolling_update = _ensure_section(strategy, "rollingUpdate")
+        _set_if_unset(rolling_update, "maxUnavailable", "25%")
+        _set_if_unset(rolling_update, "maxSurge", "25%")
     _set_if_unset(spec, "revisionHistoryLimit", 10)
     _set_if_unset(spec, "progressDeadlineSeconds", 600)
 
@@ -48,9 +48,9 @@ def default_daemon_set(obj: Object) -> None:
     if not strategy.get("type"):
         strategy["type"] = "RollingUpdate"
     if strategy["type"] == "RollingUpdate":
-        rolling = _ensure_section(strategy, "rollingUpdate")
-        _set_if_unset(rolling, "maxUnavailable", 1)
-        _set_if_unset(rolling, "maxSurge", 0)
+        rolling_update = _ensure_section(strategy, "rollingUpdate")
+        _set_if_unset(rolling_update, "maxUnavailable", 1)
+        _set_if_unset(rolling_update, "maxSurge", 0)
     _set_if_unset(spec, "revisionHistoryLimit", 10)
 
 
@@ -137,8 +137,8 @@ def _drop_annotations(obj: Object, names: frozenset[str]) -> None:
     metadata = obj.get("metadata") or {}
     annotations = metadata.get("annotations") or {}
     if not names.isdisjoint(annotations):
-        remaining = {key: value for key, value in annotations.items() if key not in names}
-        obj["metadata"] = {**metadata, "annotations": remaining}
+        remaining_annotations = {key: value for key, value in annotations.items() if key not in names}
+        obj["metadata"] = {**metadata, "annotations": remaining_annotations}
 
 
 def default_autoscaler_v2(obj: Object) -> None:

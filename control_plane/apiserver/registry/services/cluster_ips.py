@@ -51,23 +51,23 @@ def static_band_size(network: Network) -> int:
 
 def allocatable_bounds(network: Network) -> tuple[int, int]:
     """First and last address that services may have."""
-    first = int(network.network_address) + 1
-    last = int(network.broadcast_address)
-    return first, last - 1 if network.version == 4 else last
+    first_ip = int(network.network_address) + 1
+    last_ip = int(network.broadcast_address)
+    return first_ip, last_ip - 1 if network.version == 4 else last_ip
 
 
 def candidate_addresses(network: Network) -> Iterator[int]:
     """All addresses in the order in which they are tried: the upper band from a random place on, then the
     lower."""
-    first, last = allocatable_bounds(network)
-    band_end = first + static_band_size(network)
-    for low, high in ((band_end, last), (first, band_end - 1)):
-        size = high - low + 1
+    first_ip, last_ip = allocatable_bounds(network)
+    band_end = first_ip + static_band_size(network)
+    for low_ip, high_ip in ((band_end, last_ip), (first_ip, band_end - 1)):
+        size = high_ip - low_ip + 1
         if size <= 0:
             continue
         start = random.randrange(size)
         for step in range(min(size, _MAX_TRIES)):
-            yield low + (start + step) % size
+            yield low_ip + (start + step) % size
 
 
 class AddressAllocator:
@@ -81,15 +81,19 @@ class AddressAllocator:
 
     def service_cidr_ranges(self) -> list[Network]:
         """Returns the ready ServiceCIDR ranges. The flag's range is first, and works without an object."""
-        ready: dict[Network, bool] = {}
+        ready_by_network: dict[Network, bool] = {}
         for entry in self._store.scan(CIDR_PREFIX):
             obj = entry.decode()
-            serves = meta.is_condition_true(obj, "Ready") and not meta.is_deleting(obj)
+            is_usable = meta.is_condition_true(obj, "Ready") and not meta.is_deleting(obj)
             for text in (obj.get("spec") or {}).get("cidrs") or ():
                 network = ipaddress.ip_network(text)
                 if network.version == self.default_cidr.version:
-                    ready[network] = ready.get(network, False) or serves
-        return [network for network, serves in {self.default_cidr: True, **ready}.items() if serves]
+                    ready_by_network[network] = ready_by_network.get(network, False) or is_usable
+        return [
+            network
+            for network, is_usable in {self.default_cidr: True, **ready_by_network}.items()
+            if is_usable
+        ]
 
     async def allocate(self, address: Address, namespace: str, name: str, *, dry_run: bool) -> None:
         """Allocates a specific address to a Service.
@@ -97,8 +101,8 @@ class AddressAllocator:
         Raises: AllocationError.
         """
         for network in self.service_cidr_ranges():
-            first, last = allocatable_bounds(network)
-            if first <= int(address) <= last:
+            first_ip, last_ip = allocatable_bounds(network)
+            if first_ip <= int(address) <= last_ip:
                 if not dry_run:
                     await self._create_ip_address(address, namespace, name)
                 return
@@ -111,8 +115,8 @@ class AddressAllocator:
         """
         for network in self.service_cidr_ranges():
             address_type = type(network.network_address)
-            for number in candidate_addresses(network):
-                address = address_type(number)
+            for ip_number in candidate_addresses(network):
+                address = address_type(ip_number)
                 if self._store.peek(PREFIX, "", str(address)) is not None:
                     continue
                 if dry_run:

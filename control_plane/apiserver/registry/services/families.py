@@ -21,8 +21,8 @@ def init_ip_families(spec: Object, old_spec: Object | None, configured: Sequence
         return []
     if old_spec is not None and _is_unchanged_prefer_dual_stack(spec, old_spec):
         return []
-    headless = spec.get("clusterIP") == "None"
-    bare_headless = headless and not spec.get("selector")
+    is_headless = spec.get("clusterIP") == "None"
+    bare_headless = is_headless and not spec.get("selector")
     if spec.get("ipFamilyPolicy") is None:
         if old_spec is not None and old_spec.get("ipFamilyPolicy"):
             spec["ipFamilyPolicy"] = old_spec["ipFamilyPolicy"]
@@ -73,9 +73,9 @@ def init_ip_families(spec: Object, old_spec: Object | None, configured: Sequence
 
 def _is_unchanged_prefer_dual_stack(spec: Object, old_spec: Object) -> bool:
     """Whether a PreferDualStack Service is unchanged, and so ignores changes of the cluster's families."""
-    compared = ("type", "ipFamilyPolicy", "ipFamilies", "clusterIPs")
+    compared_fields = ("type", "ipFamilyPolicy", "ipFamilies", "clusterIPs")
     return spec.get("ipFamilyPolicy") == "PreferDualStack" and all(
-        spec.get(field) == old_spec.get(field) for field in compared
+        spec.get(field) == old_spec.get(field) for field in compared_fields
     )
 
 

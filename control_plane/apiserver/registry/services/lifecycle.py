@@ -148,16 +148,16 @@ class ServiceLifecycle:
         self, obj: Object, spec: Object, old_spec: Object | None, allocations: _Allocations, dry_run: bool
     ) -> None:
         namespace, name = meta.key_of(obj)
-        before = allocated_cluster_ips(old_spec) if old_spec is not None else []
+        old_ips = allocated_cluster_ips(old_spec) if old_spec is not None else []
         if needs_cluster_ip(spec):
             addresses = list(spec.get("clusterIPs") or [])
             for index, family in enumerate(spec.get("ipFamilies") or ()):
                 if index >= len(addresses):
                     addresses.append("")
                 requested_ip = addresses[index]
-                if requested_ip and requested_ip in before:
+                if requested_ip and requested_ip in old_ips:
                     continue
-                if index < len(before) and requested_ip:
+                if index < len(old_ips) and requested_ip:
                     continue  # Validation refuses a change of an address with a clear message.
                 allocator = self.address_allocators[family]
                 try:
@@ -178,24 +178,24 @@ class ServiceLifecycle:
                 allocations.new_addresses.append(str(address))
             spec["clusterIPs"] = addresses
             spec["clusterIP"] = addresses[0] if addresses else ""
-        after = allocated_cluster_ips(spec)
-        allocations.freed_addresses = [text for text in before if text not in after]
+        new_ips = allocated_cluster_ips(spec)
+        allocations.freed_addresses = [text for text in old_ips if text not in new_ips]
 
     async def _allocate_ports(
         self, obj: Object, spec: Object, old_spec: Object | None, allocations: _Allocations, dry_run: bool
     ) -> None:
-        before = allocated_node_ports(old_spec) if old_spec is not None else set()
+        old_ports = allocated_node_ports(old_spec) if old_spec is not None else set()
         ports = [dict(port) for port in spec.get("ports") or ()]
         by_port: dict[object, int] = {}
         requested_ports: dict[int, str] = {}
         open_slots: list[Object] = []
         if can_have_node_ports(spec):
             for index, port in enumerate(ports):
-                number = port.get("nodePort")
-                if number:
-                    if number not in before:
-                        requested_ports.setdefault(number, f"spec.ports[{index}].nodePort")
-                    by_port.setdefault(port.get("port"), number)
+                node_port = port.get("nodePort")
+                if node_port:
+                    if node_port not in old_ports:
+                        requested_ports.setdefault(node_port, f"spec.ports[{index}].nodePort")
+                    by_port.setdefault(port.get("port"), node_port)
             if needs_node_ports(spec):
                 seen = set(by_port)
                 for port in ports:
@@ -204,20 +204,20 @@ class ServiceLifecycle:
                         open_slots.append(port)
         health = spec.get("healthCheckNodePort")
         needs_health = needs_health_check_node_port(spec)
-        if needs_health and health and health not in before:
+        if needs_health and health and health not in old_ports:
             requested_ports.setdefault(health, "spec.healthCheckNodePort")
         count = len(open_slots) + (needs_health and not health)
         try:
-            allocated = await self.port_allocator.allocate(requested_ports, count, dry_run=dry_run)
+            allocated_ports = await self.port_allocator.allocate(requested_ports, count, dry_run=dry_run)
         except PortError as error:
             if not error.port:
                 raise errors.internal_error(f"failed to allocate a nodePort: {error}") from error
             problem = errors.field_invalid(requested_ports[error.port], error.port, str(error))
             raise errors.invalid("Service", meta.name_of(obj), [problem]) from error
-        allocations.new_ports = {*requested_ports, *allocated}
-        for port, number in zip(open_slots, allocated, strict=False):
-            port["nodePort"] = number
-            by_port[port.get("port")] = number
+        allocations.new_ports = {*requested_ports, *allocated_ports}
+        for port, node_port in zip(open_slots, allocated_ports, strict=False):
+            port["nodePort"] = node_port
+            by_port[port.get("port")] = node_port
         if needs_node_ports(spec):
             # One port number for several protocols has one node port.
             for port in ports:
@@ -226,8 +226,8 @@ class ServiceLifecycle:
         if ports:
             spec["ports"] = ports
         if needs_health and not health:
-            spec["healthCheckNodePort"] = allocated[-1]
-        allocations.freed_ports = before - allocated_node_ports(spec)
+            spec["healthCheckNodePort"] = allocated_ports[-1]
+        allocations.freed_ports = old_ports - allocated_node_ports(spec)
 
     async def _release_address(self, text: str, namespace: str, name: str) -> None:
         address = validation_names.parse_ip(text)
@@ -241,21 +241,21 @@ class ServiceLifecycle:
 
 def normalize_cluster_ips(spec: Object, old_spec: Object | None) -> None:
     """Keeps ``clusterIP`` and ``clusterIPs`` in sync for clients that know only one."""
-    single, cluster_ips = spec.get("clusterIP") or "", spec.get("clusterIPs") or []
+    cluster_ip, cluster_ips = spec.get("clusterIP") or "", spec.get("clusterIPs") or []
     if spec.get("type") == "ExternalName" and old_spec is None:
         return
     if old_spec is None:
         # A client that sets clusterIPs must also set clusterIP, which validation enforces.
-        if single and not cluster_ips:
-            spec["clusterIPs"] = [single]
+        if cluster_ip and not cluster_ips:
+            spec["clusterIPs"] = [cluster_ip]
         return
-    old_single, old_many = old_spec.get("clusterIP") or "", old_spec.get("clusterIPs") or []
-    if single == old_single:
-        if old_many and not cluster_ips:
-            spec["clusterIPs"] = old_many
-    elif cluster_ips == old_many:
-        if single:
-            spec["clusterIPs"] = [single]
+    old_cluster_ip, old_cluster_ips = old_spec.get("clusterIP") or "", old_spec.get("clusterIPs") or []
+    if cluster_ip == old_cluster_ip:
+        if old_cluster_ips and not cluster_ips:
+            spec["clusterIPs"] = old_cluster_ips
+    elif cluster_ips == old_cluster_ips:
+        if cluster_ip:
+            spec["clusterIPs"] = [cluster_ip]
         else:
             spec.pop("clusterIPs", None)
 
@@ -283,9 +283,9 @@ def _preserve_node_ports(spec: Object, old_spec: Object) -> None:
     in_use = {port.get("nodePort") for port in spec.get("ports") or ()}
     ports = []
     for port in spec.get("ports") or ():
-        number = old_by_name.get(port.get("name") or "")
-        if not port.get("nodePort") and number and number not in in_use and needs_node_ports(spec):
-            port = {**port, "nodePort": number}
+        node_port = old_by_name.get(port.get("name") or "")
+        if not port.get("nodePort") and node_port and node_port not in in_use and needs_node_ports(spec):
+            port = {**port, "nodePort": node_port}
         ports.append(port)
     if ports:
         spec["ports"] = ports
@@ -301,21 +301,21 @@ def drop_type_dependent_fields(spec: Object, old_spec: Object) -> None:
             if spec.get(field) == old_spec.get(field):
                 spec.pop(field, None)
     if can_have_node_ports(old_spec) and not can_have_node_ports(spec):
-        before = {port.get("nodePort") or 0 for port in old_spec.get("ports") or ()}
-        if before.issuperset(port["nodePort"] for port in spec.get("ports") or () if port.get("nodePort")):
+        old_ports = {port.get("nodePort") or 0 for port in old_spec.get("ports") or ()}
+        if old_ports.issuperset(port["nodePort"] for port in spec.get("ports") or () if port.get("nodePort")):
             spec["ports"] = [
                 {key: value for key, value in port.items() if key != "nodePort"}
                 for port in spec.get("ports") or ()
             ]
-    same_health = spec.get("healthCheckNodePort") == old_spec.get("healthCheckNodePort")
-    if needs_health_check_node_port(old_spec) and not needs_health_check_node_port(spec) and same_health:
+    same_health_port = spec.get("healthCheckNodePort") == old_spec.get("healthCheckNodePort")
+    if needs_health_check_node_port(old_spec) and not needs_health_check_node_port(spec) and same_health_port:
         spec.pop("healthCheckNodePort", None)
     if old_spec.get("type") == "LoadBalancer" and spec.get("type") != "LoadBalancer":
         for field in ("allocateLoadBalancerNodePorts", "loadBalancerClass"):
             if spec.get(field) == old_spec.get(field):
                 spec.pop(field, None)
-    external = can_have_node_ports(spec) or (supports_cluster_ip(spec) and spec.get("externalIPs"))
-    if not external and spec.get("externalTrafficPolicy") == old_spec.get("externalTrafficPolicy"):
+    is_external = can_have_node_ports(spec) or (supports_cluster_ip(spec) and spec.get("externalIPs"))
+    if not is_external and spec.get("externalTrafficPolicy") == old_spec.get("externalTrafficPolicy"):
         spec.pop("externalTrafficPolicy", None)
 
 

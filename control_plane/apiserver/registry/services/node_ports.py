@@ -57,47 +57,47 @@ class PortAllocator:
                     f"{self.first_port}-{self.last_port}"
                 )
                 raise PortError(port, text)
-        allocated: list[int] = []
+        allocated_ports: list[int] = []
 
         def mark_ports_allocated(bits: int) -> int:
-            allocated.clear()
+            allocated_ports.clear()
             for port in requested_ports:
                 bit = 1 << (port - self.first_port)
                 if bits & bit:
                     raise PortError(port, "provided port is already allocated")
                 bits |= bit
             for _ in range(any_count):
-                number = self._find_free_port(bits)
-                bits |= 1 << number
-                allocated.append(self.first_port + number)
+                offset = self._find_free_port(bits)
+                bits |= 1 << offset
+                allocated_ports.append(self.first_port + offset)
             return bits
 
         if dry_run:
             mark_ports_allocated(await self.read_bitmap())
         elif requested_ports or any_count:
             await self.update(mark_ports_allocated)
-        return list(allocated)
+        return list(allocated_ports)
 
     def _find_free_port(self, bits: int) -> int:
         band_end = static_band_size(self.port_count)
-        for low, high in ((band_end, self.port_count), (0, band_end)):
-            span = high - low
+        for low_offset, high_offset in ((band_end, self.port_count), (0, band_end)):
+            span = high_offset - low_offset
             if span <= 0:
                 continue
             start = random.randrange(span)
             for step in range(span):
-                number = low + (start + step) % span
-                if not bits >> number & 1:
-                    return number
+                offset = low_offset + (start + step) % span
+                if not bits >> offset & 1:
+                    return offset
         raise PortError(0, "range is full")
 
     async def release(self, ports: Iterable[int]) -> None:
-        freed = 0
+        freed_bits = 0
         for port in ports:
             if self.first_port <= port <= self.last_port:
-                freed |= 1 << (port - self.first_port)
-        if freed:
-            await self.update(lambda bits: bits & ~freed)
+                freed_bits |= 1 << (port - self.first_port)
+        if freed_bits:
+            await self.update(lambda bits: bits & ~freed_bits)
 
     async def read_bitmap(self) -> int:
         entry = await self._store.get(PREFIX, "", NAME)
@@ -106,17 +106,17 @@ class PortAllocator:
     async def update(self, change: Callable[[int], int]) -> None:
         """Applies ``change`` to the bitmap, and retries on a conflict."""
 
-        async def apply_bitmap_change(current: Object | None, revision: int) -> Object:
-            bits = decode_port_bitmap(current.get("data")) if current is not None else 0
-            changed = change(bits)
-            if current is not None and changed == bits:
-                return current
+        async def apply_bitmap_change(current_allocation: Object | None, revision: int) -> Object:
+            bits = decode_port_bitmap(current_allocation.get("data")) if current_allocation is not None else 0
+            new_bits = change(bits)
+            if current_allocation is not None and new_bits == bits:
+                return current_allocation
             return {
                 "kind": "RangeAllocation",
                 "apiVersion": "v1",
-                "metadata": (current or {}).get("metadata") or {},
+                "metadata": (current_allocation or {}).get("metadata") or {},
                 "range": f"{self.first_port}-{self.last_port}",
-                "data": encode_port_bitmap(changed),
+                "data": encode_port_bitmap(new_bits),
             }
 
         await self._store.update(PREFIX, "", NAME, apply_bitmap_change, upsert=True)

@@ -43,9 +43,9 @@ class Repairer:
         cidrs = [
             str(allocator.default_cidr) for allocator in self._service_lifecycle.address_allocators.values()
         ]
-        existing = self._store.peek(cluster_ips.CIDR_PREFIX, "", DEFAULT_CIDR)
-        if existing is not None:
-            if cidrs[:-1] == existing.decode()["spec"].get("cidrs"):
+        existing_cidr = self._store.peek(cluster_ips.CIDR_PREFIX, "", DEFAULT_CIDR)
+        if existing_cidr is not None:
+            if cidrs[:-1] == existing_cidr.decode()["spec"].get("cidrs"):
                 await self._add_secondary_cidr(cidrs)
             return
         now = meta.format_time(self._service_lifecycle.clock.now())
@@ -72,28 +72,30 @@ class Repairer:
     async def _add_secondary_cidr(self, cidrs: list[str]) -> None:
         """Adds the second CIDR after the cluster becomes dual-stack."""
 
-        async def set_cidrs(current: Object | None, revision: int) -> Object:
-            if current is None:
+        async def set_cidrs(current_cidr: Object | None, revision: int) -> Object:
+            if current_cidr is None:
                 raise KeyError(DEFAULT_CIDR)
-            return {**current, "spec": {**current["spec"], "cidrs": cidrs}}
+            return {**current_cidr, "spec": {**current_cidr["spec"], "cidrs": cidrs}}
 
         with contextlib.suppress(KeyError):  # It was deleted. The next run recreates it.
             await self._store.update(cluster_ips.CIDR_PREFIX, "", DEFAULT_CIDR, set_cidrs)
 
     async def _repair_ports(self, services: Iterable[Object]) -> None:
         allocator = self._service_lifecycle.port_allocator
-        expected = 0
+        expected_bits = 0
         for service in services:
             for port in lifecycle.allocated_node_ports(service.get("spec") or {}):
                 if allocator.first_port <= port <= allocator.last_port:
-                    expected |= 1 << (port - allocator.first_port)
+                    expected_bits |= 1 << (port - allocator.first_port)
         bits = await allocator.read_bitmap()
-        leaked = bits & ~expected
-        confirmed_leaks = leaked & self._suspect_port_bitmap
-        self._suspect_port_bitmap = leaked
+        leaked_bits = bits & ~expected_bits
+        confirmed_leaks = leaked_bits & self._suspect_port_bitmap
+        self._suspect_port_bitmap = leaked_bits
         entry = self._store.peek(node_ports.PREFIX, "", node_ports.NAME)
-        if entry is None or bits & expected != expected or confirmed_leaks:
-            await allocator.update(lambda current: (current | expected) & ~(confirmed_leaks & ~expected))
+        if entry is None or bits & expected_bits != expected_bits or confirmed_leaks:
+            await allocator.update(
+                lambda current_bits: (current_bits | expected_bits) & ~(confirmed_leaks & ~expected_bits)
+            )
 
     async def _repair_addresses(self, services: Iterable[Object]) -> None:
         owners: dict[str, ObjectKey] = {}
@@ -113,12 +115,12 @@ class Repairer:
         await self._release_leaked_addresses(owners)
 
     async def _release_leaked_addresses(self, owners: dict[str, ObjectKey]) -> None:
-        leaked = set()
+        leaked_addresses = set()
         for entry in self._store.scan(cluster_ips.PREFIX):
-            managed = entry.labels.get(cluster_ips.MANAGED_BY) == cluster_ips.CONTROLLER
-            if managed and entry.name not in owners:
-                leaked.add(entry.name)
-        for name in leaked & self._suspect_addresses:
+            is_managed = entry.labels.get(cluster_ips.MANAGED_BY) == cluster_ips.CONTROLLER
+            if is_managed and entry.name not in owners:
+                leaked_addresses.add(entry.name)
+        for name in leaked_addresses & self._suspect_addresses:
             with contextlib.suppress(KeyError):  # It is already deleted.
                 await self._store.delete(cluster_ips.PREFIX, "", name)
-        self._suspect_addresses = frozenset(leaked)
+        self._suspect_addresses = frozenset(leaked_addresses)

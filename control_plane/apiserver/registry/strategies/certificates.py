@@ -45,10 +45,12 @@ def prepare_csr_status_update(context: RequestContext, new: Object, old: Object)
     status, old_status = dict(new.get("status") or {}), old.get("status") or {}
     conditions = list(status.pop("conditions", None) or ())
     for decision in _DECISIONS:
-        stored = [item for item in old_status.get("conditions") or () if item.get("type") == decision]
+        stored_conditions = [
+            item for item in old_status.get("conditions") or () if item.get("type") == decision
+        ]
         indexes = [index for index, item in enumerate(conditions) if item.get("type") == decision]
-        if len(indexes) == len(stored):
-            for index, item in zip(indexes, stored, strict=True):
+        if len(indexes) == len(stored_conditions):
+            for index, item in zip(indexes, stored_conditions, strict=True):
                 conditions[index] = item
     if conditions:
         status["conditions"] = conditions
@@ -59,17 +61,21 @@ def prepare_csr_status_update(context: RequestContext, new: Object, old: Object)
 def fill_condition_times(status: Object, old_status: Object) -> None:
     """New conditions get their times from the server when the writer leaves them out."""
     now = meta.format_time(datetime.now(UTC))
-    before = {item.get("type"): item for item in old_status.get("conditions") or ()}
+    old_conditions = {item.get("type"): item for item in old_status.get("conditions") or ()}
     conditions = []
     for item in status.get("conditions") or ():
-        filled = dict(item)
-        if not filled.get("lastUpdateTime"):
-            filled["lastUpdateTime"] = now
-        if not filled.get("lastTransitionTime"):
-            previous = before.get(filled.get("type"))
-            unchanged = previous is not None and previous.get("status") == filled.get("status")
-            filled["lastTransitionTime"] = (previous or {}).get("lastTransitionTime") if unchanged else now
-        conditions.append(filled)
+        filled_condition = dict(item)
+        if not filled_condition.get("lastUpdateTime"):
+            filled_condition["lastUpdateTime"] = now
+        if not filled_condition.get("lastTransitionTime"):
+            previous_condition = old_conditions.get(filled_condition.get("type"))
+            is_unchanged = previous_condition is not None and previous_condition.get(
+                "status"
+            ) == filled_condition.get("status")
+            filled_condition["lastTransitionTime"] = (
+                (previous_condition or {}).get("lastTransitionTime") if is_unchanged else now
+            )
+        conditions.append(filled_condition)
     if conditions:
         status["conditions"] = conditions
 
@@ -84,15 +90,17 @@ def csr_selectable_fields(obj: Object) -> dict[str, str]:
 def prepare_pod_certificate_status_update(context: RequestContext, new: Object, old: Object) -> None:
     """New conditions get their time from the server when the writer leaves it out."""
     now = meta.format_time(datetime.now(UTC))
-    before = {item.get("type"): item for item in (old.get("status") or {}).get("conditions") or ()}
+    old_conditions = {item.get("type"): item for item in (old.get("status") or {}).get("conditions") or ()}
     conditions = []
     for item in (new.get("status") or {}).get("conditions") or ():
-        previous = before.get(item.get("type"))
-        unchanged = previous is not None and previous.get("status") == item.get("status")
-        time = item.get("lastTransitionTime") or (
-            (previous or {}).get("lastTransitionTime") if unchanged else now
+        previous_condition = old_conditions.get(item.get("type"))
+        is_unchanged = previous_condition is not None and previous_condition.get("status") == item.get(
+            "status"
         )
-        conditions.append({**item, "lastTransitionTime": time})
+        transition_time = item.get("lastTransitionTime") or (
+            (previous_condition or {}).get("lastTransitionTime") if is_unchanged else now
+        )
+        conditions.append({**item, "lastTransitionTime": transition_time})
     if conditions:
         new["status"] = {**new["status"], "conditions": conditions}
 

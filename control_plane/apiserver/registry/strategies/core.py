@@ -122,9 +122,9 @@ def prepare_node_status_update(context: RequestContext, new: Object, old: Object
 
 
 def node_selectable_fields(obj: Object) -> dict[str, str]:
-    unschedulable = "true" if (obj.get("spec") or {}).get("unschedulable") else "false"
+    unschedulable_text = "true" if (obj.get("spec") or {}).get("unschedulable") else "false"
     return {
-        "spec.unschedulable": unschedulable,
+        "spec.unschedulable": unschedulable_text,
         watch_index.SIGNIFICANT_FIELDS_DIGEST: _hash_significant_node_fields(obj),
     }
 
@@ -149,8 +149,8 @@ def _omit_fields(part: Object | None, *fields: str) -> Object:
 
 
 def event_selectable_fields(obj: Object) -> dict[str, str]:
-    involved, source = obj.get("involvedObject") or {}, obj.get("source") or {}
-    result = {f"involvedObject.{name}": involved.get(name) or "" for name in _INVOLVED_OBJECT_FIELDS}
+    involved_object, source = obj.get("involvedObject") or {}, obj.get("source") or {}
+    result = {f"involvedObject.{name}": involved_object.get(name) or "" for name in _INVOLVED_OBJECT_FIELDS}
     component = source.get("component") or obj.get("reportingComponent") or ""
     result["reason"] = obj.get("reason") or ""
     result["reportingComponent"] = obj.get("reportingComponent") or ""
@@ -179,12 +179,15 @@ def prepare_pv_create(context: RequestContext, obj: Object) -> None:
 def prepare_pv_status_update(context: RequestContext, new: Object, old: Object) -> None:
     """Sets ``lastPhaseTransitionTime`` on a phase change, unless the client has updated it."""
     status, old_status = new.get("status") or {}, old.get("status") or {}
-    transition_time, before = status.get("lastPhaseTransitionTime"), old_status.get("lastPhaseTransitionTime")
+    transition_time, old_transition_time = (
+        status.get("lastPhaseTransitionTime"),
+        old_status.get("lastPhaseTransitionTime"),
+    )
     if status.get("phase") != old_status.get("phase"):
-        if transition_time is None or transition_time == before:
+        if transition_time is None or transition_time == old_transition_time:
             new["status"] = {**status, "lastPhaseTransitionTime": _now_timestamp()}
-    elif transition_time is None and before is not None:
-        new["status"] = {**status, "lastPhaseTransitionTime": before}
+    elif transition_time is None and old_transition_time is not None:
+        new["status"] = {**status, "lastPhaseTransitionTime": old_transition_time}
 
 
 _DATA_SOURCES = ("dataSource", "dataSourceRef")
@@ -231,9 +234,9 @@ def prepare_pvc_update(context: RequestContext, new: Object, old: Object) -> Non
         _drop_unsupported_source(spec)
     _sync_data_sources(spec)
     # A PVC from before `dataSourceRef` has only one of the two fields. Completing it is not a change.
-    completed = dict(old_spec)
-    _sync_data_sources(completed)
-    if all(spec.get(field) == completed.get(field) for field in _DATA_SOURCES):
+    synced_old_spec = dict(old_spec)
+    _sync_data_sources(synced_old_spec)
+    if all(spec.get(field) == synced_old_spec.get(field) for field in _DATA_SOURCES):
         for field in _DATA_SOURCES:
             _copy_old_field(spec, old_spec, field)
 

@@ -43,9 +43,9 @@ def prepare_crd_update(context: RequestContext, new: Object, old: Object) -> Non
     """Adds a new storage version to ``status.storedVersions``."""
     status = new.get("status") or {}
     stored_versions = list(status.get("storedVersions") or ())
-    added = [name for name in defaults.initial_stored_versions(new) if name not in stored_versions]
-    if added:
-        new["status"] = {**status, "storedVersions": stored_versions + added}
+    added_versions = [name for name in defaults.initial_stored_versions(new) if name not in stored_versions]
+    if added_versions:
+        new["status"] = {**status, "storedVersions": stored_versions + added_versions}
 
 
 def prepare_api_service_create(context: RequestContext, obj: Object) -> None:

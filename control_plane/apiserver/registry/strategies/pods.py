@@ -62,11 +62,11 @@ def _merge_match_label_keys(obj: Object) -> None:
     spec = obj["spec"]
     labels = (obj.get("metadata") or {}).get("labels") or {}
     affinity = spec.get("affinity") or {}
-    for kind in ("podAffinity", "podAntiAffinity"):
-        affinity_rules = affinity.get(kind) or {}
+    for affinity_type in ("podAffinity", "podAntiAffinity"):
+        affinity_rules = affinity.get(affinity_type) or {}
         terms = list(affinity_rules.get("requiredDuringSchedulingIgnoredDuringExecution") or ())
-        for weighted in affinity_rules.get("preferredDuringSchedulingIgnoredDuringExecution") or ():
-            terms.append(weighted.get("podAffinityTerm") or {})
+        for weighted_term in affinity_rules.get("preferredDuringSchedulingIgnoredDuringExecution") or ():
+            terms.append(weighted_term.get("podAffinityTerm") or {})
         for term in terms:
             _merge_keys_into_selector(term, "matchLabelKeys", "In", labels)
             _merge_keys_into_selector(term, "mismatchLabelKeys", "NotIn", labels)
@@ -95,14 +95,14 @@ def _copy_apparmor_annotations(context: RequestContext, obj: Object) -> None:
     spec = obj["spec"]
     if (spec.get("os") or {}).get("name") == "windows":
         return
-    of_pod = (spec.get("securityContext") or {}).get("appArmorProfile")
+    pod_profile = (spec.get("securityContext") or {}).get("appArmorProfile")
     for container, _ in security.containers_with_paths(spec, ""):
         key = f"{security.APPARMOR_CONTAINER}{container.get('name')}"
         security_context = container.get("securityContext") or {}
         if key not in annotations or security_context.get("appArmorProfile") is not None:
             continue
         profile = security.apparmor_profile_from_annotation(annotations[key])
-        if profile is not None and profile == of_pod:
+        if profile is not None and profile == pod_profile:
             continue
         if profile is not None:
             container["securityContext"] = {**security_context, "appArmorProfile": profile}
@@ -144,10 +144,10 @@ def _with_observed_generations(conditions: Iterable[Object], old: Iterable[Objec
         generations[condition.get("type")].append(condition.get("observedGeneration"))
     result = []
     for condition in conditions:
-        of_type = generations[condition.get("type")]
-        generation = of_type.popleft() if of_type else None
-        is_lost = generation and not condition.get("observedGeneration")
-        result.append({**condition, "observedGeneration": generation} if is_lost else condition)
+        type_generations = generations[condition.get("type")]
+        generation = type_generations.popleft() if type_generations else None
+        lacks_generation = generation and not condition.get("observedGeneration")
+        result.append({**condition, "observedGeneration": generation} if lacks_generation else condition)
     return result
 
 

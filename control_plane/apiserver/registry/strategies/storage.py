@@ -45,11 +45,11 @@ def _drop_released_devices(context: RequestContext, new: Object, old: Object) ->
     status = new.get("status") or {}
     if not status.get("devices"):
         return
-    released = _allocated_devices(old) - _allocated_devices(new)
-    remaining = [device for device in status["devices"] if _device_id(device) not in released]
+    released_devices = _allocated_devices(old) - _allocated_devices(new)
+    remaining_devices = [device for device in status["devices"] if _device_id(device) not in released_devices]
     new["status"] = {key: value for key, value in status.items() if key != "devices"}
-    if remaining:
-        new["status"]["devices"] = remaining
+    if remaining_devices:
+        new["status"]["devices"] = remaining_devices
 
 
 def _allocated_devices(claim: Object) -> set[tuple[str, ...]]:

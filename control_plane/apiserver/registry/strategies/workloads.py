@@ -44,8 +44,8 @@ def prepare_job_create(context: RequestContext, obj: Object) -> None:
     template = spec["template"] = dict(spec.get("template") or {})
     metadata = template["metadata"] = dict(template.get("metadata") or {})
     template_labels = metadata.get("labels")
-    generated = {_LEGACY_NAME: name, _NAME: name, _LEGACY_UID: uid, _UID: uid}
-    metadata["labels"] = {**generated, **(template_labels or {})}
+    generated_labels = {_LEGACY_NAME: name, _NAME: name, _LEGACY_UID: uid, _UID: uid}
+    metadata["labels"] = {**generated_labels, **(template_labels or {})}
     if not job_metadata.get("labels") or job_metadata["labels"] is template_labels:
         # A Job without labels gets its template's labels, including the generated ones (see
         # `defaults.workloads.job`).
@@ -74,9 +74,9 @@ def _template_generation(obj: Object) -> int:
         ) from error
 
 
-def _set_template_generation(obj: Object, number: int) -> None:
+def _set_template_generation(obj: Object, generation: int) -> None:
     metadata = obj["metadata"]
-    metadata["annotations"] = {**(metadata.get("annotations") or {}), TEMPLATE_GENERATION: str(number)}
+    metadata["annotations"] = {**(metadata.get("annotations") or {}), TEMPLATE_GENERATION: str(generation)}
 
 
 def prepare_daemon_set_create(context: RequestContext, obj: Object) -> None:
@@ -86,12 +86,12 @@ def prepare_daemon_set_create(context: RequestContext, obj: Object) -> None:
 def prepare_daemon_set_update(context: RequestContext, new: Object, old: Object) -> None:
     """Increments the template generation annotation when the pod template changes."""
     _template_generation(new)  # Checks that it is a number.
-    number = _template_generation(old)
+    generation = _template_generation(old)
     if (new.get("spec") or {}).get("template") != (old.get("spec") or {}).get("template"):
         # A DaemonSet from an earlier release has no annotation yet.
-        _set_template_generation(new, max(1, number) + 1)
-    elif number:
-        _set_template_generation(new, number)
+        _set_template_generation(new, max(1, generation) + 1)
+    elif generation:
+        _set_template_generation(new, generation)
 
 
 def job_selectable_fields(obj: Object) -> dict[str, str]:

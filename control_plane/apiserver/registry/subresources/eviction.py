@@ -49,17 +49,17 @@ def _pdb_still_processing_error(pdb_name: str) -> StatusError:
 
 def _disruption_denied_reason(status: Object) -> str:
     """Explains why a PDB allows no disruption. Its counts mean nothing after a failed sync."""
-    blocked = "does not allow evicting pods currently"
+    blocked_text = "does not allow evicting pods currently"
     reason = detail = ""
     for condition in status.get("conditions") or ():
         if (condition.get("type"), condition.get("status")) == ("DisruptionAllowed", "False"):
             reason, detail = condition.get("reason") or "", condition.get("message") or ""
     if detail and reason == "SyncFailed":
-        return f"{blocked} because it failed sync: {detail}"
-    desired, current = status.get("desiredHealthy") or 0, status.get("currentHealthy") or 0
-    if current <= desired:
-        return f"needs {desired} healthy pods and has {current} currently"
-    return f"{blocked} ({reason}): {detail}" if detail else blocked
+        return f"{blocked_text} because it failed sync: {detail}"
+    desired_healthy, current_healthy = status.get("desiredHealthy") or 0, status.get("currentHealthy") or 0
+    if current_healthy <= desired_healthy:
+        return f"needs {desired_healthy} healthy pods and has {current_healthy} currently"
+    return f"{blocked_text} ({reason}): {detail}" if detail else blocked_text
 
 
 def decrement_disruptions_allowed(pdb: Object, pod_name: str, now: str) -> Object:
@@ -71,23 +71,23 @@ def decrement_disruptions_allowed(pdb: Object, pod_name: str, now: str) -> Objec
     generation = (pdb.get("metadata") or {}).get("generation") or 0
     if (status.get("observedGeneration") or 0) < generation:
         raise _pdb_still_processing_error(name)
-    allowed = status.get("disruptionsAllowed") or 0
-    disrupted = status.get("disruptedPods") or {}
-    if allowed < 0:
+    disruptions_allowed = status.get("disruptionsAllowed") or 0
+    disrupted_pods = status.get("disruptedPods") or {}
+    if disruptions_allowed < 0:
         raise errors.forbidden("poddisruptionbudget", name, "pdb disruptions allowed is negative", "policy")
-    if len(disrupted) > _MAX_DISRUPTED_PODS:
+    if len(disrupted_pods) > _MAX_DISRUPTED_PODS:
         text = "DisruptedPods map too big - too many evictions not confirmed by PDB controller"
         raise errors.forbidden("poddisruptionbudget", name, text, "policy")
-    if allowed == 0:
+    if disruptions_allowed == 0:
         raise _too_many_requests_error(
             name, f"The disruption budget {name} {_disruption_denied_reason(status)}", 0
         )
-    changed = {
+    new_status = {
         **status,
-        "disruptionsAllowed": allowed - 1,
-        "disruptedPods": {**disrupted, pod_name: now},
+        "disruptionsAllowed": disruptions_allowed - 1,
+        "disruptedPods": {**disrupted_pods, pod_name: now},
     }
-    if allowed == 1:
+    if disruptions_allowed == 1:
         condition = {
             "type": "DisruptionAllowed",
             "status": "False",
@@ -96,8 +96,8 @@ def decrement_disruptions_allowed(pdb: Object, pod_name: str, now: str) -> Objec
             "observedGeneration": generation,
         }
         timestamp = meta.parse_time(now)
-        changed["conditions"] = meta.set_condition(status.get("conditions") or (), condition, timestamp)
-    return {**pdb, "status": changed}
+        new_status["conditions"] = meta.set_condition(status.get("conditions") or (), condition, timestamp)
+    return {**pdb, "status": new_status}
 
 
 def _check_delete_options(name: str, options: Object) -> None:
@@ -105,11 +105,11 @@ def _check_delete_options(name: str, options: Object) -> None:
 
     Raises: StatusError 422.
     """
-    unsafe = "ignoreStoreReadErrorWithClusterBreakingPotential"
-    if options.get(unsafe):
+    unsafe_option = "ignoreStoreReadErrorWithClusterBreakingPotential"
+    if options.get(unsafe_option):
         text = "can not be set for pod eviction, try after removing the option"
         raise errors.invalid(
-            "Eviction", name, [errors.field_invalid(f"deleteOptions.{unsafe}", True, text)], "policy"
+            "Eviction", name, [errors.field_invalid(f"deleteOptions.{unsafe_option}", True, text)], "policy"
         )
     if set(options.get("dryRun") or ()) - {"All"}:
         problem = errors.field_not_supported("dryRun", options["dryRun"], ("All",))
@@ -120,14 +120,14 @@ def _parse_delete_options(options: Object | None) -> tuple[DeleteOptions, bool]:
     """Delete options inside an eviction, and whether they ask for a dry run."""
     options = options or {}
     preconditions = options.get("preconditions") or {}
-    parsed = DeleteOptions(
+    delete_options = DeleteOptions(
         grace_period_seconds=options.get("gracePeriodSeconds"),
         propagation_policy=options.get("propagationPolicy") or "",
         orphan_dependents=options.get("orphanDependents"),
         precondition_uid=preconditions.get("uid") or "",
         precondition_resource_version=preconditions.get("resourceVersion") or "",
     )
-    return parsed, "All" in (options.get("dryRun") or ())
+    return delete_options, "All" in (options.get("dryRun") or ())
 
 
 def _check_preconditions(entry: Entry, options: DeleteOptions) -> None:
@@ -135,14 +135,14 @@ def _check_preconditions(entry: Entry, options: DeleteOptions) -> None:
 
     Raises: StatusError 409.
     """
-    for field, expected, actual, cause in (
+    for field, expected_value, actual_value, cause in (
         ("UID", options.precondition_uid, meta.uid_of(entry.decode()), "deleted and then recreated"),
         ("ResourceVersion", options.precondition_resource_version, str(entry.revision), "modified"),
     ):
-        if expected and expected != actual:
+        if expected_value and expected_value != actual_value:
             detail = (
-                f"the {field} in the precondition ({expected}) does not match the {field} in record "
-                f"({actual}). The object might have been {cause}"
+                f"the {field} in the precondition ({expected_value}) does not match the {field} in record "
+                f"({actual_value}). The object might have been {cause}"
             )
             raise errors.conflict("Pod", entry.name, detail)
 
@@ -168,7 +168,7 @@ class EvictionRegistry(BaseRegistry):
         if problem := deletion.delete_options_error(options):
             raise problem  # Before the PDB is charged and the pod is marked.
         context.dry_run = context.dry_run or dry_run
-        pinned = bool(options.precondition_resource_version)
+        has_version_precondition = bool(options.precondition_resource_version)
         for attempt in range(_RETRIES):
             entry = await self._pod_registry.store.get(self._pod_registry.prefix, namespace, name)
             if entry is None:
@@ -178,19 +178,19 @@ class EvictionRegistry(BaseRegistry):
                 await self._evict(context, entry, options)
                 return {**SUCCESS, "code": 201}
             except StatusError as error:
-                if not errors.is_conflict(error) or pinned or attempt == _RETRIES - 1:
+                if not errors.is_conflict(error) or has_version_precondition or attempt == _RETRIES - 1:
                     raise
         raise AssertionError("unreachable")
 
     async def _evict(self, context: RequestContext, entry: Entry, options: DeleteOptions) -> None:
         pod = entry.decode()
         phase = (pod.get("status") or {}).get("phase")
-        deleting = meta.is_deleting(pod)
+        is_deleting = meta.is_deleting(pod)
         revision = str(entry.revision)
-        if phase in ("Succeeded", "Failed", "Pending") or deleting:
+        if phase in ("Succeeded", "Failed", "Pending") or is_deleting:
             # A pending pod could become ready meanwhile. Finished and terminating pods cannot.
-            strict = phase == "Pending" and not deleting
-            await self._delete_pod(context, entry, options, revision if strict else "")
+            needs_precondition = phase == "Pending" and not is_deleting
+            await self._delete_pod(context, entry, options, revision if needs_precondition else "")
             return
         pdb = self._find_pdb(pod)
         if pdb is None:
@@ -230,13 +230,13 @@ class EvictionRegistry(BaseRegistry):
         Returns the revision to delete, if one was required. A pod that fails the preconditions is left
         unchanged, and its deletion fails next.
         """
-        matched = False
+        preconditions_met = False
 
-        async def add_condition(pod: Object | None, current: int) -> Object:
-            nonlocal matched
+        async def add_condition(pod: Object | None, current_revision: int) -> Object:
+            nonlocal preconditions_met
             assert pod is not None
-            matched = revision in ("", str(current)) and uid in ("", meta.uid_of(pod))
-            if not matched:
+            preconditions_met = revision in ("", str(current_revision)) and uid in ("", meta.uid_of(pod))
+            if not preconditions_met:
                 return pod
             status = pod.get("status") or {}
             conditions = meta.set_condition(
@@ -245,12 +245,12 @@ class EvictionRegistry(BaseRegistry):
             return {**pod, "status": {**status, "conditions": conditions}}
 
         try:
-            stored = await self._pod_registry.store.update(
+            stored_entry = await self._pod_registry.store.update(
                 self._pod_registry.prefix, entry.namespace, entry.name, add_condition
             )
         except KeyError:
             return revision  # The deletion will report that it is gone.
-        return str(stored.revision) if revision and matched else revision
+        return str(stored_entry.revision) if revision and preconditions_met else revision
 
     def _find_pdb(self, pod: Object) -> Object | None:
         matches = []
@@ -277,9 +277,9 @@ class EvictionRegistry(BaseRegistry):
             decrement_disruptions_allowed(pdb, pod_name, now)
             return
 
-        async def decrement_pdb(current: Object | None, revision: int) -> Object:
-            assert current is not None
-            return decrement_disruptions_allowed(current, pod_name, now)
+        async def decrement_pdb(current_pdb: Object | None, revision: int) -> Object:
+            assert current_pdb is not None
+            return decrement_disruptions_allowed(current_pdb, pod_name, now)
 
         try:
             namespace, name = meta.key_of(pdb)

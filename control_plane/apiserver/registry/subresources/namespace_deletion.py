@@ -35,14 +35,14 @@ class NamespaceRegistry(GenericRegistry):
         finalizers = deletion.finalizers_for_propagation(
             list(metadata.get("finalizers") or ()), options, self.strategy
         )
-        terminating = meta.with_metadata(
+        terminating_namespace = meta.with_metadata(
             obj, deletionTimestamp=meta.format_time(self.clock.now()), finalizers=finalizers or None
         )
-        terminating["status"] = {**(obj.get("status") or {}), "phase": "Terminating"}
+        terminating_namespace["status"] = {**(obj.get("status") or {}), "phase": "Terminating"}
         return (
             deletion.Remove()
             if _has_no_spec_finalizers(obj) and not finalizers
-            else deletion.Keep(terminating)
+            else deletion.Keep(terminating_namespace)
         )
 
     def _should_delete_during_update(self, new: Object, old: Object) -> bool:

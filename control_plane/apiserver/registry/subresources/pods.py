@@ -57,15 +57,15 @@ def assign_pod_to_node(pod: Object, binding: Object, now: str) -> Object:
         text = f"pod {name} has non-empty .spec.schedulingGates"
         raise errors.conflict("pods/binding", name, text)
     annotations = (binding.get("metadata") or {}).get("annotations")
-    changed = dict(metadata)
+    new_metadata = dict(metadata)
     if annotations:
-        changed["annotations"] = {**(metadata.get("annotations") or {}), **annotations}
+        new_metadata["annotations"] = {**(metadata.get("annotations") or {}), **annotations}
     labels = (binding.get("metadata") or {}).get("labels")
     if labels:
-        changed["labels"] = {**(metadata.get("labels") or {}), **labels}
+        new_metadata["labels"] = {**(metadata.get("labels") or {}), **labels}
     # A bound pod no longer has a nominated node.
     status = {key: value for key, value in (pod.get("status") or {}).items() if key != "nominatedNodeName"}
-    scheduled: Object = {
+    scheduled_condition: Object = {
         "type": "PodScheduled",
         "status": "True",
         "lastProbeTime": None,
@@ -76,12 +76,12 @@ def assign_pod_to_node(pod: Object, binding: Object, now: str) -> Object:
         (index for index, item in enumerate(conditions) if item.get("type") == "PodScheduled"), None
     )
     if position is None:
-        conditions.append(scheduled)
+        conditions.append(scheduled_condition)
     elif conditions[position].get("status") != "True":
-        conditions[position] = scheduled
+        conditions[position] = scheduled_condition
     return {
         **pod,
-        "metadata": changed,
+        "metadata": new_metadata,
         "spec": {**spec, "nodeName": node},
         "status": {**status, "conditions": conditions},
     }
@@ -110,18 +110,20 @@ class BindingRegistry(BaseRegistry):
         binding_metadata = obj.get("metadata") or {}
         now = meta.format_time(self._pod_registry.clock.now())
 
-        async def bind_pod(current: Object | None, revision: int) -> Object:
-            if current is None:
+        async def bind_pod(current_pod: Object | None, revision: int) -> Object:
+            if current_pod is None:
                 raise self._pod_registry.not_found_error(name)
             for field in ("uid", "resourceVersion"):
-                if binding_metadata.get(field) and binding_metadata[field] != current["metadata"].get(field):
-                    label = "UID" if field == "uid" else "ResourceVersion"
+                if binding_metadata.get(field) and binding_metadata[field] != current_pod["metadata"].get(
+                    field
+                ):
+                    field_name = "UID" if field == "uid" else "ResourceVersion"
                     text = (
-                        f"Precondition failed: {label} in precondition: {binding_metadata[field]}, "
-                        f"{label} in object meta: {current['metadata'].get(field) or ''}"
+                        f"Precondition failed: {field_name} in precondition: {binding_metadata[field]}, "
+                        f"{field_name} in object meta: {current_pod['metadata'].get(field) or ''}"
                     )
                     raise errors.conflict("pods/binding", name, text)
-            return assign_pod_to_node(current, obj, now)
+            return assign_pod_to_node(current_pod, obj, now)
 
         store, prefix = self._pod_registry.store, self._pod_registry.prefix
         if context.dry_run:
@@ -155,10 +157,10 @@ class EphemeralContainersRegistry(GenericRegistry):
         self.verbs = frozenset(("get", "update", "patch"))
 
     def _prepare_update(self, context: RequestContext, new: Object, old: Object) -> None:
-        desired = (new.get("spec") or {}).get("ephemeralContainers")
+        desired_containers = (new.get("spec") or {}).get("ephemeralContainers")
         spec = {name: value for name, value in old["spec"].items() if name != "ephemeralContainers"}
-        if desired:
-            spec["ephemeralContainers"] = desired
+        if desired_containers:
+            spec["ephemeralContainers"] = desired_containers
         new["spec"], new["status"] = spec, old.get("status") or {}
         _restore_old_metadata(new, old)
         if spec != old["spec"]:
@@ -177,28 +179,30 @@ class ResizeRegistry(GenericRegistry):
 
     def _prepare_update(self, context: RequestContext, new: Object, old: Object) -> None:
         spec, old_spec = new.get("spec") or {}, old["spec"]
-        merged = dict(old_spec)
+        merged_spec = dict(old_spec)
         for field in ("containers", "initContainers"):
-            current, desired = old_spec.get(field) or [], spec.get(field) or []
-            if [item.get("name") for item in current] != [item.get("name") for item in desired]:
-                merged[field] = desired  # Validation rejects this.
-            elif current:
-                merged[field] = [
+            current_containers, desired_containers = old_spec.get(field) or [], spec.get(field) or []
+            if [item.get("name") for item in current_containers] != [
+                item.get("name") for item in desired_containers
+            ]:
+                merged_spec[field] = desired_containers  # Validation rejects this.
+            elif current_containers:
+                merged_spec[field] = [
                     _with_resized_resources(item, target)
-                    for item, target in zip(current, desired, strict=True)
+                    for item, target in zip(current_containers, desired_containers, strict=True)
                 ]
-        copy_old_field(merged, spec, "resources")
-        new["spec"], new["status"] = merged, old.get("status") or {}
+        copy_old_field(merged_spec, spec, "resources")
+        new["spec"], new["status"] = merged_spec, old.get("status") or {}
         _restore_old_metadata(new, old)
-        if merged != old_spec:
+        if merged_spec != old_spec:
             new["metadata"]["generation"] = (old["metadata"].get("generation") or 0) + 1
 
     def _validate_update(self, new: Object, old: Object) -> list[FieldError]:
-        before = (old.get("status") or {}).get("qosClass") or qos.class_of_pod_spec(old["spec"])
-        return pod_resize.validate_pod_resize(new, old, qos.class_of_pod_spec(new["spec"]), before)
+        old_qos_class = (old.get("status") or {}).get("qosClass") or qos.class_of_pod_spec(old["spec"])
+        return pod_resize.validate_pod_resize(new, old, qos.class_of_pod_spec(new["spec"]), old_qos_class)
 
 
-def _with_resized_resources(container: Object, desired: Object) -> Object:
-    result = {**container, "resources": desired.get("resources") or {}}
-    copy_old_field(result, desired, "resizePolicy")
+def _with_resized_resources(container: Object, desired_container: Object) -> Object:
+    result = {**container, "resources": desired_container.get("resources") or {}}
+    copy_old_field(result, desired_container, "resizePolicy")
     return result

@@ -75,27 +75,27 @@ class ScaleRegistry(BaseRegistry):
     ) -> tuple[Reply, bool]:
         scales: dict[str, Object] = {}
 
-        async def apply_scale(current: Object | None) -> Object:
-            if current is None:
+        async def apply_scale(current_obj: Object | None) -> Object:
+            if current_obj is None:
                 raise self._main_registry.not_found_error(name)
-            old = to_scale(current)
-            entries = current["metadata"].get("managedFields") or []
+            old_scale = to_scale(current_obj)
+            entries = current_obj["metadata"].get("managedFields") or []
             scale_entries = scale_fields.to_scale_managed_fields(entries, self._replicas_paths)
             if scale_entries:
-                old["metadata"]["managedFields"] = scale_entries
-            new = await transform(old)
-            check(new, name)
-            scale_metadata = new.get("metadata") or {}
-            if scale_metadata.get("uid") not in (None, "", meta.uid_of(current)):
+                old_scale["metadata"]["managedFields"] = scale_entries
+            new_scale = await transform(old_scale)
+            check(new_scale, name)
+            scale_metadata = new_scale.get("metadata") or {}
+            if scale_metadata.get("uid") not in (None, "", meta.uid_of(current_obj)):
                 text = (
                     f"UID in precondition: {scale_metadata['uid']}, "
-                    f"UID in object meta: {meta.uid_of(current)}"
+                    f"UID in object meta: {meta.uid_of(current_obj)}"
                 )
                 raise errors.conflict(self._resource, name, f"Precondition failed: {text}", self._group)
             version = scale_metadata.get("resourceVersion")
-            replicas = (new.get("spec") or {}).get("replicas") or 0
-            scales["old"], scales["new"] = old, new
-            metadata = dict(current["metadata"])
+            replicas = (new_scale.get("spec") or {}).get("replicas") or 0
+            scales["old"], scales["new"] = old_scale, new_scale
+            metadata = dict(current_obj["metadata"])
             if version:
                 metadata["resourceVersion"] = version
             owners = scale_metadata.get("managedFields") or []
@@ -103,7 +103,11 @@ class ScaleRegistry(BaseRegistry):
                 metadata["managedFields"] = scale_fields.to_parent_managed_fields(
                     entries, owners, self._main_registry.api_version, self._replicas_paths
                 )
-            return {**current, "metadata": metadata, "spec": {**current["spec"], "replicas": replicas}}
+            return {
+                **current_obj,
+                "metadata": metadata,
+                "spec": {**current_obj["spec"], "replicas": replicas},
+            }
 
         async def validate_scale(new: Object | None, old: Object | None) -> None:
             await validating(scales["new"], scales["old"])

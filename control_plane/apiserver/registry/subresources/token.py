@@ -55,7 +55,7 @@ class TokenRegistry(BaseRegistry):
         if self._token_issuer is None:
             raise errors.generic_not_found()
         response, warnings = await self._token_issuer.request(
-            namespace, name, obj, lambda completed: validating(completed, None)
+            namespace, name, obj, lambda token_request: validating(token_request, None)
         )
         context.warnings += warnings
         _, claims = service_account.peek_token(str(response["status"]["token"]))

@@ -43,8 +43,8 @@ def _validate_required_choice(
         field_errors.append(errors.field_not_supported(path, value, values))
 
 
-def _validate_param_kind(kind: Object, path: str, field_errors: FieldErrors) -> None:
-    api_version, name = kind.get("apiVersion") or "", kind.get("kind") or ""
+def _validate_param_kind(param_kind: Object, path: str, field_errors: FieldErrors) -> None:
+    api_version, name = param_kind.get("apiVersion") or "", param_kind.get("kind") or ""
     if not api_version:
         field_errors.append(errors.field_required(f"{path}.apiVersion"))
     elif api_version.count("/") > 1:
@@ -244,14 +244,14 @@ def _validate_audit_annotations(items: Sequence[Any], policy: str, expressions: 
             field_errors.append(
                 errors.field_invalid(f"{path}.key", key, "requires metadata.name be non-empty")
             )
-        field_path, stripped = f"{path}.valueExpression", source.strip()
-        if not stripped:
+        field_path, stripped_source = f"{path}.valueExpression", source.strip()
+        if not stripped_source:
             field_errors.append(errors.field_required(field_path, "valueExpression is not specified"))
-        elif len(stripped.encode()) > _MAX_ANNOTATION_EXPRESSION:
+        elif len(stripped_source.encode()) > _MAX_ANNOTATION_EXPRESSION:
             text = f"must not exceed {_MAX_ANNOTATION_EXPRESSION} bytes in length"
             field_errors.append(errors.field_required(field_path, text))
         else:
-            expressions.validate_expression(field_path, stripped, expressions.cel_admission.ANNOTATION)
+            expressions.validate_expression(field_path, stripped_source, expressions.cel_admission.ANNOTATION)
         if key in keys:
             field_errors.append(errors.field_duplicate(f"{path}.key", key))
         keys.add(key)
@@ -260,11 +260,11 @@ def _validate_audit_annotations(items: Sequence[Any], policy: str, expressions: 
 def validate_validating_policy(obj: Object, old: Object | None = None) -> list[FieldError]:
     field_errors: FieldErrors = []
     spec: Object = obj.get("spec") or {}
-    expressions = _ExpressionValidator(
+    expression_validator = _ExpressionValidator(
         spec.get("paramKind") is not None, False, bool(spec.get("variables")), field_errors
     )
     _validate_common_policy_fields(
-        spec, expressions, field_errors, _has_unchanged_match_conditions(spec, old)
+        spec, expression_validator, field_errors, _has_unchanged_match_conditions(spec, old)
     )
     validations, annotations = spec.get("validations") or (), spec.get("auditAnnotations") or ()
     if not validations and not annotations:
@@ -273,8 +273,10 @@ def validate_validating_policy(obj: Object, old: Object | None = None) -> list[F
         field_errors.append(errors.field_required("spec.auditAnnotations", text))
         return field_errors
     for index, validation in enumerate(validations):
-        _validate_validation_rule(validation, f"spec.validations[{index}]", expressions)
-    _validate_audit_annotations(annotations, (obj.get("metadata") or {}).get("name") or "", expressions)
+        _validate_validation_rule(validation, f"spec.validations[{index}]", expression_validator)
+    _validate_audit_annotations(
+        annotations, (obj.get("metadata") or {}).get("name") or "", expression_validator
+    )
     return field_errors
 
 
@@ -289,16 +291,16 @@ def validate_status_update(new: Object, old: Object) -> list[FieldError]:
 def validate_mutating_policy(obj: Object, old: Object | None = None) -> list[FieldError]:
     field_errors: FieldErrors = []
     spec: Object = obj.get("spec") or {}
-    expressions = _ExpressionValidator(spec.get("paramKind") is not None, True, True, field_errors)
+    expression_validator = _ExpressionValidator(spec.get("paramKind") is not None, True, True, field_errors)
     _validate_common_policy_fields(
-        spec, expressions, field_errors, _has_unchanged_match_conditions(spec, old)
+        spec, expression_validator, field_errors, _has_unchanged_match_conditions(spec, old)
     )
     mutations = spec.get("mutations") or ()
     if not mutations:
         text = "mutations must contain at least one item"
         field_errors.append(errors.field_required("spec.mutations", text))
     for index, mutation in enumerate(mutations):
-        _validate_mutation(mutation, f"spec.mutations[{index}]", expressions)
+        _validate_mutation(mutation, f"spec.mutations[{index}]", expression_validator)
     policy = spec.get("reinvocationPolicy")
     if not policy:
         field_errors.append(errors.field_required("spec.reinvocationPolicy"))
@@ -309,25 +311,27 @@ def validate_mutating_policy(obj: Object, old: Object | None = None) -> list[Fie
 
 def _validate_mutation(mutation: Object, path: str, expressions: _ExpressionValidator) -> None:
     field_errors, admission = expressions.field_errors, expressions.cel_admission
-    kind = mutation.get("patchType") or ""
+    mutation_type = mutation.get("patchType") or ""
     fields = {"ApplyConfiguration": "applyConfiguration", "JSONPatch": "jsonPatch"}
-    if not kind:
+    if not mutation_type:
         field_errors.append(errors.field_required(f"{path}.patchType"))
         return
-    if kind not in fields:
-        field_errors.append(errors.field_not_supported(f"{path}.patchType", kind, _PATCH_TYPES))
+    if mutation_type not in fields:
+        field_errors.append(errors.field_not_supported(f"{path}.patchType", mutation_type, _PATCH_TYPES))
         return
     results = {"ApplyConfiguration": admission.APPLY_CONFIGURATION, "JSONPatch": admission.JSON_PATCH}
-    field_path = f"{path}.{fields[kind]}"
-    if mutation.get(fields[kind]) is None:
-        field_errors.append(errors.field_required(field_path, f"must be specified when patchType is {kind}"))
-    elif source := (mutation[fields[kind]].get("expression") or "").strip():
-        expressions.validate_expression(f"{field_path}.expression", source, results[kind])
+    field_path = f"{path}.{fields[mutation_type]}"
+    if mutation.get(fields[mutation_type]) is None:
+        field_errors.append(
+            errors.field_required(field_path, f"must be specified when patchType is {mutation_type}")
+        )
+    elif source := (mutation[fields[mutation_type]].get("expression") or "").strip():
+        expressions.validate_expression(f"{field_path}.expression", source, results[mutation_type])
     else:
         field_errors.append(errors.field_required(f"{field_path}.expression"))
     for patch_type, field in fields.items():
-        if patch_type != kind and mutation.get(field) is not None:
-            text = f"must not be specified when patchType is {kind}"
+        if patch_type != mutation_type and mutation.get(field) is not None:
+            text = f"must not be specified when patchType is {mutation_type}"
             field_errors.append(errors.field_invalid(f"{path}.{field}", f"{{{field}}}", text))
 
 
@@ -335,22 +339,22 @@ def _has_unchanged_match_conditions(spec: Object, old: Object | None) -> bool:
     """Whether the match conditions are unchanged and so need no validation."""
     if old is None:
         return False
-    before: Object = old.get("spec") or {}
-    return all(spec.get(field) == before.get(field) for field in ("paramKind", "matchConditions"))
+    old_spec: Object = old.get("spec") or {}
+    return all(spec.get(field) == old_spec.get(field) for field in ("paramKind", "matchConditions"))
 
 
 def _validate_param_ref(ref: Object, path: str, field_errors: FieldErrors) -> None:
     name, selector = ref.get("name") or "", ref.get("selector")
-    exclusive = "name and selector are mutually exclusive"
+    exclusive_message = "name and selector are mutually exclusive"
     if name:
         for message in validation_names.is_path_segment_name(name):
             field_errors.append(errors.field_invalid(f"{path}.name", name, message))
         if selector is not None:
-            field_errors.append(errors.field_forbidden(f"{path}.name", exclusive))
+            field_errors.append(errors.field_forbidden(f"{path}.name", exclusive_message))
     if selector is not None:
         common.validate_label_selector(selector, f"{path}.selector", field_errors)
         if name:
-            field_errors.append(errors.field_forbidden(f"{path}.selector", exclusive))
+            field_errors.append(errors.field_forbidden(f"{path}.selector", exclusive_message))
     if not name and selector is None:
         field_errors.append(errors.field_required(path, "one of name or selector must be specified"))
     action = ref.get("parameterNotFoundAction")
@@ -379,7 +383,7 @@ def _validate_validation_actions(actions: Sequence[Any], path: str, field_errors
         field_errors.append(errors.field_required(path, "at least one validation action is required"))
 
 
-def _validate_binding(obj: Object, validating: bool) -> list[FieldError]:
+def _validate_binding(obj: Object, is_validating: bool) -> list[FieldError]:
     field_errors: FieldErrors = []
     spec: Object = obj.get("spec") or {}
     policy = spec.get("policyName") or ""
@@ -391,7 +395,7 @@ def _validate_binding(obj: Object, validating: bool) -> list[FieldError]:
     if spec.get("paramRef") is not None:
         _validate_param_ref(spec["paramRef"], "spec.paramRef", field_errors)
     _validate_match_resources(spec.get("matchResources"), "spec.matchResources", field_errors)
-    if validating:
+    if is_validating:
         _validate_validation_actions(
             spec.get("validationActions") or (), "spec.validationActions", field_errors
         )

@@ -23,9 +23,9 @@ def validate_hpa(obj: Object) -> list[FieldError]:
 
 
 def validate_hpa_update(new: Object, old: Object) -> list[FieldError]:
-    before = old.get("spec") or {}
+    old_spec = old.get("spec") or {}
     return common.newly_introduced_errors(
-        lambda obj: _validate_hpa_spec(obj.get("spec") or {}, before), new, old
+        lambda obj: _validate_hpa_spec(obj.get("spec") or {}, old_spec), new, old
     )
 
 
@@ -55,8 +55,8 @@ def _validate_hpa_spec(spec: Object, old: Object | None) -> FieldErrors:
     metric_specs = spec.get("metrics") or ()
     for index, metric in enumerate(metric_specs):
         hpa_metrics.validate_metric(metric, f"spec.metrics[{index}]", field_errors)
-    to_zero = spec.get("minReplicas") == 0
-    if to_zero and not any(metric.get("type") in ("Object", "External") for metric in metric_specs):
+    scales_to_zero = spec.get("minReplicas") == 0
+    if scales_to_zero and not any(metric.get("type") in ("Object", "External") for metric in metric_specs):
         text = "must specify at least one Object or External metric to support scaling to zero replicas"
         field_errors.append(errors.field_forbidden("spec.metrics", text))
     behavior = spec.get("behavior") or {}
@@ -82,8 +82,10 @@ def _validate_scale_target_ref(target: Object, old: Object | None, field_errors:
     """Validates ``scaleTargetRef``. A new one needs an API group, except for ReplicationControllers."""
     path = "spec.scaleTargetRef"
     common.validate_path_segments(target, ("kind", "name"), path, field_errors)
-    unchanged = old is not None and all(target.get(name) == old.get(name) for name in ("apiVersion", "kind"))
-    if not unchanged:
+    is_unchanged = old is not None and all(
+        target.get(name) == old.get(name) for name in ("apiVersion", "kind")
+    )
+    if not is_unchanged:
         hpa_metrics.validate_api_version(
             target, path, field_errors, needs_group=target.get("kind") != "ReplicationController"
         )
@@ -92,11 +94,11 @@ def _validate_scale_target_ref(target: Object, old: Object | None, field_errors:
 def _validate_scaling_rules(rules: Object, path: str, field_errors: FieldErrors) -> None:
     window = rules.get("stabilizationWindowSeconds")
     if window is not None and not 0 <= window <= _MAX_WINDOW_SECONDS:
-        bound = (
+        bound_text = (
             "greater than or equal to zero" if window < 0 else f"less than or equal to {_MAX_WINDOW_SECONDS}"
         )
         field_errors.append(
-            errors.field_invalid(f"{path}.stabilizationWindowSeconds", window, f"must be {bound}")
+            errors.field_invalid(f"{path}.stabilizationWindowSeconds", window, f"must be {bound_text}")
         )
     common.validate_optional_enum(
         rules.get("selectPolicy"), _SELECT_POLICIES, f"{path}.selectPolicy", field_errors
@@ -112,9 +114,9 @@ def _validate_scaling_rules(rules: Object, path: str, field_errors: FieldErrors)
 def _validate_scaling_policy(policy: Object, path: str, field_errors: FieldErrors) -> None:
     common.validate_optional_enum(policy.get("type") or "", _POLICY_TYPES, f"{path}.type", field_errors)
     for field in ("value", "periodSeconds"):
-        number = policy.get(field) or 0
-        if number <= 0:
-            field_errors.append(errors.field_invalid(f"{path}.{field}", number, "must be greater than zero"))
+        value = policy.get(field) or 0
+        if value <= 0:
+            field_errors.append(errors.field_invalid(f"{path}.{field}", value, "must be greater than zero"))
     period = policy.get("periodSeconds") or 0
     if period > _MAX_PERIOD_SECONDS:
         text = f"must be less than or equal to {_MAX_PERIOD_SECONDS}"

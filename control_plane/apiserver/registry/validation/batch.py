@@ -66,15 +66,15 @@ def _validate_generated_selector(obj: Object, field_errors: FieldErrors) -> None
     labels = ((spec.get("template") or {}).get("metadata") or {}).get("labels") or {}
     uid, name = metadata.get("uid") or "", metadata.get("name") or ""
     path = "spec.template.metadata.labels"
-    expected: dict[str, str] = {}
-    for generated, name_label in zip(_CONTROLLER_UID_LABELS, _JOB_NAME_LABELS, strict=True):
-        expected |= {generated: uid, name_label: name}
-    for key, expected_value in expected.items():
+    expected_labels: dict[str, str] = {}
+    for uid_label, name_label in zip(_CONTROLLER_UID_LABELS, _JOB_NAME_LABELS, strict=True):
+        expected_labels |= {uid_label: uid, name_label: name}
+    for key, expected_value in expected_labels.items():
         if key not in labels:
             field_errors.append(errors.field_required(f"{path}[{key}]", f"must be '{expected_value}'"))
         elif labels[key] != expected_value:
             field_errors.append(errors.field_invalid(f"{path}[{key}]", labels, f"must be '{expected_value}'"))
-    if not _selector_matches(spec["selector"], expected):
+    if not _selector_matches(spec["selector"], expected_labels):
         field_errors.append(
             errors.field_invalid("spec.selector", spec["selector"], "`selector` not auto-generated")
         )
@@ -94,9 +94,9 @@ def validate_job(obj: Object) -> list[FieldError]:
     spec, name = obj.get("spec") or {}, (obj.get("metadata") or {}).get("name") or ""
     if spec.get("completionMode") == "Indexed" and (spec.get("completions") or 0) > 0:
         # Pod hostnames consist of the Job's name and the index.
-        last = f"{name}-{spec['completions'] - 1}"
-        if common.dns_label_problems(last):
-            text = f"will not able to create pod with invalid DNS label: {last}"
+        last_pod_name = f"{name}-{spec['completions'] - 1}"
+        if common.dns_label_problems(last_pod_name):
+            text = f"will not able to create pod with invalid DNS label: {last_pod_name}"
             field_errors.append(errors.field_invalid("metadata.name", name, text))
     return field_errors
 
@@ -151,8 +151,10 @@ def validate_job_update(new: Object, old: Object) -> list[FieldError]:
     )
     if spec.get("template") != old_spec.get("template"):
         _validate_suspended_template_update(spec.get("template") or {}, old, field_errors)
-    for field, kind in _IMMUTABLE_FIELDS.items():
-        common.validate_immutable(spec.get(field), old_spec.get(field), f"spec.{field}", field_errors, kind)
+    for field, type_name in _IMMUTABLE_FIELDS.items():
+        common.validate_immutable(
+            spec.get(field), old_spec.get(field), f"spec.{field}", field_errors, type_name
+        )
     return field_errors
 
 
@@ -163,8 +165,8 @@ def _validate_suspended_template_update(template: Object, old: Object, field_err
     """
     old_spec, status = old.get("spec") or {}, old.get("status") or {}
     conditions = {item.get("type"): item.get("status") for item in status.get("conditions") or ()}
-    stopped = not status.get("startTime") or conditions.get("Suspended") == "True"
-    if not (old_spec.get("suspend") and stopped and not status.get("active")):
+    is_stopped = not status.get("startTime") or conditions.get("Suspended") == "True"
+    if not (old_spec.get("suspend") and is_stopped and not status.get("active")):
         field_errors.append(
             internal_types.field_invalid("spec.template", "core.PodTemplateSpec", template, common.IMMUTABLE)
         )
@@ -180,16 +182,18 @@ def _validate_suspended_template_update(template: Object, old: Object, field_err
 
 def _immutable_pod_spec_fields(pod: Object) -> Object:
     """What stays fixed in the pod spec of a suspended Job."""
-    immutable = {
+    immutable_fields = {
         key: value
         for key, value in pod.items()
         if key not in ("nodeSelector", "tolerations", "schedulingGates")
     }
     affinity = pod.get("affinity") or {}
-    immutable["affinity"] = {key: value for key, value in affinity.items() if key != "nodeAffinity" and value}
+    immutable_fields["affinity"] = {
+        key: value for key, value in affinity.items() if key != "nodeAffinity" and value
+    }
     for field in ("containers", "initContainers"):
-        immutable[field] = [{**container, "resources": None} for container in pod.get(field) or ()]
-    return immutable
+        immutable_fields[field] = [{**container, "resources": None} for container in pod.get(field) or ()]
+    return immutable_fields
 
 
 def validate_cron_job(obj: Object) -> list[FieldError]:

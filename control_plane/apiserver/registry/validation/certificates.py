@@ -156,18 +156,18 @@ def validate_csr_status_update(new: Object, old: Object, *, approval: bool) -> l
     if problem:
         field_errors.append(errors.field_invalid("status.certificate", "<certificate data>", problem))
     path = "status.conditions"
-    for kind in _TERMINAL_CONDITIONS:
-        after, before = (
-            [item for item in csr_status.get("conditions") or () if item.get("type") == kind]
+    for condition_type in _TERMINAL_CONDITIONS:
+        new_conditions, old_conditions = (
+            [item for item in csr_status.get("conditions") or () if item.get("type") == condition_type]
             for csr_status in (status, old_status)
         )
-        if len(after) < len(before):
+        if len(new_conditions) < len(old_conditions):
             field_errors.append(
-                errors.field_forbidden(path, f'updates may not remove a condition of type "{kind}"')
+                errors.field_forbidden(path, f'updates may not remove a condition of type "{condition_type}"')
             )
-        elif not approval and kind != "Failed" and after != before:
-            action = "add" if len(after) > len(before) else "modify"
-            text = f'updates may not {action} a condition of type "{kind}"'
+        elif not approval and condition_type != "Failed" and new_conditions != old_conditions:
+            action = "add" if len(new_conditions) > len(old_conditions) else "modify"
+            text = f'updates may not {action} a condition of type "{condition_type}"'
             field_errors.append(errors.field_forbidden(path, text))
     if certificate != old_certificate and (approval or old_certificate):
         text = "set certificate content" if approval else "modify existing certificate content"
@@ -194,10 +194,10 @@ def _validate_conditions(obj: Object) -> FieldErrors:
     return field_errors
 
 
-def _certificate_parse_error(encoded: str) -> str:
+def _certificate_parse_error(encoded_pem: str) -> str:
     """Returns the error in base64-encoded PEM certificates, or an empty string."""
     try:
-        text = base64.b64decode(encoded).decode(errors="replace")
+        text = base64.b64decode(encoded_pem).decode(errors="replace")
     except (binascii.Error, ValueError) as error:
         return str(error)
     blocks = list(_BLOCK.finditer(text))
@@ -260,8 +260,8 @@ def _validate_trust_bundle_pem(text: str, path: str, field_errors: FieldErrors) 
     if not problems and not anchors:
         problems.append("at least one trust anchor must be provided")
     elif not problems:
-        repeated = (" ".join(map(str, indices)) for indices in anchors.values() if len(indices) > 1)
-        problems += [f"duplicate trust anchor (indices [{indices}])" for indices in repeated]
+        duplicate_indexes = (" ".join(map(str, indices)) for indices in anchors.values() if len(indices) > 1)
+        problems += [f"duplicate trust anchor (indices [{indices}])" for indices in duplicate_indexes]
     field_errors += [errors.field_invalid(path, _VALUE_OMITTED, problem) for problem in problems]
 
 
@@ -284,8 +284,8 @@ def _parse_trust_anchor(block: re.Match[str]) -> bytes | str:
 def validate_trust_bundle_update(new: Object, old: Object) -> list[FieldError]:
     """Validates an update. An unchanged bundle is not parsed again, as the parser may now be stricter."""
     spec, old_spec = new.get("spec") or {}, old.get("spec") or {}
-    unchanged = spec.get("trustBundle") == old_spec.get("trustBundle")
-    field_errors = _validate_trust_bundle_names(new) if unchanged else validate_trust_bundle(new)
+    is_unchanged = spec.get("trustBundle") == old_spec.get("trustBundle")
+    field_errors = _validate_trust_bundle_names(new) if is_unchanged else validate_trust_bundle(new)
     common.validate_immutable(
         spec.get("signerName"), old_spec.get("signerName"), "spec.signerName", field_errors
     )

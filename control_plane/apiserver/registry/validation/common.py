@@ -38,9 +38,11 @@ def drop_preexisting_errors(field_errors: FieldErrors, before: Callable[[], Fiel
     """Drops the errors that ``before`` also returns. It is only called if there are errors."""
     if not field_errors:
         return field_errors
-    preexisting = {(_INDEX.sub("", error.field), error.message) for error in before()}
+    preexisting_errors = {(_INDEX.sub("", error.field), error.message) for error in before()}
     return [
-        error for error in field_errors if (_INDEX.sub("", error.field), error.message) not in preexisting
+        error
+        for error in field_errors
+        if (_INDEX.sub("", error.field), error.message) not in preexisting_errors
     ]
 
 
@@ -235,8 +237,8 @@ def validate_int_or_percent(value: Any, path: str, field_errors: FieldErrors) ->
 def validate_at_most_100_percent(value: Any, path: str, field_errors: FieldErrors) -> None:
     if not isinstance(value, str) or validation_names.is_percent(value):
         return
-    share = parse_non_negative_int(value[:-1].lstrip("0") or "0")
-    if share is None or share > 100:
+    percent = parse_non_negative_int(value[:-1].lstrip("0") or "0")
+    if percent is None or percent > 100:
         field_errors.append(errors.field_invalid(path, value, "must not be greater than 100%"))
 
 
@@ -291,13 +293,13 @@ def _validate_selector_requirement(expression: Object, path: str, field_errors: 
 def validate_non_negative_quantity(text: Any, path: str, field_errors: FieldErrors) -> bool:
     """Reports an invalid or negative quantity, and returns whether it did."""
     try:
-        negative = str(text).startswith("-") and quantity.parse(text) < 0
+        is_negative = str(text).startswith("-") and quantity.parse(text) < 0
     except ValueError as error:
         field_errors.append(errors.field_invalid(path, text, str(error)))
         return True
-    if negative:
+    if is_negative:
         field_errors.append(errors.field_invalid(path, text, NOT_NEGATIVE))
-    return negative
+    return is_negative
 
 
 def validate_ip_address(text: Any, path: str, field_errors: FieldErrors) -> None:

@@ -39,9 +39,9 @@ def validate_conditions(items: Sequence[Object] | None, path: str, field_errors:
         _validate_condition(condition, condition_type, f"{path}[{index}]", field_errors)
 
 
-def _validate_condition(condition: Object, kind: str, path: str, field_errors: FieldErrors) -> None:
-    if kind:
-        common.validate_qualified_name(kind, f"{path}.type", field_errors)
+def _validate_condition(condition: Object, condition_type: str, path: str, field_errors: FieldErrors) -> None:
+    if condition_type:
+        common.validate_qualified_name(condition_type, f"{path}.type", field_errors)
     else:
         field_errors.append(errors.field_required(f"{path}.type", "is required"))
     common.validate_required_enum(

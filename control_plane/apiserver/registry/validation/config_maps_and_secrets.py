@@ -35,15 +35,15 @@ def _decoded_size(text: str | None) -> int:
 
 def validate_config_map(obj: Object) -> list[FieldError]:
     field_errors: FieldErrors = []
-    data, binary = obj.get("data") or {}, obj.get("binaryData") or {}
+    data, binary_data = obj.get("data") or {}, obj.get("binaryData") or {}
     size = 0
     for key, text in data.items():
         _validate_data_key(key, "data", field_errors)
-        if key in binary:
+        if key in binary_data:
             text_error = "duplicate of key present in binaryData"
             field_errors.append(errors.field_invalid(f"data[{key}]", key, text_error))
         size += len(text.encode()) if isinstance(text, str) else 0
-    for key, text in binary.items():
+    for key, text in binary_data.items():
         _validate_data_key(key, "binaryData", field_errors)
         size += _decoded_size(text)
     if size > MAX_SECRET_SIZE:

@@ -70,12 +70,14 @@ def _validate_ports(ports: list[Object], path: str, field_errors: FieldErrors) -
                 if name in names:
                     field_errors.append(errors.field_duplicate(f"{path}[{index}].name", name))
                 names.add(name)
-        number = port.get("containerPort")
-        if not number:
+        port_number = port.get("containerPort")
+        if not port_number:
             field_errors.append(errors.field_required(f"{path}[{index}].containerPort"))
-        elif not 0 < number < 65536:
-            for message in validation_names.is_port_number(number):
-                field_errors.append(errors.field_invalid(f"{path}[{index}].containerPort", number, message))
+        elif not 0 < port_number < 65536:
+            for message in validation_names.is_port_number(port_number):
+                field_errors.append(
+                    errors.field_invalid(f"{path}[{index}].containerPort", port_number, message)
+                )
         host = port.get("hostPort")
         if host and not 0 < host < 65536:
             for message in validation_names.is_port_number(host):
@@ -204,18 +206,18 @@ def _validate_restart_rule(rule: Object, path: str, field_errors: FieldErrors) -
 
 
 def validate_containers(spec: Object, pod: PodContext, path: str, field_errors: FieldErrors) -> None:
-    regular = spec.get("containers") or []
-    if not regular:
+    regular_containers = spec.get("containers") or []
+    if not regular_containers:
         field_errors.append(errors.field_required(f"{path}.containers"))
     names: set[str] = set()
-    for index, container in enumerate(regular):
+    for index, container in enumerate(regular_containers):
         container_path = f"{path}.containers[{index}]"
         _validate_container_common(container, pod, container_path, field_errors)
         _check_unique_name(container, names, container_path, field_errors)
         probes.validate_lifecycle_and_probes(container, pod.grace, pod.system, container_path, field_errors)
         if container.get("restartPolicy") is not None or container.get("restartPolicyRules"):
             _validate_restart_policy(container, container_path, field_errors)
-    _validate_host_port_conflicts(regular, f"{path}.containers", field_errors)
+    _validate_host_port_conflicts(regular_containers, f"{path}.containers", field_errors)
 
 
 _NOT_IN_INIT: Final = ("lifecycle", "livenessProbe", "readinessProbe", "startupProbe")
@@ -274,8 +276,8 @@ def validate_ephemeral_containers(spec: Object, pod: PodContext, path: str, foun
         item.get("name") or "" for field in ("containers", "initContainers") for item in spec.get(field) or ()
     }
     names = set(used_names)
-    ephemeral = spec.get("ephemeralContainers") or []
-    for index, container in enumerate(ephemeral):
+    ephemeral_containers = spec.get("ephemeralContainers") or []
+    for index, container in enumerate(ephemeral_containers):
         container_path = f"{path}.ephemeralContainers[{index}]"
         _validate_container_common(container, pod, container_path, found)
         _check_unique_name(container, names, container_path, found)
@@ -290,4 +292,4 @@ def validate_ephemeral_containers(spec: Object, pod: PodContext, path: str, foun
                 if mount.get(name):
                     field_path = f"{container_path}.volumeMounts[{number}].{name}"
                     found.append(errors.field_forbidden(field_path, _NOT_EPHEMERAL))
-    validate_images(ephemeral, f"{path}.ephemeralContainers", found)
+    validate_images(ephemeral_containers, f"{path}.ephemeralContainers", found)

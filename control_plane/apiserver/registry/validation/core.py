@@ -31,11 +31,11 @@ def validate_namespace(obj: Object) -> list[FieldError]:
 def validate_namespace_status_update(new: Object, old: Object) -> list[FieldError]:
     field_errors: FieldErrors = []
     phase = (new.get("status") or {}).get("phase")
-    deleting = bool((new.get("metadata") or {}).get("deletionTimestamp"))
-    if not deleting and phase != "Active":
+    is_deleting = bool((new.get("metadata") or {}).get("deletionTimestamp"))
+    if not is_deleting and phase != "Active":
         text = "may only be 'Active' if `deletionTimestamp` is empty"
         field_errors.append(errors.field_invalid("status.Phase", phase, text))
-    if deleting and phase != "Terminating":
+    if is_deleting and phase != "Terminating":
         text = "may only be 'Terminating' if `deletionTimestamp` is not empty"
         field_errors.append(errors.field_invalid("status.Phase", phase, text))
     return field_errors

@@ -51,8 +51,8 @@ def _device_claim_rules(path: str) -> Fields:
     return {
         requests: all_rules,
         **{
-            f"{requests}.{kind}.{field}": all_rules
-            for kind in ("exactly", "firstAvailable")
+            f"{requests}.{request_field}.{field}": all_rules
+            for request_field in ("exactly", "firstAvailable")
             for field in request_fields
         },
         f"{requests}.firstAvailable": all_rules,
@@ -135,21 +135,21 @@ def reorder_declarative_errors(fields: Fields, field_errors: FieldErrors) -> Fie
     """Moves declarative errors to the end and rewords them."""
     if not field_errors:
         return field_errors
-    fixed = {
+    immutable_paths = {
         error.field
         for error in field_errors
         if error.message.endswith(_IMMUTABLE) and fields.get(error.field)
     }
-    order = {path.partition(".")[0]: position for position, path in reversed(list(enumerate(fields)))}
-    first: FieldErrors = []
-    last: FieldErrors = []
+    field_order = {path.partition(".")[0]: position for position, path in reversed(list(enumerate(fields)))}
+    leading_errors: FieldErrors = []
+    trailing_errors: FieldErrors = []
     for error in field_errors:
         rule = _matching_rule(fields, error)
-        if rule is None or _is_skipped_by_immutability(error, rule, fixed):
-            first.append(error)
+        if rule is None or _is_skipped_by_immutability(error, rule, immutable_paths):
+            leading_errors.append(error)
         else:
-            last.append(_reword_error(error, rule))
-    return first + sorted(last, key=lambda error: order[_top_level_field(error)])
+            trailing_errors.append(_reword_error(error, rule))
+    return leading_errors + sorted(trailing_errors, key=lambda error: field_order[_top_level_field(error)])
 
 
 def _top_level_field(error: FieldError) -> str:
@@ -168,11 +168,11 @@ def _matching_rule(fields: Fields, error: FieldError) -> Rule | None:
     return rule if rule in rules or ("all" in rules and rule != "forbidden") else None
 
 
-def _is_skipped_by_immutability(error: FieldError, rule: Rule, fixed: set[str]) -> bool:
+def _is_skipped_by_immutability(error: FieldError, rule: Rule, immutable_paths: set[str]) -> bool:
     """Whether upstream skips the declarative rule because an immutable field changed."""
-    if any(error.field.startswith(f"{path}.") for path in fixed):
+    if any(error.field.startswith(f"{path}.") for path in immutable_paths):
         return True
-    return rule == "all" and error.field in fixed
+    return rule == "all" and error.field in immutable_paths
 
 
 def _reword_error(error: FieldError, rule: Rule) -> FieldError:

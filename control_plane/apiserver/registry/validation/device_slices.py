@@ -65,10 +65,10 @@ def _validate_slice(obj: Object, old: Object | None) -> list[FieldError]:
     if devices is not None and counters is not None:
         text = "only one of `sharedCounters` or `devices` is allowed"
         field_errors.append(errors.field_invalid("spec", "", text))
-    per_device = bool(spec.get("perDeviceNodeSelection"))
+    per_device_selection = bool(spec.get("perDeviceNodeSelection"))
 
     def validate_slice_device(item: Object, path: str, field_errors: FieldErrors) -> None:
-        _validate_device(item, per_device, path, field_errors)
+        _validate_device(item, per_device_selection, path, field_errors)
 
     validate_list_items(devices, _MAX_DEVICES, validate_slice_device, "spec.devices", field_errors)
     validate_unique_items((item.get("name") or "" for item in devices or ()), "spec.devices", field_errors)
@@ -89,16 +89,18 @@ def _validate_immutable_fields(spec: Object, old: Object, field_errors: FieldErr
 
 
 def _check_node_selection(
-    holder: Object, fields: tuple[str, ...], text: str, path: str, field_errors: FieldErrors
+    parent: Object, fields: tuple[str, ...], text: str, path: str, field_errors: FieldErrors
 ) -> None:
     """Requires exactly one of the node selection fields."""
     is_slice_level = "perDeviceNodeSelection" in fields
-    name, selector = holder.get("nodeName"), holder.get("nodeSelector")
+    name, selector = parent.get("nodeName"), parent.get("nodeSelector")
     if name:
         common.validate_dns_subdomain(name, f"{path}.nodeName", field_errors)
     elif name is not None:
-        empty = "must be either unset or set to a non-empty string" if is_slice_level else "must not be empty"
-        field_errors.append(errors.field_invalid(f"{path}.nodeName", name, empty))
+        empty_message = (
+            "must be either unset or set to a non-empty string" if is_slice_level else "must not be empty"
+        )
+        field_errors.append(errors.field_invalid(f"{path}.nodeName", name, empty_message))
     if selector is not None:
         scheduling.validate_node_selector(selector, f"{path}.nodeSelector", field_errors)
         terms = selector.get("nodeSelectorTerms")
@@ -108,10 +110,10 @@ def _check_node_selection(
                 errors.field_invalid(field_path, terms, "must have exactly one node selector term")
             )
     for field in fields[2:]:
-        if holder.get(field) is False:
+        if parent.get(field) is False:
             message = "must be either unset or set to true"
             field_errors.append(errors.field_invalid(f"{path}.{field}", False, message))
-    set_fields = [f"`{field}`" for field in fields if holder.get(field) not in (None, "", False)]
+    set_fields = [f"`{field}`" for field in fields if parent.get(field) not in (None, "", False)]
     if not set_fields:
         field_errors.append(errors.field_required(path, text))
     elif len(set_fields) > 1:
@@ -142,53 +144,57 @@ def _counter_set_validator(name_field: str) -> Check:
 def _validate_binding_conditions(device: Object, path: str, field_errors: FieldErrors) -> None:
     """Validates ``bindingConditions`` and ``bindingFailureConditions``."""
     names = ("bindingConditions", "bindingFailureConditions")
-    binding, failed = (device.get(name) or [] for name in names)
-    for name, conditions in zip(names, (binding, failed), strict=True):
+    binding, failure_conditions = (device.get(name) or [] for name in names)
+    for name, conditions in zip(names, (binding, failure_conditions), strict=True):
         validate_list_items(
             conditions, _MAX_CONDITIONS, common.validate_qualified_name, f"{path}.{name}", field_errors
         )
     validate_unique_items(binding, f"{path}.{names[0]}", field_errors)
-    validate_unique_items(failed, f"{path}.{names[1]}", field_errors)
-    for index, condition in enumerate(failed):
+    validate_unique_items(failure_conditions, f"{path}.{names[1]}", field_errors)
+    for index, condition in enumerate(failure_conditions):
         if condition in binding:
             text = "bindingFailureConditions must not overlap with bindingConditions"
             field_errors.append(errors.field_invalid(f"{path}.{names[1]}[{index}]", condition, text))
-    if bool(binding) != bool(failed):
-        missing, specified = names if failed else names[::-1]
-        text = f"{missing} are required to use {specified}"
-        field_errors.append(errors.field_invalid(f"{path}.{missing}", device.get(missing), text))
+    if bool(binding) != bool(failure_conditions):
+        missing_field, specified_field = names if failure_conditions else names[::-1]
+        text = f"{missing_field} are required to use {specified_field}"
+        field_errors.append(errors.field_invalid(f"{path}.{missing_field}", device.get(missing_field), text))
 
 
 _VALUES: Final = ("int", "bool", "string", "version")
 _CHOICES: Final = ", ".join(f"`{name}`" for name in (*_VALUES, "ints", "bools", "strings", "versions"))
 
 
-def _validate_device(device: Object, per_device: bool, path: str, field_errors: FieldErrors) -> None:
+def _validate_device(
+    device: Object, per_device_selection: bool, path: str, field_errors: FieldErrors
+) -> None:
     common.validate_dns_label(device.get("name") or "", f"{path}.name", field_errors)
     attributes, capacities = device.get("attributes") or {}, device.get("capacity") or {}
     if len(attributes) + len(capacities) > _MAX_ATTRIBUTES:
         text = f"the total number of attributes and capacities must not exceed {_MAX_ATTRIBUTES}"
         field_errors.append(errors.field_invalid(path, len(attributes) + len(capacities), text))
     for name, attribute in attributes.items():
-        base = f"{path}.attributes[{name}]"
+        item_path = f"{path}.attributes[{name}]"
         validate_attribute_name(name, f"{path}.attributes", field_errors)
-        _validate_attribute(attribute, base, field_errors)
+        _validate_attribute(attribute, item_path, field_errors)
     for name, capacity in capacities.items():
-        base = f"{path}.capacity[{name}]"
+        item_path = f"{path}.capacity[{name}]"
         validate_attribute_name(name, f"{path}.capacity", field_errors)
         if capacity.get("value") is None:
-            field_errors.append(errors.field_required(f"{base}.value"))
+            field_errors.append(errors.field_required(f"{item_path}.value"))
         else:
-            common.validate_non_negative_quantity(capacity["value"], f"{base}.value", field_errors)
+            common.validate_non_negative_quantity(capacity["value"], f"{item_path}.value", field_errors)
         is_shareable = device.get("allowMultipleAllocations") is True
-        request_policies.validate(capacity, is_shareable, f"{base}.requestPolicy", field_errors)
-    consumed, field_path = device.get("consumesCounters"), f"{path}.consumesCounters"
+        request_policies.validate(capacity, is_shareable, f"{item_path}.requestPolicy", field_errors)
+    consumed_counters, field_path = device.get("consumesCounters"), f"{path}.consumesCounters"
     validate_list_items(
-        consumed, _MAX_CONSUMED, _counter_set_validator("counterSet"), field_path, field_errors
+        consumed_counters, _MAX_CONSUMED, _counter_set_validator("counterSet"), field_path, field_errors
     )
-    validate_unique_items((item.get("counterSet") or "" for item in consumed or ()), field_path, field_errors)
+    validate_unique_items(
+        (item.get("counterSet") or "" for item in consumed_counters or ()), field_path, field_errors
+    )
     validate_list_items(device.get("taints"), MAX_TAINTS, _validate_taint, f"{path}.taints", field_errors)
-    if per_device:
+    if per_device_selection:
         _check_node_selection(device, _NODE_SELECTION_FIELDS[:3], _ONE_OF_DEVICE, path, field_errors)
     elif any(device.get(field) is not None for field in _NODE_SELECTION_FIELDS[:3]):
         text = (

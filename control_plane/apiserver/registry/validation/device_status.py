@@ -44,13 +44,13 @@ def validate_resource_claim_status_update(new: Object, old: Object) -> list[Fiel
     _validate_device_statuses(status, field_errors)
     if users and allocation is None:
         field_errors.append(errors.field_forbidden(path, "may not be specified when `allocated` is not set"))
-    deleting = allocation is not None and (new.get("metadata") or {}).get("deletionTimestamp")
-    if deleting and [user for user in users if user not in old_users]:
+    is_deleting = allocation is not None and (new.get("metadata") or {}).get("deletionTimestamp")
+    if is_deleting and [user for user in users if user not in old_users]:
         text = "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set"
         field_errors.append(errors.field_forbidden(path, text))
     if old_allocation is not None and allocation is not None:
-        kind = "*resource.AllocationResult"
-        common.validate_immutable(allocation, old_allocation, "status.allocation", field_errors, kind)
+        type_name = "*resource.AllocationResult"
+        common.validate_immutable(allocation, old_allocation, "status.allocation", field_errors, type_name)
     elif allocation is not None:
         _validate_allocation(allocation, new.get("spec") or {}, "status.allocation", field_errors)
     for index, device in enumerate(status.get("devices") or ()):
@@ -86,14 +86,14 @@ def _device_id(device: Object) -> Object:
 def _validate_device_statuses(status: Object, field_errors: FieldErrors) -> None:
     """Validates the device statuses that drivers report."""
     results = ((status.get("allocation") or {}).get("devices") or {}).get("results") or ()
-    allocated = [_device_id(result) for result in results]
+    allocated_ids = [_device_id(result) for result in results]
     seen: set[tuple[str, ...]] = set()
     for index, device in enumerate(status.get("devices") or ()):
         path, identity = f"status.devices[{index}]", _device_id(device)
         common.validate_driver_name(identity["Driver"], f"{path}.driver", field_errors)
         validate_pool_name(identity["Pool"], f"{path}.pool", field_errors)
         common.validate_dns_label(identity["Device"], f"{path}.device", field_errors)
-        if identity not in allocated:
+        if identity not in allocated_ids:
             text = "must be an allocated device in the claim"
             field_errors.append(errors.field_invalid(path, identity, text))
         conditions.validate_conditions(device.get("conditions"), f"{path}.conditions", field_errors)
@@ -117,23 +117,27 @@ def _validate_allocation(allocation: Object, spec: Object, path: str, field_erro
     requests = (spec.get("devices") or {}).get("requests") or ()
     names = {item.get("name") or "" for item in requests}
     for item in requests:
-        names |= {f"{item.get('name')}/{sub.get('name')}" for sub in item.get("firstAvailable") or ()}
+        names |= {
+            f"{item.get('name')}/{subrequest.get('name')}" for subrequest in item.get("firstAvailable") or ()
+        }
     devices = allocation.get("devices") or {}
-    declared: FieldErrors = []  # Declarative errors are reported last.
+    declarative_errors: FieldErrors = []  # Declarative errors are reported last.
     for index, result in enumerate(devices.get("results") or ()):
-        base = f"{path}.devices.results[{index}]"
-        validate_request_name_ref(result.get("request") or "", names, f"{base}.request", field_errors)
-        common.validate_dns_label(result.get("device") or "", f"{base}.device", field_errors)
-        common.validate_driver_name_declarative(result.get("driver") or "", f"{base}.driver", declared)
-        validate_pool_name(result.get("pool") or "", f"{base}.pool", declared, "segment {}: ")
+        item_path = f"{path}.devices.results[{index}]"
+        validate_request_name_ref(result.get("request") or "", names, f"{item_path}.request", field_errors)
+        common.validate_dns_label(result.get("device") or "", f"{item_path}.device", field_errors)
+        common.validate_driver_name_declarative(
+            result.get("driver") or "", f"{item_path}.driver", declarative_errors
+        )
+        validate_pool_name(result.get("pool") or "", f"{item_path}.pool", declarative_errors, "segment {}: ")
         for number, item in enumerate(result.get("tolerations") or ()):
-            validate_toleration(item, f"{base}.tolerations[{number}]", declared)
-        _validate_share_id(result, base, declared)
+            validate_toleration(item, f"{item_path}.tolerations[{number}]", declarative_errors)
+        _validate_share_id(result, item_path, declarative_errors)
     for index, item in enumerate(devices.get("config") or ()):
-        base = f"{path}.devices.config[{index}]"
-        validate_request_names(item.get("requests") or (), names, f"{base}.requests", field_errors)
-        validate_device_configuration(item, base, field_errors)
-        common.validate_required_enum(item.get("source"), _SOURCES, f"{base}.source", declared)
+        item_path = f"{path}.devices.config[{index}]"
+        validate_request_names(item.get("requests") or (), names, f"{item_path}.requests", field_errors)
+        validate_device_configuration(item, item_path, field_errors)
+        common.validate_required_enum(item.get("source"), _SOURCES, f"{item_path}.source", declarative_errors)
     if allocation.get("nodeSelector") is not None:
         scheduling.validate_node_selector(allocation["nodeSelector"], f"{path}.nodeSelector", field_errors)
-    field_errors += declared
+    field_errors += declarative_errors

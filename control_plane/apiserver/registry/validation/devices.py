@@ -126,16 +126,20 @@ def _validate_identifier(text: str, path: str, field_errors: FieldErrors) -> Non
 
 
 def validate_resource_claim_spec(spec: Object, path: str, field_errors: FieldErrors) -> None:
-    devices, base = spec.get("devices") or {}, f"{path}.devices"
+    devices, devices_path = spec.get("devices") or {}, f"{path}.devices"
     requests = devices.get("requests") or ()
     if _total_selector_bytes(requests) > _MAX_EXPRESSIONS:
         text = f"the selectors' expressions may have {_MAX_EXPRESSIONS} bytes together"
-        field_errors.append(errors.field_forbidden(f"{base}.requests", text))
+        field_errors.append(errors.field_forbidden(f"{devices_path}.requests", text))
         return
-    _validate_named_list(requests, _MAX_REQUESTS, _validate_device_request, f"{base}.requests", field_errors)
+    _validate_named_list(
+        requests, _MAX_REQUESTS, _validate_device_request, f"{devices_path}.requests", field_errors
+    )
     names = {item.get("name") or "" for item in requests}
     for item in requests:
-        names |= {f"{item.get('name')}/{sub.get('name')}" for sub in item.get("firstAvailable") or ()}
+        names |= {
+            f"{item.get('name')}/{subrequest.get('name')}" for subrequest in item.get("firstAvailable") or ()
+        }
 
     def validate_constraint(item: Object, item_path: str, field_errors: FieldErrors) -> None:
         validate_request_names(item.get("requests") or (), names, f"{item_path}.requests", field_errors)
@@ -152,19 +156,23 @@ def validate_resource_claim_spec(spec: Object, path: str, field_errors: FieldErr
         validate_device_configuration(item, item_path, field_errors)
 
     validate_list_items(
-        devices.get("constraints"), _MAX_CONSTRAINTS, validate_constraint, f"{base}.constraints", field_errors
+        devices.get("constraints"),
+        _MAX_CONSTRAINTS,
+        validate_constraint,
+        f"{devices_path}.constraints",
+        field_errors,
     )
     validate_list_items(
-        devices.get("config"), _MAX_CONFIGS, validate_claim_config, f"{base}.config", field_errors
+        devices.get("config"), _MAX_CONFIGS, validate_claim_config, f"{devices_path}.config", field_errors
     )
 
 
 def _total_selector_bytes(requests: Iterable[Object]) -> int:
     """How many bytes the requests' selectors have."""
-    flattened = [
+    all_requests = [
         entry for item in requests for entry in (item.get("exactly"), *(item.get("firstAvailable") or ()))
     ]
-    selectors = [selector for entry in flattened if entry for selector in entry.get("selectors") or ()]
+    selectors = [selector for entry in all_requests if entry for selector in entry.get("selectors") or ()]
     return sum(len(((selector.get("cel") or {}).get("expression") or "").encode()) for selector in selectors)
 
 
@@ -216,18 +224,18 @@ def validate_request_name_ref(
 
 def _validate_device_request(request: Object, path: str, field_errors: FieldErrors) -> None:
     common.validate_dns_label(request.get("name") or "", f"{path}.name", field_errors)
-    exact, alternatives = request.get("exactly"), request.get("firstAvailable")
+    exact_request, alternatives = request.get("exactly"), request.get("firstAvailable")
     text = "exactly one of `exactly` or `firstAvailable` is required"
-    if exact is None and not alternatives:
+    if exact_request is None and not alternatives:
         field_errors.append(errors.field_required(path, text))
-    elif exact is not None and alternatives:
+    elif exact_request is not None and alternatives:
         field_errors.append(errors.field_invalid(path, None, f"{text}, but multiple fields are set"))
     elif alternatives:
         _validate_named_list(
             alternatives, _MAX_ALTERNATIVES, _validate_subrequest, f"{path}.firstAvailable", field_errors
         )
-    elif exact is not None:
-        _validate_exact_request(exact, f"{path}.exactly", field_errors)
+    elif exact_request is not None:
+        _validate_exact_request(exact_request, f"{path}.exactly", field_errors)
 
 
 def _validate_subrequest(request: Object, path: str, field_errors: FieldErrors) -> None:

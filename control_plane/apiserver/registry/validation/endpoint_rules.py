@@ -50,13 +50,13 @@ def _validate_address(address: Object, path: str, field_errors: FieldErrors) -> 
 
 
 def _validate_port(port: Object, require_name: bool, path: str, field_errors: FieldErrors) -> None:
-    name, number = port.get("name") or "", port.get("port") or 0
+    name, port_number = port.get("name") or "", port.get("port") or 0
     if name:
         common.validate_dns_label(name, f"{path}.name", field_errors)
     elif require_name:
         field_errors.append(errors.field_required(f"{path}.name"))
-    for message in validation_names.is_port_number(number):
-        field_errors.append(errors.field_invalid(f"{path}.port", number, message))
+    for message in validation_names.is_port_number(port_number):
+        field_errors.append(errors.field_invalid(f"{path}.port", port_number, message))
     common.validate_required_enum(port.get("protocol"), common.PROTOCOLS, f"{path}.protocol", field_errors)
     if port.get("appProtocol") is not None:
         common.validate_qualified_name(port["appProtocol"], f"{path}.appProtocol", field_errors)

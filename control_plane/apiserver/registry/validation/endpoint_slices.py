@@ -53,13 +53,13 @@ def _validate_ports(ports: Sequence[Object], field_errors: FieldErrors) -> None:
             common.validate_qualified_name(port["appProtocol"], f"{path}.appProtocol", field_errors)
 
 
-def _validate_endpoints(endpoints: Sequence[Object], kind: str, field_errors: FieldErrors) -> None:
+def _validate_endpoints(endpoints: Sequence[Object], address_type: str, field_errors: FieldErrors) -> None:
     if len(endpoints) > _MAX_ENDPOINTS:
         field_errors.append(errors.field_too_many("endpoints", len(endpoints), _MAX_ENDPOINTS))
         return
     for index, endpoint in enumerate(endpoints):
         path = f"endpoints[{index}]"
-        _validate_addresses(endpoint.get("addresses") or (), kind, f"{path}.addresses", field_errors)
+        _validate_addresses(endpoint.get("addresses") or (), address_type, f"{path}.addresses", field_errors)
         if endpoint.get("nodeName") is not None:
             common.validate_dns_subdomain(endpoint["nodeName"], f"{path}.nodeName", field_errors)
         topology = endpoint.get("deprecatedTopology") or {}
@@ -73,31 +73,33 @@ def _validate_endpoints(endpoints: Sequence[Object], kind: str, field_errors: Fi
             _validate_hints(endpoint["hints"], f"{path}.hints", field_errors)
 
 
-def _validate_addresses(addresses: Sequence[str], kind: str, path: str, field_errors: FieldErrors) -> None:
+def _validate_addresses(
+    addresses: Sequence[str], address_type: str, path: str, field_errors: FieldErrors
+) -> None:
     if not addresses:
         field_errors.append(errors.field_required(path, "must contain at least 1 address"))
     elif len(addresses) > _MAX_ADDRESSES:
         field_errors.append(errors.field_too_many(path, len(addresses), _MAX_ADDRESSES))
     for index, address in enumerate(addresses):
         item_path = f"{path}[{index}]"
-        if kind == "FQDN":
+        if address_type == "FQDN":
             for message in validation_names.is_fully_qualified_domain_name(address):
                 field_errors.append(errors.field_invalid(item_path, address, message))
-        elif kind in _ADDRESS_TYPES:
-            _validate_ip_address(address, kind, path, item_path, field_errors)
+        elif address_type in _ADDRESS_TYPES:
+            _validate_ip_address(address, address_type, path, item_path, field_errors)
 
 
 def _validate_ip_address(
-    address: str, kind: str, path: str, item_path: str, field_errors: FieldErrors
+    address: str, address_type: str, path: str, item_path: str, field_errors: FieldErrors
 ) -> None:
-    before = len(field_errors)
-    check = common.validate_ip_address if kind == "IPv4" else common.validate_canonical_ip
+    old_error_count = len(field_errors)
+    check = common.validate_ip_address if address_type == "IPv4" else common.validate_canonical_ip
     check(address, item_path, field_errors)
-    if len(field_errors) > before:
+    if len(field_errors) > old_error_count:
         return
-    parsed = validation_names.parse_ip(address)
-    if parsed is None or f"IPv{parsed.version}" != kind:
-        field_errors.append(errors.field_invalid(path, address, f"must be an {kind} address"))
+    parsed_ip = validation_names.parse_ip(address)
+    if parsed_ip is None or f"IPv{parsed_ip.version}" != address_type:
+        field_errors.append(errors.field_invalid(path, address, f"must be an {address_type} address"))
     endpoint_rules.validate_endpoint_ip(address, item_path, field_errors)
 
 

@@ -87,8 +87,8 @@ def _unsupported_field_error(version: str, name: str) -> str:
         return f"unsupported pod version: {version}"
     if name in _ENV_FIELDS or name in _OTHER_LABELS:
         return ""
-    path, bracket, _ = name.partition("['")
-    if bracket and name.endswith("']"):
+    path, separator, _ = name.partition("['")
+    if separator and name.endswith("']"):
         return "" if path in _WHOLE_MAPS else f"field label does not support subscript: {name}"
     return f"field label not supported: {name}"
 
@@ -100,22 +100,24 @@ def validate_resource_field_ref(
     reference: Object, path: str, field_errors: FieldErrors, *, volume: bool
 ) -> None:
     name = reference.get("resource") or ""
-    huge = name.startswith(("limits.hugepages-", "requests.hugepages-"))
+    is_hugepages = name.startswith(("limits.hugepages-", "requests.hugepages-"))
     if volume and not reference.get("containerName"):
         field_errors.append(errors.field_required(f"{path}.containerName"))
     elif not name:
         field_errors.append(errors.field_required(f"{path}.resource"))
-    elif name not in _RESOURCE_FIELDS and not huge:
+    elif name not in _RESOURCE_FIELDS and not is_hugepages:
         field_errors.append(errors.field_not_supported(f"{path}.resource", name, _RESOURCE_FIELDS))
     divisor = str(reference.get("divisor") or "0")
     if divisor in ("0", "1"):
         return
-    measured = name.partition(".")[2] if name in _RESOURCE_FIELDS else "hugepages" if huge else ""
-    if measured == "cpu" and divisor != "1m":
+    resource_name = (
+        name.partition(".")[2] if name in _RESOURCE_FIELDS else "hugepages" if is_hugepages else ""
+    )
+    if resource_name == "cpu" and divisor != "1m":
         text = "only divisor's values 1m and 1 are supported with the cpu resource"
         field_errors.append(errors.field_invalid(f"{path}.divisor", name, text))
-    elif measured not in ("", "cpu") and divisor not in _DIVISORS:
-        display_name = "local ephemeral storage" if measured == "ephemeral-storage" else measured
+    elif resource_name not in ("", "cpu") and divisor not in _DIVISORS:
+        display_name = "local ephemeral storage" if resource_name == "ephemeral-storage" else resource_name
         text = f"only divisor's values {', '.join(_DIVISORS)} are supported with the {display_name} resource"
         field_errors.append(errors.field_invalid(f"{path}.divisor", name, text))
 
@@ -177,15 +179,15 @@ def _validate_value_from(variable: Object, source: Object, path: str, field_erro
         if reference is None:
             continue
         count += 1
-        base = f"{path}.{name}"
+        item_path = f"{path}.{name}"
         if name == "fieldRef":
-            validate_object_field_ref(reference, _ENV_FIELDS, base, field_errors, all_keys=False)
+            validate_object_field_ref(reference, _ENV_FIELDS, item_path, field_errors, all_keys=False)
         elif name == "resourceFieldRef":
-            validate_resource_field_ref(reference, base, field_errors, volume=False)
+            validate_resource_field_ref(reference, item_path, field_errors, volume=False)
         elif name in ("configMapKeyRef", "secretKeyRef"):
-            _validate_key_reference(reference, base, field_errors)
+            _validate_key_reference(reference, item_path, field_errors)
         elif name == "fileKeyRef":
-            _validate_file_key_ref(reference, base, field_errors)
+            _validate_file_key_ref(reference, item_path, field_errors)
     if count == 0:
         field_errors.append(errors.field_invalid(path, "", _ONE_SOURCE))
     elif variable.get("value"):
@@ -199,7 +201,7 @@ def _validate_value_from(variable: Object, source: Object, path: str, field_erro
 
 def validate_environment(container: Object, path: str, found: FieldErrors) -> bool:
     """Validates ``env`` and ``envFrom``, and returns whether a variable uses ``fileKeyRef``."""
-    of_file = False
+    has_file_key_ref = False
     for index, variable in enumerate(container.get("env") or ()):
         name = variable.get("name") or ""
         if not name:
@@ -209,26 +211,28 @@ def validate_environment(container: Object, path: str, found: FieldErrors) -> bo
                 found.append(errors.field_invalid(f"{path}.env[{index}].name", name, message))
         source = variable.get("valueFrom")
         if source is not None:
-            of_file |= _validate_value_from(variable, source, f"{path}.env[{index}].valueFrom", found)
+            has_file_key_ref |= _validate_value_from(
+                variable, source, f"{path}.env[{index}].valueFrom", found
+            )
     for index, source in enumerate(container.get("envFrom") or ()):
-        base = f"{path}.envFrom[{index}]"
+        item_path = f"{path}.envFrom[{index}]"
         prefix = source.get("prefix")
         if prefix:
             for message in _env_name_problems(prefix):
-                found.append(errors.field_invalid(f"{base}.prefix", prefix, message))
-        kinds = [name for name in ("configMapRef", "secretRef") if source.get(name) is not None]
-        for name in kinds:
+                found.append(errors.field_invalid(f"{item_path}.prefix", prefix, message))
+        source_fields = [name for name in ("configMapRef", "secretRef") if source.get(name) is not None]
+        for name in source_fields:
             reference = source[name].get("name") or ""
             if not reference:
-                found.append(errors.field_required(f"{base}.{name}.name"))
+                found.append(errors.field_required(f"{item_path}.{name}.name"))
             else:
                 # It is validated as a prefix, so it may end in a dash.
                 for message in validation_names.name_is_dns_subdomain(reference, True):
-                    found.append(errors.field_invalid(f"{base}.{name}.name", reference, message))
-        if not kinds:
+                    found.append(errors.field_invalid(f"{item_path}.{name}.name", reference, message))
+        if not source_fields:
             text = "must specify one of: `configMapRef` or `secretRef`"
             found.append(errors.field_invalid(f"{path}.envFrom", "", text))
-        elif len(kinds) > 1:
+        elif len(source_fields) > 1:
             text = "may not have more than one field specified at a time"
             found.append(errors.field_invalid(f"{path}.envFrom", "", text))
-    return of_file
+    return has_file_key_ref

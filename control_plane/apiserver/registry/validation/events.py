@@ -26,9 +26,9 @@ def validate_event_request(context: RequestContext, new: Object, old: Object | N
 
     Source: ValidateEventCreate, ValidateEventUpdate.
     """
-    modern = context.info.group == _MODERN_GROUP
-    field_errors = validate_event(new, "reportingController" if modern else "reportingComponent")
-    if modern:
+    is_events_v1 = context.info.group == _MODERN_GROUP
+    field_errors = validate_event(new, "reportingController" if is_events_v1 else "reportingComponent")
+    if is_events_v1:
         field_errors += (
             validate_events_v1_event(new) if old is None else validate_events_v1_event_update(new, old)
         )
@@ -50,26 +50,32 @@ def _validate_metadata_names(obj: Object, check: Callable[[str, bool], list[str]
 def validate_event(obj: Object, controller: str) -> list[FieldError]:
     """Applies the rules of both groups. ``controller`` is the group's name for the reporter field."""
     field_errors: FieldErrors = []
-    involved = (obj.get("involvedObject") or {}).get("namespace") or ""
+    involved_namespace = (obj.get("involvedObject") or {}).get("namespace") or ""
     event_namespace = (obj.get("metadata") or {}).get("namespace") or ""
     if obj.get("eventTime"):
-        if not involved and event_namespace not in ("default", "kube-system"):
+        if not involved_namespace and event_namespace not in ("default", "kube-system"):
             field_errors.append(
-                errors.field_invalid("involvedObject.namespace", involved, _NAMESPACE_MISMATCH_MESSAGE)
+                errors.field_invalid(
+                    "involvedObject.namespace", involved_namespace, _NAMESPACE_MISMATCH_MESSAGE
+                )
             )
         _validate_reporting_fields(obj, controller, field_errors)
-    elif involved != event_namespace if involved else event_namespace not in ("", "default"):
+    elif (
+        involved_namespace != event_namespace
+        if involved_namespace
+        else event_namespace not in ("", "default")
+    ):
         field_errors.append(
-            errors.field_invalid("involvedObject.namespace", involved, _NAMESPACE_MISMATCH_MESSAGE)
+            errors.field_invalid("involvedObject.namespace", involved_namespace, _NAMESPACE_MISMATCH_MESSAGE)
         )
     return field_errors
 
 
 def _validate_reporting_fields(obj: Object, controller: str, field_errors: FieldErrors) -> None:
-    reporter = obj.get("reportingComponent") or ""
-    if not reporter:
+    reporting_component = obj.get("reportingComponent") or ""
+    if not reporting_component:
         field_errors.append(errors.field_required(controller))
-    common.validate_qualified_name(reporter, controller, field_errors)
+    common.validate_qualified_name(reporting_component, controller, field_errors)
     for field, limit in _LIMITS:
         text = obj.get(field) or ""
         if not text and field != "message":
@@ -127,7 +133,7 @@ def validate_events_v1_event_update(new: Object, old: Object) -> list[FieldError
     field_errors = objectmeta.validate_finalizers_are_qualified(new.get("metadata") or {})
     if new.get("series") != old.get("series"):
         _validate_series(new.get("series"), field_errors)
-    before = _immutable_fields(old)
+    old_fields = _immutable_fields(old)
     for path, value in _immutable_fields(new).items():
-        common.validate_immutable(value, before[path], path, field_errors)
+        common.validate_immutable(value, old_fields[path], path, field_errors)
     return field_errors

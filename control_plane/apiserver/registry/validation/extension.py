@@ -26,8 +26,8 @@ def validate_crd(obj: Object) -> list[FieldError]:
     spec = obj.get("spec") or {}
     names = spec.get("names") or {}
     name = (obj.get("metadata") or {}).get("name") or ""
-    expected = f"{names.get('plural') or ''}.{spec.get('group') or ''}"
-    if name and name != expected:
+    expected_name = f"{names.get('plural') or ''}.{spec.get('group') or ''}"
+    if name and name != expected_name:
         text = 'must be spec.names.plural+"."+spec.group'
         field_errors.append(errors.field_invalid("metadata.name", name, text))
     group = spec.get("group") or ""
@@ -38,7 +38,7 @@ def validate_crd(obj: Object) -> list[FieldError]:
             field_errors.append(errors.field_invalid("spec.group", group, text))
     common.validate_required_enum(spec.get("scope"), ("Cluster", "Namespaced"), "spec.scope", field_errors)
     versions = spec.get("versions") or ()
-    stored = 0
+    storage_count = 0
     seen: set[str] = set()
     for index, version in enumerate(versions):
         text = version.get("name") or ""
@@ -50,11 +50,11 @@ def validate_crd(obj: Object) -> list[FieldError]:
                 errors.field_invalid("spec.versions", [item.get("name") for item in versions], message)
             )
         seen.add(text)
-        stored += bool(version.get("storage"))
+        storage_count += bool(version.get("storage"))
         if not (version.get("schema") or {}).get("openAPIV3Schema"):
             path = f"spec.versions[{index}].schema.openAPIV3Schema"
             field_errors.append(errors.field_required(path, "schemas are required"))
-    if stored != 1:
+    if storage_count != 1:
         message = "must have exactly one version marked as storage version"
         field_errors.append(
             errors.field_invalid("spec.versions", [item.get("name") for item in versions], message)
@@ -89,11 +89,11 @@ def validate_api_service_status(new: Object, old: Object) -> list[FieldError]:
 
 def api_service_name_validator(obj: Object) -> CheckName:
     spec = obj.get("spec") or {}
-    expected = f"{spec.get('version') or ''}.{spec.get('group') or ''}"
+    expected_name = f"{spec.get('version') or ''}.{spec.get('group') or ''}"
 
-    def check_name(name: str, prefix: bool) -> list[str]:
-        text = f'must be `spec.version+"."+spec.group`: "{expected}"'
-        return validation_names.is_path_segment_name(name) or ([] if name == expected else [text])
+    def check_name(name: str, is_prefix: bool) -> list[str]:
+        text = f'must be `spec.version+"."+spec.group`: "{expected_name}"'
+        return validation_names.is_path_segment_name(name) or ([] if name == expected_name else [text])
 
     return check_name
 
@@ -115,11 +115,11 @@ def validate_api_service(obj: Object) -> list[FieldError]:
         field_errors.append(errors.field_required("spec.group", text))
     for message in validation_names.is_dns1035_label(version):
         field_errors.append(errors.field_invalid("spec.version", version, message))
-    for field, low, high in (("groupPriorityMinimum", 1, 20000), ("versionPriority", 1, 1000)):
-        number = spec.get(field) or 0
-        if not low <= number <= high:
-            text = f"must be positive and less than {high}"
-            field_errors.append(errors.field_invalid(f"spec.{field}", number, text))
+    for field, minimum, maximum in (("groupPriorityMinimum", 1, 20000), ("versionPriority", 1, 1000)):
+        value = spec.get(field) or 0
+        if not minimum <= value <= maximum:
+            text = f"must be positive and less than {maximum}"
+            field_errors.append(errors.field_invalid(f"spec.{field}", value, text))
     service = spec.get("service")
     if service is None:
         if spec.get("caBundle"):

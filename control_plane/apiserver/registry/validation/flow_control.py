@@ -256,33 +256,39 @@ def validate_priority_level(obj: Object) -> list[FieldError]:
     if _ZERO_SHARES in (metadata.get("annotations") or {}):
         text = f"annotation '{_ZERO_SHARES}' is forbidden"
         field_errors.append(errors.field_forbidden("metadata.annotations", text))
-    level_type, limited, exempt = spec.get("type") or "", spec.get("limited"), spec.get("exempt")
+    level_type, limited_config, exempt_config = (
+        spec.get("type") or "",
+        spec.get("limited"),
+        spec.get("exempt"),
+    )
     if (name == _EXEMPT and level_type != "Exempt") or (name != _EXEMPT and level_type == "Exempt"):
         text = "must be 'Exempt' if and only if `name` is 'exempt'"
         field_errors.append(errors.field_invalid("spec.type", level_type, text))
     match level_type:
         case "Exempt":
-            if limited is not None:
+            if limited_config is not None:
                 text = "must be nil if the type is not Limited"
                 field_errors.append(errors.field_forbidden("spec.limited", text))
-            if exempt is not None:
-                _validate_concurrency_shares(exempt, "spec.exempt", field_errors)
-                _validate_percent(exempt.get("lendablePercent"), "spec.exempt.lendablePercent", field_errors)
+            if exempt_config is not None:
+                _validate_concurrency_shares(exempt_config, "spec.exempt", field_errors)
+                _validate_percent(
+                    exempt_config.get("lendablePercent"), "spec.exempt.lendablePercent", field_errors
+                )
         case "Limited":
-            if exempt is not None:
+            if exempt_config is not None:
                 text = "must be nil if the type is Limited"
                 field_errors.append(errors.field_forbidden("spec.exempt", text))
-            if limited is None:
+            if limited_config is None:
                 text = "must not be empty when type is Limited"
                 field_errors.append(errors.field_required("spec.limited", text))
             else:
-                _validate_limited_config(limited, field_errors)
+                _validate_limited_config(limited_config, field_errors)
         case _:
-            for field, value in (("exempt", exempt), ("limited", limited)):
+            for field, value in (("exempt", exempt_config), ("limited", limited_config)):
                 if value is not None:
                     field_errors.append(errors.field_forbidden(f"spec.{field}", ""))
             common.validate_required_enum(level_type, ("Exempt", "Limited"), "spec.type", field_errors)
-            response = (limited or {}).get("limitResponse") or {}
+            response = (limited_config or {}).get("limitResponse") or {}
             if response.get("type") != "Queue" and response.get("queuing") is not None:
                 field_errors.append(errors.field_forbidden("spec.limited.limitResponse.queuing", ""))
     if name in MANDATORY_PRIORITY_LEVELS and spec != MANDATORY_PRIORITY_LEVELS[name]:
@@ -293,11 +299,13 @@ def validate_priority_level(obj: Object) -> list[FieldError]:
     return field_errors
 
 
-def _validate_concurrency_shares(holder: Object, path: str, field_errors: FieldErrors) -> None:
-    shares = holder.get("nominalConcurrencyShares")
-    if shares is not None and shares < 0:
+def _validate_concurrency_shares(parent: Object, path: str, field_errors: FieldErrors) -> None:
+    concurrency_shares = parent.get("nominalConcurrencyShares")
+    if concurrency_shares is not None and concurrency_shares < 0:
         text = "must be a non-negative integer"
-        field_errors.append(errors.field_invalid(f"{path}.nominalConcurrencyShares", shares, text))
+        field_errors.append(
+            errors.field_invalid(f"{path}.nominalConcurrencyShares", concurrency_shares, text)
+        )
 
 
 def _validate_percent(value: int | None, path: str, field_errors: FieldErrors) -> None:
@@ -306,36 +314,38 @@ def _validate_percent(value: int | None, path: str, field_errors: FieldErrors) -
         field_errors.append(errors.field_invalid(path, value, text))
 
 
-def _validate_limited_config(limited: Object, field_errors: FieldErrors) -> None:
-    _validate_concurrency_shares(limited, "spec.limited", field_errors)
-    response = limited.get("limitResponse") or {}
+def _validate_limited_config(limited_config: Object, field_errors: FieldErrors) -> None:
+    _validate_concurrency_shares(limited_config, "spec.limited", field_errors)
+    response = limited_config.get("limitResponse") or {}
     path = "spec.limited.limitResponse"
-    queuing = response.get("queuing")
+    queuing_config = response.get("queuing")
     match response.get("type") or "":
         case "Reject":
-            if queuing is not None:
+            if queuing_config is not None:
                 text = "must be nil if limited.limitResponse.type is not Limited"
                 field_errors.append(errors.field_forbidden(f"{path}.queuing", text))
         case "Queue":
-            if queuing is None:
+            if queuing_config is None:
                 text = "must not be empty if limited.limitResponse.type is Limited"
                 field_errors.append(errors.field_required(f"{path}.queuing", text))
             else:
-                _validate_queuing_config(queuing, f"{path}.queuing", field_errors)
+                _validate_queuing_config(queuing_config, f"{path}.queuing", field_errors)
         case response_type:
-            if queuing is not None:
+            if queuing_config is not None:
                 field_errors.append(errors.field_forbidden(f"{path}.queuing", ""))
             common.validate_required_enum(response_type, ("Queue", "Reject"), f"{path}.type", field_errors)
-    _validate_percent(limited.get("lendablePercent"), "spec.limited.lendablePercent", field_errors)
-    borrowing = limited.get("borrowingLimitPercent")
-    if borrowing is not None and borrowing < 0:
+    _validate_percent(limited_config.get("lendablePercent"), "spec.limited.lendablePercent", field_errors)
+    borrowing_percent = limited_config.get("borrowingLimitPercent")
+    if borrowing_percent is not None and borrowing_percent < 0:
         text = "if specified, must be a non-negative integer"
-        field_errors.append(errors.field_invalid("spec.limited.borrowingLimitPercent", borrowing, text))
+        field_errors.append(
+            errors.field_invalid("spec.limited.borrowingLimitPercent", borrowing_percent, text)
+        )
 
 
-def _validate_queuing_config(queuing: Object, path: str, field_errors: FieldErrors) -> None:
+def _validate_queuing_config(queuing_config: Object, path: str, field_errors: FieldErrors) -> None:
     limit, queues, hand_size = (
-        int(queuing.get(field) or 0) for field in ("queueLengthLimit", "queues", "handSize")
+        int(queuing_config.get(field) or 0) for field in ("queueLengthLimit", "queues", "handSize")
     )
     if limit <= 0:
         field_errors.append(errors.field_invalid(f"{path}.queueLengthLimit", limit, "must be positive"))
@@ -356,6 +366,6 @@ def _validate_queuing_config(queuing: Object, path: str, field_errors: FieldErro
         field_errors.append(errors.field_invalid(f"{path}.handSize", hand_size, f"{text}{_HASH_BITS}"))
 
 
-def _required_entropy_bits(deck: int, hand_size: int) -> int:
+def _required_entropy_bits(deck_size: int, hand_size: int) -> int:
     """Returns upstream's upper estimate of the hash bits that shuffle sharding needs."""
-    return math.ceil(math.log2(deck) * hand_size)
+    return math.ceil(math.log2(deck_size) * hand_size)

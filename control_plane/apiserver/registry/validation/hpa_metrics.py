@@ -36,16 +36,16 @@ def validate_metric(entry: Object, path: str, field_errors: FieldErrors) -> None
         _validate_metric_source(
             set_sources[0], entry[set_sources[0]], f"{path}.{set_sources[0]}", field_errors
         )
-    expected = _FIELDS.get(metric_type)
-    if expected is None:
+    expected_field = _FIELDS.get(metric_type)
+    if expected_field is None:
         field_errors.append(errors.field_not_supported(f"{path}.type", metric_type, _TYPES))
-    elif expected not in set_sources:
+    elif expected_field not in set_sources:
         text = "must populate information for the given metric source"
-        field_errors.append(errors.field_required(f"{path}.{expected}", text))
+        field_errors.append(errors.field_required(f"{path}.{expected_field}", text))
     if len(set_sources) > 1:
         text = "must populate the given metric source only"
         field_errors += [
-            errors.field_forbidden(f"{path}.{name}", text) for name in set_sources if name != expected
+            errors.field_forbidden(f"{path}.{name}", text) for name in set_sources if name != expected_field
         ]
 
 
@@ -64,9 +64,11 @@ def validate_api_version(
 
 def _validate_metric_source(field: str, source: Object, path: str, field_errors: FieldErrors) -> None:
     if field == "object":
-        described = source.get("describedObject") or {}
-        common.validate_path_segments(described, ("kind", "name"), f"{path}.describedObject", field_errors)
-        validate_api_version(described, f"{path}.describedObject", field_errors, needs_group=False)
+        described_object = source.get("describedObject") or {}
+        common.validate_path_segments(
+            described_object, ("kind", "name"), f"{path}.describedObject", field_errors
+        )
+        validate_api_version(described_object, f"{path}.describedObject", field_errors, needs_group=False)
     if field in ("resource", "containerResource"):
         _validate_resource_source(source, path, field_errors, of_container=field == "containerResource")
     else:
@@ -120,27 +122,27 @@ def _validate_required_target_values(
     field: str, target: Object, path: str, field_errors: FieldErrors
 ) -> None:
     """Requires the target values that the metric's source type needs."""
-    utilization, average, value = (
+    utilization, has_average, value = (
         target.get(name) is not None for name in ("averageUtilization", "averageValue", "value")
     )
     if field in ("resource", "containerResource"):
-        if not utilization and not average:
+        if not utilization and not has_average:
             text = "must set either a target raw value or a target utilization"
             field_errors.append(errors.field_required(f"{path}.averageUtilization", text))
-        if utilization and average:
+        if utilization and has_average:
             text = "may not set both a target raw value and a target utilization"
             field_errors.append(errors.field_forbidden(f"{path}.averageValue", text))
     elif field == "pods":
-        if not average:
+        if not has_average:
             text = "must specify a positive target averageValue"
             field_errors.append(errors.field_required(f"{path}.averageValue", text))
-    elif not value and not average:
+    elif not value and not has_average:
         text = (
             "must set either a target value or averageValue"
             if field == "object"
             else "must set either a target value for metric or a per-pod target"
         )
         field_errors.append(errors.field_required(f"{path}.averageValue", text))
-    elif value and average and field == "external":
+    elif value and has_average and field == "external":
         text = "may not set both a target value for metric and a per-pod target"
         field_errors.append(errors.field_forbidden(f"{path}.value", text))

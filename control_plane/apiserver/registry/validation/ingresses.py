@@ -40,20 +40,24 @@ def _validate_service_backend(service: Object, path: str, field_errors: FieldErr
         field_errors.append(errors.field_required(f"{path}.service.name"))
     else:
         common.validate_dns_label(name, f"{path}.service.name", field_errors)
-    base = f"{path}.service.port"
+    port_path = f"{path}.service.port"
     if port.get("name") and port.get("number"):
         field_errors.append(errors.field_invalid(path, "", "cannot set both port name & port number"))
     elif port.get("name"):
-        common.validate_port_number_or_name(port["name"], f"{base}.name", field_errors)
+        common.validate_port_number_or_name(port["name"], f"{port_path}.name", field_errors)
     elif port.get("number"):
-        common.validate_port_number_or_name(port["number"], f"{base}.number", field_errors)
+        common.validate_port_number_or_name(port["number"], f"{port_path}.number", field_errors)
     else:
         field_errors.append(errors.field_required(path, "port name or number is required"))
 
 
 def _validate_host(host: str, path: str, field_errors: FieldErrors) -> None:
-    wild = "*" in host
-    check = validation_names.is_wildcard_dns1123_subdomain if wild else validation_names.is_dns1123_subdomain
+    is_wildcard = "*" in host
+    check = (
+        validation_names.is_wildcard_dns1123_subdomain
+        if is_wildcard
+        else validation_names.is_dns1123_subdomain
+    )
     for message in check(host):
         field_errors.append(errors.field_invalid(path, host, message))
 
@@ -63,16 +67,16 @@ _PATH_TYPES: Final = ("Exact", "ImplementationSpecific", "Prefix")
 
 
 def _validate_http_path(item: Object, path: str, field_errors: FieldErrors) -> None:
-    kind, text = item.get("pathType"), item.get("path") or ""
-    if kind is None:
+    path_type, text = item.get("pathType"), item.get("path") or ""
+    if path_type is None:
         field_errors.append(errors.field_required(f"{path}.pathType", "pathType must be specified"))
         return
-    strict = kind in ("Exact", "Prefix")
-    if kind not in _PATH_TYPES:
-        field_errors.append(errors.field_not_supported(f"{path}.pathType", kind, _PATH_TYPES))
-    elif (strict or text) and not text.startswith("/"):
+    needs_absolute_path = path_type in ("Exact", "Prefix")
+    if path_type not in _PATH_TYPES:
+        field_errors.append(errors.field_not_supported(f"{path}.pathType", path_type, _PATH_TYPES))
+    elif (needs_absolute_path or text) and not text.startswith("/"):
         field_errors.append(errors.field_invalid(f"{path}.path", text, "must be an absolute path"))
-    if strict:
+    if needs_absolute_path:
         for bad_sequence in _BAD_PATH_PARTS:
             if bad_sequence in text:
                 field_errors.append(
@@ -107,16 +111,16 @@ def validate_ingress(obj: Object) -> list[FieldError]:
 
 
 def _validate_ingress_rule(rule: Object, path: str, field_errors: FieldErrors) -> None:
-    host, http = rule.get("host"), rule.get("http")
+    host, http_rule = rule.get("host"), rule.get("http")
     if host:
         if validation_names.parse_ip(host) is not None:
             text = "must be a DNS name, not an IP address"
             field_errors.append(errors.field_invalid(f"{path}.host", host, text))
         _validate_host(host, f"{path}.host", field_errors)
-    if http is not None:
-        if not http.get("paths"):
+    if http_rule is not None:
+        if not http_rule.get("paths"):
             field_errors.append(errors.field_required(f"{path}.http.paths"))
-        for number, item in enumerate(http.get("paths") or ()):
+        for number, item in enumerate(http_rule.get("paths") or ()):
             _validate_http_path(item, f"{path}.http.paths[{number}]", field_errors)
 
 
@@ -124,18 +128,20 @@ def validate_ingress_create(obj: Object) -> list[FieldError]:
     field_errors = validate_ingress(obj)
     annotations = (obj.get("metadata") or {}).get("annotations") or {}
     name = (obj.get("spec") or {}).get("ingressClassName")
-    old = annotations.get("kubernetes.io/ingress.class")
-    if old is not None and name is not None and old != name:
+    class_annotation = annotations.get("kubernetes.io/ingress.class")
+    if class_annotation is not None and name is not None and class_annotation != name:
         text = "must match `ingressClassName` when both are specified"
-        field_errors.append(errors.field_invalid("annotations.kubernetes.io/ingress.class", old, text))
+        field_errors.append(
+            errors.field_invalid("annotations.kubernetes.io/ingress.class", class_annotation, text)
+        )
     return field_errors
 
 
 def validate_ingress_status_update(new: Object, old: Object) -> list[FieldError]:
     def validate_status(obj: Object) -> list[FieldError]:
         field_errors: FieldErrors = []
-        balancer = (obj.get("status") or {}).get("loadBalancer") or {}
-        for index, item in enumerate(balancer.get("ingress") or ()):
+        lb_status = (obj.get("status") or {}).get("loadBalancer") or {}
+        for index, item in enumerate(lb_status.get("ingress") or ()):
             path = f"status.loadBalancer.ingress[{index}]"
             if item.get("ip"):
                 common.validate_ip_address(item["ip"], f"{path}.ip", field_errors)
@@ -182,6 +188,6 @@ def _validate_parameters_scope(parameters: Object, path: str, field_errors: Fiel
 
 def validate_ingress_class_update(new: Object, old: Object) -> list[FieldError]:
     field_errors: FieldErrors = []
-    after, before = ((obj.get("spec") or {}).get("controller") or "" for obj in (new, old))
-    common.validate_immutable(after, before, "spec.controller", field_errors)
+    new_controller, old_controller = ((obj.get("spec") or {}).get("controller") or "" for obj in (new, old))
+    common.validate_immutable(new_controller, old_controller, "spec.controller", field_errors)
     return field_errors + common.newly_introduced_errors(validate_ingress_class, new, old)

@@ -22,16 +22,16 @@ _HIGH_COMPLETIONS_LIMIT: Final = 10_000
 
 def validate_per_index_limits(spec: Object, path: str, field_errors: FieldErrors) -> None:
     """Checks ``backoffLimitPerIndex`` and ``maxFailedIndexes`` against completions and parallelism."""
-    per_index, failed = spec.get("backoffLimitPerIndex"), spec.get("maxFailedIndexes")
+    per_index_limit, max_failed = spec.get("backoffLimitPerIndex"), spec.get("maxFailedIndexes")
     completions, parallelism = spec.get("completions"), spec.get("parallelism") or 0
     mode = spec.get("completionMode")
     if mode in (None, "NonIndexed"):
-        if per_index is not None:
+        if per_index_limit is not None:
             text = "requires indexed completion mode"
-            field_errors.append(errors.field_invalid(f"{path}.backoffLimitPerIndex", per_index, text))
-        if failed is not None:
+            field_errors.append(errors.field_invalid(f"{path}.backoffLimitPerIndex", per_index_limit, text))
+        if max_failed is not None:
             text = "requires indexed completion mode"
-            field_errors.append(errors.field_invalid(f"{path}.maxFailedIndexes", failed, text))
+            field_errors.append(errors.field_invalid(f"{path}.maxFailedIndexes", max_failed, text))
     if mode != "Indexed":
         return
     if completions is None:
@@ -42,29 +42,29 @@ def validate_per_index_limits(spec: Object, path: str, field_errors: FieldErrors
     if completions is None:
         return
     field_path = f"{path}.maxFailedIndexes"
-    if failed is not None:
-        if failed > completions:
+    if max_failed is not None:
+        if max_failed > completions:
             field_errors.append(
-                errors.field_invalid(field_path, failed, "must be less than or equal to completions")
+                errors.field_invalid(field_path, max_failed, "must be less than or equal to completions")
             )
-        if failed > _COMPLETIONS_SOFT_LIMIT:
+        if max_failed > _COMPLETIONS_SOFT_LIMIT:
             field_errors.append(
                 errors.field_invalid(
-                    field_path, failed, f"must be less than or equal to {_COMPLETIONS_SOFT_LIMIT}"
+                    field_path, max_failed, f"must be less than or equal to {_COMPLETIONS_SOFT_LIMIT}"
                 )
             )
-    if completions > _COMPLETIONS_SOFT_LIMIT and per_index is not None:
-        with_limit = (
+    if completions > _COMPLETIONS_SOFT_LIMIT and per_index_limit is not None:
+        limit_context = (
             f"when completions are above {_COMPLETIONS_SOFT_LIMIT} and used with backoff limit per index"
         )
-        if failed is None:
+        if max_failed is None:
             text = f"must be specified when completions is above {_COMPLETIONS_SOFT_LIMIT}"
             field_errors.append(errors.field_required(field_path, text))
-        elif failed > _HIGH_COMPLETIONS_LIMIT:
-            text = f"must be less than or equal to {_HIGH_COMPLETIONS_LIMIT} {with_limit}"
-            field_errors.append(errors.field_invalid(field_path, failed, text))
+        elif max_failed > _HIGH_COMPLETIONS_LIMIT:
+            text = f"must be less than or equal to {_HIGH_COMPLETIONS_LIMIT} {limit_context}"
+            field_errors.append(errors.field_invalid(field_path, max_failed, text))
         if parallelism > _HIGH_COMPLETIONS_LIMIT:
-            text = f"must be less than or equal to {_HIGH_COMPLETIONS_LIMIT} {with_limit}"
+            text = f"must be less than or equal to {_HIGH_COMPLETIONS_LIMIT} {limit_context}"
             field_errors.append(errors.field_invalid(f"{path}.parallelism", parallelism, text))
 
 
@@ -94,9 +94,9 @@ def validate_pod_failure_policy(spec: Object, path: str, field_errors: FieldErro
         return
     pod = (spec.get("template") or {}).get("spec") or {}
     rules = policy.get("rules") or ()
-    base = f"{path}.podFailurePolicy.rules"
+    rules_path = f"{path}.podFailurePolicy.rules"
     if len(rules) > _MAX_RULES:
-        field_errors.append(errors.field_too_many(base, len(rules), _MAX_RULES))
+        field_errors.append(errors.field_too_many(rules_path, len(rules), _MAX_RULES))
     names = {
         container.get("name")
         for field in ("initContainers", "containers")
@@ -104,47 +104,47 @@ def validate_pod_failure_policy(spec: Object, path: str, field_errors: FieldErro
     }
     for index, rule in enumerate(rules):
         _validate_pod_failure_rule(
-            rule, names, spec.get("backoffLimitPerIndex") is not None, f"{base}[{index}]", field_errors
+            rule, names, spec.get("backoffLimitPerIndex") is not None, f"{rules_path}[{index}]", field_errors
         )
 
 
 def _validate_pod_failure_rule(
-    rule: Object, names: set[str | None], per_index: bool, path: str, field_errors: FieldErrors
+    rule: Object, names: set[str | None], has_index_limit: bool, path: str, field_errors: FieldErrors
 ) -> None:
     action = rule.get("action") or ""
     choices = ("Count", "FailIndex", "FailJob", "Ignore")
     if not action:
         choices_text = " ".join(f'"{choice}"' for choice in choices)
         field_errors.append(errors.field_required(f"{path}.action", f"valid values: [{choices_text}]"))
-    elif action == "FailIndex" and not per_index:
+    elif action == "FailIndex" and not has_index_limit:
         text = "requires the backoffLimitPerIndex to be set"
         field_errors.append(errors.field_invalid(f"{path}.action", action, text))
     elif action not in choices:
         field_errors.append(errors.field_not_supported(f"{path}.action", action, choices))
-    exits, conditions = rule.get("onExitCodes"), rule.get("onPodConditions") or ()
-    if exits is not None:
-        _validate_on_exit_codes(exits, names, f"{path}.onExitCodes", field_errors)
+    on_exit_codes, conditions = rule.get("onExitCodes"), rule.get("onPodConditions") or ()
+    if on_exit_codes is not None:
+        _validate_on_exit_codes(on_exit_codes, names, f"{path}.onExitCodes", field_errors)
     if len(conditions) > _MAX_RULES:
         field_errors.append(errors.field_too_many(f"{path}.onPodConditions", len(conditions), _MAX_RULES))
     for index, pattern in enumerate(conditions):
         _validate_pod_condition_pattern(pattern, f"{path}.onPodConditions[{index}]", field_errors)
-    if exits is not None and conditions:
+    if on_exit_codes is not None and conditions:
         text = "specifying both OnExitCodes and OnPodConditions is not supported"
         field_errors.append(errors.FieldError("FieldValueInvalid", path, f"Invalid value: {text}"))
-    elif exits is None and not conditions:
+    elif on_exit_codes is None and not conditions:
         text = "specifying one of OnExitCodes and OnPodConditions is required"
         field_errors.append(errors.FieldError("FieldValueInvalid", path, f"Invalid value: {text}"))
 
 
 def _validate_on_exit_codes(
-    exits: Object, names: set[str | None], path: str, field_errors: FieldErrors
+    on_exit_codes: Object, names: set[str | None], path: str, field_errors: FieldErrors
 ) -> None:
-    operator, values = exits.get("operator") or "", exits.get("values") or []
+    operator, values = on_exit_codes.get("operator") or "", on_exit_codes.get("values") or []
     if not operator:
         field_errors.append(errors.field_required(f"{path}.operator", 'valid values: ["In" "NotIn"]'))
     elif operator not in ("In", "NotIn"):
         field_errors.append(errors.field_not_supported(f"{path}.operator", operator, ("In", "NotIn")))
-    name = exits.get("containerName")
+    name = on_exit_codes.get("containerName")
     if name is not None and name not in names:
         text = "must be one of the container or initContainer names in the pod template"
         field_errors.append(errors.field_invalid(f"{path}.containerName", name, text))
@@ -186,19 +186,21 @@ def validate_success_policy(spec: Object, path: str, field_errors: FieldErrors) 
     policy = spec.get("successPolicy")
     if policy is None:
         return
-    base = f"{path}.successPolicy"
+    policy_path = f"{path}.successPolicy"
     if spec.get("completionMode") != "Indexed":
         text = "requires indexed completion mode"
-        field_errors.append(internal_types.field_invalid(base, "batch.SuccessPolicy", policy, text))
+        field_errors.append(internal_types.field_invalid(policy_path, "batch.SuccessPolicy", policy, text))
         return
     rules = policy.get("rules") or ()
     if not rules:
         text = "at least one rules must be specified when the successPolicy is specified"
-        field_errors.append(errors.field_required(f"{base}.rules", text))
+        field_errors.append(errors.field_required(f"{policy_path}.rules", text))
     if len(rules) > _MAX_RULES:
-        field_errors.append(errors.field_too_many(f"{base}.rules", len(rules), _MAX_RULES))
+        field_errors.append(errors.field_too_many(f"{policy_path}.rules", len(rules), _MAX_RULES))
     for index, rule in enumerate(rules):
-        _validate_success_rule(rule, spec.get("completions") or 0, f"{base}.rules[{index}]", field_errors)
+        _validate_success_rule(
+            rule, spec.get("completions") or 0, f"{policy_path}.rules[{index}]", field_errors
+        )
 
 
 def _validate_success_rule(rule: Object, completions: int, path: str, field_errors: FieldErrors) -> None:

@@ -36,10 +36,10 @@ def _validate_status_invariants(obj: Object) -> list[FieldError]:
     common.validate_non_negative_fields(
         status, ("active", "succeeded", "failed", "ready", "terminating"), "status", field_errors
     )
-    uncounted = status.get("uncountedTerminatedPods") or {}
+    uncounted_pods = status.get("uncountedTerminatedPods") or {}
     seen: set[str] = set()
     for field in ("succeeded", "failed"):
-        for index, uid in enumerate(uncounted.get(field) or ()):
+        for index, uid in enumerate(uncounted_pods.get(field) or ()):
             path = f"status.uncountedTerminatedPods.{field}[{index}]"
             if not uid:
                 field_errors.append(errors.field_invalid(path, uid, "must not be empty"))
@@ -49,90 +49,92 @@ def _validate_status_invariants(obj: Object) -> list[FieldError]:
     true_types = _true_condition_types(obj)
     _validate_terminal_conditions(status, true_types, field_errors)
     if true_types & {"Complete", "Failed"}:
-        _validate_finished_status(obj.get("spec") or {}, status, uncounted, field_errors)
+        _validate_finished_status(obj.get("spec") or {}, status, uncounted_pods, field_errors)
     _validate_index_lists(obj.get("spec") or {}, status, field_errors)
-    ready = status.get("ready")
-    if ready is not None and ready > (status.get("active") or 0):
+    ready_count = status.get("ready")
+    if ready_count is not None and ready_count > (status.get("active") or 0):
         field_errors.append(
-            errors.field_invalid("status.ready", ready, "cannot set more ready pods than active")
+            errors.field_invalid("status.ready", ready_count, "cannot set more ready pods than active")
         )
     return field_errors
 
 
 def _validate_terminal_conditions(status: Object, true_types: set[str], field_errors: FieldErrors) -> None:
-    complete, time = "Complete" in true_types, status.get("completionTime")
-    if complete and "Failed" in true_types:
+    is_complete, completion_time = "Complete" in true_types, status.get("completionTime")
+    if is_complete and "Failed" in true_types:
         _add_conditions_error("cannot set Complete=True and Failed=true conditions", field_errors)
-    if complete and "FailureTarget" in true_types:
+    if is_complete and "FailureTarget" in true_types:
         _add_conditions_error("cannot set Complete=True and FailureTarget=true conditions", field_errors)
     field_path = "status.completionTime"
-    if time and not complete:
+    if completion_time and not is_complete:
         text = "cannot set completionTime when there is no Complete=True condition"
-        field_errors.append(errors.field_invalid(field_path, time, text))
-    if complete and not time:
+        field_errors.append(errors.field_invalid(field_path, completion_time, text))
+    if is_complete and not completion_time:
         field_errors.append(errors.field_required(field_path, "completionTime is required for Complete jobs"))
-    if time and status.get("startTime") and time < status["startTime"]:
+    if completion_time and status.get("startTime") and completion_time < status["startTime"]:
         field_errors.append(
-            errors.field_invalid(field_path, time, "completionTime cannot be set before startTime")
+            errors.field_invalid(field_path, completion_time, "completionTime cannot be set before startTime")
         )
     if "Failed" in true_types and "FailureTarget" not in true_types:
         _add_conditions_error(
             "cannot set Failed=True condition without the FailureTarget=true condition", field_errors
         )
-    if complete and "SuccessCriteriaMet" not in true_types:
+    if is_complete and "SuccessCriteriaMet" not in true_types:
         text = "cannot set Complete=True condition without the SuccessCriteriaMet=true condition"
         _add_conditions_error(text, field_errors)
-    for condition_type, label in (("Failed", "Failed"), ("FailureTarget", "FailureTarget")):
+    for condition_type, condition_name in (("Failed", "Failed"), ("FailureTarget", "FailureTarget")):
         if "SuccessCriteriaMet" in true_types and condition_type in true_types:
             _add_conditions_error(
-                f"cannot set SuccessCriteriaMet=True and {label}=true conditions", field_errors
+                f"cannot set SuccessCriteriaMet=True and {condition_name}=true conditions", field_errors
             )
 
 
 def _validate_finished_status(
-    spec: Object, status: Object, uncounted: Object, field_errors: FieldErrors
+    spec: Object, status: Object, uncounted_pods: Object, field_errors: FieldErrors
 ) -> None:
     for field in ("active", "terminating"):
         if status.get(field):
             text = f"{field}>0 is invalid for finished job"
             field_errors.append(errors.field_invalid(f"status.{field}", status[field], text))
-    never_began = spec.get("suspend") and spec.get("completions") == 0
-    if not status.get("startTime") and not never_began:
+    never_started = spec.get("suspend") and spec.get("completions") == 0
+    if not status.get("startTime") and not never_started:
         field_errors.append(
             errors.field_required("status.startTime", "startTime is required for finished job")
         )
-    if uncounted.get("succeeded") or uncounted.get("failed"):
+    if uncounted_pods.get("succeeded") or uncounted_pods.get("failed"):
         text = "uncountedTerminatedPods needs to be empty for finished job"
-        path, kind = "status.uncountedTerminatedPods", "batch.UncountedTerminatedPods"
-        field_errors.append(internal_types.field_invalid(path, kind, uncounted, text))
+        path, type_name = "status.uncountedTerminatedPods", "batch.UncountedTerminatedPods"
+        field_errors.append(internal_types.field_invalid(path, type_name, uncounted_pods, text))
 
 
 def _validate_index_lists(spec: Object, status: Object, field_errors: FieldErrors) -> None:
     completions = spec.get("completions")
-    completed, failed = status.get("completedIndexes") or "", status.get("failedIndexes")
+    completed_indexes, failed_indexes = status.get("completedIndexes") or "", status.get("failedIndexes")
     completed_spans: list[tuple[int, int]] = []
-    if completed and completions is not None:
-        completed_spans, problem = job_policies.parse_index_ranges(completed, completions)
+    if completed_indexes and completions is not None:
+        completed_spans, problem = job_policies.parse_index_ranges(completed_indexes, completions)
         if problem:
             text = f"error parsing completedIndexes: {problem}"
-            field_errors.append(errors.field_invalid("status.completedIndexes", completed, text))
-    if completed and spec.get("completionMode") != "Indexed":
+            field_errors.append(errors.field_invalid("status.completedIndexes", completed_indexes, text))
+    if completed_indexes and spec.get("completionMode") != "Indexed":
         text = "cannot set non-empty completedIndexes when non-indexed completion mode"
-        field_errors.append(errors.field_invalid("status.completedIndexes", completed, text))
-    if failed is None:
+        field_errors.append(errors.field_invalid("status.completedIndexes", completed_indexes, text))
+    if failed_indexes is None:
         return
     path = "status.failedIndexes"
     if spec.get("backoffLimitPerIndex") is None:
         text = "cannot set non-null failedIndexes when backoffLimitPerIndex is null"
-        field_errors.append(errors.field_invalid(path, failed, text))
+        field_errors.append(errors.field_invalid(path, failed_indexes, text))
     elif completions is not None:
-        spans, problem = job_policies.parse_index_ranges(failed, completions)
+        spans, problem = job_policies.parse_index_ranges(failed_indexes, completions)
         if problem:
-            field_errors.append(errors.field_invalid(path, failed, f"error parsing failedIndexes: {problem}"))
+            field_errors.append(
+                errors.field_invalid(path, failed_indexes, f"error parsing failedIndexes: {problem}")
+            )
         shared_index = _first_overlapping_index(completed_spans, spans)
         if shared_index is not None:
             text = f"failedIndexes and completedIndexes overlap at index: {shared_index}"
-            field_errors.append(errors.field_invalid(path, failed, text))
+            field_errors.append(errors.field_invalid(path, failed_indexes, text))
 
 
 def _first_overlapping_index(
@@ -162,22 +164,26 @@ def validate_job_status_update(new: Object, old: Object) -> list[FieldError]:
         _true_condition_types(new),
         _true_condition_types(old),
     )
-    for kind in ("Failed", "Complete", "FailureTarget"):
-        if kind in old_true_types and kind not in true_types:
-            _add_conditions_error(f"cannot disable the terminal {kind}=True condition", field_errors)
-    scaled = spec.get("completionMode") == "Indexed" and spec.get("completions") == spec.get("parallelism")
-    for field in ("failed",) if scaled else ("failed", "succeeded"):
+    for condition_type in ("Failed", "Complete", "FailureTarget"):
+        if condition_type in old_true_types and condition_type not in true_types:
+            _add_conditions_error(
+                f"cannot disable the terminal {condition_type}=True condition", field_errors
+            )
+    is_elastic = spec.get("completionMode") == "Indexed" and spec.get("completions") == spec.get(
+        "parallelism"
+    )
+    for field in ("failed",) if is_elastic else ("failed", "succeeded"):
         count = status.get(field) or 0
         if count < (old_status.get(field) or 0):
             text = f"cannot decrease the {field} counter"
             field_errors.append(errors.field_invalid(f"status.{field}", count, text))
-    time, before = status.get("completionTime"), old_status.get("completionTime")
-    if time and before and time != before:
+    completion_time, old_time = status.get("completionTime"), old_status.get("completionTime")
+    if completion_time and old_time and completion_time != old_time:
         text = "completionTime cannot be mutated"
-        field_errors.append(errors.field_invalid("status.completionTime", time, text))
+        field_errors.append(errors.field_invalid("status.completionTime", completion_time, text))
     start = old_status.get("startTime")
-    resuming = "Suspended" in old_true_types and "Suspended" not in true_types
-    if start and status.get("startTime") != start and not spec.get("suspend") and not resuming:
+    is_resuming = "Suspended" in old_true_types and "Suspended" not in true_types
+    if start and status.get("startTime") != start and not spec.get("suspend") and not is_resuming:
         text = "startTime cannot be removed for unsuspended job"
         field_errors.append(errors.field_required("status.startTime", text))
     if "SuccessCriteriaMet" in old_true_types and "SuccessCriteriaMet" not in true_types:

@@ -78,25 +78,25 @@ _ALLOW_UNQUALIFIED_FINALIZERS: Final = frozenset(
 
 def with_shared_validation(key: Key, strategy: Strategy) -> Strategy:
     """Returns the strategy with the shared checks added."""
-    validate_create, update = strategy.validate, with_ratcheting(strategy.validate_update)
+    validate_create, validate_update = strategy.validate, with_ratcheting(strategy.validate_update)
     validate_status = with_ratcheting(_STATUS_VALIDATORS.get(key, strategy.validate_status))
     if key[0] in _ALLOW_UNQUALIFIED_FINALIZERS or key == ("", "events"):
-        create, change, status = validate_create, update, validate_status
+        create, change, status = validate_create, validate_update, validate_status
     else:
 
         def create(obj: Object) -> FieldErrors:
             return _validate_finalizers(obj) + validate_create(obj)
 
         def change(new: Object, old: Object) -> FieldErrors:
-            return common.newly_introduced_errors(_validate_finalizers, new, old) + update(new, old)
+            return common.newly_introduced_errors(_validate_finalizers, new, old) + validate_update(new, old)
 
         def status(new: Object, old: Object) -> FieldErrors:
             return common.newly_introduced_errors(_validate_finalizers, new, old) + validate_status(new, old)
 
     check_name = _NAME_VALIDATORS.get(key, strategy.check_name)
 
-    def validate_name_on_update(name: str, prefix: bool) -> list[str]:
-        return validate_path_segment_name(name, prefix) + check_name(name, prefix)
+    def validate_name_on_update(name: str, is_prefix: bool) -> list[str]:
+        return validate_path_segment_name(name, is_prefix) + check_name(name, is_prefix)
 
     fields = declarative.FIELDS.get(key)
     create_only = key in _NAME_CHECKED_ON_CREATE or (

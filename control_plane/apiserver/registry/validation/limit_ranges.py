@@ -58,24 +58,26 @@ def validate_limit_range(obj: Object) -> list[FieldError]:
     return field_errors
 
 
-def _validate_limit_type(kind: str, path: str, field_errors: FieldErrors) -> None:
-    problems = validation_names.is_qualified_name(kind)
-    if not problems and "/" not in kind and kind not in _TYPES:
+def _validate_limit_type(limit_type: str, path: str, field_errors: FieldErrors) -> None:
+    problems = validation_names.is_qualified_name(limit_type)
+    if not problems and "/" not in limit_type and limit_type not in _TYPES:
         problems = ["must be a standard limit type or fully qualified"]
     for message in problems:
-        field_errors.append(errors.field_invalid(path, kind, message))
+        field_errors.append(errors.field_invalid(path, limit_type, message))
 
 
-def _validate_limit_item(item: Object, kind: str, path: str, field_errors: FieldErrors) -> None:
+def _validate_limit_item(item: Object, limit_type: str, path: str, field_errors: FieldErrors) -> None:
     problems = (
-        resource_names.container_name_errors if kind in ("Pod", "Container") else resource_names.name_errors
+        resource_names.container_name_errors
+        if limit_type in ("Pod", "Container")
+        else resource_names.name_errors
     )
     amounts: dict[str, dict[str, str]] = {}
     for field in ("max", "min", "default", "defaultRequest", "maxLimitRequestRatio"):
         quantities = item.get(field) or {}
-        if field == "maxLimitRequestRatio" and kind == "PersistentVolumeClaim":
+        if field == "maxLimitRequestRatio" and limit_type == "PersistentVolumeClaim":
             _validate_storage_bound_is_set(amounts, path, field_errors)
-        if quantities and kind == "Pod" and field in ("default", "defaultRequest"):
+        if quantities and limit_type == "Pod" and field in ("default", "defaultRequest"):
             text = "may not be specified when `type` is 'Pod'"
             field_errors.append(errors.field_forbidden(f"{path}.{field}", text))
             continue
@@ -104,9 +106,13 @@ def _validate_resource_bounds(
     name: str, amounts: dict[str, str], path: str, field_errors: FieldErrors
 ) -> None:
     """Checks that one resource's minimum, maximum, defaults and ratio are consistent."""
-    for low, high, field, value_field, text in _ORDER:
-        if low in amounts and high in amounts and quantity.compare(amounts[low], amounts[high]) > 0:
-            detail = text.format(amounts[low], amounts[high])
+    for lower_key, upper_key, field, value_field, text in _ORDER:
+        if (
+            lower_key in amounts
+            and upper_key in amounts
+            and quantity.compare(amounts[lower_key], amounts[upper_key]) > 0
+        ):
+            detail = text.format(amounts[lower_key], amounts[upper_key])
             field_errors.append(errors.field_invalid(f"{path}.{field}[{name}]", amounts[value_field], detail))
     if "maxLimitRequestRatio" in amounts:
         _validate_limit_request_ratio(amounts, f"{path}.maxLimitRequestRatio[{name}]", field_errors)

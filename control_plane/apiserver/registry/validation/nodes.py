@@ -54,10 +54,10 @@ _FEATURE_FORM = (
 def _validate_declared_features(names: Sequence[str], field_errors: FieldErrors) -> None:
     """Requires the feature names to be valid, sorted and unique."""
     for index, name in enumerate(names):
-        path, before = f"status.declaredFeatures[{index}]", names[index - 1] if index else ""
-        if index and name == before:
+        path, previous_name = f"status.declaredFeatures[{index}]", names[index - 1] if index else ""
+        if index and name == previous_name:
             field_errors.append(errors.field_duplicate(path, name))
-        elif name < before:
+        elif name < previous_name:
             field_errors.append(errors.field_invalid(path, name, "list must be sorted alphabetically"))
         quoted_name = json.dumps(name, ensure_ascii=False)
         if len(name) > 253:
@@ -80,8 +80,8 @@ def validate_node_update(new: Object, old: Object) -> list[FieldError]:
     spec, old_spec = new.get("spec") or {}, old.get("spec") or {}
     cidrs, old_cidrs = spec.get("podCIDRs") or [], old_spec.get("podCIDRs") or []
     # Upstream requires recreating a Node to make it dual-stack. Here a second CIDR can be appended.
-    joined = len(cidrs) == 2 and cidrs[:1] == old_cidrs and (":" in cidrs[0]) != (":" in cidrs[1])
-    if old_cidrs and cidrs != old_cidrs and not joined:
+    adds_family = len(cidrs) == 2 and cidrs[:1] == old_cidrs and (":" in cidrs[0]) != (":" in cidrs[1])
+    if old_cidrs and cidrs != old_cidrs and not adds_family:
         text = 'node updates may not change podCIDR except from "" to valid'
         field_errors.append(errors.field_forbidden("spec.podCIDRs", text))
     if old_spec.get("providerID") and spec.get("providerID") != old_spec["providerID"]:

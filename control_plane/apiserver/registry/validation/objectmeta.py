@@ -219,9 +219,9 @@ def validate_object_meta_update(
     """Checks the immutable metadata. Omitted system fields must already be copied from the old object."""
     field_errors: list[FieldError] = []
     if old.get("deletionTimestamp"):
-        added = sorted(set(new.get("finalizers") or ()) - set(old.get("finalizers") or ()))
-        if added:
-            added_text = "[]string{" + ", ".join(f'"{name}"' for name in added) + "}"
+        added_finalizers = sorted(set(new.get("finalizers") or ()) - set(old.get("finalizers") or ()))
+        if added_finalizers:
+            added_text = "[]string{" + ", ".join(f'"{name}"' for name in added_finalizers) + "}"
             field_errors.append(
                 errors.field_forbidden(
                     f"{path}.finalizers",

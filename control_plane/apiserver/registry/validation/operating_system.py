@@ -60,9 +60,11 @@ def validate(spec: Object, path: str, found: FieldErrors) -> None:
 def _validate_linux_pod(spec: Object, path: str, field_errors: FieldErrors) -> None:
     if (spec.get("securityContext") or {}).get("windowsOptions") is not None:
         field_errors.append(errors.field_forbidden(f"{path}.securityContext.windowsOptions", _NOT_LINUX))
-    for container, base in security.containers_with_paths(spec, path):
+    for container, container_path in security.containers_with_paths(spec, path):
         if (container.get("securityContext") or {}).get("windowsOptions") is not None:
-            field_errors.append(errors.field_forbidden(f"{base}.securityContext.windowsOptions", _NOT_LINUX))
+            field_errors.append(
+                errors.field_forbidden(f"{container_path}.securityContext.windowsOptions", _NOT_LINUX)
+            )
 
 
 def _validate_windows_pod(spec: Object, path: str, field_errors: FieldErrors) -> None:
@@ -74,11 +76,13 @@ def _validate_windows_pod(spec: Object, path: str, field_errors: FieldErrors) ->
         value = spec.get(name)
         if value or (value is False and name in ("hostUsers", "shareProcessNamespace")):
             field_errors.append(errors.field_forbidden(f"{path}.{name}", _NOT_WINDOWS))
-    for container, base in security.containers_with_paths(spec, path):
+    for container, container_path in security.containers_with_paths(spec, path):
         container_context = container.get("securityContext") or {}
         for name in _LINUX_ONLY_CONTAINER_FIELDS:
             if container_context.get(name) is not None:
-                field_errors.append(errors.field_forbidden(f"{base}.securityContext.{name}", _NOT_WINDOWS))
+                field_errors.append(
+                    errors.field_forbidden(f"{container_path}.securityContext.{name}", _NOT_WINDOWS)
+                )
 
 
 def _host_process_setting(context: Object | None) -> bool | None:
@@ -88,16 +92,19 @@ def _host_process_setting(context: Object | None) -> bool | None:
 
 def validate_host_process(spec: Object, path: str, found: FieldErrors) -> None:
     """Requires either all or none of a pod's containers to be Windows HostProcess containers."""
-    of_pod = _host_process_setting(spec.get("securityContext"))
+    pod_host_process = _host_process_setting(spec.get("securityContext"))
     containers = list(security.containers_with_paths(spec, path))
     count = 0
-    for container, base in containers:
+    for container, container_path in containers:
         host_process = _host_process_setting(container.get("securityContext"))
-        if of_pod is not None and host_process is not None and host_process != of_pod:
-            text = f"pod hostProcess value must be identical if both are specified, was {str(of_pod).lower()}"
-            field_path = f"{base}.securityContext.windowsOptions.hostProcess"
+        if pod_host_process is not None and host_process is not None and host_process != pod_host_process:
+            text = (
+                "pod hostProcess value must be identical if both "
+                f"are specified, was {str(pod_host_process).lower()}"
+            )
+            field_path = f"{container_path}.securityContext.windowsOptions.hostProcess"
             found.append(errors.field_invalid(field_path, host_process, text))
-        count += bool(of_pod if host_process is None else host_process)
+        count += bool(pod_host_process if host_process is None else host_process)
     if not count:
         return
     if count != len(containers):

@@ -69,15 +69,15 @@ def _validate_storage_class_update(
     new: Object, old: Object, spec: Object, old_spec: Object, field_errors: FieldErrors
 ) -> None:
     """Allows setting an unset storage class, to the legacy annotation's value if there was one."""
-    now, before = spec.get("storageClassName"), old_spec.get("storageClassName")
-    annotated, old_annotated = _storage_class_annotation(new), _storage_class_annotation(old)
-    if now is not None and before is None and old_annotated in (None, now):
+    new_class, old_class = spec.get("storageClassName"), old_spec.get("storageClassName")
+    class_annotation, old_class_annotation = _storage_class_annotation(new), _storage_class_annotation(old)
+    if new_class is not None and old_class is None and old_class_annotation in (None, new_class):
         del spec["storageClassName"]
-        if old_annotated is not None and annotated is None:
+        if old_class_annotation is not None and class_annotation is None:
             return
-    if (annotated or "") != (old_annotated or ""):
+    if (class_annotation or "") != (old_class_annotation or ""):
         field_path = f"metadata.annotations.{_STORAGE_CLASS_ANNOTATION}"
-        field_errors.append(errors.field_invalid(field_path, annotated or "", common.IMMUTABLE))
+        field_errors.append(errors.field_invalid(field_path, class_annotation or "", common.IMMUTABLE))
 
 
 def _with_storage_request(resources: Object | None, size: str | None) -> Object:
@@ -93,9 +93,9 @@ def _without_empty_fields(spec: Object) -> Object:
 
 def _validate_storage_not_below_capacity(new: Object, old: Object, field_errors: FieldErrors) -> None:
     """Allows reducing the request only while it stays above the capacity, after a failed expansion."""
-    size, before = _storage_request(new) or "0", _storage_request(old) or "0"
+    size, old_size = _storage_request(new) or "0", _storage_request(old) or "0"
     capacity = ((old.get("status") or {}).get("capacity") or {}).get("storage") or "0"
-    if quantity.compare(size, before) < 0 and quantity.compare(size, capacity) <= 0:
+    if quantity.compare(size, old_size) < 0 and quantity.compare(size, capacity) <= 0:
         text = "field can not be less than status.capacity"
         field_errors.append(errors.field_forbidden("spec.resources.requests.storage", text))
 
@@ -120,11 +120,11 @@ _RESIZE_STATUSES: Final = (
 
 
 def _validate_resource_key(name: str, path: str, field_errors: FieldErrors) -> bool:
-    before = len(field_errors)
+    old_error_count = len(field_errors)
     common.validate_qualified_name(name, path, field_errors)
-    if len(field_errors) == before and resource_names.is_native_resource(name) and name != "storage":
+    if len(field_errors) == old_error_count and resource_names.is_native_resource(name) and name != "storage":
         field_errors.append(errors.field_not_supported(path, name, ("storage",)))
-    return len(field_errors) == before
+    return len(field_errors) == old_error_count
 
 
 def validate_pvc_status_update(new: Object, old: Object) -> list[FieldError]:

@@ -62,9 +62,11 @@ def validate_persistent_volume(obj: Object) -> list[FieldError]:
     if affinity is not None:
         _validate_node_affinity(affinity, field_errors)
 
-    def validate_source_and_affinity(kind: str, source: Object, path: str, field_errors: FieldErrors) -> None:
-        _validate_volume_source(kind, source, name, path, field_errors)
-        if kind == "local" and affinity is None:
+    def validate_source_and_affinity(
+        volume_type: str, source: Object, path: str, field_errors: FieldErrors
+    ) -> None:
+        _validate_volume_source(volume_type, source, name, path, field_errors)
+        if volume_type == "local" and affinity is None:
             field_errors.append(
                 errors.field_required("spec.nodeAffinity", "Local volume requires node affinity")
             )
@@ -133,9 +135,9 @@ def _validate_attributes_class(spec: Object, field_errors: FieldErrors) -> None:
 
 
 def _validate_volume_source(
-    kind: str, source: Object, name: str, path: str, field_errors: FieldErrors
+    volume_type: str, source: Object, name: str, path: str, field_errors: FieldErrors
 ) -> None:
-    match kind:
+    match volume_type:
         case "local":
             volume_sources.validate_required_fields(source, ("path",), path, field_errors)
             common.validate_path_no_backsteps(source.get("path") or "", f"{path}.path", field_errors)
@@ -144,14 +146,14 @@ def _validate_volume_source(
         case "csi":
             _validate_csi_source(source, path, field_errors)
         case _:
-            volume_sources.validate_shared_source(kind, source, path, field_errors)
-    if kind in ("cinder", "storageos") and source.get("secretRef") is not None:
+            volume_sources.validate_shared_source(volume_type, source, path, field_errors)
+    if volume_type in ("cinder", "storageos") and source.get("secretRef") is not None:
         volume_sources.validate_required_fields(
             source["secretRef"], ("namespace",), f"{path}.secretRef", field_errors
         )
-    if kind == "azureFile" and source.get("secretNamespace") == "":
+    if volume_type == "azureFile" and source.get("secretNamespace") == "":
         field_errors.append(errors.field_required(f"{path}.secretNamespace"))
-    if kind == "glusterfs" and source.get("endpointsNamespace") is not None:
+    if volume_type == "glusterfs" and source.get("endpointsNamespace") is not None:
         common.validate_dns_label(source["endpointsNamespace"], f"{path}.endpointsNamespace", field_errors)
 
 
@@ -184,13 +186,13 @@ def _validate_csi_source(source: Object, path: str, field_errors: FieldErrors) -
 def validate_persistent_volume_update(new: Object, old: Object) -> list[FieldError]:
     field_errors = common.newly_introduced_errors(validate_persistent_volume, new, old)
     spec, old_spec = new.get("spec") or {}, old.get("spec") or {}
-    after, before = _volume_source_fields(spec), _volume_source_fields(old_spec)
-    csi, old_csi = after.get("csi"), before.get("csi")
+    new_source, old_source = _volume_source_fields(spec), _volume_source_fields(old_spec)
+    csi, old_csi = new_source.get("csi"), old_source.get("csi")
     if csi and old_csi and old_csi.get("controllerExpandSecretRef") is None:
         # The expansion Secret can be added later.
-        after["csi"] = {key: value for key, value in csi.items() if key != "controllerExpandSecretRef"}
-    if after != before:
-        difference = internal_types.unified_diff("core.PersistentVolumeSource", before, after)
+        new_source["csi"] = {key: value for key, value in csi.items() if key != "controllerExpandSecretRef"}
+    if new_source != old_source:
+        difference = internal_types.unified_diff("core.PersistentVolumeSource", old_source, new_source)
         text = f"spec.persistentvolumesource is immutable after creation\n{difference}"
         field_errors.append(errors.field_forbidden("spec.persistentvolumesource", text))
     if spec.get("volumeMode") != old_spec.get("volumeMode"):
@@ -227,22 +229,23 @@ def _is_same_node_affinity(new: Object | None, old: Object) -> bool:
     if new == old:
         return True
     terms = ((new or {}).get("required") or {}).get("nodeSelectorTerms") or []
-    before = (old.get("required") or {}).get("nodeSelectorTerms") or []
-    return len(terms) == len(before) and all(
-        _is_same_selector_term(new_term, old_term) for new_term, old_term in zip(terms, before, strict=True)
+    old_terms = (old.get("required") or {}).get("nodeSelectorTerms") or []
+    return len(terms) == len(old_terms) and all(
+        _is_same_selector_term(new_term, old_term)
+        for new_term, old_term in zip(terms, old_terms, strict=True)
     )
 
 
 def _is_same_selector_term(new: Object, old: Object) -> bool:
-    after, before = new.get("matchExpressions") or [], old.get("matchExpressions") or []
+    new_expressions, old_expressions = new.get("matchExpressions") or [], old.get("matchExpressions") or []
     return (
-        len(after) == len(before)
+        len(new_expressions) == len(old_expressions)
         and (new.get("matchFields") or []) == (old.get("matchFields") or [])
         and all(
             new_expr == old_expr
             or {"key": "", **new_expr}
             == {**old_expr, "key": _BETA_TO_GA_LABELS.get(old_expr.get("key") or "", "")}
-            for new_expr, old_expr in zip(after, before, strict=True)
+            for new_expr, old_expr in zip(new_expressions, old_expressions, strict=True)
         )
     )
 

@@ -24,16 +24,16 @@ def _validate_annotations(obj: Object) -> list[FieldError]:
 
 def validate_update(new: Object, old: Object) -> list[FieldError]:
     """Validates changed annotations. The mirror pod and AppArmor annotations are immutable."""
-    after = (new.get("metadata") or {}).get("annotations") or {}
-    before = (old.get("metadata") or {}).get("annotations") or {}
-    if after == before:
+    new_annotations = (new.get("metadata") or {}).get("annotations") or {}
+    old_annotations = (old.get("metadata") or {}).get("annotations") or {}
+    if new_annotations == old_annotations:
         return []
     field_errors: FieldErrors = []
-    for key in sorted({*after, *before}):
-        if after.get(key) == before.get(key):
+    for key in sorted({*new_annotations, *old_annotations}):
+        if new_annotations.get(key) == old_annotations.get(key):
             continue
         path = f"metadata.annotations[{key}]"
-        verb = "remove or update" if key in before else "add"
+        verb = "remove or update" if key in old_annotations else "add"
         if key.startswith(security.APPARMOR_CONTAINER):
             field_errors.append(errors.field_forbidden(path, f"may not {verb} AppArmor annotations"))
         elif key == pods.MIRROR:

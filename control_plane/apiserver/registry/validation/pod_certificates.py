@@ -56,11 +56,11 @@ def max_lifetime_seconds(signer: str) -> int:
 def validate_user_annotations(annotations: Object | None, path: str, field_errors: FieldErrors) -> None:
     """Validates the annotations for the signer, whose keys need a domain prefix."""
     for key in annotations or {}:
-        lower = key.lower()
-        problems = validation_names.is_qualified_name(lower)
-        if not problems and "/" not in lower:
+        lower_key = key.lower()
+        problems = validation_names.is_qualified_name(lower_key)
+        if not problems and "/" not in lower_key:
             problems = ['must be a domain-prefixed key (such as "acme.io/foo")']
-        field_errors += [errors.field_invalid(path, lower, problem) for problem in problems]
+        field_errors += [errors.field_invalid(path, lower_key, problem) for problem in problems]
     if sum(len(text.encode()) for pair in (annotations or {}).items() for text in pair) > (
         objectmeta.TOTAL_ANNOTATION_SIZE_LIMIT
     ):
@@ -75,13 +75,13 @@ def validate_pod_certificate_request(obj: Object) -> list[FieldError]:
     validate_user_annotations(
         spec.get("unverifiedUserAnnotations"), "spec.unverifiedUserAnnotations", field_errors
     )
-    for kind in ("pod", "serviceAccount", "node"):
-        name, uid = spec.get(f"{kind}Name") or "", spec.get(f"{kind}UID") or ""
-        common.validate_dns_subdomain(name, f"spec.{kind}Name", field_errors)
+    for field_prefix in ("pod", "serviceAccount", "node"):
+        name, uid = spec.get(f"{field_prefix}Name") or "", spec.get(f"{field_prefix}UID") or ""
+        common.validate_dns_subdomain(name, f"spec.{field_prefix}Name", field_errors)
         if not uid:
-            field_errors.append(errors.field_invalid(f"spec.{kind}UID", uid, "must not be empty"))
+            field_errors.append(errors.field_invalid(f"spec.{field_prefix}UID", uid, "must not be empty"))
         elif len(uid) > 128:
-            field_errors.append(errors.field_too_long(f"spec.{kind}UID", 128))
+            field_errors.append(errors.field_too_long(f"spec.{field_prefix}UID", 128))
     seconds, path = spec.get("maxExpirationSeconds"), "spec.maxExpirationSeconds"
     if seconds is None:
         field_errors.append(errors.field_required(path, "must be set"))
@@ -93,13 +93,13 @@ def validate_pod_certificate_request(obj: Object) -> list[FieldError]:
     return field_errors
 
 
-def _validate_stub_csr(encoded: str) -> Iterator[FieldError]:
+def _validate_stub_csr(encoded_csr: str) -> Iterator[FieldError]:
     """Validates the stub CSR, which only proves possession of the key."""
-    if len(encoded) * 3 // 4 > _MAX_REQUEST:
+    if len(encoded_csr) * 3 // 4 > _MAX_REQUEST:
         yield errors.field_too_long(_REQUEST_PATH, _MAX_REQUEST)
         return
     try:
-        csr = _parse_csr(encoded)
+        csr = _parse_csr(encoded_csr)
         key = csr.public_key()
     except (ValueError, binascii.Error):
         yield errors.field_invalid_hidden(_REQUEST_PATH, "must be a valid PKCS#10 CSR")
@@ -127,14 +127,14 @@ def _validate_stub_csr(encoded: str) -> Iterator[FieldError]:
         yield errors.field_invalid_hidden(_REQUEST_PATH, "invalid signature")
 
 
-def _parse_csr(encoded: str) -> x509.CertificateSigningRequest:
-    return x509.load_der_x509_csr(base64.b64decode(encoded, validate=True))
+def _parse_csr(encoded_csr: str) -> x509.CertificateSigningRequest:
+    return x509.load_der_x509_csr(base64.b64decode(encoded_csr, validate=True))
 
 
 def update(new: Object, old: Object) -> list[FieldError]:
     field_errors: FieldErrors = []
-    kind = "certificates.PodCertificateRequestSpec"
-    common.validate_immutable(new.get("spec"), old.get("spec"), "spec", field_errors, kind)
+    type_name = "certificates.PodCertificateRequestSpec"
+    common.validate_immutable(new.get("spec"), old.get("spec"), "spec", field_errors, type_name)
     return field_errors
 
 
@@ -144,17 +144,17 @@ def update(new: Object, old: Object) -> list[FieldError]:
 def validate_status_update(new: Object, old: Object, now: datetime) -> list[FieldError]:
     """Validates a status update. Issued, Denied and Failed are final."""
     field_errors: FieldErrors = []
-    status, before = new.get("status") or {}, old.get("status") or {}
+    status, old_status = new.get("status") or {}, old.get("status") or {}
     conditions = status.get("conditions") or []
     _validate_conditions(conditions, field_errors)
     if field_errors:
         return field_errors
-    if before.get("conditions"):
-        if status != before:
+    if old_status.get("conditions"):
+        if status != old_status:
             text = "immutable after PodCertificateRequest is issued, denied, or failed"
             field_errors.append(errors.field_invalid_hidden("status", text))
     elif not conditions:
-        if _without_empty_fields(status) != _without_empty_fields(before):
+        if _without_empty_fields(status) != _without_empty_fields(old_status):
             text = 'status is immutable unless transitioning to "Issued", "Denied", or "Failed"'
             field_errors.append(errors.field_invalid_hidden("status", text))
     elif conditions[0]["type"] == "Issued":
@@ -172,15 +172,21 @@ def _without_empty_fields(status: Object) -> Object:
 def _validate_conditions(conditions: list[Object], field_errors: FieldErrors) -> None:
     for index, item in enumerate(conditions):
         # Upstream also has a dot before the bracket.
-        base, condition_type, value = f"status.conditions.[{index}]", item.get("type"), item.get("status")
+        item_path, condition_type, value = (
+            f"status.conditions.[{index}]",
+            item.get("type"),
+            item.get("status"),
+        )
         if condition_type not in _FINAL_CONDITIONS:
-            field_errors.append(errors.field_not_supported(f"{base}.type", condition_type, _FINAL_CONDITIONS))
+            field_errors.append(
+                errors.field_not_supported(f"{item_path}.type", condition_type, _FINAL_CONDITIONS)
+            )
             continue
         if index:
             text = 'There may be at most one condition with type "Issued", "Denied", or "Failed"'
-            field_errors.append(errors.field_invalid(f"{base}.type", condition_type, text))
+            field_errors.append(errors.field_invalid(f"{item_path}.type", condition_type, text))
         if value != "True":
-            field_errors.append(errors.field_not_supported(f"{base}.status", value, ("True",)))
+            field_errors.append(errors.field_not_supported(f"{item_path}.status", value, ("True",)))
         for field in ("lastTransitionTime", "reason"):
             if not item.get(field):
                 field_errors.append(
@@ -209,14 +215,14 @@ def _validate_issued_certificate(status: Object, spec: Object, now: datetime) ->
         text = "leaf certificate was not issued to the requested public key"
         yield errors.field_invalid(_CHAIN_PATH, chain, text)
         return
-    missing = [key for key in _TIME_FIELD_MESSAGES if not status.get(key)]
-    yield from (errors.field_required(f"status.{key}", _TIME_FIELD_MESSAGES[key]) for key in missing)
-    if not missing:
+    missing_keys = [key for key in _TIME_FIELD_MESSAGES if not status.get(key)]
+    yield from (errors.field_required(f"status.{key}", _TIME_FIELD_MESSAGES[key]) for key in missing_keys)
+    if not missing_keys:
         yield from _validate_certificate_times(status, leaf, spec["maxExpirationSeconds"], now)
 
 
-def _public_key_der(holder: x509.Certificate | x509.CertificateSigningRequest) -> bytes:
-    return holder.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+def _public_key_der(cert_or_csr: x509.Certificate | x509.CertificateSigningRequest) -> bytes:
+    return cert_or_csr.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
 
 def _validate_subject_alt_names(leaf: x509.Certificate) -> list[FieldError]:
@@ -249,20 +255,20 @@ def _validate_subject_alt_names(leaf: x509.Certificate) -> list[FieldError]:
 
 
 def _validate_certificate_times(
-    status: Object, leaf: x509.Certificate, longest: int, now: datetime
+    status: Object, leaf: x509.Certificate, max_seconds: int, now: datetime
 ) -> Iterator[FieldError]:
-    begin, end = leaf.not_valid_before_utc, leaf.not_valid_after_utc
-    life = int((end - begin).total_seconds())
-    refresh = meta.parse_time(status["beginRefreshAt"])
+    not_before, end = leaf.not_valid_before_utc, leaf.not_valid_after_utc
+    lifetime_seconds = int((end - not_before).total_seconds())
+    refresh_at = meta.parse_time(status["beginRefreshAt"])
     rules = (
         (
             "notBefore",
-            meta.parse_time(status["notBefore"]) == begin,
+            meta.parse_time(status["notBefore"]) == not_before,
             f"must be set to the NotBefore time encoded in the {_LEAF}",
         ),
         (
             "notBefore",
-            abs(begin - now) < _SKEW,
+            abs(not_before - now) < _SKEW,
             "must be set to within 5 minutes of kube-apiserver's current time",
         ),
         (
@@ -270,17 +276,21 @@ def _validate_certificate_times(
             meta.parse_time(status["notAfter"]) == end,
             f"must be set to the NotAfter time encoded in the {_LEAF}",
         ),
-        ("certificateChain", life >= MIN_LIFETIME_SECONDS, f"{_LEAF} lifetime must be >= 1 hour"),
+        ("certificateChain", lifetime_seconds >= MIN_LIFETIME_SECONDS, f"{_LEAF} lifetime must be >= 1 hour"),
         (
             "certificateChain",
-            life <= longest,
-            f"{_LEAF} lifetime must be <= spec.maxExpirationSeconds ({longest})",
+            lifetime_seconds <= max_seconds,
+            f"{_LEAF} lifetime must be <= spec.maxExpirationSeconds ({max_seconds})",
         ),
-        ("beginRefreshAt", refresh >= begin + _MARGIN, "must be at least 10 minutes after status.notBefore"),
-        ("beginRefreshAt", refresh <= end - _MARGIN, "must be at least 10 minutes before status.notAfter"),
+        (
+            "beginRefreshAt",
+            refresh_at >= not_before + _MARGIN,
+            "must be at least 10 minutes after status.notBefore",
+        ),
+        ("beginRefreshAt", refresh_at <= end - _MARGIN, "must be at least 10 minutes before status.notAfter"),
     )
     for field, is_valid, text in rules:
         if not is_valid:
-            bad_value = f"{life}s" if field == "certificateChain" else status[field]
+            bad_value = f"{lifetime_seconds}s" if field == "certificateChain" else status[field]
             yield errors.field_invalid(f"status.{field}", bad_value, text)
             return

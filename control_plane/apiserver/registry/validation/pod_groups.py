@@ -82,10 +82,10 @@ def validate_workload(obj: Object) -> FieldErrors:
 
 def validate_workload_update(new: Object, old: Object) -> FieldErrors:
     field_errors = validate_workload(new)
-    after, before = new.get("spec") or {}, old.get("spec") or {}
-    common.validate_immutable_field(after, before, "controllerRef", "spec", field_errors)
-    templates = {item.get("name"): item for item in before.get("podGroupTemplates") or ()}
-    new_templates = after.get("podGroupTemplates") or []
+    new_spec, old_spec = new.get("spec") or {}, old.get("spec") or {}
+    common.validate_immutable_field(new_spec, old_spec, "controllerRef", "spec", field_errors)
+    templates = {item.get("name"): item for item in old_spec.get("podGroupTemplates") or ()}
+    new_templates = new_spec.get("podGroupTemplates") or []
     if {item.get("name") for item in new_templates} != set(templates):
         field_errors.append(
             errors.field_forbidden("spec.podGroupTemplates", "items may not be added or removed")
@@ -99,9 +99,9 @@ def validate_workload_update(new: Object, old: Object) -> FieldErrors:
 
 
 def _validate_exactly_one_of(
-    holder: Object, names: Sequence[str], path: str, field_errors: FieldErrors
+    parent: Object, names: Sequence[str], path: str, field_errors: FieldErrors
 ) -> None:
-    set_fields = [name for name in names if holder.get(name) is not None]
+    set_fields = [name for name in names if parent.get(name) is not None]
     if len(set_fields) != 1:
         choices = ", ".join(f"`{name}`" for name in names)
         bad_value = "{" + ", ".join(set_fields) + "}" if set_fields else ""
@@ -134,6 +134,6 @@ def _validate_immutable_fields(new: Object, old: Object, path: str, field_errors
     """Rejects changes to anything but a gang's ``minCount``."""
     for name in {*new, *old} - {"schedulingPolicy"}:
         common.validate_immutable_field(new, old, name, path, field_errors)
-    after, before = (spec.get("schedulingPolicy") or {} for spec in (new, old))
-    if (after.get("gang") is None) != (before.get("gang") is None):
-        field_errors.append(errors.field_invalid(f"{path}.schedulingPolicy", after, common.IMMUTABLE))
+    new_policy, old_policy = (spec.get("schedulingPolicy") or {} for spec in (new, old))
+    if (new_policy.get("gang") is None) != (old_policy.get("gang") is None):
+        field_errors.append(errors.field_invalid(f"{path}.schedulingPolicy", new_policy, common.IMMUTABLE))

@@ -36,28 +36,28 @@ def validate_dns_policy(spec: Object, path: str, found: FieldErrors) -> None:
 
 
 def validate_dns_config(spec: Object, path: str, found: FieldErrors) -> None:
-    config, base = spec.get("dnsConfig"), f"{path}.dnsConfig"
+    config, config_path = spec.get("dnsConfig"), f"{path}.dnsConfig"
     if spec.get("dnsPolicy") == "None":
         if config is None:
             text = "must provide `dnsConfig` when `dnsPolicy` is None"
-            found.append(errors.field_required(base, text))
+            found.append(errors.field_required(config_path, text))
             return
         if not config.get("nameservers"):
             text = "must provide at least one DNS nameserver when `dnsPolicy` is None"
-            found.append(errors.field_required(f"{base}.nameservers", text))
+            found.append(errors.field_required(f"{config_path}.nameservers", text))
             return
     if not config:
         return
     servers = config.get("nameservers") or ()
     if len(servers) > 3:
         text = "must not have more than 3 nameservers"
-        found.append(errors.field_invalid(f"{base}.nameservers", servers, text))
+        found.append(errors.field_invalid(f"{config_path}.nameservers", servers, text))
     for index, server in enumerate(servers):
-        common.validate_ip_address(server, f"{base}.nameservers[{index}]", found)
-    _validate_dns_searches(config.get("searches") or (), f"{base}.searches", found)
+        common.validate_ip_address(server, f"{config_path}.nameservers[{index}]", found)
+    _validate_dns_searches(config.get("searches") or (), f"{config_path}.searches", found)
     for index, option in enumerate(config.get("options") or ()):
         if not option.get("name"):
-            found.append(errors.field_required(f"{base}.options[{index}]", "must not be empty"))
+            found.append(errors.field_required(f"{config_path}.options[{index}]", "must not be empty"))
 
 
 def _validate_dns_searches(
@@ -68,9 +68,11 @@ def _validate_dns_searches(
     if len(" ".join(searches)) > 2048:
         text = "must not have more than 2048 characters (including spaces) in the search list"
         field_errors.append(errors.field_invalid(path, searches, text))
-    for index, search in enumerate(searches):
-        name = search.removesuffix(".")
-        for message in validation_names.is_dns1123_subdomain_with_underscore(name) if search != "." else ():
+    for index, search_domain in enumerate(searches):
+        name = search_domain.removesuffix(".")
+        for message in (
+            validation_names.is_dns1123_subdomain_with_underscore(name) if search_domain != "." else ()
+        ):
             field_errors.append(errors.field_invalid(f"{path}[{index}]", name, message))
 
 

@@ -17,9 +17,9 @@ _RESIZABLE_RESOURCES = ("cpu", "memory")
 def validate_pod_resize(new: Object, old: Object, new_class: str, old_class: str) -> list[FieldError]:
     """Validates a resize, given the QoS classes after and before it."""
     spec, old_spec = new.get("spec") or {}, old.get("spec") or {}
-    shape = _validate_same_containers(spec, old_spec)
-    if shape is not None:
-        return [shape]
+    container_errors = _validate_same_containers(spec, old_spec)
+    if container_errors is not None:
+        return [container_errors]
     if pods.MIRROR in ((old.get("metadata") or {}).get("annotations") or {}):
         return [errors.field_forbidden(common.WHOLE_OBJECT, "static pods cannot be resized")]
     if (old_spec.get("os") or {}).get("name") == "windows":
@@ -31,15 +31,15 @@ def validate_pod_resize(new: Object, old: Object, new_class: str, old_class: str
     if not _is_resize_supported_by_node(old):
         field_errors.append(errors.field_forbidden("spec", "Pod running on node without support for resize"))
     for field in ("initContainers", "containers"):
-        for index, before in enumerate(old_spec.get(field) or ()):
+        for index, old_container in enumerate(old_spec.get(field) or ()):
             _validate_no_resources_removed(
-                spec[field][index], before, f"spec.{field}[{index}].resources", field_errors
+                spec[field][index], old_container, f"spec.{field}[{index}].resources", field_errors
             )
     _validate_no_resources_removed(spec, old_spec, "spec.resources", field_errors)
     for field in ("containers", "initContainers"):
-        for index, before in enumerate(old_spec.get(field) or ()):
+        for index, old_container in enumerate(old_spec.get(field) or ()):
             init = f"spec.{field}[{index}]" if field == "initContainers" else ""
-            _validate_only_resizable_changed(spec[field][index], before, init, field_errors)
+            _validate_only_resizable_changed(spec[field][index], old_container, init, field_errors)
     if not field_errors and _non_resizable_resources(spec.get("resources")) != _non_resizable_resources(
         old_spec.get("resources")
     ):
@@ -55,12 +55,12 @@ def _validate_metadata_and_spec(obj: Object) -> list[FieldError]:
 
 def _validate_same_containers(spec: Object, old_spec: Object) -> FieldError | None:
     for field in ("containers", "initContainers"):
-        before = [item.get("name") for item in old_spec.get(field) or ()]
-        after = [item.get("name") for item in spec.get(field) or ()]
-        if len(before) != len(after):
+        old_names = [item.get("name") for item in old_spec.get(field) or ()]
+        new_names = [item.get("name") for item in spec.get(field) or ()]
+        if len(old_names) != len(new_names):
             return errors.field_forbidden(f"spec.{field}", f"{field} may not be added or removed on resize")
-        for index, name in enumerate(after):
-            if name != before[index]:
+        for index, name in enumerate(new_names):
+            if name != old_names[index]:
                 text = f"{field} may not be renamed or reordered on resize"
                 return errors.field_forbidden(f"spec.{field}[{index}].name", text)
     return None
@@ -75,9 +75,9 @@ def _is_resize_supported_by_node(pod: Object) -> bool:
 
 
 def _validate_no_resources_removed(new: Object, old: Object, path: str, field_errors: FieldErrors) -> None:
-    after, before = new.get("resources") or {}, old.get("resources") or {}
+    new_resources, old_resources = new.get("resources") or {}, old.get("resources") or {}
     for section in ("requests", "limits"):
-        if (before.get(section) or {}).keys() - (after.get(section) or {}).keys():
+        if (old_resources.get(section) or {}).keys() - (new_resources.get(section) or {}).keys():
             field_errors.append(
                 errors.field_forbidden(f"{path}.{section}", f"resource {section} cannot be removed")
             )
@@ -87,10 +87,10 @@ def _validate_only_resizable_changed(new: Object, old: Object, init: str, field_
     """Rejects changes other than CPU and memory. ``init`` is the path of an init container."""
     if new == old:
         return
-    same_rest = {**new, "resources": None} == {**old, "resources": None}
-    if not same_rest or _non_resizable_resources(new.get("resources")) != _non_resizable_resources(
-        old.get("resources")
-    ):
+    only_resources_changed = {**new, "resources": None} == {**old, "resources": None}
+    if not only_resources_changed or _non_resizable_resources(
+        new.get("resources")
+    ) != _non_resizable_resources(old.get("resources")):
         qualifier = "for init or sidecar containers " if init else ""
         text = f"only cpu and memory resources {qualifier}are mutable"
         field_errors.append(errors.field_forbidden(init or "spec", text))

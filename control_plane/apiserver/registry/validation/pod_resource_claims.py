@@ -35,7 +35,7 @@ def _validate_pod_resource_claim(
     claim: Object, names: set[str], path: str, field_errors: FieldErrors
 ) -> None:
     name = claim.get("name") or ""
-    direct, template = claim.get("resourceClaimName"), claim.get("resourceClaimTemplateName")
+    claim_name, template = claim.get("resourceClaimName"), claim.get("resourceClaimTemplateName")
     if not name:
         field_errors.append(errors.field_required(f"{path}.name"))
     elif name in names:
@@ -44,13 +44,13 @@ def _validate_pod_resource_claim(
         common.validate_dns_label(name, f"{path}.name", field_errors)
         names.add(name)
     internal_value = internal_types.to_internal_type("core.PodResourceClaim", claim)
-    if direct is not None and template is not None:
+    if claim_name is not None and template is not None:
         text = "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified"
         field_errors.append(errors.field_invalid(path, internal_value, text))
-    if direct is None and template is None:
+    if claim_name is None and template is None:
         text = "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`"
         field_errors.append(errors.field_invalid(path, internal_value, text))
-    for field, value in (("resourceClaimName", direct), ("resourceClaimTemplateName", template)):
+    for field, value in (("resourceClaimName", claim_name), ("resourceClaimTemplateName", template)):
         if value is not None:
             common.validate_dns_subdomain(value, f"{path}.{field}", field_errors)
 
@@ -75,18 +75,18 @@ def validate_extended_claim_status(
         field_errors.append(errors.field_required(f"{path}.requestMappings", text))
     seen: set[tuple[str, ...]] = set()
     for index, mapping in enumerate(mappings):
-        base = f"{path}.requestMappings[{index}]"
+        item_path = f"{path}.requestMappings[{index}]"
         fields = ("containerName", "resourceName", "requestName")
         key = name, resource, request = tuple(str(mapping.get(field) or "") for field in fields)
         container = containers.get(name)
         if container is None:
-            field_errors.append(errors.field_invalid(f"{base}.containerName", name, _NO_CONTAINER))
+            field_errors.append(errors.field_invalid(f"{item_path}.containerName", name, _NO_CONTAINER))
         elif resource not in ((container.get("resources") or {}).get("requests") or ()):
-            field_errors.append(errors.field_invalid(f"{base}.resourceName", resource, _NOT_REQUESTED))
+            field_errors.append(errors.field_invalid(f"{item_path}.resourceName", resource, _NOT_REQUESTED))
         common.validate_dns_label(request, f"{path}.requestName", field_errors)
         if key in seen:
             field_errors += [
-                errors.field_duplicate(f"{base}.{field}", value)
+                errors.field_duplicate(f"{item_path}.{field}", value)
                 for field, value in zip(fields, key, strict=True)
             ]
         seen.add(key)

@@ -41,9 +41,9 @@ def validate_status_update(new: Object, old: Object) -> list[FieldError]:
         _validate_resource_claim_statuses(
             status["resourceClaimStatuses"], new.get("spec") or {}, field_errors
         )
-    extended = "extendedResourceClaimStatus"
+    extended_field = "extendedResourceClaimStatus"
     pod_resource_claims.validate_extended_claim_status(
-        status.get(extended), new.get("spec") or {}, f"status.{extended}", field_errors
+        status.get(extended_field), new.get("spec") or {}, f"status.{extended_field}", field_errors
     )
     _validate_pod_and_host_ips(status, old_status, field_errors)
     for field in _STATUSES:
@@ -104,16 +104,16 @@ def _validate_status_list_transitions(
     spec: Object,
     field_errors: FieldErrors,
 ) -> None:
-    now = {item.get("name"): item for item in status.get(field) or ()}
+    new_statuses = {item.get("name"): item for item in status.get(field) or ()}
     for index, old in enumerate(old_status[field]):
-        terminated, name = (old.get("state") or {}).get("terminated"), old.get("name")
-        if terminated is None or name not in now:
+        terminated_state, name = (old.get("state") or {}).get("terminated"), old.get("name")
+        if terminated_state is None or name not in new_statuses:
             continue
-        if (now[name].get("state") or {}).get("terminated") is not None:
+        if (new_statuses[name].get("state") or {}).get("terminated") is not None:
             continue
         container = by_name.get(name)
         if container is None or not _should_restart_on_exit(
-            container, field, spec, terminated.get("exitCode") or 0
+            container, field, spec, terminated_state.get("exitCode") or 0
         ):
             text = "may not be transitioned to non-terminated state"
             field_errors.append(errors.field_forbidden(f"status.{field}[{index}].state", text))
@@ -161,9 +161,9 @@ def _validate_pod_and_host_ips(status: Object, old_status: Object, field_errors:
         text = "must be equal to `hostIP`"
         field_errors.append(errors.field_invalid("status.hostIPs[0].ip", hosts[0].get("ip") or "", text))
     for field in ("podIPs", "hostIPs"):
-        items, before = status.get(field) or [], old_status.get(field) or []
-        if items != before:
-            _validate_ip_families(items, before, f"status.{field}", field_errors)
+        items, old_items = status.get(field) or [], old_status.get(field) or []
+        if items != old_items:
+            _validate_ip_families(items, old_items, f"status.{field}", field_errors)
         if field == "podIPs" and items and not (status.get("podIP") or items[0].get("ip")):
             text = "podIP and podIPs must either both be set or both be unset"
             field_errors.append(errors.field_invalid("status.podIPs", _to_internal_ips(items), text))
@@ -196,12 +196,12 @@ def _validate_ip_families(
 def _validate_container_statuses(
     statuses: list[Object] | tuple[Object, ...], spec: Object, field: str, field_errors: FieldErrors
 ) -> None:
-    windows = (spec.get("os") or {}).get("name") == "windows"
+    is_windows = (spec.get("os") or {}).get("name") == "windows"
     for index, item in enumerate(statuses):
         path = f"status.{field}[{index}]"
         user = (item.get("user") or {}).get("linux")
         if user is not None:
-            if windows:
+            if is_windows:
                 field_errors.append(
                     errors.field_forbidden(f"{path}.user.linux", "cannot be set for a windows pod")
                 )
@@ -235,10 +235,10 @@ def _validate_resource_health(resources: Iterable[Object], path: str, field_erro
 
 
 def _validate_container_user(user: Object, path: str, field_errors: FieldErrors) -> None:
-    number = user.get("uid") or 0
-    if not 0 <= number < 2**32:
+    uid = user.get("uid") or 0
+    if not 0 <= uid < 2**32:
         text = validation_names.inclusive_range_error(0, 2**32 - 1)
-        field_errors.append(errors.field_invalid(f"{path}.uid", number, text))
+        field_errors.append(errors.field_invalid(f"{path}.uid", uid, text))
     groups = [("gid", user.get("gid") or 0)]
     groups += [
         (f"supplementalGroups[{index}]", group)

@@ -34,8 +34,8 @@ def _validate_metadata_and_spec(obj: Object) -> list[FieldError]:
 
 def validate_pod_update(new: Object, old: Object) -> list[FieldError]:
     spec, old_spec = new.get("spec") or {}, old.get("spec") or {}
-    changed = spec != old_spec
-    if not changed:
+    spec_changed = spec != old_spec
+    if not spec_changed:
         return pod_annotations.validate_update(new, old)
     field_errors = common.newly_introduced_errors(_validate_metadata_and_spec, new, old)
     field_errors += pod_annotations.validate_update(new, old)
@@ -48,9 +48,9 @@ def validate_pod_update(new: Object, old: Object) -> list[FieldError]:
         return field_errors
     _validate_tolerations_update(spec, old_spec, field_errors)
     _validate_scheduling_gates_update(spec, old_spec, field_errors)
-    comparable = _revert_updatable_fields(spec, old_spec, field_errors)
-    if comparable != old_spec:
-        difference = internal_types.unified_diff("core.PodSpec", old_spec, comparable)
+    comparable_spec = _revert_updatable_fields(spec, old_spec, field_errors)
+    if comparable_spec != old_spec:
+        difference = internal_types.unified_diff("core.PodSpec", old_spec, comparable_spec)
         text = f"pod updates may not change fields other than {_UPDATABLE}\n{difference}"
         field_errors.append(errors.field_forbidden("spec", text))
     return field_errors
@@ -58,27 +58,27 @@ def validate_pod_update(new: Object, old: Object) -> list[FieldError]:
 
 def _revert_updatable_fields(spec: Object, old_spec: Object, field_errors: FieldErrors) -> Object:
     """The new spec with the old one's values of everything that may change."""
-    comparable = dict(spec)
+    comparable_spec = dict(spec)
     for field in ("containers", "initContainers"):
         if spec.get(field):
-            comparable[field] = _with_old_images(spec[field], old_spec[field])
+            comparable_spec[field] = _with_old_images(spec[field], old_spec[field])
     for field in ("activeDeadlineSeconds", "tolerations", "schedulingGates"):
-        _copy_field(comparable, old_spec, field)
+        _copy_field(comparable_spec, old_spec, field)
     grace = old_spec.get("terminationGracePeriodSeconds")
     if grace is not None and grace < 0 and spec.get("terminationGracePeriodSeconds") == 1:
-        _copy_field(comparable, old_spec, "terminationGracePeriodSeconds")
+        _copy_field(comparable_spec, old_spec, "terminationGracePeriodSeconds")
     if old_spec.get("schedulingGates"):
         # A pod with scheduling gates can still tighten its node constraints.
         _validate_node_selector_update(spec, old_spec, field_errors)
-        _copy_field(comparable, old_spec, "nodeSelector")
+        _copy_field(comparable_spec, old_spec, "nodeSelector")
         affinity = _validate_and_revert_node_affinity(
             spec.get("affinity"), old_spec.get("affinity"), field_errors
         )
         if affinity:
-            comparable["affinity"] = affinity
+            comparable_spec["affinity"] = affinity
         else:
-            _copy_field(comparable, old_spec if not old_spec.get("affinity") else {}, "affinity")
-    return comparable
+            _copy_field(comparable_spec, old_spec if not old_spec.get("affinity") else {}, "affinity")
+    return comparable_spec
 
 
 def _copy_field(target: Object, source: Object, field: str) -> None:
@@ -150,22 +150,22 @@ def _validate_and_revert_node_affinity(
 
     Source: validateNodeAffinityMutation.
     """
-    after, before = (new or {}).get("nodeAffinity"), (old or {}).get("nodeAffinity")
-    if after != before:
+    new_affinity, old_affinity = (new or {}).get("nodeAffinity"), (old or {}).get("nodeAffinity")
+    if new_affinity != old_affinity:
         path = f"spec.affinity.nodeAffinity.{_REQUIRED}"
-        terms = ((before or {}).get(_REQUIRED) or {}).get("nodeSelectorTerms") or []
-        now = ((after or {}).get(_REQUIRED) or {}).get("nodeSelectorTerms") or []
-        if terms and len(terms) != len(now):
+        terms = ((old_affinity or {}).get(_REQUIRED) or {}).get("nodeSelectorTerms") or []
+        new_terms = ((new_affinity or {}).get(_REQUIRED) or {}).get("nodeSelectorTerms") or []
+        if terms and len(terms) != len(new_terms):
             text = "no additions/deletions to non-empty NodeSelectorTerms list are allowed"
-            field_errors.append(errors.field_invalid(f"{path}.nodeSelectorTerms", now, text))
+            field_errors.append(errors.field_invalid(f"{path}.nodeSelectorTerms", new_terms, text))
         elif terms:
             for index, term in enumerate(terms):
                 _validate_selector_term_update(
-                    now[index], term, f"{path}.nodeSelectorTerms[{index}]", field_errors
+                    new_terms[index], term, f"{path}.nodeSelectorTerms[{index}]", field_errors
                 )
     result = {key: value for key, value in (new or {}).items() if key != "nodeAffinity"}
-    if before is not None:
-        result["nodeAffinity"] = before
+    if old_affinity is not None:
+        result["nodeAffinity"] = old_affinity
     return result
 
 
@@ -176,8 +176,8 @@ def _validate_selector_term_update(new: Object, old: Object, path: str, field_er
             field_errors.append(errors.field_invalid(path, new, _ONLY_ADDITIONS_MESSAGE))
         return
     for field in ("matchExpressions", "matchFields"):
-        before, after = old.get(field) or [], new.get(field) or []
-        if after[: len(before)] != before:
+        old_items, new_items = old.get(field) or [], new.get(field) or []
+        if new_items[: len(old_items)] != old_items:
             field_errors.append(errors.field_invalid(path, new, _ONLY_ADDITIONS_MESSAGE))
             return
 
@@ -193,14 +193,14 @@ def validate_ephemeral_containers_update(new: Object, old: Object) -> list[Field
         ]
     field_errors = common.newly_introduced_errors(_validate_metadata_and_spec, new, old)
     path = "spec.ephemeralContainers"
-    current = {item.get("name"): item for item in new["spec"].get("ephemeralContainers") or ()}
+    new_containers = {item.get("name"): item for item in new["spec"].get("ephemeralContainers") or ()}
     for item in (old.get("spec") or {}).get("ephemeralContainers") or ():
         name = item.get("name")
-        if name not in current:
+        if name not in new_containers:
             text = f'existing ephemeral containers "{name}" may not be removed\n'
             field_errors.append(errors.field_forbidden(path, text))
-        elif current[name] != item:
-            difference = internal_types.unified_diff("core.EphemeralContainer", item, current[name])
+        elif new_containers[name] != item:
+            difference = internal_types.unified_diff("core.EphemeralContainer", item, new_containers[name])
             text = f'existing ephemeral containers "{name}" may not be changed\n{difference}'
             field_errors.append(errors.field_forbidden(path, text))
     return field_errors

@@ -117,11 +117,11 @@ def validate_pod_spec(
     cache_key = pod_spec_cache.spec_hash(spec, name, metadata is None, mirror)
     if cache_key in _VALID_SPECS:
         return
-    before = len(field_errors)
+    old_error_count = len(field_errors)
     _validate_pod_spec_uncached(spec, path, field_errors, name, mirror=mirror, template=metadata is None)
     if metadata is not None:
         _validate_pod_only_fields(spec, path, field_errors)
-    if len(field_errors) == before:
+    if len(field_errors) == old_error_count:
         _VALID_SPECS.add(cache_key)
 
 
@@ -164,8 +164,8 @@ def _validate_pod_spec_uncached(
     pod_network.validate_dns_config(spec, path, field_errors)
     _validate_readiness_and_scheduling_gates(spec, path, field_errors)
     if spec.get("topologySpreadConstraints"):
-        base = f"{path}.topologySpreadConstraints"
-        scheduling.validate_topology_spread(spec["topologySpreadConstraints"], base, field_errors)
+        constraints_path = f"{path}.topologySpreadConstraints"
+        scheduling.validate_topology_spread(spec["topologySpreadConstraints"], constraints_path, field_errors)
     if spec.get("securityContext") or "securityContext" in pod.rare:
         operating_system.validate_host_process(spec, path, field_errors)
     _validate_host_users(spec, path, field_errors)
@@ -200,9 +200,9 @@ def _validate_host_users(spec: Object, path: str, field_errors: FieldErrors) -> 
     for name, go_name in (("hostPID", "HostPID"), ("hostIPC", "HostIPC")):
         if spec.get(name):
             field_errors.append(errors.field_forbidden(f"{path}.{go_name}", text))
-    for container, base in security.containers_with_paths(spec, path):
+    for container, container_path in security.containers_with_paths(spec, path):
         if container.get("volumeDevices"):
-            field_errors.append(errors.field_forbidden(f"{base}.volumeDevices", text))
+            field_errors.append(errors.field_forbidden(f"{container_path}.volumeDevices", text))
 
 
 def _validate_names_and_deadline(spec: Object, path: str, field_errors: FieldErrors) -> None:
@@ -223,18 +223,18 @@ def _validate_remaining_spec_fields(spec: Object, path: str, field_errors: Field
     if spec.get("tolerations"):
         scheduling.validate_tolerations(spec["tolerations"], f"{path}.tolerations", field_errors)
     for index, alias in enumerate(spec.get("hostAliases") or ()):
-        base = f"{path}.hostAliases[{index}]"
-        common.validate_ip_address(alias.get("ip"), f"{base}.ip", field_errors)
+        item_path = f"{path}.hostAliases[{index}]"
+        common.validate_ip_address(alias.get("ip"), f"{item_path}.ip", field_errors)
         for number, hostname in enumerate(alias.get("hostnames") or ()):
-            common.validate_dns_subdomain(hostname, f"{base}.hostnames[{number}]", field_errors)
+            common.validate_dns_subdomain(hostname, f"{item_path}.hostnames[{number}]", field_errors)
     if spec.get("priorityClassName"):
         common.validate_dns_subdomain(spec["priorityClassName"], f"{path}.priorityClassName", field_errors)
     if spec.get("runtimeClassName") is not None:
         common.validate_dns_subdomain(spec["runtimeClassName"], f"{path}.runtimeClassName", field_errors)
-    preemption = spec.get("preemptionPolicy")
-    if preemption is not None:
+    preemption_policy = spec.get("preemptionPolicy")
+    if preemption_policy is not None:
         common.validate_required_enum(
-            preemption, _PREEMPTION_POLICIES, f"{path}.preemptionPolicy", field_errors
+            preemption_policy, _PREEMPTION_POLICIES, f"{path}.preemptionPolicy", field_errors
         )
     if spec.get("overhead"):
         resources.validate_resources({"limits": spec["overhead"]}, (), f"{path}.overhead", field_errors)

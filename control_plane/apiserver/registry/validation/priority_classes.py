@@ -21,11 +21,11 @@ SYSTEM_PRIORITIES = {"system-cluster-critical": 2_000_000_000, "system-node-crit
 
 
 def _system_priority_error(name: str, value: int, is_default: bool) -> str:
-    expected = SYSTEM_PRIORITIES.get(name)
-    if expected is None:
+    expected_value = SYSTEM_PRIORITIES.get(name)
+    if expected_value is None:
         return f"{name} is not a known system priority class"
-    if value != expected:
-        return f"value of {name} PriorityClass must be {expected}"
+    if value != expected_value:
+        return f"value of {name} PriorityClass must be {expected_value}"
     return f"globalDefault of {name} PriorityClass must be false" if is_default else ""
 
 

@@ -32,12 +32,14 @@ _HANDLERS: Final = ("exec", "httpGet", "tcpSocket", "grpc", "sleep")
 
 def validate_handler(handler: Object, grace: int | None, path: str, field_errors: FieldErrors) -> None:
     """Validates a probe or hook action. ``grace`` is the pod's termination grace period."""
-    kinds = [name for name in _HANDLERS if handler.get(name) is not None]
-    if not kinds:
+    handler_types = [name for name in _HANDLERS if handler.get(name) is not None]
+    if not handler_types:
         field_errors.append(errors.field_required(path, "must specify a handler type"))
         return
-    _validate_handler_action(kinds[0], handler[kinds[0]], grace, f"{path}.{kinds[0]}", field_errors)
-    for name in kinds[1:]:
+    _validate_handler_action(
+        handler_types[0], handler[handler_types[0]], grace, f"{path}.{handler_types[0]}", field_errors
+    )
+    for name in handler_types[1:]:
         field_errors.append(
             errors.field_forbidden(f"{path}.{name}", "may not specify more than 1 handler type")
         )

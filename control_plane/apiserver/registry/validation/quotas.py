@@ -83,20 +83,24 @@ def _validate_scope_selector(spec: Object, field_errors: FieldErrors) -> None:
     selector = spec.get("scopeSelector")
     if selector is None:
         return
-    base = "spec.scopeSelector.matchExpressions"
+    expressions_path = "spec.scopeSelector.matchExpressions"
     requirements = selector.get("matchExpressions") or []
     for item in requirements:
         scope, operator, values = (item.get(name) or "" for name in ("scopeName", "operator", "values"))
         if scope not in _SCOPES:
-            field_errors.append(errors.field_invalid(f"{base}.scopeName", scope, "unsupported scope"))
+            field_errors.append(
+                errors.field_invalid(f"{expressions_path}.scopeName", scope, "unsupported scope")
+            )
         for name in sorted(spec.get("hard") or ()):
             if not _is_resource_valid_for_scope(scope, name):
                 field_errors.append(
-                    internal_types.field_invalid(base, "core.ScopeSelector", selector, _UNSUPPORTED_SCOPE)
+                    internal_types.field_invalid(
+                        expressions_path, "core.ScopeSelector", selector, _UNSUPPORTED_SCOPE
+                    )
                 )
         if scope in _EXISTS_ONLY and operator != "Exists":
-            field_errors.append(errors.field_invalid(f"{base}.operator", operator, _EXISTS_TEXT))
-        _validate_scope_operator(operator, list(values), base, field_errors)
+            field_errors.append(errors.field_invalid(f"{expressions_path}.operator", operator, _EXISTS_TEXT))
+        _validate_scope_operator(operator, list(values), expressions_path, field_errors)
     _validate_no_conflicting_scopes(
         {item.get("scopeName") or "" for item in requirements}, spec.get("scopes"), field_errors
     )

@@ -17,11 +17,11 @@ Check = Callable[[Object], list[FieldError]]
 GROUP = "rbac.authorization.k8s.io"
 
 
-def _validate_policy_rule(rule: Object, namespaced: bool, path: str, field_errors: FieldErrors) -> None:
+def _validate_policy_rule(rule: Object, is_namespaced: bool, path: str, field_errors: FieldErrors) -> None:
     if not rule.get("verbs"):
         field_errors.append(errors.field_required(f"{path}.verbs", "verbs must contain at least one value"))
     if rule.get("nonResourceURLs"):
-        if namespaced:
+        if is_namespaced:
             text = "namespaced rules cannot apply to non-resource URLs"
             field_errors.append(
                 errors.field_invalid(f"{path}.nonResourceURLs", rule["nonResourceURLs"], text)
@@ -51,21 +51,21 @@ def validate_cluster_role(obj: Object) -> list[FieldError]:
     field_errors: FieldErrors = []
     for index, rule in enumerate(obj.get("rules") or ()):
         _validate_policy_rule(rule, False, f"rules[{index}]", field_errors)
-    aggregation = obj.get("aggregationRule")
-    if aggregation is not None:
+    aggregation_rule = obj.get("aggregationRule")
+    if aggregation_rule is not None:
         path = "aggregationRule.clusterRoleSelectors"
-        if not aggregation.get("clusterRoleSelectors"):
+        if not aggregation_rule.get("clusterRoleSelectors"):
             text = "at least one clusterRoleSelector required if aggregationRule is non-nil"
             field_errors.append(errors.field_required(path, text))
-        for index, selector in enumerate(aggregation.get("clusterRoleSelectors") or ()):
-            before = len(field_errors)
+        for index, selector in enumerate(aggregation_rule.get("clusterRoleSelectors") or ()):
+            old_error_count = len(field_errors)
             common.validate_label_selector(selector, f"{path}[{index}]", field_errors)
-            if len(field_errors) > before:
+            if len(field_errors) > old_error_count:
                 field_errors.append(errors.field_invalid(f"{path}[{index}]", None, "invalid label selector."))
     return field_errors
 
 
-def _validate_subject(subject: Object, namespaced: bool, path: str, field_errors: FieldErrors) -> None:
+def _validate_subject(subject: Object, is_namespaced: bool, path: str, field_errors: FieldErrors) -> None:
     if not subject.get("name"):
         field_errors.append(errors.field_required(f"{path}.name"))
     kind, group = subject.get("kind") or "", subject.get("apiGroup") or ""
@@ -74,7 +74,7 @@ def _validate_subject(subject: Object, namespaced: bool, path: str, field_errors
             common.validate_dns_subdomain(subject["name"], f"{path}.name", field_errors)
         if group:
             field_errors.append(errors.field_not_supported(f"{path}.apiGroup", group, ("",)))
-        if not namespaced and not subject.get("namespace"):
+        if not is_namespaced and not subject.get("namespace"):
             field_errors.append(errors.field_required(f"{path}.namespace"))
     elif kind in ("User", "Group"):
         if group != GROUP:
@@ -84,7 +84,7 @@ def _validate_subject(subject: Object, namespaced: bool, path: str, field_errors
         field_errors.append(errors.field_not_supported(f"{path}.kind", kind, choices))
 
 
-def _validate_binding(obj: Object, namespaced: bool, kinds: tuple[str, ...]) -> list[FieldError]:
+def _validate_binding(obj: Object, is_namespaced: bool, kinds: tuple[str, ...]) -> list[FieldError]:
     field_errors: FieldErrors = []
     reference = obj.get("roleRef") or {}
     if reference.get("apiGroup") != GROUP:
@@ -94,7 +94,7 @@ def _validate_binding(obj: Object, namespaced: bool, kinds: tuple[str, ...]) -> 
         field_errors.append(errors.field_not_supported("roleRef.kind", reference.get("kind") or "", kinds))
     common.validate_path_segments(reference, ("name",), "roleRef", field_errors)
     for index, subject in enumerate(obj.get("subjects") or ()):
-        _validate_subject(subject, namespaced, f"subjects[{index}]", field_errors)
+        _validate_subject(subject, is_namespaced, f"subjects[{index}]", field_errors)
     return field_errors
 
 

@@ -56,7 +56,7 @@ def _validate_valid_values(
                 text = f"option is larger than capacity value: {total}"
                 field_errors.append(errors.field_invalid(f"{path}[{index}]", value, text))
         for index, value in enumerate(values):
-            if any(quantity.compare(value, previous) == 0 for previous in values[:index]):
+            if any(quantity.compare(value, previous_value) == 0 for previous_value in values[:index]):
                 field_errors.append(errors.field_duplicate(f"{path}[{index}]", value))
     if len(values) > _MAX_VALUES or all(quantity.compare(default, value) for value in values):
         text = "default value is not valid according to the requestPolicy"
@@ -77,17 +77,17 @@ def _validate_valid_range(bounds: Object, total: str, path: str, field_errors: F
     ):
         if value is not None and limit is not None and quantity.compare(value, limit) > 0:
             # For a default that is too small, upstream's message swaps the two values.
-            bad_value, compared = (limit, value) if "less" in text else (value, limit)
-            field_errors.append(errors.field_invalid(f"{path}.{field}", bad_value, f"{text}: {compared}"))
+            bad_value, compared_to = (limit, value) if "less" in text else (value, limit)
+            field_errors.append(errors.field_invalid(f"{path}.{field}", bad_value, f"{text}: {compared_to}"))
     if not _validate_bounds_fit_int64(bounds, path, field_errors) or step is None:
         return
     width, start = quantity.parse(step), quantity.parse(minimum)
     if width <= 0:
         field_errors.append(errors.field_invalid(f"{path}.step", step, "must be greater than zero"))
         return
-    first = quantity.add(minimum, step)
-    if quantity.compare(first, total) > 0:
-        text = f"one step {first} is larger than capacity value: {total}"
+    first_step = quantity.add(minimum, step)
+    if quantity.compare(first_step, total) > 0:
+        text = f"one step {first_step} is larger than capacity value: {total}"
         field_errors.append(errors.field_invalid(f"{path}.step", step, text))
     for value in (default, maximum):
         if value is not None and (quantity.parse(value) - start) % width:
@@ -97,17 +97,17 @@ def _validate_valid_range(bounds: Object, total: str, path: str, field_errors: F
 
 def _validate_bounds_fit_int64(bounds: Object, path: str, field_errors: FieldErrors) -> bool:
     """Whether the bounds fit upstream's integers, in milli-units if any of them is fractional."""
-    parsed = {name: quantity.parse(bounds[name]) for name in _BOUNDS if bounds.get(name) is not None}
-    before = len(field_errors)
-    fractional = any(value.denominator != 1 for value in parsed.values())
-    for name, value in parsed.items():
+    parsed_bounds = {name: quantity.parse(bounds[name]) for name in _BOUNDS if bounds.get(name) is not None}
+    old_error_count = len(field_errors)
+    is_fractional = any(value.denominator != 1 for value in parsed_bounds.values())
+    for name, value in parsed_bounds.items():
         field_path = f"{path}.{name}"
-        if fractional and ((value * 1000).denominator != 1 or abs(value * 1000) > _MAX_INT64):
+        if is_fractional and ((value * 1000).denominator != 1 or abs(value * 1000) > _MAX_INT64):
             text = "value cannot be represented as a milli value"
             field_errors.append(errors.field_invalid(field_path, bounds[name], text))
-        elif not fractional and "step" in parsed and value < 0:
+        elif not is_fractional and "step" in parsed_bounds and value < 0:
             field_errors.append(errors.field_invalid(field_path, bounds[name], common.NOT_NEGATIVE))
-        elif not fractional and "step" in parsed and value > _MAX_INT64:
+        elif not is_fractional and "step" in parsed_bounds and value > _MAX_INT64:
             text = f"must not be larger than {_MAX_INT64}"
             field_errors.append(errors.field_invalid(field_path, bounds[name], text))
-    return len(field_errors) == before
+    return len(field_errors) == old_error_count

@@ -19,17 +19,18 @@ _SKIPPED_FIELDS = frozenset(("status", "metadata"))
 
 
 @cache
-def _required_field_set(definition: str) -> frozenset[str]:
-    return frozenset(schema.required_fields(definition))
+def _required_field_set(definition_name: str) -> frozenset[str]:
+    return frozenset(schema.required_fields(definition_name))
 
 
 @cache
-def _fields_to_traverse(definition: str) -> tuple[tuple[str, schema.Type], ...]:
+def _fields_to_traverse(definition_name: str) -> tuple[tuple[str, schema.Type], ...]:
     """Returns the fields that contain required fields. The others need no traversal."""
     return tuple(
         (name, field.type)
-        for name, field in schema.fields_of_definition(definition).items()
-        if name not in _SKIPPED_FIELDS and _contains_required_fields(field.type, frozenset((definition,)))
+        for name, field in schema.fields_of_definition(definition_name).items()
+        if name not in _SKIPPED_FIELDS
+        and _contains_required_fields(field.type, frozenset((definition_name,)))
     )
 
 
@@ -40,36 +41,36 @@ def _element_definition(type_: schema.Type) -> str:
 
 
 def _contains_required_fields(type_: schema.Type, seen: frozenset[str]) -> bool:
-    definition = _element_definition(type_)
-    if not definition or definition in seen or definition == schema.JSON_SCHEMA_PROPS:
+    definition_name = _element_definition(type_)
+    if not definition_name or definition_name in seen or definition_name == schema.JSON_SCHEMA_PROPS:
         return False
-    if _required_field_set(definition):
+    if _required_field_set(definition_name):
         return True
     return any(
-        _contains_required_fields(field.type, seen | {definition})
-        for name, field in schema.fields_of_definition(definition).items()
+        _contains_required_fields(field.type, seen | {definition_name})
+        for name, field in schema.fields_of_definition(definition_name).items()
         if name not in _SKIPPED_FIELDS
     )
 
 
 def _validate_required_fields(
-    obj: Object, definition: str, path: str, field_errors: list[FieldError]
+    obj: Object, definition_name: str, path: str, field_errors: list[FieldError]
 ) -> None:
     prefix = f"{path}." if path else ""
-    for name in schema.required_fields(definition):
+    for name in schema.required_fields(definition_name):
         value = obj.get(name)
-        if (value is None or value == "") and not _can_be_null(definition, name):
+        if (value is None or value == "") and not _can_be_null(definition_name, name):
             field_errors.append(errors.field_required(prefix + name))
-    for name, type_ in _fields_to_traverse(definition):
+    for name, type_ in _fields_to_traverse(definition_name):
         value = obj.get(name)
         if value:
             _validate_nested_value(value, type_, prefix + name, field_errors)
 
 
-def _can_be_null(definition: str, name: str) -> bool:
+def _can_be_null(definition_name: str, name: str) -> bool:
     """Go clients write null for empty lists and maps that are marked required: they mean the zero value."""
-    form = schema.fields_of_definition(definition)[name].type.form
-    return form not in ("string", "object", "quantity", "bytes")
+    type_form = schema.fields_of_definition(definition_name)[name].type.form
+    return type_form not in ("string", "object", "quantity", "bytes")
 
 
 def _validate_nested_value(value: Any, type_: schema.Type, path: str, field_errors: list[FieldError]) -> None:
@@ -88,13 +89,13 @@ def _validate_nested_value(value: Any, type_: schema.Type, path: str, field_erro
 @cache
 def build_validator(kind: GroupVersionKind) -> Callable[[Object], list[FieldError]]:
     """A function that lists the required fields an object of that kind lacks."""
-    definition = schema.definition_of(kind)
-    if definition is None:
+    definition_name = schema.definition_of(kind)
+    if definition_name is None:
         return lambda obj: []
 
     def validate_object(obj: Object) -> list[FieldError]:
         field_errors: list[FieldError] = []
-        _validate_required_fields(obj, definition, "", field_errors)
+        _validate_required_fields(obj, definition_name, "", field_errors)
         return field_errors
 
     return validate_object

@@ -40,16 +40,16 @@ def validate_resources(
     limits, requests = resources.get("limits") or {}, resources.get("requests") or {}
     for section, amounts in (("limits", limits), ("requests", requests)):
         for name, text in amounts.items():
-            sound, field_path = _is_valid_resource(name, text, of_pod), f"{path}.{section}[{name}]"
-            if not sound:
+            is_valid, field_path = _is_valid_resource(name, text, of_pod), f"{path}.{section}[{name}]"
+            if not is_valid:
                 _validate_resource_name(name, field_path, found, of_pod)
                 resource_names.validate_resource_quantity(name, text, field_path, found)
             if section == "requests":
                 _validate_request_against_limit(name, text, limits.get(name), path, found)
-            if not sound:
+            if not is_valid:
                 _validate_huge_pages_multiple(name, text, field_path, found)
-    lacks_main = _CPU_AND_MEMORY.isdisjoint(requests) and _CPU_AND_MEMORY.isdisjoint(limits)
-    if lacks_main and any(map(resource_names.is_huge_pages, (*limits, *requests))):
+    lacks_cpu_and_memory = _CPU_AND_MEMORY.isdisjoint(requests) and _CPU_AND_MEMORY.isdisjoint(limits)
+    if lacks_cpu_and_memory and any(map(resource_names.is_huge_pages, (*limits, *requests))):
         found.append(errors.field_forbidden(path, "HugePages require cpu or memory"))
     if resources.get("claims"):
         _validate_claim_references(resources["claims"], claims, f"{path}.claims", found)
@@ -71,46 +71,53 @@ def _validate_huge_pages_multiple(name: str, text: str, path: str, field_errors:
         field_errors.append(errors.field_invalid(path, text, detail))
 
 
-def _validate_resource_name(name: str, path: str, field_errors: FieldErrors, of_pod: bool) -> None:
-    problems = resource_names.name_errors(name) if of_pod else resource_names.container_name_errors(name)
+def _validate_resource_name(name: str, path: str, field_errors: FieldErrors, is_pod_level: bool) -> None:
+    problems = (
+        resource_names.name_errors(name) if is_pod_level else resource_names.container_name_errors(name)
+    )
     for message in problems:
         field_errors.append(errors.field_invalid(path, name, message))
-    if of_pod and not problems and name not in ("cpu", "memory") and not resource_names.is_huge_pages(name):
+    if (
+        is_pod_level
+        and not problems
+        and name not in ("cpu", "memory")
+        and not resource_names.is_huge_pages(name)
+    ):
         field_errors.append(errors.field_not_supported(path, name, ("cpu", "hugepages-", "memory")))
 
 
 def _validate_request_against_limit(
     name: str, text: str, limit: str | None, path: str, field_errors: FieldErrors
 ) -> None:
-    fixed = not resource_names.is_overcommit_allowed(name)
+    must_equal_limit = not resource_names.is_overcommit_allowed(name)
     if limit is None:
-        if fixed:
+        if must_equal_limit:
             detail = "Limit must be set for non overcommitable resources"
             field_errors.append(errors.field_required(f"{path}.limits", detail))
         return
-    order = 0 if limit == text else _compare_quantities(text, limit)
-    if order and fixed:
+    comparison = 0 if limit == text else _compare_quantities(text, limit)
+    if comparison and must_equal_limit:
         detail = f"must be equal to {name} limit of {limit}"
         field_errors.append(errors.field_invalid(f"{path}.requests", text, detail))
-    elif order > 0:
+    elif comparison > 0:
         detail = f"must be less than or equal to {name} limit of {limit}"
         field_errors.append(errors.field_invalid(f"{path}.requests", text, detail))
 
 
 def _is_multiple_of_page_size(name: str, text: str) -> bool:
     try:
-        page = quantity.parse(name.removeprefix("hugepages-"))
+        page_size = quantity.parse(name.removeprefix("hugepages-"))
     except ValueError:
         return False
-    return page > 0 and page.denominator == 1 and quantity.value(text) % page == 0
+    return page_size > 0 and page_size.denominator == 1 and quantity.value(text) % page_size == 0
 
 
 def _validate_claim_references(
-    used: list[Object], pod_claims: Collection[str], path: str, field_errors: FieldErrors
+    used_claims: list[Object], pod_claims: Collection[str], path: str, field_errors: FieldErrors
 ) -> None:
     names: set[str] = set()
     claims_with_request: set[str] = set()
-    for index, claim in enumerate(used):
+    for index, claim in enumerate(used_claims):
         name, request = claim.get("name") or "", claim.get("request") or ""
         field_path = f"{path}[{index}]"
         if not name:
@@ -127,10 +134,12 @@ def _validate_claim_references(
             names.add(key)
             claims_with_request.add(name)
         if name not in pod_claims:
-            missing = errors.field_not_found(field_path, name)
+            not_found_error = errors.field_not_found(field_path, name)
             names_text = ": " + ", ".join(sorted(pod_claims)) if pod_claims else " which is empty"
-            text = f"{missing.message}: must be one of the names in pod.spec.resourceClaims{names_text}"
-            field_errors.append(FieldError(missing.reason, missing.field, text))
+            text = (
+                f"{not_found_error.message}: must be one of the names in pod.spec.resourceClaims{names_text}"
+            )
+            field_errors.append(FieldError(not_found_error.reason, not_found_error.field, text))
 
 
 # ---- resources of the whole pod
@@ -158,15 +167,15 @@ def aggregate_container_resources(spec: Object, section: str) -> dict[str, str]:
 
     Source: k8s.io/component-helpers/resource/helpers.go (AggregateContainerRequests, -Limits).
     """
-    running: dict[str, str] = {}
+    running_total: dict[str, str] = {}
     for container in spec.get("containers") or ():
-        _add_resource_list(running, _container_quantities(container, section))
+        _add_resource_list(running_total, _container_quantities(container, section))
     sidecars: dict[str, str] = {}
-    highest: dict[str, str] = {}
+    init_peak: dict[str, str] = {}
     for container in spec.get("initContainers") or ():
         amounts = _container_quantities(container, section)
         if container.get("restartPolicy") == "Always":
-            _add_resource_list(running, amounts)
+            _add_resource_list(running_total, amounts)
             _add_resource_list(sidecars, amounts)
             amounts = sidecars
         else:
@@ -174,24 +183,24 @@ def aggregate_container_resources(spec: Object, section: str) -> dict[str, str]:
                 name: quantity.sum_quantities((text, sidecars.get(name, "0")))
                 for name, text in amounts.items()
             }
-        _max_resource_list(highest, amounts)
-    _max_resource_list(running, highest)
-    return running
+        _max_resource_list(init_peak, amounts)
+    _max_resource_list(running_total, init_peak)
+    return running_total
 
 
 def _container_quantities(container: Object, section: str) -> dict[str, str]:
     return (container.get("resources") or {}).get(section) or {}
 
 
-def _add_resource_list(sums: dict[str, str], amounts: dict[str, str]) -> None:
+def _add_resource_list(totals: dict[str, str], amounts: dict[str, str]) -> None:
     for name, text in amounts.items():
-        sums[name] = quantity.add(sums[name], text) if name in sums else text
+        totals[name] = quantity.add(totals[name], text) if name in totals else text
 
 
-def _max_resource_list(sums: dict[str, str], amounts: dict[str, str]) -> None:
+def _max_resource_list(totals: dict[str, str], amounts: dict[str, str]) -> None:
     for name, text in amounts.items():
-        if name not in sums or quantity.compare(sums[name], text) < 0:
-            sums[name] = text
+        if name not in totals or quantity.compare(totals[name], text) < 0:
+            totals[name] = text
 
 
 def _validate_pod_covers_containers(

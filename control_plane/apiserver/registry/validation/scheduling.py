@@ -51,22 +51,22 @@ def _validate_node_selector_term(
             requirement, f"{path}.matchExpressions[{index}]", field_errors, any_value
         )
     for index, requirement in enumerate(term.get("matchFields") or ()):
-        base = f"{path}.matchFields[{index}]"
+        item_path = f"{path}.matchFields[{index}]"
         operator, values = requirement.get("operator") or "", requirement.get("values") or ()
         if operator in ("In", "NotIn"):
             if len(values) != 1:
                 text = "must be only one value when `operator` is 'In' or 'NotIn' for node field selector"
-                field_errors.append(errors.field_required(f"{base}.values", text))
+                field_errors.append(errors.field_required(f"{item_path}.values", text))
         else:
             field_errors.append(
-                errors.field_invalid(f"{base}.operator", operator, "not a valid selector operator")
+                errors.field_invalid(f"{item_path}.operator", operator, "not a valid selector operator")
             )
         if requirement.get("key") != "metadata.name":
             text = "not a valid field selector key"
-            field_errors.append(errors.field_invalid(f"{base}.key", requirement.get("key") or "", text))
+            field_errors.append(errors.field_invalid(f"{item_path}.key", requirement.get("key") or "", text))
             continue
         for number, value in enumerate(values):
-            common.validate_dns_subdomain(value, f"{base}.values[{number}]", field_errors)
+            common.validate_dns_subdomain(value, f"{item_path}.values[{number}]", field_errors)
 
 
 def validate_node_selector(selector: Object, path: str, field_errors: FieldErrors) -> None:
@@ -128,25 +128,25 @@ def _validate_match_label_keys(term: Object, path: str, field_errors: FieldError
 def validate_affinity(affinity: Object, path: str, field_errors: FieldErrors) -> None:
     node = affinity.get("nodeAffinity")
     if node:
-        base = f"{path}.nodeAffinity"
+        affinity_path = f"{path}.nodeAffinity"
         if node.get(_REQUIRED) is not None:
-            validate_node_selector(node[_REQUIRED], f"{base}.{_REQUIRED}", field_errors)
+            validate_node_selector(node[_REQUIRED], f"{affinity_path}.{_REQUIRED}", field_errors)
         for index, item in enumerate(node.get(_PREFERRED) or ()):
-            _validate_weight(item.get("weight"), f"{base}.{_PREFERRED}[{index}]", field_errors)
-            preference = f"{base}.{_PREFERRED}[{index}].preference"
+            _validate_weight(item.get("weight"), f"{affinity_path}.{_PREFERRED}[{index}]", field_errors)
+            preference_path = f"{affinity_path}.{_PREFERRED}[{index}].preference"
             _validate_node_selector_term(
-                item.get("preference") or {}, preference, field_errors, any_value=True
+                item.get("preference") or {}, preference_path, field_errors, any_value=True
             )
     for name in ("podAffinity", "podAntiAffinity"):
         pod_affinity = affinity.get(name)
         if not pod_affinity:
             continue
-        base = f"{path}.{name}"
+        affinity_path = f"{path}.{name}"
         for index, term in enumerate(pod_affinity.get(_REQUIRED) or ()):
-            _validate_pod_affinity_term(term, f"{base}.{_REQUIRED}[{index}]", field_errors)
+            _validate_pod_affinity_term(term, f"{affinity_path}.{_REQUIRED}[{index}]", field_errors)
         for index, item in enumerate(pod_affinity.get(_PREFERRED) or ()):
-            _validate_weight(item.get("weight"), f"{base}.{_PREFERRED}[{index}]", field_errors)
-            term_path = f"{base}.{_PREFERRED}[{index}].podAffinityTerm"
+            _validate_weight(item.get("weight"), f"{affinity_path}.{_PREFERRED}[{index}]", field_errors)
+            term_path = f"{affinity_path}.{_PREFERRED}[{index}].podAffinityTerm"
             _validate_pod_affinity_term(item.get("podAffinityTerm") or {}, term_path, field_errors)
 
 
@@ -154,18 +154,18 @@ def validate_tolerations(tolerations: list[Object], path: str, field_errors: Fie
     for index, toleration in enumerate(tolerations):
         key, operator = toleration.get("key"), toleration.get("operator") or ""
         effect = toleration.get("effect") or ""
-        base = f"{path}[{index}]"
+        item_path = f"{path}[{index}]"
         if key and common.qualified_name_problems(key):
-            common.validate_qualified_name(key, f"{base}.key", field_errors)
+            common.validate_qualified_name(key, f"{item_path}.key", field_errors)
         if not key and operator != "Exists":
             text = 'operator must be Exists when `key` is empty, which means "match all values and all keys"'
-            field_errors.append(errors.field_invalid(f"{base}.operator", operator, text))
+            field_errors.append(errors.field_invalid(f"{item_path}.operator", operator, text))
         if toleration.get("tolerationSeconds") is not None and effect != "NoExecute":
             text = "effect must be 'NoExecute' when `tolerationSeconds` is set"
-            field_errors.append(errors.field_invalid(f"{base}.effect", effect, text))
-        _validate_toleration_value(operator, toleration.get("value") or "", base, field_errors)
+            field_errors.append(errors.field_invalid(f"{item_path}.effect", effect, text))
+        _validate_toleration_value(operator, toleration.get("value") or "", item_path, field_errors)
         if effect and effect not in _EFFECTS:
-            field_errors.append(errors.field_not_supported(f"{base}.effect", effect, _EFFECTS))
+            field_errors.append(errors.field_not_supported(f"{item_path}.effect", effect, _EFFECTS))
 
 
 def _validate_toleration_value(operator: str, value: str, path: str, field_errors: FieldErrors) -> None:
@@ -190,60 +190,68 @@ def _validate_toleration_value(operator: str, value: str, path: str, field_error
 
 def validate_topology_spread(constraints: list[Object], path: str, field_errors: FieldErrors) -> None:
     pairs = [(item.get("topologyKey") or "", item.get("whenUnsatisfiable") or "") for item in constraints]
-    last = {pair: index for index, pair in enumerate(pairs)}
+    last_index_by_pair = {pair: index for index, pair in enumerate(pairs)}
     for index, constraint in enumerate(constraints):
-        base = f"{path}[{index}]"
-        skew, (key, action) = constraint.get("maxSkew") or 0, pairs[index]
-        if skew <= 0:
-            field_errors.append(errors.field_invalid(f"{base}.maxSkew", skew, _POSITIVE_MESSAGE))
+        item_path = f"{path}[{index}]"
+        max_skew, (key, action) = constraint.get("maxSkew") or 0, pairs[index]
+        if max_skew <= 0:
+            field_errors.append(errors.field_invalid(f"{item_path}.maxSkew", max_skew, _POSITIVE_MESSAGE))
         if not key:
-            field_errors.append(errors.field_required(f"{base}.topologyKey", "can not be empty"))
+            field_errors.append(errors.field_required(f"{item_path}.topologyKey", "can not be empty"))
         if action not in _UNSATISFIABLE_ACTIONS:
             field_errors.append(
-                errors.field_not_supported(f"{base}.whenUnsatisfiable", action, _UNSATISFIABLE_ACTIONS)
+                errors.field_not_supported(f"{item_path}.whenUnsatisfiable", action, _UNSATISFIABLE_ACTIONS)
             )
-        if last[pairs[index]] != index:
+        if last_index_by_pair[pairs[index]] != index:
             pair = f"{{{key}, {action}}}"
-            field_errors.append(errors.field_duplicate(f"{base}.{{topologyKey, whenUnsatisfiable}}", pair))
-        _validate_min_domains(constraint.get("minDomains"), action, f"{base}.minDomains", field_errors)
+            field_errors.append(
+                errors.field_duplicate(f"{item_path}.{{topologyKey, whenUnsatisfiable}}", pair)
+            )
+        _validate_min_domains(constraint.get("minDomains"), action, f"{item_path}.minDomains", field_errors)
         for field in ("nodeAffinityPolicy", "nodeTaintsPolicy"):
             common.validate_optional_enum(
-                constraint.get(field), ("Honor", "Ignore"), f"{base}.{field}", field_errors
+                constraint.get(field), ("Honor", "Ignore"), f"{item_path}.{field}", field_errors
             )
-        _validate_match_label_keys(constraint, base, field_errors)
-        common.validate_label_selector(constraint.get("labelSelector"), f"{base}.labelSelector", field_errors)
+        _validate_match_label_keys(constraint, item_path, field_errors)
+        common.validate_label_selector(
+            constraint.get("labelSelector"), f"{item_path}.labelSelector", field_errors
+        )
 
 
 _POSITIVE_MESSAGE = "must be greater than zero"
 _UNSATISFIABLE_ACTIONS = ("DoNotSchedule", "ScheduleAnyway")
 
 
-def _validate_min_domains(number: int | None, action: str, path: str, field_errors: FieldErrors) -> None:
-    if number is None:
+def _validate_min_domains(min_domains: int | None, action: str, path: str, field_errors: FieldErrors) -> None:
+    if min_domains is None:
         return
-    if number <= 0:
-        field_errors.append(errors.field_invalid(path, number, _POSITIVE_MESSAGE))
+    if min_domains <= 0:
+        field_errors.append(errors.field_invalid(path, min_domains, _POSITIVE_MESSAGE))
     if action != "DoNotSchedule":
         text = f"can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}"
-        field_errors.append(errors.field_invalid(path, number, text))
+        field_errors.append(errors.field_invalid(path, min_domains, text))
 
 
 def validate_taints(taints: list[Object], path: str, field_errors: FieldErrors) -> None:
     seen: set[tuple[str, str]] = set()
     for index, taint in enumerate(taints):
-        base = f"{path}[{index}]"
+        item_path = f"{path}[{index}]"
         key, value, effect = taint.get("key") or "", taint.get("value") or "", taint.get("effect") or ""
-        common.validate_qualified_name(key, f"{base}.key", field_errors)
+        common.validate_qualified_name(key, f"{item_path}.key", field_errors)
         problems = validation_names.is_label_value(value)
         if problems:
-            field_errors.append(errors.field_invalid(f"{base}.value", value, ";".join(problems)))
+            field_errors.append(errors.field_invalid(f"{item_path}.value", value, ";".join(problems)))
         if effect not in _EFFECTS:
             if effect:
-                field_errors.append(errors.field_not_supported(f"{base}.effect", effect, _EFFECTS))
+                field_errors.append(errors.field_not_supported(f"{item_path}.effect", effect, _EFFECTS))
             else:
-                field_errors.append(errors.field_required(f"{base}.effect"))
+                field_errors.append(errors.field_required(f"{item_path}.effect"))
         if (key, effect) in seen:
-            duplicate = errors.field_duplicate(base, internal_types.to_internal_type("core.Taint", taint))
+            duplicate = errors.field_duplicate(
+                item_path, internal_types.to_internal_type("core.Taint", taint)
+            )
             text = "taints must be unique by key and effect pair"
-            field_errors.append(errors.FieldError(duplicate.reason, base, f"{duplicate.message}: {text}"))
+            field_errors.append(
+                errors.FieldError(duplicate.reason, item_path, f"{duplicate.message}: {text}")
+            )
         seen.add((key, effect))

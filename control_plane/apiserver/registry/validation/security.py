@@ -40,7 +40,7 @@ def containers_with_paths(spec: Object, path: str) -> Iterator[tuple[Object, str
 def _validate_seccomp_profile(profile: Object | None, path: str, field_errors: FieldErrors) -> None:
     if profile is None:
         return
-    profile_type, local = profile.get("type") or "", profile.get("localhostProfile")
+    profile_type, localhost_profile = profile.get("type") or "", profile.get("localhostProfile")
     if not profile_type:
         field_errors.append(
             errors.field_required(f"{path}.type", "type is required when seccompProfile is set")
@@ -49,21 +49,21 @@ def _validate_seccomp_profile(profile: Object | None, path: str, field_errors: F
         field_errors.append(errors.field_not_supported(f"{path}.type", profile_type, PROFILE_TYPES))
     field_path = f"{path}.localhostProfile"
     if profile_type != "Localhost":
-        if local is not None:
+        if localhost_profile is not None:
             text = "can only be set when seccomp type is Localhost"
             field_errors.append(
                 internal_types.field_invalid(field_path, "core.SeccompProfile", profile, text)
             )
-    elif local is None:
+    elif localhost_profile is None:
         field_errors.append(errors.field_required(field_path, "must be set when seccomp type is Localhost"))
     else:
-        common.validate_local_descending_path(local, field_path, field_errors)
+        common.validate_local_descending_path(localhost_profile, field_path, field_errors)
 
 
 def _validate_apparmor_profile(profile: Object | None, path: str, field_errors: FieldErrors) -> None:
     if profile is None:
         return
-    profile_type, local = profile.get("type") or "", profile.get("localhostProfile")
+    profile_type, localhost_profile = profile.get("type") or "", profile.get("localhostProfile")
     field_path = f"{path}.localhostProfile"
     if not profile_type:
         field_errors.append(
@@ -72,15 +72,17 @@ def _validate_apparmor_profile(profile: Object | None, path: str, field_errors: 
     elif profile_type not in PROFILE_TYPES:
         field_errors.append(errors.field_not_supported(f"{path}.type", profile_type, PROFILE_TYPES))
     elif profile_type != "Localhost":
-        if local is not None:
+        if localhost_profile is not None:
             text = "can only be set when AppArmor type is Localhost"
-            field_errors.append(errors.field_invalid(field_path, local, text))
-    elif not local:
+            field_errors.append(errors.field_invalid(field_path, localhost_profile, text))
+    elif not localhost_profile:
         field_errors.append(errors.field_required(field_path, "must be set when AppArmor type is Localhost"))
     else:
-        if local != local.strip():
-            field_errors.append(errors.field_invalid(field_path, local, "must not be padded with whitespace"))
-        if len(local.encode()) > _MAX_PROFILE:
+        if localhost_profile != localhost_profile.strip():
+            field_errors.append(
+                errors.field_invalid(field_path, localhost_profile, "must not be padded with whitespace")
+            )
+        if len(localhost_profile.encode()) > _MAX_PROFILE:
             field_errors.append(errors.field_too_long(field_path, _MAX_PROFILE))
 
 
@@ -106,13 +108,15 @@ def validate_pod_security_context(
         ("runAsUser", validation_names.is_user_id),
         ("runAsGroup", validation_names.is_group_id),
     ):
-        number = context.get(name)
-        if number is not None and not 0 <= number <= 2**31 - 1:
-            for message in check(number):
-                field_errors.append(errors.field_invalid(f"{path}.{name}", number, message))
-    for index, number in enumerate(context.get("supplementalGroups") or ()):
-        for message in validation_names.is_group_id(number):
-            field_errors.append(errors.field_invalid(f"{path}.supplementalGroups[{index}]", number, message))
+        id_value = context.get(name)
+        if id_value is not None and not 0 <= id_value <= 2**31 - 1:
+            for message in check(id_value):
+                field_errors.append(errors.field_invalid(f"{path}.{name}", id_value, message))
+    for index, id_value in enumerate(context.get("supplementalGroups") or ()):
+        for message in validation_names.is_group_id(id_value):
+            field_errors.append(
+                errors.field_invalid(f"{path}.supplementalGroups[{index}]", id_value, message)
+            )
     if context.get("sysctls"):
         _validate_sysctls(context["sysctls"], spec, f"{path}.sysctls", field_errors)
     changes = ("Always", "OnRootMismatch")
@@ -133,21 +137,21 @@ def _validate_sysctls(sysctls: list[Object], spec: Object, path: str, field_erro
     names: set[str] = set()
     for index, item in enumerate(sysctls):
         name = item.get("name") or ""
-        base = f"{path}[{index}].name"
+        item_path = f"{path}[{index}].name"
         if not name:
-            field_errors.append(errors.field_required(base))
+            field_errors.append(errors.field_required(item_path))
         elif len(name) > 253 or not _SYSCTL.fullmatch(name):
-            field_errors.append(errors.field_invalid(base, name, _SYSCTL_TEXT))
+            field_errors.append(errors.field_invalid(item_path, name, _SYSCTL_TEXT))
         elif name in names:
-            field_errors.append(errors.field_duplicate(base, name))
+            field_errors.append(errors.field_duplicate(item_path, name))
         names.add(name)
-        dotted = name.replace("/", ".")
-        if spec.get("hostNetwork") and dotted.startswith("net."):
+        dotted_name = name.replace("/", ".")
+        if spec.get("hostNetwork") and dotted_name.startswith("net."):
             text = "may not be specified when 'hostNetwork' is true"
-            field_errors.append(errors.field_invalid(base, name, text))
-        if spec.get("hostIPC") and dotted.startswith(_IPC_SYSCTLS):
+            field_errors.append(errors.field_invalid(item_path, name, text))
+        if spec.get("hostIPC") and dotted_name.startswith(_IPC_SYSCTLS):
             text = "may not be specified when 'hostIPC' is true"
-            field_errors.append(errors.field_invalid(base, name, text))
+            field_errors.append(errors.field_invalid(item_path, name, text))
 
 
 # ---- containers
@@ -176,10 +180,10 @@ def validate_container_security_context(
         ("runAsUser", validation_names.is_user_id),
         ("runAsGroup", validation_names.is_group_id),
     ):
-        number = context.get(name)
-        if number is not None and not 0 <= number <= 2**31 - 1:
-            for message in check(number):
-                field_errors.append(errors.field_invalid(f"{path}.{name}", number, message))
+        id_value = context.get(name)
+        if id_value is not None and not 0 <= id_value <= 2**31 - 1:
+            for message in check(id_value):
+                field_errors.append(errors.field_invalid(f"{path}.{name}", id_value, message))
     mount = context.get("procMount")
     common.validate_optional_enum(mount, ("Default", "Unmasked"), f"{path}.procMount", field_errors)
     if mount == "Unmasked" and host_users:
@@ -190,8 +194,8 @@ def validate_container_security_context(
         text = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true"
         if context.get("privileged"):
             field_errors.append(internal_types.field_invalid(path, "core.SecurityContext", context, text))
-        for added in (context.get("capabilities") or {}).get("add") or ():
-            if added == "CAP_SYS_ADMIN":
+        for added_capability in (context.get("capabilities") or {}).get("add") or ():
+            if added_capability == "CAP_SYS_ADMIN":
                 text = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN"
                 field_errors.append(internal_types.field_invalid(path, "core.SecurityContext", context, text))
     windows.validate_windows_options(context.get("windowsOptions"), f"{path}.windowsOptions", field_errors)
@@ -202,11 +206,11 @@ def validate_container_security_context(
 
 
 def validate_annotations(annotations: Mapping[str, str], spec: Object, path: str, found: FieldErrors) -> None:
-    security = {key: value for key, value in annotations.items() if "kubernetes.io/" in key}
-    if not security:
+    security_annotations = {key: value for key, value in annotations.items() if "kubernetes.io/" in key}
+    if not security_annotations:
         return
     names = {container.get("name") for container, _ in containers_with_paths(spec, path)}
-    for key, value in security.items():
+    for key, value in security_annotations.items():
         if key == SECCOMP_POD or key.startswith(SECCOMP_CONTAINER):
             _validate_seccomp_annotation(value, f"{path}.{key}", found)
         elif key.startswith(APPARMOR_CONTAINER):
@@ -271,11 +275,11 @@ def _validate_seccomp_annotations_match(
         _validate_profile_matches_annotation(
             annotations[SECCOMP_POD], profile, "seccomp", defaults, field_path, field_errors
         )
-    for container, base in containers_with_paths(spec, path):
+    for container, container_path in containers_with_paths(spec, path):
         container_profile = (container.get("securityContext") or {}).get("seccompProfile")
         value = annotations.get(f"{SECCOMP_CONTAINER}{container.get('name')}")
         if container_profile is not None and value is not None:
-            field_path = f"{base}.securityContext.seccompProfile"
+            field_path = f"{container_path}.securityContext.seccompProfile"
             _validate_profile_matches_annotation(
                 value, container_profile, "seccomp", defaults, field_path, field_errors
             )
@@ -286,12 +290,12 @@ def _validate_apparmor_annotations_match(
 ) -> None:
     if (spec.get("os") or {}).get("name") == "windows":
         return
-    of_pod = (spec.get("securityContext") or {}).get("appArmorProfile")
-    for container, base in containers_with_paths(spec, path):
-        profile = (container.get("securityContext") or {}).get("appArmorProfile") or of_pod
+    pod_profile = (spec.get("securityContext") or {}).get("appArmorProfile")
+    for container, container_path in containers_with_paths(spec, path):
+        profile = (container.get("securityContext") or {}).get("appArmorProfile") or pod_profile
         value = annotations.get(f"{APPARMOR_CONTAINER}{container.get('name')}")
         if profile is not None and value is not None:
-            field_path = f"{base}.securityContext.appArmorProfile"
+            field_path = f"{container_path}.securityContext.appArmorProfile"
             _validate_profile_matches_annotation(
                 value, profile, "apparmor", ("runtime/default",), field_path, field_errors
             )

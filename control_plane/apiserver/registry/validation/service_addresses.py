@@ -55,14 +55,14 @@ def validate_cluster_ips(spec: Object, field_errors: FieldErrors) -> None:
 
 def _validate_ip_syntax(addresses: list[str], field_errors: FieldErrors) -> bool:
     """Validates the IPs' syntax, and returns False if further checks would only add noise."""
-    before = len(field_errors)
+    old_error_count = len(field_errors)
     for index, text in enumerate(addresses):
         if index or text != "None":
             common.validate_ip_address(text, f"spec.clusterIPs[{index}]", field_errors)
         elif len(addresses) > 1:
             message = "'None' must be the first and only value"
             field_errors.append(errors.field_invalid("spec.clusterIPs", addresses, message))
-    is_valid = len(field_errors) == before
+    is_valid = len(field_errors) == old_error_count
     if len(addresses) > 2:
         field_errors.append(
             errors.field_invalid("spec.clusterIPs", addresses, "may only hold up to 2 values")
@@ -75,8 +75,8 @@ def _validate_ips_match_families(
 ) -> None:
     versions = []
     for text in addresses:
-        parsed = validation_names.parse_ip(text)
-        versions.append(f"IPv{parsed.version}" if parsed else "")
+        parsed_ip = validation_names.parse_ip(text)
+        versions.append(f"IPv{parsed_ip.version}" if parsed_ip else "")
     if len(versions) > 1 and len(set(versions)) == 1:
         text = "may specify no more than one IP for each IP family"
         field_errors.append(errors.field_invalid("spec.clusterIPs", addresses, text))
@@ -90,11 +90,11 @@ def validate_cluster_ips_update(new: Object, old: Object, field_errors: FieldErr
     """Rejects changes to cluster IPs, except for adding or removing the secondary one."""
     if "ExternalName" in (new.get("type"), old.get("type")):
         return
-    headless = is_headless(new), is_headless(old)
-    if not all(headless):
+    headless_flags = is_headless(new), is_headless(old)
+    if not all(headless_flags):
         new_ips = cluster_ips(new)
         _validate_dual_stack_transition("clusterIP", new_ips, cluster_ips(old), new_ips, new, field_errors)
-    if not any(headless):
+    if not any(headless_flags):
         families = new.get("ipFamilies") or []
         _validate_dual_stack_transition(
             "ipFamily", families, old.get("ipFamilies") or [], cluster_ips(new), new, field_errors
@@ -115,8 +115,8 @@ def _validate_dual_stack_transition(
         field_errors.append(errors.field_invalid(f"{path}[{index}]", value, text))
 
     if len(new) == len(old):
-        for index, (after, before) in enumerate(zip(new, old, strict=True)):
-            if after != before:
+        for index, (new_value, old_value) in enumerate(zip(new, old, strict=True)):
+            if new_value != old_value:
                 add_error(index if field_name == "clusterIP" else 0, new, IMMUTABLE_MESSAGE)
         return
     if len(new) < len(old) and not addresses:

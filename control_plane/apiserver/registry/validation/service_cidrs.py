@@ -44,8 +44,10 @@ def validate_ip_address(obj: Object) -> list[FieldError]:
 
 def validate_ip_address_update(new: Object, old: Object) -> list[FieldError]:
     field_errors = validate_ip_address(new)
-    after, before = ((obj.get("spec") or {}).get("parentRef") for obj in (new, old))
-    common.validate_immutable(after, before, "spec.parentRef", field_errors, "*networking.ParentReference")
+    new_parent, old_parent = ((obj.get("spec") or {}).get("parentRef") for obj in (new, old))
+    common.validate_immutable(
+        new_parent, old_parent, "spec.parentRef", field_errors, "*networking.ParentReference"
+    )
     return field_errors
 
 
@@ -71,11 +73,11 @@ def validate_service_cidr(obj: Object) -> list[FieldError]:
 
 def validate_service_cidr_update(new: Object, old: Object) -> list[FieldError]:
     """Allows only the addition of a CIDR for a second IP family."""
-    cidrs, before = ((obj.get("spec") or {}).get("cidrs") or [] for obj in (new, old))
-    adds_family = (len(before), len(cidrs)) == (1, 2)
-    if len(cidrs) != len(before) and not adds_family:
+    cidrs, old_cidrs = ((obj.get("spec") or {}).get("cidrs") or [] for obj in (new, old))
+    adds_family = (len(old_cidrs), len(cidrs)) == (1, 2)
+    if len(cidrs) != len(old_cidrs) and not adds_family:
         return [errors.field_invalid("spec.cidrs", cidrs or None, common.IMMUTABLE)]
     field_errors: FieldErrors = []
-    for index, (text, old_cidr) in enumerate(zip(cidrs, before, strict=False)):
+    for index, (text, old_cidr) in enumerate(zip(cidrs, old_cidrs, strict=False)):
         common.validate_immutable(text, old_cidr, f"spec.cidrs[{index}]", field_errors)
     return field_errors + validate_service_cidr(new) if adds_family else field_errors

@@ -42,9 +42,9 @@ def validate_service(obj: Object) -> list[FieldError]:
     _validate_session_affinity(spec, field_errors)
     service_addresses.validate_cluster_ips(spec, field_errors)
     for index, text in enumerate(spec.get("externalIPs") or ()):
-        before = len(field_errors)
+        old_error_count = len(field_errors)
         common.validate_ip_address(text, f"spec.externalIPs[{index}]", field_errors)
-        if len(field_errors) == before:
+        if len(field_errors) == old_error_count:
             endpoint_rules.validate_endpoint_ip(text, f"spec.externalIPs[{index}]", field_errors)
     common.validate_required_enum(service_type, _TYPES, "spec.type", field_errors)
     _validate_unique_ports(spec.get("ports") or (), service_type, field_errors)
@@ -54,18 +54,18 @@ def validate_service(obj: Object) -> list[FieldError]:
     return field_errors
 
 
-def _validate_type_specific_fields(spec: Object, kind: str, field_errors: FieldErrors) -> None:
-    if kind in ("LoadBalancer", "NodePort") and service_addresses.is_headless(spec):
-        text = f"may not be set to 'None' for {kind} services"
+def _validate_type_specific_fields(spec: Object, service_type: str, field_errors: FieldErrors) -> None:
+    if service_type in ("LoadBalancer", "NodePort") and service_addresses.is_headless(spec):
+        text = f"may not be set to 'None' for {service_type} services"
         field_errors.append(errors.field_invalid("spec.clusterIPs[0]", "None", text))
-    if kind != "ExternalName":
+    if service_type != "ExternalName":
         return
-    forbidden = {
+    forbidden_fields = {
         "clusterIPs": service_addresses.cluster_ips(spec),
         "ipFamilies": spec.get("ipFamilies"),
         "ipFamilyPolicy": spec.get("ipFamilyPolicy"),
     }
-    for field, value in forbidden.items():
+    for field, value in forbidden_fields.items():
         if value:
             field_errors.append(
                 errors.field_forbidden(f"spec.{field}", "may not be set for ExternalName services")
@@ -80,7 +80,7 @@ def _validate_type_specific_fields(spec: Object, kind: str, field_errors: FieldE
 def _validate_ports(ports: list[Object] | tuple[Object, ...], field_errors: FieldErrors) -> None:
     names: set[str] = set()
     for index, port in enumerate(ports):
-        path, name, number = f"spec.ports[{index}]", port.get("name") or "", port.get("port") or 0
+        path, name, port_number = f"spec.ports[{index}]", port.get("name") or "", port.get("port") or 0
         if name:
             common.validate_dns_label(name, f"{path}.name", field_errors)
             if name in names:
@@ -88,8 +88,8 @@ def _validate_ports(ports: list[Object] | tuple[Object, ...], field_errors: Fiel
             names.add(name)
         elif len(ports) > 1:
             field_errors.append(errors.field_required(f"{path}.name"))
-        for message in validation_names.is_port_number(number):
-            field_errors.append(errors.field_invalid(f"{path}.port", number, message))
+        for message in validation_names.is_port_number(port_number):
+            field_errors.append(errors.field_invalid(f"{path}.port", port_number, message))
         common.validate_required_enum(
             port.get("protocol"), common.PROTOCOLS, f"{path}.protocol", field_errors
         )
@@ -99,12 +99,12 @@ def _validate_ports(ports: list[Object] | tuple[Object, ...], field_errors: Fiel
 
 
 def _validate_unique_ports(
-    ports: list[Object] | tuple[Object, ...], kind: str, field_errors: FieldErrors
+    ports: list[Object] | tuple[Object, ...], service_type: str, field_errors: FieldErrors
 ) -> None:
     """Requires node ports and Service ports to be unique for each protocol."""
     node_ports: set[tuple[object, object]] = set()
     pairs: set[tuple[object, object]] = set()
-    if kind == "ClusterIP":
+    if service_type == "ClusterIP":
         text = "may not be used when `type` is 'ClusterIP'"
         field_errors += [
             errors.field_forbidden(f"spec.ports[{index}].nodePort", text)
@@ -148,7 +148,7 @@ def _validate_session_affinity(spec: Object, field_errors: FieldErrors) -> None:
 
 
 def _validate_source_ranges(
-    spec: Object, annotations: dict[str, str], kind: str, field_errors: FieldErrors
+    spec: Object, annotations: dict[str, str], service_type: str, field_errors: FieldErrors
 ) -> None:
     """Validates ``loadBalancerSourceRanges``, or else the legacy annotation."""
     ranges, annotation = (
@@ -163,7 +163,7 @@ def _validate_source_ranges(
         cidrs_with_paths = [(path, text) for text in annotation.split(",")] if annotation.strip() else []
     else:
         return
-    if kind != "LoadBalancer":
+    if service_type != "LoadBalancer":
         field_errors.append(errors.field_forbidden(path, _LOAD_BALANCER_ONLY))
     for field_path, text in cidrs_with_paths:
         common.validate_cidr(text.strip(), field_path, field_errors)
@@ -178,15 +178,15 @@ def _validate_topology_annotations(annotations: dict[str, str], field_errors: Fi
         )
 
 
-def _validate_load_balancer_fields(spec: Object, kind: str, field_errors: FieldErrors) -> None:
-    allocates, balancer = spec.get("allocateLoadBalancerNodePorts"), spec.get("loadBalancerClass")
-    if kind == "LoadBalancer":
-        if allocates is None:
+def _validate_load_balancer_fields(spec: Object, service_type: str, field_errors: FieldErrors) -> None:
+    allocates_ports, lb_class = spec.get("allocateLoadBalancerNodePorts"), spec.get("loadBalancerClass")
+    if service_type == "LoadBalancer":
+        if allocates_ports is None:
             field_errors.append(errors.field_required("allocateLoadBalancerNodePorts"))
-        if balancer is not None:
-            common.validate_qualified_name(balancer, "spec.loadBalancerClass", field_errors)
+        if lb_class is not None:
+            common.validate_qualified_name(lb_class, "spec.loadBalancerClass", field_errors)
         return
-    for field, value in (("allocateLoadBalancerNodePorts", allocates), ("loadBalancerClass", balancer)):
+    for field, value in (("allocateLoadBalancerNodePorts", allocates_ports), ("loadBalancerClass", lb_class)):
         if value is not None:
             field_errors.append(errors.field_forbidden(f"spec.{field}", _LOAD_BALANCER_ONLY))
 
@@ -195,18 +195,20 @@ def _needs_health_check_node_port(spec: Object) -> bool:
     return spec.get("type") == "LoadBalancer" and spec.get("externalTrafficPolicy") == "Local"
 
 
-def _validate_traffic_policies(spec: Object, kind: str, field_errors: FieldErrors) -> None:
-    external, internal = spec.get("externalTrafficPolicy"), spec.get("internalTrafficPolicy")
-    accessible = kind in ("NodePort", "LoadBalancer") or (kind == "ClusterIP" and spec.get("externalIPs"))
-    if accessible:
-        common.validate_required_enum(external, _POLICIES, "spec.externalTrafficPolicy", field_errors)
-    elif external:
+def _validate_traffic_policies(spec: Object, service_type: str, field_errors: FieldErrors) -> None:
+    external_policy, internal_policy = spec.get("externalTrafficPolicy"), spec.get("internalTrafficPolicy")
+    is_external = service_type in ("NodePort", "LoadBalancer") or (
+        service_type == "ClusterIP" and spec.get("externalIPs")
+    )
+    if is_external:
+        common.validate_required_enum(external_policy, _POLICIES, "spec.externalTrafficPolicy", field_errors)
+    elif external_policy:
         text = "may only be set for externally-accessible services"
-        field_errors.append(errors.field_invalid("spec.externalTrafficPolicy", external, text))
+        field_errors.append(errors.field_invalid("spec.externalTrafficPolicy", external_policy, text))
     _validate_health_check_node_port(spec, field_errors)
-    if internal is None and kind in ("NodePort", "LoadBalancer", "ClusterIP"):
+    if internal_policy is None and service_type in ("NodePort", "LoadBalancer", "ClusterIP"):
         field_errors.append(errors.field_required("spec.internalTrafficPolicy"))
-    common.validate_optional_enum(internal, _POLICIES, "spec.internalTrafficPolicy", field_errors)
+    common.validate_optional_enum(internal_policy, _POLICIES, "spec.internalTrafficPolicy", field_errors)
     distribution = spec.get("trafficDistribution")
     common.validate_optional_enum(distribution, _DISTRIBUTIONS, "spec.trafficDistribution", field_errors)
 
@@ -228,11 +230,11 @@ def validate_service_update(new: Object, old: Object) -> list[FieldError]:
     field_errors: FieldErrors = []
     spec, old_spec = new.get("spec") or {}, old.get("spec") or {}
     service_addresses.validate_cluster_ips_update(spec, old_spec, field_errors)
-    balancer = spec.get("loadBalancerClass")
-    balanced = old_spec.get("type") == spec.get("type") == "LoadBalancer"
-    if balanced and balancer != old_spec.get("loadBalancerClass"):
+    lb_class = spec.get("loadBalancerClass")
+    stays_load_balancer = old_spec.get("type") == spec.get("type") == "LoadBalancer"
+    if stays_load_balancer and lb_class != old_spec.get("loadBalancerClass"):
         field_errors.append(
-            errors.field_invalid("spec.loadBalancerClass", balancer, service_addresses.IMMUTABLE_MESSAGE)
+            errors.field_invalid("spec.loadBalancerClass", lb_class, service_addresses.IMMUTABLE_MESSAGE)
         )
     same_port = spec.get("healthCheckNodePort") == old_spec.get("healthCheckNodePort")
     if _needs_health_check_node_port(spec) and _needs_health_check_node_port(old_spec) and not same_port:

@@ -46,30 +46,32 @@ def _validate_policies_and_strategy(spec: Object, field_errors: FieldErrors) -> 
     elif policy not in ("OrderedReady", "Parallel"):
         field_errors.append(errors.field_invalid(path, policy, "must be 'OrderedReady' or 'Parallel'"))
     strategy, path = spec.get("updateStrategy") or {}, "spec.updateStrategy"
-    strategy_type, rolling = strategy.get("type") or "", strategy.get("rollingUpdate")
+    strategy_type, rolling_update = strategy.get("type") or "", strategy.get("rollingUpdate")
     if not strategy_type:
         field_errors.append(errors.field_required(path))
     elif strategy_type == "OnDelete":
-        if rolling is not None:
+        if rolling_update is not None:
             text = "only allowed for updateStrategy 'RollingUpdate'"
-            internal_value = internal_types.to_internal_type("apps.RollingUpdateStatefulSetStrategy", rolling)
+            internal_value = internal_types.to_internal_type(
+                "apps.RollingUpdateStatefulSetStrategy", rolling_update
+            )
             field_errors.append(errors.field_invalid(f"{path}.rollingUpdate", internal_value, text))
     elif strategy_type != "RollingUpdate":
         text = "must be 'RollingUpdate' or 'OnDelete'"
         field_errors.append(
             internal_types.field_invalid(path, "apps.StatefulSetUpdateStrategy", strategy, text)
         )
-    elif rolling is not None:
-        _validate_rolling_update(rolling, f"{path}.rollingUpdate", field_errors)
+    elif rolling_update is not None:
+        _validate_rolling_update(rolling_update, f"{path}.rollingUpdate", field_errors)
     retention = spec.get("persistentVolumeClaimRetentionPolicy")
     for field in ("whenDeleted", "whenScaled") if retention is not None else ():
         value, path = (retention or {}).get(field) or "", f"spec.persistentVolumeClaimRetentionPolicy.{field}"
         common.validate_optional_enum(value, ("Retain", "Delete"), path, field_errors)
 
 
-def _validate_rolling_update(rolling: Object, path: str, field_errors: FieldErrors) -> None:
-    common.validate_non_negative_fields(rolling, ("partition",), path, field_errors)
-    max_unavailable = rolling.get("maxUnavailable")
+def _validate_rolling_update(rolling_update: Object, path: str, field_errors: FieldErrors) -> None:
+    common.validate_non_negative_fields(rolling_update, ("partition",), path, field_errors)
+    max_unavailable = rolling_update.get("maxUnavailable")
     if max_unavailable is not None:
         common.validate_int_or_percent(max_unavailable, f"{path}.maxUnavailable", field_errors)
         if common.is_zero(max_unavailable):

@@ -67,10 +67,10 @@ def validate_storage_class(obj: Object) -> list[FieldError]:
     terms: set[Terms] = set()
     for index, term in enumerate(obj.get("allowedTopologies") or ()):
         path = f"allowedTopologies[{index}].matchLabelExpressions"
-        normalized = _validate_topology_term(term, path, field_errors)
-        if not normalized or normalized in terms:
+        normalized_term = _validate_topology_term(term, path, field_errors)
+        if not normalized_term or normalized_term in terms:
             field_errors.append(errors.field_duplicate(path, ""))
-        terms.add(normalized)
+        terms.add(normalized_term)
     return field_errors
 
 
@@ -78,18 +78,18 @@ def _validate_topology_term(term: Object, path: str, field_errors: FieldErrors) 
     """Validates a topology term and returns it in an order-independent form."""
     values_by_key: dict[str, frozenset[str]] = {}
     for index, expression in enumerate(term.get("matchLabelExpressions") or ()):
-        base = f"{path}[{index}]"
+        item_path = f"{path}[{index}]"
         key, values = expression.get("key") or "", expression.get("values") or ()
         if not values:
-            field_errors.append(errors.field_required(f"{base}.values"))
+            field_errors.append(errors.field_required(f"{item_path}.values"))
         seen: set[str] = set()
         for number, value in enumerate(values):
             if value in seen:
-                field_errors.append(errors.field_duplicate(f"{base}.values[{number}]", value))
+                field_errors.append(errors.field_duplicate(f"{item_path}.values[{number}]", value))
             seen.add(value)
-        common.validate_qualified_name(key, f"{base}.key", field_errors)
+        common.validate_qualified_name(key, f"{item_path}.key", field_errors)
         if key in values_by_key:
-            field_errors.append(errors.field_duplicate(f"{base}.key", key))
+            field_errors.append(errors.field_duplicate(f"{item_path}.key", key))
         values_by_key[key] = frozenset(values)
     return frozenset(values_by_key.items())
 
@@ -143,10 +143,10 @@ def driver(obj: Object) -> list[FieldError]:
     if period is not None and period < 10:
         path = "spec.nodeAllocatableUpdatePeriodSeconds"
         field_errors.append(errors.field_invalid(path, period, "must be greater than or equal to 10 seconds"))
-    in_secrets = spec.get("serviceAccountTokenInSecrets")
-    if in_secrets is not None and not spec.get("tokenRequests"):
+    token_in_secrets = spec.get("serviceAccountTokenInSecrets")
+    if token_in_secrets is not None and not spec.get("tokenRequests"):
         text = "serviceAccountTokenInSecrets is set but no tokenRequests are specified"
-        field_errors.append(errors.field_invalid("spec.serviceAccountTokenInSecrets", in_secrets, text))
+        field_errors.append(errors.field_invalid("spec.serviceAccountTokenInSecrets", token_in_secrets, text))
     return field_errors
 
 
@@ -213,9 +213,9 @@ def validate_csi_node(obj: Object) -> list[FieldError]:
 def validate_csi_node_update(new: Object, old: Object) -> list[FieldError]:
     """Validates a CSINode update. An existing driver can only change ``allocatable``."""
     field_errors = common.newly_introduced_errors(validate_csi_node, new, old)
-    before = {item.get("name"): item for item in (old.get("spec") or {}).get("drivers") or ()}
+    old_drivers = {item.get("name"): item for item in (old.get("spec") or {}).get("drivers") or ()}
     for item in (new.get("spec") or {}).get("drivers") or ():
-        old_driver = before.get(item.get("name"))
+        old_driver = old_drivers.get(item.get("name"))
         if old_driver is not None and {**old_driver, "allocatable": None} != {**item, "allocatable": None}:
             value = {**item, "allocatable": None}
             field_errors.append(

@@ -40,13 +40,15 @@ def with_operator_validation(key: tuple[str, str], strategy: Strategy) -> Strate
         return strategy
 
     def validate(obj: Object) -> list[FieldError]:
-        rejected = _validate_toleration_operators(obj, parent)
-        return strategy.validate(obj) + ([] if rejected and _can_inherit_tolerations(obj) else rejected)
+        field_errors = _validate_toleration_operators(obj, parent)
+        return strategy.validate(obj) + (
+            [] if field_errors and _can_inherit_tolerations(obj) else field_errors
+        )
 
     def validate_update(new: Object, old: Object) -> list[FieldError]:
-        rejected = _validate_toleration_operators(new, parent)
+        field_errors = _validate_toleration_operators(new, parent)
         return strategy.validate_update(new, old) + (
-            [] if rejected and _validate_toleration_operators(old, parent) else rejected
+            [] if field_errors and _validate_toleration_operators(old, parent) else field_errors
         )
 
     return msgspec.structs.replace(strategy, validate=validate, validate_update=validate_update)

@@ -53,13 +53,13 @@ def validate_volume_attachment_update(new: Object, old: Object) -> list[FieldErr
 
 
 def _validate_attachment_source(source: Object, path: str, field_errors: FieldErrors) -> None:
-    inline, name = source.get("inlineVolumeSpec"), source.get("persistentVolumeName")
-    if inline is None and name is None:
+    inline_spec, name = source.get("inlineVolumeSpec"), source.get("persistentVolumeName")
+    if inline_spec is None and name is None:
         field_errors.append(errors.field_required(path, _ONE_SOURCE))
-    elif inline is not None and name is not None:
+    elif inline_spec is not None and name is not None:
         field_errors.append(errors.field_forbidden(path, _ONE_SOURCE))
-    elif inline is not None:
-        persistent_volumes.validate_inline_volume_spec(inline, f"{path}.inlineVolumeSpec", field_errors)
+    elif inline_spec is not None:
+        persistent_volumes.validate_inline_volume_spec(inline_spec, f"{path}.inlineVolumeSpec", field_errors)
     elif not name:
         field_path = f"{path}.persistentVolumeName"
         field_errors.append(errors.field_required(field_path, "must specify non empty persistentVolumeName"))

@@ -58,11 +58,13 @@ def validate_host_path(source: Object, path: str, field_errors: FieldErrors) -> 
     common.validate_optional_enum(source.get("type"), _HOST_PATH_TYPES, f"{path}.type", field_errors)
 
 
-def _validate_byte_range(source: Object, field: str, low: int, path: str, field_errors: FieldErrors) -> None:
-    number = source.get(field) or 0
-    if not 0 <= number <= 255:
-        text = validation_names.inclusive_range_error(low, 255)
-        field_errors.append(errors.field_invalid(f"{path}.{field}", number, text))
+def _validate_byte_range(
+    source: Object, field: str, minimum: int, path: str, field_errors: FieldErrors
+) -> None:
+    value = source.get(field) or 0
+    if not 0 <= value <= 255:
+        text = validation_names.inclusive_range_error(minimum, 255)
+        field_errors.append(errors.field_invalid(f"{path}.{field}", value, text))
 
 
 def _validate_gce_disk(source: Object, path: str, field_errors: FieldErrors) -> None:
@@ -91,11 +93,11 @@ def _is_iqn(text: str) -> bool:
 
     Upstream's pattern is not anchored at the start, which makes it quadratic for a backtracking matcher.
     """
-    tail = text[max(map(text.rfind, _NOT_IN_IQN)) + 1 : -1]  # without the last character of the name
+    suffix = text[max(map(text.rfind, _NOT_IN_IQN)) + 1 : -1]  # without the last character of the name
     if not text or text[-1] in _NOT_IN_IQN:
         return False
     # Each match takes all that can be an authority, so no character is read twice.
-    return any(tail.startswith(":", match.end()) for match in _IQN_START.finditer(tail))
+    return any(suffix.startswith(":", match.end()) for match in _IQN_START.finditer(suffix))
 
 
 _ISCSI_NAME_MATCHERS: Final[dict[str, Callable[[str], object]]] = {
@@ -128,8 +130,8 @@ def validate_iscsi(source: Object, path: str, field_errors: FieldErrors, *, pers
     portal, name = source.get("targetPortal") or "", source.get("iqn") or ""
     if not portal:
         field_errors.append(errors.field_required(f"{path}.targetPortal"))
-    initiator = source.get("initiatorName")
-    if persistent and initiator is not None and len(f"{persistent}:{portal}") > 64:
+    initiator_name = source.get("initiatorName")
+    if persistent and initiator_name is not None and len(f"{persistent}:{portal}") > 64:
         field_errors.append(errors.field_invalid(f"{path}.targetportal", portal, _LONG_PORTAL))
     if not name:
         field_errors.append(errors.field_required(f"{path}.iqn"))
@@ -141,8 +143,10 @@ def validate_iscsi(source: Object, path: str, field_errors: FieldErrors, *, pers
         field_errors.append(errors.field_required(f"{path}.secretRef"))
     if persistent and secret is not None:
         validate_required_fields(secret, ("name",), f"{path}.secretRef", field_errors)
-    if initiator is not None:
-        _validate_iscsi_name(initiator, f"{path}.initiatorname", field_errors, list_prefixes=not persistent)
+    if initiator_name is not None:
+        _validate_iscsi_name(
+            initiator_name, f"{path}.initiatorname", field_errors, list_prefixes=not persistent
+        )
 
 
 def validate_iscsi_portal_length(source: Object, name: str, path: str, field_errors: FieldErrors) -> None:

@@ -62,10 +62,10 @@ def _validate_file_mode(mode: int | None, path: str, field_errors: FieldErrors) 
 
 def _validate_key_to_path_items(items: list[Object] | None, path: str, field_errors: FieldErrors) -> None:
     for index, item in enumerate(items or ()):
-        base = f"{path}[{index}]"
-        volume_sources.validate_required_fields(item, ("key", "path"), base, field_errors)
-        common.validate_volume_file_path(item.get("path") or "", f"{base}.path", field_errors)
-        _validate_file_mode(item.get("mode"), f"{base}.mode", field_errors)
+        item_path = f"{path}[{index}]"
+        volume_sources.validate_required_fields(item, ("key", "path"), item_path, field_errors)
+        common.validate_volume_file_path(item.get("path") or "", f"{item_path}.path", field_errors)
+        _validate_file_mode(item.get("mode"), f"{item_path}.mode", field_errors)
 
 
 def _validate_downward_api_files(items: list[Object] | None, path: str, field_errors: FieldErrors) -> None:
@@ -107,11 +107,11 @@ def _validate_projected_volume(source: Object, path: str, field_errors: FieldErr
     _validate_file_mode(source.get("defaultMode"), f"{path}.defaultMode", field_errors)
     used_paths: set[str] = set()
     for index, projection in enumerate(source.get("sources") or ()):
-        base = f"{path}.sources[{index}]"
+        item_path = f"{path}.sources[{index}]"
         names = [name for name in _PROJECTIONS if projection.get(name) is not None]
         for name in names:
             projection_source = projection[name]
-            _validate_projection(name, projection_source, f"{base}.{name}", path, field_errors)
+            _validate_projection(name, projection_source, f"{item_path}.{name}", path, field_errors)
             for file_path in _projection_paths(name, projection_source):
                 if file_path in used_paths:
                     bad_value = (
@@ -121,7 +121,7 @@ def _validate_projected_volume(source: Object, path: str, field_errors: FieldErr
                 used_paths.add(file_path)
         if len(names) > 1:
             field_errors.append(
-                errors.field_forbidden(base, "may not specify more than 1 volume type per source")
+                errors.field_forbidden(item_path, "may not specify more than 1 volume type per source")
             )
 
 
@@ -202,9 +202,9 @@ def _validate_pod_certificate_projection(part: Object, path: str, field_errors: 
     pod_certificates.validate_user_annotations(
         part.get("userAnnotations"), f"{path}.userAnnotations", field_errors
     )
-    kind = part.get("keyType") or ""
-    if kind not in _KEY_TYPES:
-        field_errors.append(errors.field_not_supported(f"{path}.keyType", kind, _KEY_TYPES))
+    key_type = part.get("keyType") or ""
+    if key_type not in _KEY_TYPES:
+        field_errors.append(errors.field_not_supported(f"{path}.keyType", key_type, _KEY_TYPES))
     seconds = part.get("maxExpirationSeconds")
     if seconds is not None:
         minimum, maximum = (
@@ -212,8 +212,8 @@ def _validate_pod_certificate_projection(part: Object, path: str, field_errors: 
             pod_certificates.max_lifetime_seconds(signer),
         )
         if not minimum <= seconds <= maximum:
-            bound = f">= {minimum}" if seconds < minimum else f"<= {maximum}"
-            text = f"if provided, maxExpirationSeconds must be {bound}"
+            bound_text = f">= {minimum}" if seconds < minimum else f"<= {maximum}"
+            text = f"if provided, maxExpirationSeconds must be {bound_text}"
             field_errors.append(errors.field_invalid(f"{path}.maxExpirationSeconds", seconds, text))
     if not _projection_paths("podCertificate", part):
         text = "specify at least one of credentialBundlePath, keyPath, and certificateChainPath"
@@ -287,12 +287,14 @@ def _validate_volume_source(name: str, source: Object, path: str, field_errors: 
 
 def _validate_ephemeral_source(source: Object, path: str, field_errors: FieldErrors) -> None:
     template = source.get("volumeClaimTemplate")
-    base = f"{path}.volumeClaimTemplate"
+    template_path = f"{path}.volumeClaimTemplate"
     if template is None:
-        field_errors.append(errors.field_required(base))
+        field_errors.append(errors.field_required(template_path))
         return
-    objectmeta.validate_template_metadata(template.get("metadata") or {}, f"{base}.metadata", field_errors)
-    pvc_specs.validate(template.get("spec") or {}, f"{base}.spec", field_errors)
+    objectmeta.validate_template_metadata(
+        template.get("metadata") or {}, f"{template_path}.metadata", field_errors
+    )
+    pvc_specs.validate(template.get("spec") or {}, f"{template_path}.spec", field_errors)
 
 
 def validate_volumes(
@@ -301,22 +303,26 @@ def validate_volumes(
     """Validates the volumes and returns the valid ones by name. Templates have no ``pod_name``."""
     volumes_by_name: dict[str, Object] = {}
     for index, volume in enumerate(volumes or ()):
-        name, base = volume.get("name") or "", f"{path}[{index}]"
-        before = len(found)
-        volume_sources.validate_single_source(volume, _SOURCE_ORDER, _validate_volume_source, base, found)
+        name, item_path = volume.get("name") or "", f"{path}[{index}]"
+        old_error_count = len(found)
+        volume_sources.validate_single_source(
+            volume, _SOURCE_ORDER, _validate_volume_source, item_path, found
+        )
         if volume.get("iscsi") is not None:
-            volume_sources.validate_iscsi_portal_length(volume["iscsi"], name, base, found)
+            volume_sources.validate_iscsi_portal_length(volume["iscsi"], name, item_path, found)
         if volume.get("ephemeral") is not None and pod_name and name:
             claim = f"{pod_name}-{name}"
             for message in common.dns_subdomain_problems(claim):
-                found.append(errors.field_invalid(f"{base}.name", name, f'PVC name "{claim}": {message}'))
+                found.append(
+                    errors.field_invalid(f"{item_path}.name", name, f'PVC name "{claim}": {message}')
+                )
         if not name:
-            found.append(errors.field_required(f"{base}.name"))
+            found.append(errors.field_required(f"{item_path}.name"))
         elif common.dns_label_problems(name):
-            common.validate_dns_label(name, f"{base}.name", found)
+            common.validate_dns_label(name, f"{item_path}.name", found)
         if name in volumes_by_name:
-            found.append(errors.field_duplicate(f"{base}.name", name))
-        if len(found) == before:
+            found.append(errors.field_duplicate(f"{item_path}.name", name))
+        if len(found) == old_error_count:
             volumes_by_name[name] = volume
     if pod_name:
         _validate_no_ephemeral_pvc_reference(volumes or [], pod_name, path, found)

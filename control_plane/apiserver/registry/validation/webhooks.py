@@ -45,23 +45,25 @@ def validate_webhook_configuration(obj: Object) -> list[FieldError]:
 
 
 def validate_webhook_configuration_update(new: Object, old: Object) -> list[FieldError]:
-    before = _webhooks_of(old)
-    names = [hook.get("name") for hook in before]
+    old_webhooks = _webhooks_of(old)
+    names = [hook.get("name") for hook in old_webhooks]
     return _validate_configuration(
         new,
         ValidationOptions(
-            no_side_effects=all(hook.get("sideEffects") in _SIDE_EFFECTS for hook in before),
+            no_side_effects=all(hook.get("sideEffects") in _SIDE_EFFECTS for hook in old_webhooks),
             known_review_version=all(
                 not hook.get("admissionReviewVersions")
                 or any(version in REVIEW_VERSIONS for version in hook["admissionReviewVersions"])
-                for hook in before
+                for hook in old_webhooks
             ),
             unique_names=len(set(names)) == len(names),
-            selectors=not any(_validate_selectors(hook, "") for hook in before),
+            selectors=not any(_validate_selectors(hook, "") for hook in old_webhooks),
             conditions=[hook.get("matchConditions") or [] for hook in _webhooks_of(new)]
-            != [hook.get("matchConditions") or [] for hook in before],
+            != [hook.get("matchConditions") or [] for hook in old_webhooks],
             known_expressions=frozenset(
-                item.get("expression") or "" for hook in before for item in hook.get("matchConditions") or ()
+                item.get("expression") or ""
+                for hook in old_webhooks
+                for item in hook.get("matchConditions") or ()
             ),
         ),
     )
@@ -97,13 +99,13 @@ def _validate_webhook(hook: Object, rules: ValidationOptions, path: str, field_e
         ("matchPolicy", ("Equivalent", "Exact")),
     ):
         common.validate_optional_enum(hook.get(field), choices, f"{path}.{field}", field_errors)
-    allowed = _SIDE_EFFECTS if rules.no_side_effects else _OLD_SIDE_EFFECTS
+    allowed_effects = _SIDE_EFFECTS if rules.no_side_effects else _OLD_SIDE_EFFECTS
     side_effects = hook.get("sideEffects")
     if side_effects is None:
-        text = f"must specify one of {', '.join(allowed)}"
+        text = f"must specify one of {', '.join(allowed_effects)}"
         field_errors.append(errors.field_required(f"{path}.sideEffects", text))
-    elif side_effects not in allowed:
-        field_errors.append(errors.field_not_supported(f"{path}.sideEffects", side_effects, allowed))
+    elif side_effects not in allowed_effects:
+        field_errors.append(errors.field_not_supported(f"{path}.sideEffects", side_effects, allowed_effects))
     seconds = hook.get("timeoutSeconds")
     if seconds is not None and not 1 <= seconds <= 30:
         text = "the timeout value must be between 1 and 30 seconds"
@@ -186,20 +188,20 @@ def _validate_resources(resources: list[str], path: str, field_errors: FieldErro
         if not text:
             field_errors.append(errors.field_required(field_path))
             continue
-        resource, slash, sub = text.partition("/")
+        resource, slash, subresource = text.partition("/")
         if not slash:
             has_plain_resource = text != "*"
             continue
         if resource in all_of:
             message = f"if '{resource}/*' is present, must not specify {text}"
             field_errors.append(errors.field_invalid(field_path, text, message))
-        if sub in wildcard_subresources:
-            message = f"if '*/{sub}' is present, must not specify {text}"
+        if subresource in wildcard_subresources:
+            message = f"if '*/{subresource}' is present, must not specify {text}"
             field_errors.append(errors.field_invalid(field_path, text, message))
-        if sub == "*":
+        if subresource == "*":
             all_of.add(resource)
         if resource == "*":
-            wildcard_subresources.add(sub)
+            wildcard_subresources.add(subresource)
     if len(resources) > 1 and "*/*" in resources:
         message = "if '*/*' is present, must not specify other resources"
         field_errors.append(errors.field_invalid(path, resources, message))
@@ -211,9 +213,9 @@ def _validate_resources(resources: list[str], path: str, field_errors: FieldErro
 def _validate_review_versions(
     versions: Sequence[str], rules: ValidationOptions, path: str, field_errors: FieldErrors
 ) -> None:
-    supported = ", ".join(REVIEW_VERSIONS)
+    supported_versions = ", ".join(REVIEW_VERSIONS)
     if not versions:
-        field_errors.append(errors.field_required(path, f"must specify one of {supported}"))
+        field_errors.append(errors.field_required(path, f"must specify one of {supported_versions}"))
         return
     seen: set[str] = set()
     for index, version in enumerate(versions):
@@ -226,7 +228,7 @@ def _validate_review_versions(
             field_errors.append(errors.field_invalid(field_path, version, message))
     if rules.known_review_version and not any(version in REVIEW_VERSIONS for version in versions):
         field_errors.append(
-            errors.field_invalid(path, list(versions), f"must include at least one of {supported}")
+            errors.field_invalid(path, list(versions), f"must include at least one of {supported_versions}")
         )
 
 
@@ -299,8 +301,8 @@ def _validate_service_path(url_path: str, path: str, field_errors: FieldErrors) 
         return
     if not url_path.startswith("/"):
         field_errors.append(errors.field_invalid(path, url_path, "must start with a '/'"))
-    rest = url_path.encode()[1:].decode(errors="replace")  # without the first byte, whatever it is
-    for index, step in enumerate(rest.removesuffix("/").split("/")):
+    relative_path = url_path.encode()[1:].decode(errors="replace")  # without the first byte, whatever it is
+    for index, step in enumerate(relative_path.removesuffix("/").split("/")):
         if not step:
             field_errors.append(errors.field_invalid(path, url_path, f"segment[{index}] may not be empty"))
             continue

@@ -65,27 +65,29 @@ def validate_deployment(obj: Object) -> list[FieldError]:
     common.validate_non_negative_fields(spec, ("replicas",), "spec", field_errors)
     _validate_selector_and_template(spec, field_errors)
     strategy = spec.get("strategy") or {}
-    strategy_type, rolling = strategy.get("type") or "", strategy.get("rollingUpdate")
+    strategy_type, rolling_update = strategy.get("type") or "", strategy.get("rollingUpdate")
     if strategy_type == "Recreate":
-        if rolling is not None:
+        if rolling_update is not None:
             text = "may not be specified when strategy `type` is 'Recreate'"
             field_errors.append(errors.field_forbidden("spec.strategy.rollingUpdate", text))
     elif strategy_type == "RollingUpdate":
-        if rolling is None:
+        if rolling_update is None:
             text = "this should be defaulted and never be nil"
             field_errors.append(errors.field_required("spec.strategy.rollingUpdate", text))
         else:
-            unavailable, path = rolling.get("maxUnavailable"), "spec.strategy.rollingUpdate"
-            common.validate_int_or_percent(unavailable, f"{path}.maxUnavailable", field_errors)
-            common.validate_int_or_percent(rolling.get("maxSurge"), f"{path}.maxSurge", field_errors)
-            if common.is_zero(unavailable) and common.is_zero(rolling.get("maxSurge")):
+            max_unavailable, path = rolling_update.get("maxUnavailable"), "spec.strategy.rollingUpdate"
+            common.validate_int_or_percent(max_unavailable, f"{path}.maxUnavailable", field_errors)
+            common.validate_int_or_percent(rolling_update.get("maxSurge"), f"{path}.maxSurge", field_errors)
+            if common.is_zero(max_unavailable) and common.is_zero(rolling_update.get("maxSurge")):
                 text = "may not be 0 when `maxSurge` is 0"
-                field_errors.append(errors.field_invalid(f"{path}.maxUnavailable", unavailable or 0, text))
-            common.validate_at_most_100_percent(unavailable, f"{path}.maxUnavailable", field_errors)
+                field_errors.append(
+                    errors.field_invalid(f"{path}.maxUnavailable", max_unavailable or 0, text)
+                )
+            common.validate_at_most_100_percent(max_unavailable, f"{path}.maxUnavailable", field_errors)
     else:
         choices = ("Recreate", "RollingUpdate")
-        internal = internal_types.to_internal_type("apps.DeploymentStrategy", strategy)
-        field_errors.append(errors.field_not_supported("spec.strategy", internal, choices))
+        internal_strategy = internal_types.to_internal_type("apps.DeploymentStrategy", strategy)
+        field_errors.append(errors.field_not_supported("spec.strategy", internal_strategy, choices))
     common.validate_non_negative_fields(
         spec, ("minReadySeconds", "revisionHistoryLimit"), "spec", field_errors
     )
@@ -99,8 +101,8 @@ def validate_deployment(obj: Object) -> list[FieldError]:
 
 
 def _validate_selector_unchanged(new: Object, old: Object, field_errors: FieldErrors) -> None:
-    after, before = ((obj.get("spec") or {}).get("selector") for obj in (new, old))
-    common.validate_immutable(after, before, "spec.selector", field_errors, common.SELECTOR)
+    new_selector, old_selector = ((obj.get("spec") or {}).get("selector") for obj in (new, old))
+    common.validate_immutable(new_selector, old_selector, "spec.selector", field_errors, common.SELECTOR)
 
 
 def validate_deployment_update(new: Object, old: Object) -> list[FieldError]:
@@ -142,29 +144,29 @@ def validate_daemon_set(obj: Object) -> list[FieldError]:
     _validate_pod_template(spec, "DaemonSet", field_errors)
     common.validate_non_negative_fields(spec, ("minReadySeconds",), "spec", field_errors)
     strategy, path = spec.get("updateStrategy") or {}, "spec.updateStrategy"
-    strategy_type, rolling = strategy.get("type") or "", strategy.get("rollingUpdate")
+    strategy_type, rolling_update = strategy.get("type") or "", strategy.get("rollingUpdate")
     if strategy_type == "RollingUpdate":
-        if rolling is None:
+        if rolling_update is None:
             field_errors.append(errors.field_required(f"{path}.rollingUpdate"))
         else:
-            _validate_daemon_set_rolling_update(rolling, f"{path}.rollingUpdate", field_errors)
+            _validate_daemon_set_rolling_update(rolling_update, f"{path}.rollingUpdate", field_errors)
     elif strategy_type != "OnDelete":
         choices = ("RollingUpdate", "OnDelete")
-        internal = internal_types.to_internal_type("apps.DaemonSetUpdateStrategy", strategy)
-        field_errors.append(errors.field_not_supported(path, internal, choices))
+        internal_strategy = internal_types.to_internal_type("apps.DaemonSetUpdateStrategy", strategy)
+        field_errors.append(errors.field_not_supported(path, internal_strategy, choices))
     common.validate_non_negative_fields(spec, ("revisionHistoryLimit",), "spec", field_errors)
     return field_errors
 
 
-def _validate_daemon_set_rolling_update(rolling: Object, path: str, field_errors: FieldErrors) -> None:
+def _validate_daemon_set_rolling_update(rolling_update: Object, path: str, field_errors: FieldErrors) -> None:
     for check in (common.validate_int_or_percent, common.validate_at_most_100_percent):
         for field in ("maxUnavailable", "maxSurge"):
-            check(rolling.get(field), f"{path}.{field}", field_errors)
-    unavailable, surge = rolling.get("maxUnavailable"), rolling.get("maxSurge")
-    if not common.is_zero(unavailable) and not common.is_zero(surge):
+            check(rolling_update.get(field), f"{path}.{field}", field_errors)
+    max_unavailable, max_surge = rolling_update.get("maxUnavailable"), rolling_update.get("maxSurge")
+    if not common.is_zero(max_unavailable) and not common.is_zero(max_surge):
         text = "may not be set when maxUnavailable is non-zero"
-        field_errors.append(errors.field_invalid(f"{path}.maxSurge", surge, text))
-    if common.is_zero(unavailable) and common.is_zero(surge):
+        field_errors.append(errors.field_invalid(f"{path}.maxSurge", max_surge, text))
+    if common.is_zero(max_unavailable) and common.is_zero(max_surge):
         field_errors.append(errors.field_required(f"{path}.maxUnavailable", "cannot be 0 when maxSurge is 0"))
 
 
@@ -211,18 +213,20 @@ def _validate_status_counts(
         if (status.get(field) or 0) > total:
             text = "cannot be greater than status.replicas"
             field_errors.append(errors.field_invalid(f"status.{field}", status.get(field) or 0, text))
-    before = (old.get("status") or {}).get("collisionCount")
-    now = status.get("collisionCount")
-    if before is not None and (now is None or now < before):
-        field_errors.append(errors.field_invalid("status.collisionCount", now or 0, "cannot be decremented"))
+    old_count = (old.get("status") or {}).get("collisionCount")
+    new_count = status.get("collisionCount")
+    if old_count is not None and (new_count is None or new_count < old_count):
+        field_errors.append(
+            errors.field_invalid("status.collisionCount", new_count or 0, "cannot be decremented")
+        )
     return field_errors
 
 
 def _validate_available_replicas(new: Object, text: str) -> list[FieldError]:
     status = new.get("status") or {}
-    available = status.get("availableReplicas") or 0
-    if available > (status.get("readyReplicas") or 0):
-        return [errors.field_invalid("status.availableReplicas", available, text)]
+    available_replicas = status.get("availableReplicas") or 0
+    if available_replicas > (status.get("readyReplicas") or 0):
+        return [errors.field_invalid("status.availableReplicas", available_replicas, text)]
     return []
 
 

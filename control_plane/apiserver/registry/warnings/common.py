@@ -39,13 +39,13 @@ def node_selector_warnings(labels: Mapping[str, str] | None, path: str) -> Itera
 def node_selector_term_warnings(term: Object, path: str, *, values: bool = False) -> Iterator[str]:
     """Warns about a term's deprecated labels and, with ``values``, its invalid label values."""
     for index, expression in enumerate(term.get("matchExpressions") or ()):
-        base = f"{path}.matchExpressions[{index}]"
-        yield from deprecated_label_warnings(expression.get("key") or "", f"{base}.key")
+        item_path = f"{path}.matchExpressions[{index}]"
+        yield from deprecated_label_warnings(expression.get("key") or "", f"{item_path}.key")
         if values:
             for number, value in enumerate(expression.get("values") or ()):
                 problems = validation_names.is_label_value(value)
                 if problems:
-                    yield f"{base}.values[{number}]: {value} is invalid, {'; '.join(problems)}"
+                    yield f"{item_path}.values[{number}]: {value} is invalid, {'; '.join(problems)}"
 
 
 def name_warnings(obj: Object, text: str = DNS_LABEL_WARNING) -> Iterator[str]:

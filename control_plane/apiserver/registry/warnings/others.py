@@ -24,7 +24,7 @@ _CLASS_TEXT = 'deprecated since v1.8; use "storageClassName" attribute instead'
 
 def _is_new_or_changed(obj: Object, old: Object | None) -> bool:
     """Whether the object is new or its generation changed."""
-    generations = [((o or {}).get("metadata") or {}).get("generation") for o in (obj, old)]
+    generations = [((item or {}).get("metadata") or {}).get("generation") for item in (obj, old)]
     return old is None or generations[0] != generations[1]
 
 
@@ -52,8 +52,10 @@ def stateful_set_warnings(obj: Object, old: Object | None) -> list[str]:
     )
     spec = obj.get("spec") or {}
     for index, claim in enumerate(spec.get("volumeClaimTemplates") or ()):
-        base = f"spec.volumeClaimTemplates[{index}]"
-        messages += pods.pvc_spec_warnings(claim.get("spec") or {}, base if old is None else f"{base}.Spec")
+        item_path = f"spec.volumeClaimTemplates[{index}]"
+        messages += pods.pvc_spec_warnings(
+            claim.get("spec") or {}, item_path if old is None else f"{item_path}.Spec"
+        )
     if (spec.get("revisionHistoryLimit") or 0) < 0:
         messages.append(
             "spec.revisionHistoryLimit: a negative value retains all historical revisions; a value >= 0 is "
@@ -63,8 +65,8 @@ def stateful_set_warnings(obj: Object, old: Object | None) -> list[str]:
 
 
 def _job_spec_warnings(spec: Object, path: str) -> Iterator[str]:
-    is_large = (spec.get("completions") or 0) > 100_000 and (spec.get("parallelism") or 0) > 10_000
-    if spec.get("completionMode") == "Indexed" and is_large:
+    is_large_job = (spec.get("completions") or 0) > 100_000 and (spec.get("parallelism") or 0) > 10_000
+    if spec.get("completionMode") == "Indexed" and is_large_job:
         yield (
             f"{path}: In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher "
             "than 10^4, Kubernetes might not be able to track completedIndexes when a big number of indexes "
@@ -108,29 +110,29 @@ def service_warnings(obj: Object, old: Object | None) -> list[str]:
             "annotation service.kubernetes.io/topology-aware-hints is deprecated, please use "
             "service.kubernetes.io/topology-mode instead"
         )
-    headless = spec.get("type") == "ClusterIP" and spec.get("clusterIP") == "None"
-    external, is_name = spec.get("externalIPs"), spec.get("type") == "ExternalName"
-    if not headless:
+    is_headless = spec.get("type") == "ClusterIP" and spec.get("clusterIP") == "None"
+    external_ips, is_external_name = spec.get("externalIPs"), spec.get("type") == "ExternalName"
+    if not is_headless:
         for index, text in enumerate(spec.get("clusterIPs") or ()):
             messages += common.ip_warnings(text, f"spec.clusterIPs[{index}]")
     else:
         if spec.get("loadBalancerIP"):
             messages.append("spec.loadBalancerIP is ignored for headless services")
-        if external:
+        if external_ips:
             messages.append("spec.externalIPs is ignored for headless services")
         if spec.get("sessionAffinity") != "None":
             messages.append("spec.SessionAffinity is ignored for headless services")
-    for index, text in enumerate(external or ()):
+    for index, text in enumerate(external_ips or ()):
         messages += common.ip_warnings(text, f"spec.externalIPs[{index}]")
-    if external and not headless and not is_name:
+    if external_ips and not is_headless and not is_external_name:
         messages.append("spec.externalIPs is deprecated and may no longer be implemented in some clusters")
     if spec.get("loadBalancerIP"):
         messages += common.ip_warnings(spec["loadBalancerIP"], "spec.loadBalancerIP")
     for index, text in enumerate(spec.get("loadBalancerSourceRanges") or ()):
         messages += common.cidr_warnings(text, f"spec.loadBalancerSourceRanges[{index}]")
-    if is_name and external:
+    if is_external_name and external_ips:
         messages.append('spec.externalIPs is ignored when spec.type is "ExternalName"')
-    if not is_name and spec.get("externalName"):
+    if not is_external_name and spec.get("externalName"):
         messages.append('spec.externalName is ignored when spec.type is not "ExternalName"')
     if spec.get("trafficDistribution") == "PreferClose":
         messages.append('spec.trafficDistribution: "PreferClose" is deprecated; use "PreferSameZone"')
@@ -176,10 +178,11 @@ def pv_warnings(obj: Object, old: Object | None) -> list[str]:
         messages += common.node_selector_term_warnings(
             term, f"spec.nodeAffinity.required.nodeSelectorTerms[{index}]"
         )
-    for kind in _DEPRECATED_VOLUME_TYPES:
-        if spec.get(kind) is not None:
+    for volume_type in _DEPRECATED_VOLUME_TYPES:
+        if spec.get(volume_type) is not None:
             messages.append(
-                f"spec.{'storageOS' if kind == 'storageos' else kind}: {pods.DEPRECATED_VOLUMES[kind]}"
+                f"spec.{'storageOS' if volume_type == 'storageos' else volume_type}: "
+                f"{pods.DEPRECATED_VOLUMES[volume_type]}"
             )
     return messages
 
@@ -204,11 +207,11 @@ def csi_storage_capacity_warnings(obj: Object, old: Object | None) -> list[str]:
 
 
 def csi_driver_warnings(obj: Object, old: Object | None) -> list[str]:
-    spec, before = obj.get("spec") or {}, (old or {}).get("spec") or {}
+    spec, old_spec = obj.get("spec") or {}, (old or {}).get("spec") or {}
     requests = spec.get("tokenRequests")
     if not requests or spec.get("serviceAccountTokenInSecrets") is not None:
         return []
-    if requests == before.get("tokenRequests"):
+    if requests == old_spec.get("tokenRequests"):
         return []
     return [
         "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to prevent "
@@ -230,9 +233,9 @@ def node_warnings(obj: Object, old: Object | None) -> list[str]:
 
 def service_account_warnings(obj: Object, old: Object | None) -> list[str]:
     key = "kubernetes.io/enforce-mountable-secrets"
-    after = ((obj.get("metadata") or {}).get("annotations") or {}).get(key)
-    before = (((old or {}).get("metadata") or {}).get("annotations") or {}).get(key)
-    if after is None or before is not None:
+    new_value = ((obj.get("metadata") or {}).get("annotations") or {}).get(key)
+    old_value = (((old or {}).get("metadata") or {}).get("annotations") or {}).get(key)
+    if new_value is None or old_value is not None:
         return []
     text = "deprecated in v1.32+; prefer separate namespaces to isolate access to mounted secrets"
     return [f"metadata.annotations[{key}]: {text}"]
@@ -252,11 +255,11 @@ def network_policy_warnings(obj: Object, old: Object | None) -> list[str]:
     for direction, peers in (("ingress", "from"), ("egress", "to")):
         for index, rule in enumerate(spec.get(direction) or ()):
             for number, peer in enumerate(rule.get(peers) or ()):
-                block, base = peer.get("ipBlock"), f"spec.{direction}[{index}].{peers}[{number}].ipBlock"
+                block, item_path = peer.get("ipBlock"), f"spec.{direction}[{index}].{peers}[{number}].ipBlock"
                 if block:
-                    messages += common.cidr_warnings(block.get("cidr") or "", f"{base}.cidr")
+                    messages += common.cidr_warnings(block.get("cidr") or "", f"{item_path}.cidr")
                     for except_index, text in enumerate(block.get("except") or ()):
-                        messages += common.cidr_warnings(text, f"{base}.except[{except_index}]")
+                        messages += common.cidr_warnings(text, f"{item_path}.except[{except_index}]")
     return messages
 
 
@@ -309,15 +312,15 @@ def _ip_warnings(address: str, path: str) -> Iterator[str]:
 
 
 def resource_quota_warnings(obj: Object, old: Object | None) -> list[str]:
-    hard = (obj.get("spec") or {}).get("hard") or {}
+    limits = (obj.get("spec") or {}).get("hard") or {}
     messages = []
     for resource in ("cpu", "memory", "storage", "ephemeral-storage") if old is None else ():
         request, limit = f"requests.{resource}", f"limits.{resource}"
-        if request not in hard and resource in ("cpu", "memory"):
+        if request not in limits and resource in ("cpu", "memory"):
             request = resource
-        if request in hard and limit in hard and quantity.compare(hard[request], hard[limit]) > 0:
+        if request in limits and limit in limits and quantity.compare(limits[request], limits[limit]) > 0:
             messages.append(
-                f"ResourceQuota {request} ({hard[request]}) should be less than {limit} ({hard[limit]})"
+                f"ResourceQuota {request} ({limits[request]}) should be less than {limit} ({limits[limit]})"
             )
     return messages
 

@@ -61,9 +61,9 @@ _WARNING_FREE_SPECS = pod_spec_cache.PassedSpecs()
 _MAX_REPEATED = 32
 
 
-def _cached_spec_warnings(holder: Object, prefix: str) -> list[str]:
-    spec = holder.get("spec") or {}
-    annotations = (holder.get("metadata") or {}).get("annotations") or {}
+def _cached_spec_warnings(parent: Object, prefix: str) -> list[str]:
+    spec = parent.get("spec") or {}
+    annotations = (parent.get("metadata") or {}).get("annotations") or {}
     # Only annotation keys are hashed. Validation has just encoded this spec.
     digest = pod_spec_cache.reuse_spec_hash(spec, *annotations)
     if digest in _WARNING_FREE_SPECS:
@@ -81,12 +81,12 @@ def _spec_warnings(spec: Object, annotations: Object, prefix: str) -> Iterator[s
     if spec.get("affinity"):
         yield from _node_affinity_warnings(spec["affinity"], f"{path}.affinity.nodeAffinity")
     for index, constraint in enumerate(spec.get("topologySpreadConstraints") or ()):
-        base = f"{path}.topologySpreadConstraints[{index}]"
+        item_path = f"{path}.topologySpreadConstraints[{index}]"
         yield from common.deprecated_label_warnings(
-            constraint.get("topologyKey") or "", f"{base}.topologyKey"
+            constraint.get("topologyKey") or "", f"{item_path}.topologyKey"
         )
         if constraint.get("labelSelector") is None:
-            yield f"{base}.labelSelector: {_NO_SELECTOR}"
+            yield f"{item_path}.labelSelector: {_NO_SELECTOR}"
     for key, text in _DEPRECATED_ANNOTATIONS.items() if annotations else ():
         if key in annotations:
             yield f"{prefix}metadata.annotations[{key}]: {text}"
@@ -117,21 +117,23 @@ def _node_affinity_warnings(affinity: Object, path: str) -> Iterator[str]:
     node = affinity.get("nodeAffinity") or {}
     for index, term in enumerate((node.get(_REQUIRED) or {}).get("nodeSelectorTerms") or ()):
         yield from common.node_selector_term_warnings(term, f"{path}.{_REQUIRED}.nodeSelectorTerms[{index}]")
-    for index, weighted in enumerate(node.get(_PREFERRED) or ()):
-        base = f"{path}.{_PREFERRED}[{index}].preference"
-        yield from common.node_selector_term_warnings(weighted.get("preference") or {}, base, values=True)
+    for index, weighted_term in enumerate(node.get(_PREFERRED) or ()):
+        item_path = f"{path}.{_PREFERRED}[{index}].preference"
+        yield from common.node_selector_term_warnings(
+            weighted_term.get("preference") or {}, item_path, values=True
+        )
 
 
 def _pod_affinity_warnings(affinity: Object, path: str) -> Iterator[str]:
-    for kind in ("podAffinity", "podAntiAffinity"):
-        affinity_terms = affinity.get(kind) or {}
+    for affinity_type in ("podAffinity", "podAntiAffinity"):
+        affinity_terms = affinity.get(affinity_type) or {}
         for index, term in enumerate(affinity_terms.get(_REQUIRED) or ()):
             if term.get("labelSelector") is None:
-                yield f"{path}.{kind}.{_REQUIRED}[{index}].labelSelector: {_NO_SELECTOR}"
-        for index, weighted in enumerate(affinity_terms.get(_PREFERRED) or ()):
-            if (weighted.get("podAffinityTerm") or {}).get("labelSelector") is None:
-                base = f"{path}.{kind}.{_PREFERRED}[{index}].podAffinityTerm"
-                yield f"{base}.labelSelector: {_NO_SELECTOR}"
+                yield f"{path}.{affinity_type}.{_REQUIRED}[{index}].labelSelector: {_NO_SELECTOR}"
+        for index, weighted_term in enumerate(affinity_terms.get(_PREFERRED) or ()):
+            if (weighted_term.get("podAffinityTerm") or {}).get("labelSelector") is None:
+                item_path = f"{path}.{affinity_type}.{_PREFERRED}[{index}].podAffinityTerm"
+                yield f"{item_path}.labelSelector: {_NO_SELECTOR}"
 
 
 def _duplicate_warnings(items: list[Object] | tuple[Object, ...], field: str, path: str) -> Iterator[str]:
@@ -154,61 +156,67 @@ def pvc_spec_warnings(spec: Object, path: str) -> Iterator[str]:
 
 def _volume_warnings(volumes: list[Object] | tuple[Object, ...], path: str) -> Iterator[str]:
     for index, volume in enumerate(volumes):
-        for kind, source in volume.items():
+        for volume_type, source in volume.items():
             if source is None:
                 continue
-            if kind in DEPRECATED_VOLUMES:
-                yield f"{path}.volumes[{index}].{_DISPLAY_NAMES.get(kind, kind)}: {DEPRECATED_VOLUMES[kind]}"
-            elif kind == "ephemeral":
+            if volume_type in DEPRECATED_VOLUMES:
+                yield (
+                    f"{path}.volumes[{index}].{_DISPLAY_NAMES.get(volume_type, volume_type)}: "
+                    f"{DEPRECATED_VOLUMES[volume_type]}"
+                )
+            elif volume_type == "ephemeral":
                 template = source.get("volumeClaimTemplate") or {}
-                base = f"{path}.volumes[{index}].ephemeral.volumeClaimTemplate.spec"
-                yield from pvc_spec_warnings(template.get("spec") or {}, base)
+                item_path = f"{path}.volumes[{index}].ephemeral.volumeClaimTemplate.spec"
+                yield from pvc_spec_warnings(template.get("spec") or {}, item_path)
     for volume in volumes:
         yield from volume_paths.volume_path_warnings(volume)
 
 
 def _security_profile_warnings(spec: Object, annotations: Object, prefix: str) -> Iterator[str]:
     """Warns about deprecated seccomp and AppArmor annotations whose fields are unset."""
-    base = f"{prefix}metadata.annotations"
-    of_pod = spec.get("securityContext") or {}
-    if security.SECCOMP_POD in annotations and of_pod.get("seccompProfile") is None:
-        yield f"{base}[{security.SECCOMP_POD}]: {_SECCOMP_WARNING}"
+    annotations_path = f"{prefix}metadata.annotations"
+    pod_context = spec.get("securityContext") or {}
+    if security.SECCOMP_POD in annotations and pod_context.get("seccompProfile") is None:
+        yield f"{annotations_path}[{security.SECCOMP_POD}]: {_SECCOMP_WARNING}"
     for container, _ in security.containers_with_paths(spec, ""):
         security_context = container.get("securityContext") or {}
         key = f"{security.SECCOMP_CONTAINER}{container.get('name')}"
         if key in annotations and security_context.get("seccompProfile") is None:
-            yield f"{base}[{key}]: {_SECCOMP_WARNING}"
+            yield f"{annotations_path}[{key}]: {_SECCOMP_WARNING}"
         key = f"{security.APPARMOR_CONTAINER}{container.get('name')}"
         # For pods, the strategy warns when it converts the annotation.
         if prefix and key in annotations and security_context.get("appArmorProfile") is None:
-            profile = of_pod.get("appArmorProfile")
+            profile = pod_context.get("appArmorProfile")
             if profile is None or profile != security.apparmor_profile_from_annotation(annotations[key]):
-                yield f"{base}[{key}]: {security.APPARMOR_REPLACED}"
+                yield f"{annotations_path}[{key}]: {security.APPARMOR_REPLACED}"
 
 
 def _container_warnings(spec: Object, path: str) -> Iterator[str]:
     ports: list[tuple[str, Object]] = []
-    for container, base in security.containers_with_paths(spec, path):
+    for container, container_path in security.containers_with_paths(spec, path):
         resources = container.get("resources")
         if resources:
             for section in ("limits", "requests"):
                 if resources.get(section):
                     yield from common.fractional_bytes_warnings(
-                        resources[section], _BYTE_RESOURCES, f"{base}.resources.{section}"
+                        resources[section], _BYTE_RESOURCES, f"{container_path}.resources.{section}"
                     )
         variables = container.get("env")
         if variables and len(variables) > 1:
-            yield from _shadowed_env_var_warnings(variables, f"{base}.env")
-        ports += [(f"{base}.ports[{index}]", port) for index, port in enumerate(container.get("ports") or ())]
+            yield from _shadowed_env_var_warnings(variables, f"{container_path}.env")
+        ports += [
+            (f"{container_path}.ports[{index}]", port)
+            for index, port in enumerate(container.get("ports") or ())
+        ]
     ports_by_key: dict[tuple[object, object], list[tuple[str, Object]]] = {}
     for field_path, port in ports:
         yield from _port_warnings(port, field_path, ports_by_key)
     names: dict[str, str] = {}
     for field_path, port in ports:
         name = port.get("name")
-        if name and (first := names.setdefault(name, field_path)) != field_path:
-            message = f'{field_path}: duplicate port name "{name}" with {first}'
-            yield f"{message}, services and probes that select ports by name will use {first}"
+        if name and (first_path := names.setdefault(name, field_path)) != field_path:
+            message = f'{field_path}: duplicate port name "{name}" with {first_path}'
+            yield f"{message}, services and probes that select ports by name will use {first_path}"
 
 
 def _shadowed_env_var_warnings(variables: list[Object], path: str) -> Iterator[str]:
@@ -221,8 +229,8 @@ def _shadowed_env_var_warnings(variables: list[Object], path: str) -> Iterator[s
         if name in seen and (
             variable.get("valueFrom") is not None or value == reference or reference not in value
         ):
-            hidden = f'hides previous definition of "{name}"'
-            yield f"{path}[{index}]: {hidden}, which may be dropped when using apply"
+            shadow_warning = f'hides previous definition of "{name}"'
+            yield f"{path}[{index}]: {shadow_warning}, which may be dropped when using apply"
         seen.add(name)
 
 

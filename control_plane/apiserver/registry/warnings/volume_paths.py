@@ -34,11 +34,11 @@ class _File(NamedTuple):
 def volume_path_warnings(volume: Object) -> Iterator[str]:
     """Yields the warnings for a volume that lists its files."""
     name = volume.get("name")
-    for kind, field in (("configMap", "name"), ("secret", "secretName"), ("downwardAPI", "")):
-        source = volume.get(kind)
+    for volume_type, field in (("configMap", "name"), ("secret", "secretName"), ("downwardAPI", "")):
+        source = volume.get(volume_type)
         if source and source.get("items"):
             yield from _overlap_warnings(
-                name, _source_description(kind, source.get(field)), _item_files(source)
+                name, _source_description(volume_type, source.get(field)), _item_files(source)
             )
     files: list[_File] = []
     for source in (volume.get("projected") or {}).get("sources") or ():
@@ -52,9 +52,9 @@ def _quote(text: str | None) -> str:
     return json.dumps(text or "", ensure_ascii=False)
 
 
-def _source_description(kind: str, name: str | None) -> str:
-    title = kind[0].upper() + kind[1:]
-    return title if kind == "downwardAPI" else f"{title} {_quote(name)}"
+def _source_description(volume_type: str, name: str | None) -> str:
+    title = volume_type[0].upper() + volume_type[1:]
+    return title if volume_type == "downwardAPI" else f"{title} {_quote(name)}"
 
 
 def _volume_file(path: str | None, source: str) -> _File:
@@ -66,9 +66,9 @@ def _item_files(source: Object, title: str = "") -> list[_File]:
 
 
 def _projected_files(source: Object) -> list[_File]:
-    for kind in ("configMap", "secret", "downwardAPI"):
-        if projection := source.get(kind):
-            return _item_files(projection, _source_description(kind, projection.get("name")))
+    for source_type in ("configMap", "secret", "downwardAPI"):
+        if projection := source.get(source_type):
+            return _item_files(projection, _source_description(source_type, projection.get("name")))
     if projection := source.get("serviceAccountToken"):
         return [_volume_file(projection.get("path"), "ServiceAccountToken")]
     if projection := source.get("clusterTrustBundle"):
@@ -85,8 +85,8 @@ def _projected_files(source: Object) -> list[_File]:
 
 def _overlap_warnings(volume: str | None, title: str, files: Sequence[_File]) -> Iterator[str]:
     if len(files) > 1:
-        for later, earlier in sorted(itertools.islice(_overlapping_pairs(files), _MAX_OVERLAPS)):
-            pair = f"{files[later]} with {files[earlier]}"
+        for later_index, earlier_index in sorted(itertools.islice(_overlapping_pairs(files), _MAX_OVERLAPS)):
+            pair = f"{files[later_index]} with {files[earlier_index]}"
             yield f"volume {_quote(volume)} ({title}): overlapping paths: {pair}"
 
 

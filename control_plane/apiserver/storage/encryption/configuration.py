@@ -137,51 +137,52 @@ def validate(config: EncryptionConfiguration) -> Iterator[str]:
     if not config.resources:
         yield "resources: Required value: at least one resources is required"
     names: set[str] = set()
-    covered: set[GroupResource] = set()
+    covered_resources: set[GroupResource] = set()
     for i, entry in enumerate(config.resources):
         field_path = f"resources[{i}]"
         if not entry.resources:
             yield f"{field_path}.resources: Required value: at least one {field_path}.resources is required"
         yield from _validate_no_overlap(entry.resources, f"{field_path}.resources")
-        for j, name in enumerate(entry.resources):
+        for position, name in enumerate(entry.resources):
             problem = _resource_name_error(name)
             if problem:
-                yield f'{field_path}.resources[{j}]: Invalid value: "{name}": {problem}'
+                yield f'{field_path}.resources[{position}]: Invalid value: "{name}": {problem}'
         if not entry.providers:
             yield f"{field_path}.providers: Required value: at least one {field_path}.providers is required"
-        for j, provider in enumerate(entry.providers):
-            yield from _validate_provider(provider, f"{field_path}.providers[{j}]", names)
-        yield from _validate_not_masked(entry.resources, covered)
+        for position, provider in enumerate(entry.providers):
+            yield from _validate_provider(provider, f"{field_path}.providers[{position}]", names)
+        yield from _validate_not_masked(entry.resources, covered_resources)
 
 
-def _validate_not_masked(resources: Sequence[str], covered: set[GroupResource]) -> Iterator[str]:
+def _validate_not_masked(resources: Sequence[str], covered_resources: set[GroupResource]) -> Iterator[str]:
     """An earlier rule for a whole group hides later ones."""
     for name in resources:
         group_resource = parse_group_resource(name)
         for wildcard in ((group_resource[0], "*"), ("*", "*")):
-            if wildcard in covered:
+            if wildcard in covered_resources:
                 yield (
                     f'resource "{format_group_resource(group_resource)}" is masked by earlier rule '
                     f'"{format_group_resource(wildcard)}"'
                 )
                 break
         else:
-            covered.add(group_resource)
+            covered_resources.add(group_resource)
 
 
 def _validate_no_overlap(resources: Sequence[str], field_path: str) -> Iterator[str]:
-    parsed = [parse_group_resource(name) for name in resources]
+    parsed_resources = [parse_group_resource(name) for name in resources]
     resources_text = "[" + ",".join(f'"{name}"' for name in resources) + "]"
-    if len(set(parsed)) < len(parsed):
+    if len(set(parsed_resources)) < len(parsed_resources):
         yield (
             f"{field_path}: Invalid value: {resources_text}: "
             "the same resource cannot be specified multiple times"
         )
-    distinct = set(parsed)
-    for group_resource in distinct:
-        others = distinct - {group_resource}
-        if (group_resource == ("*", "*") and others) or (
-            group_resource[1] == "*" and any(other[0] == group_resource[0] for other in others)
+    distinct_resources = set(parsed_resources)
+    for group_resource in distinct_resources:
+        other_resources = distinct_resources - {group_resource}
+        if (group_resource == ("*", "*") and other_resources) or (
+            group_resource[1] == "*"
+            and any(other_resource[0] == group_resource[0] for other_resource in other_resources)
         ):
             yield f"{field_path}: Invalid value: {resources_text}: {_OVERLAP_MESSAGE}"
             return
@@ -205,12 +206,12 @@ def _resource_name_error(name: str) -> str:
 
 
 def _validate_provider(provider: Provider, field_path: str, names: set[str]) -> Iterator[str]:
-    configured = [name for name in Provider.__struct_fields__ if getattr(provider, name) is not None]
-    if len(configured) != 1:
-        configured_text = "{" + ", ".join(configured) + "}"
+    configured_types = [name for name in Provider.__struct_fields__ if getattr(provider, name) is not None]
+    if len(configured_types) != 1:
+        configured_text = "{" + ", ".join(configured_types) + "}"
         yield (
             f"{field_path}: Invalid value: {configured_text}: "
-            f"{_MULTIPLE_PROVIDERS_MESSAGE if configured else _NO_PROVIDER_MESSAGE}"
+            f"{_MULTIPLE_PROVIDERS_MESSAGE if configured_types else _NO_PROVIDER_MESSAGE}"
         )
     elif provider.kms is not None:
         yield from _validate_kms(provider.kms, f"{field_path}.kms", names)

@@ -65,12 +65,12 @@ def header_error(header: pb.EncryptedObject) -> str:
 
 def read(value: bytes) -> pb.EncryptedObject:
     try:
-        encrypted = pb.EncryptedObject.FromString(value)
+        encrypted_object = pb.EncryptedObject.FromString(value)
     except DecodeError as error:
         raise encryption_at_rest.CipherError(f"proto: {error}") from error
-    if not encrypted.encryptedData:
+    if not encrypted_object.encryptedData:
         raise encryption_at_rest.CipherError("encrypted data is empty")
-    problem = header_error(encrypted)
+    problem = header_error(encrypted_object)
     if problem:
         raise encryption_at_rest.CipherError(problem)
-    return encrypted
+    return encrypted_object

@@ -157,9 +157,9 @@ class Plugin:
                 f'got invalid KMSv2 KeyID hash "{metrics.hash_key_id(response.key_id)}": {problem}'
             )
         else:
-            hashed = metrics.hash_key_id(response.key_id)
+            key_id_hash = metrics.hash_key_id(response.key_id)
             metrics.KEY_ID_STATUS_TIME.labels(
-                self.name, hashed, config_reload_metrics.apiserver_id_hash()
+                self.name, key_id_hash, config_reload_metrics.apiserver_id_hash()
             ).set_to_current_time()
             try:
                 await self._rotate_seed(response.key_id)
@@ -191,12 +191,12 @@ class Plugin:
         except PluginError as error:
             problem = f"failed to encrypt DEK, error: {error}"
         if problem or header.keyID != key_id:
-            before = self.seed.header.keyID if self.seed else ""
+            old_key_id = self.seed.header.keyID if self.seed else ""
             raise PluginError(
                 f'failed to rotate DEK uid="{identifier}", useSeed=true, errGen={problem or "<nil>"}, '
                 f'statusKeyIDHash="{metrics.hash_key_id(key_id)}", '
                 f'encryptKeyIDHash="{metrics.hash_key_id(header.keyID)}", '
-                f'stateKeyIDHash="{metrics.hash_key_id(before)}"'
+                f'stateKeyIDHash="{metrics.hash_key_id(old_key_id)}"'
             )
         self.seed = Seed(
             encryption_at_rest.DerivedKeyGcm(raw), header, encrypted_object.seed_cache_key(header)
@@ -212,7 +212,7 @@ class Plugin:
         Raises: PluginError.
         """
         grpc_method = f"/v2.KeyManagementService/{method}"
-        started = time.perf_counter()
+        start_time = time.perf_counter()
         code = "OK"
         try:
             data = await self._channel.unary(grpc_method, request.SerializeToString(), self._timeout_seconds)
@@ -221,7 +221,7 @@ class Plugin:
             code = error.code.go_name
             raise PluginError(error.go_message, unavailable=code in _UNAVAILABLE_CODES) from error
         finally:
-            elapsed = time.perf_counter() - started
+            elapsed = time.perf_counter() - start_time
             metrics.KMS_LATENCY.labels(self.name, grpc_method, code).observe(elapsed)
 
     def encryption_seed(self) -> Seed:
@@ -256,16 +256,16 @@ class Envelope:
         if seed.fingerprint not in self._cipher_cache:
             self._cache_cipher(seed.fingerprint, seed.cipher)
         self._record_key_id_use(metrics.TO_STORAGE, seed.header.keyID)
-        encrypted = pb.EncryptedObject()
-        encrypted.CopyFrom(seed.header)
-        encrypted.encryptedData = seed.cipher.encrypt(context, value)
-        return encrypted.SerializeToString()
+        envelope = pb.EncryptedObject()
+        envelope.CopyFrom(seed.header)
+        envelope.encryptedData = seed.cipher.encrypt(context, value)
+        return envelope.SerializeToString()
 
     def decrypt(self, context: bytes, value: bytes) -> tuple[bytes, bool]:
         """The value and whether it is stale. Raises CipherError."""
-        encrypted = encrypted_object.read(value)
+        envelope = encrypted_object.read(value)
         seed = self._plugin.seed
-        seed_id = encrypted_object.seed_cache_key(encrypted)
+        seed_id = encrypted_object.seed_cache_key(envelope)
         if seed is not None and seed.fingerprint == seed_id:
             cipher: encryption_at_rest.Cipher = seed.cipher
         elif seed_id in self._cipher_cache:
@@ -275,20 +275,20 @@ class Envelope:
             raise encryption_at_rest.CipherError(
                 f"failed to decrypt DEK, error: KMS provider {self._plugin.name} has not decrypted it"
             )
-        self._record_key_id_use(metrics.FROM_STORAGE, encrypted.keyID)
-        plaintext = cipher.decrypt(context, encrypted.encryptedData)
-        stale = (
-            seed is None or encrypted.keyID != seed.header.keyID or encrypted.encryptedDEKSourceType != _SEED
+        self._record_key_id_use(metrics.FROM_STORAGE, envelope.keyID)
+        plaintext = cipher.decrypt(context, envelope.encryptedData)
+        is_stale = (
+            seed is None or envelope.keyID != seed.header.keyID or envelope.encryptedDEKSourceType != _SEED
         )
-        return plaintext, stale
+        return plaintext, is_stale
 
     async def prefetch_seed(self, value: bytes) -> None:
         """Has the plugin decrypt a value's seed unless it is cached. ``decrypt`` reports any failure."""
         try:
-            encrypted = encrypted_object.read(value)
+            envelope = encrypted_object.read(value)
         except encryption_at_rest.CipherError:
             return
-        seed_id = encrypted_object.seed_cache_key(encrypted)
+        seed_id = encrypted_object.seed_cache_key(envelope)
         seed = self._plugin.seed
         if seed_id in self._cipher_cache or (seed is not None and seed.fingerprint == seed_id):
             return
@@ -298,9 +298,9 @@ class Envelope:
         if pending_decryption is not None:
             await asyncio.shield(pending_decryption)
             return
-        finished = self._pending_decryptions[seed_id] = asyncio.get_running_loop().create_future()
+        done_future = self._pending_decryptions[seed_id] = asyncio.get_running_loop().create_future()
         try:
-            await self._decrypt_seed(encrypted, seed_id)
+            await self._decrypt_seed(envelope, seed_id)
         except (PluginError, ValueError) as error:
             log.error("kms plugin %s: failed to decrypt DEK, error: %s", self._plugin.name, error)
             retry_at = time.monotonic() + _RETRY_DELAY_SECONDS
@@ -310,20 +310,20 @@ class Envelope:
                 self._retry_times[seed_id] = retry_at
         finally:
             del self._pending_decryptions[seed_id]
-            finished.set_result(None)
+            done_future.set_result(None)
 
-    async def _decrypt_seed(self, encrypted: pb.EncryptedObject, seed_id: bytes) -> None:
+    async def _decrypt_seed(self, envelope: pb.EncryptedObject, seed_id: bytes) -> None:
         metrics.CACHE_MISSES.inc()
         request = pb.DecryptRequest(
-            ciphertext=encrypted.encryptedDEKSource, uid=str(uuid.uuid4()), key_id=encrypted.keyID
+            ciphertext=envelope.encryptedDEKSource, uid=str(uuid.uuid4()), key_id=envelope.keyID
         )
-        for name, annotation in encrypted.annotations.items():
+        for name, annotation in envelope.annotations.items():
             request.annotations[name] = annotation
         response = await self._plugin.call("Decrypt", request, pb.DecryptResponse)
         raw: bytes = response.plaintext
-        derived = encrypted.encryptedDEKSourceType == _SEED
+        is_derived = envelope.encryptedDEKSourceType == _SEED
         self._cache_cipher(
-            seed_id, encryption_at_rest.DerivedKeyGcm(raw) if derived else encryption_at_rest.AesGcm(raw)
+            seed_id, encryption_at_rest.DerivedKeyGcm(raw) if is_derived else encryption_at_rest.AesGcm(raw)
         )
 
     def _cache_cipher(self, seed_id: bytes, cipher: encryption_at_rest.Cipher) -> None:

@@ -13,8 +13,8 @@ FROM_STORAGE = "from_storage"
 TO_STORAGE = "to_storage"
 
 
-def _exponential_buckets(first: float, count: int) -> tuple[float, ...]:
-    return tuple(first * 2**index for index in range(count))
+def _exponential_buckets(first_bound: float, count: int) -> tuple[float, ...]:
+    return tuple(first_bound * 2**index for index in range(count))
 
 
 OPERATIONS = Counter(

@@ -32,7 +32,7 @@ class PrefixedProvider:
         self._inner_provider = inner
 
     def encrypt(self, resource: str, context: bytes, value: bytes) -> bytes:
-        started = time.perf_counter()
+        start_time = time.perf_counter()
         try:
             if isinstance(self._inner_provider, Chain):
                 ciphertext = self._inner_provider.encrypt(resource, context, value)
@@ -42,28 +42,28 @@ class PrefixedProvider:
             metrics.OPERATIONS.labels(resource, metrics.TO_STORAGE, self.display_name, "Unknown").inc()
             raise
         metrics.OPERATIONS.labels(resource, metrics.TO_STORAGE, self.display_name, "OK").inc()
-        elapsed = time.perf_counter() - started
+        elapsed = time.perf_counter() - start_time
         metrics.DURATION.labels(metrics.TO_STORAGE, self.display_name).observe(elapsed)
         return self.prefix + ciphertext
 
     def decrypt(self, resource: str, context: bytes, value: bytes) -> Decrypted:
-        started = time.perf_counter()
+        start_time = time.perf_counter()
         ciphertext = value[len(self.prefix) :]
         try:
             if isinstance(self._inner_provider, Chain):
-                decrypted = self._inner_provider.decrypt(resource, context, ciphertext)
+                decrypted_value = self._inner_provider.decrypt(resource, context, ciphertext)
             elif isinstance(self._inner_provider, kms.Envelope):
-                decrypted = Decrypted(*self._inner_provider.decrypt(context, ciphertext))
+                decrypted_value = Decrypted(*self._inner_provider.decrypt(context, ciphertext))
             else:
-                decrypted = Decrypted(self._inner_provider.decrypt(context, ciphertext), False)
+                decrypted_value = Decrypted(self._inner_provider.decrypt(context, ciphertext), False)
         except ValueError:
             if self.prefix:
                 metrics.OPERATIONS.labels(resource, metrics.FROM_STORAGE, self.display_name, "Unknown").inc()
             raise
         metrics.OPERATIONS.labels(resource, metrics.FROM_STORAGE, self.display_name, "OK").inc()
-        elapsed = time.perf_counter() - started
+        elapsed = time.perf_counter() - start_time
         metrics.DURATION.labels(metrics.FROM_STORAGE, self.display_name).observe(elapsed)
-        return decrypted
+        return decrypted_value
 
     def envelope(self) -> kms.Envelope | None:
         return self._inner_provider if isinstance(self._inner_provider, kms.Envelope) else None
@@ -89,14 +89,14 @@ class Chain:
             if not value.startswith(link.prefix):
                 continue
             try:
-                decrypted = link.decrypt(resource, context, value)
+                decrypted_value = link.decrypt(resource, context, value)
             except ValueError as error:
                 # The same provider may come again with other keys.
                 if link.prefix:
                     failures.append(str(error))
                 continue
-            decrypted.stale = decrypted.stale or position > 0
-            return decrypted
+            decrypted_value.stale = decrypted_value.stale or position > 0
+            return decrypted_value
         if failures:
             raise encryption_at_rest.CipherError(
                 failures[0] if len(failures) == 1 else f"[{', '.join(failures)}]"
@@ -132,9 +132,9 @@ def build_rules(config: configuration.EncryptionConfiguration, digest: str) -> R
     links: dict[configuration.GroupResource, list[PrefixedProvider]] = {}
     plugins: list[kms.Plugin] = []
     for entry in config.resources:
-        built = [_build_provider_link(provider, plugins) for provider in entry.providers]
+        provider_links = [_build_provider_link(provider, plugins) for provider in entry.providers]
         for name in entry.resources:
-            links.setdefault(configuration.parse_group_resource(name), []).extend(built)
+            links.setdefault(configuration.parse_group_resource(name), []).extend(provider_links)
     chains = {
         group_resource: Chain(providers, "no matching prefix found")
         for group_resource, providers in links.items()

@@ -56,8 +56,8 @@ class EncryptionTransformer:
             config_reload_metrics.reload_metrics("encryption").record_active_config(
                 self._encryption_rules.config_digest
             )
-            following = config_reload.follow(self._config_path, self.reload_config, self._config_file_stamp)
-            self._reload_task = asyncio.create_task(following, name="encryption-config")
+            reload_loop = config_reload.follow(self._config_path, self.reload_config, self._config_file_stamp)
+            self._reload_task = asyncio.create_task(reload_loop, name="encryption-config")
 
     async def close(self) -> None:
         if self._reload_task is not None:
@@ -142,13 +142,13 @@ class EncryptionTransformer:
             await asyncio.gather(*(plugin.close() for plugin in rules.plugins))
             counters.record_reload("failure")
             return
-        old = self._encryption_rules
+        old_rules = self._encryption_rules
         self._apply_rules(rules)
         log.info("encryption configuration reloaded from %s", self._config_path)
         counters.record_reload("success")
         counters.record_active_config(rules.config_digest)
         self._on_change()
-        await asyncio.gather(*(plugin.close() for plugin in old.plugins))
+        await asyncio.gather(*(plugin.close() for plugin in old_rules.plugins))
 
     async def _wait_for_healthy_plugins(self, rules: providers.Rules) -> bool:
         for plugin in rules.plugins:
@@ -183,12 +183,12 @@ def group_resource_of(key: str) -> configuration.GroupResource | None:
     """Returns a key's (group, resource), or None for internal keys such as allocations."""
     if not key.startswith(_ROOT):
         return None
-    first, _, remainder = key[len(_ROOT) :].partition("/")
-    second_segment, deeper, _ = remainder.partition("/")
+    first_segment, _, remainder = key[len(_ROOT) :].partition("/")
+    second_segment, separator, _ = remainder.partition("/")
     by_prefix = _resources_by_storage_prefix()
-    group_resource = by_prefix.get(f"{first}/{second_segment}") or by_prefix.get(first)
-    if group_resource is None and "." in first and deeper:
-        return first, second_segment  # a custom resource
+    group_resource = by_prefix.get(f"{first_segment}/{second_segment}") or by_prefix.get(first_segment)
+    if group_resource is None and "." in first_segment and separator:
+        return first_segment, second_segment  # a custom resource
     return group_resource
 
 

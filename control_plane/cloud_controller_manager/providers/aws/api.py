@@ -125,10 +125,10 @@ class Api:
 
         Raises: CloudError.
         """
-        ordered = sorted(identities)
+        sorted_ids = sorted(identities)
         results: list[Any] = []
-        for start in range(0, len(ordered), _MAX_FILTER_VALUES):
-            id_filter = {"Name": "instance-id", "Values": ordered[start : start + _MAX_FILTER_VALUES]}
+        for start in range(0, len(sorted_ids), _MAX_FILTER_VALUES):
+            id_filter = {"Name": "instance-id", "Values": sorted_ids[start : start + _MAX_FILTER_VALUES]}
             results += await self.describe_instances(Filters=[id_filter])
         return results
 

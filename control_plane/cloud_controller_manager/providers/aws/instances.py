@@ -80,7 +80,7 @@ class AwsInstances:
 
 
 def _instance_addresses(instance: Any, name: str) -> list[Address]:
-    private = [
+    private_ips = [
         entry["PrivateIpAddress"]
         for interface in sorted(
             instance.get("NetworkInterfaces") or (),
@@ -89,9 +89,9 @@ def _instance_addresses(instance: Any, name: str) -> list[Address]:
         if interface.get("Status") == "in-use"
         for entry in interface.get("PrivateIpAddresses") or ()
     ]
-    if not private and instance.get("PrivateIpAddress"):
-        private = [instance["PrivateIpAddress"]]
-    addresses = [Address("InternalIP", text) for text in private]
+    if not private_ips and instance.get("PrivateIpAddress"):
+        private_ips = [instance["PrivateIpAddress"]]
+    addresses = [Address("InternalIP", text) for text in private_ips]
     if instance.get("PublicIpAddress"):
         addresses.append(Address("ExternalIP", instance["PublicIpAddress"]))
     if instance.get("PrivateDnsName"):

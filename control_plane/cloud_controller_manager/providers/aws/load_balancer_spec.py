@@ -89,8 +89,8 @@ class LoadBalancerSpec(msgspec.Struct, frozen=True, kw_only=True):
 def target_group_prefix(service: str) -> str:
     """Return how the target group names of a Service (``namespace/name``) begin."""
     namespace, _, name = service.partition("/")
-    readable = "".join(letter for letter in f"{namespace[:8]}{name[:8]}" if letter.isalnum())
-    return f"k8s-{readable}-"
+    readable_name = "".join(letter for letter in f"{namespace[:8]}{name[:8]}" if letter.isalnum())
+    return f"k8s-{readable_name}-"
 
 
 def load_balancer_name(service: Object) -> str:
@@ -113,9 +113,9 @@ def read(service: Object) -> LoadBalancerSpec:
         if scheme not in _SCHEMES:
             raise CloudError(f"annotation {PREFIX}scheme: {scheme!r} is neither internal nor internet-facing")
         annotations["internal"] = _SCHEMES[scheme]
-    unknown = sorted(set(annotations) - set(_SUPPORTED_ANNOTATIONS))
-    if unknown:
-        raise CloudError(f"annotation {PREFIX}{unknown[0]} is not supported")
+    unknown_annotations = sorted(set(annotations) - set(_SUPPORTED_ANNOTATIONS))
+    if unknown_annotations:
+        raise CloudError(f"annotation {PREFIX}{unknown_annotations[0]} is not supported")
     if spec.get("loadBalancerIP"):
         raise CloudError("LoadBalancerIP cannot be specified for AWS NLB")
     affinity = spec.get("sessionAffinity") or "None"
@@ -168,10 +168,10 @@ def _build_listeners(spec: Object) -> tuple[Listener, ...]:
         if not port.get("nodePort"):
             raise CloudError("a Service without node ports cannot have an AWS NLB with instances as targets")
         listener = Listener(port=port["port"], protocol=protocol, node_port=port["nodePort"])
-        existing = by_port.get(listener.port)
-        if existing is not None:
+        existing_listener = by_port.get(listener.port)
+        if existing_listener is not None:
             # One listener takes both protocols when they lead to the same node port.
-            if existing.node_port != listener.node_port:
+            if existing_listener.node_port != listener.node_port:
                 raise CloudError(f"port {listener.port} is listed twice, with different node ports")
             listener = msgspec.structs.replace(listener, protocol="TCP_UDP")
         by_port[listener.port] = listener

@@ -50,24 +50,24 @@ class AwsLoadBalancers:
 
     async def _describe_load_balancer(self, name: str) -> Any | None:
         try:
-            balancers = await self._api.list_all(
+            load_balancers = await self._api.list_all(
                 self._api.elbv2, "describe_load_balancers", "LoadBalancers", Names=[name]
             )
         except ApiError as error:
             if error.code in _NOT_FOUND_CODES:
                 return None
             raise
-        return balancers[0] if balancers else None
+        return load_balancers[0] if load_balancers else None
 
     async def get_load_balancer(self, cluster: str, service: Object) -> tuple[Ingress, ...] | None:
-        balancer = await self._describe_load_balancer(load_balancer_spec.load_balancer_name(service))
-        if balancer is not None:
-            return (Ingress(hostname=balancer["DNSName"]),)
+        load_balancer = await self._describe_load_balancer(load_balancer_spec.load_balancer_name(service))
+        if load_balancer is not None:
+            return (Ingress(hostname=load_balancer["DNSName"]),)
         # The controller retries a deletion only while something is found.
         return () if await self._owned_target_group_arns(cluster, service) else None
 
-    async def _target_groups_by_name(self, balancer: Any) -> dict[str, Any]:
-        arn = balancer["LoadBalancerArn"]
+    async def _target_groups_by_name(self, load_balancer: Any) -> dict[str, Any]:
+        arn = load_balancer["LoadBalancerArn"]
         try:
             groups = await self._api.list_all(
                 self._api.elbv2, "describe_target_groups", "TargetGroups", LoadBalancerArn=arn
@@ -83,55 +83,57 @@ class AwsLoadBalancers:
     async def ensure_load_balancer(
         self, cluster: str, service: Object, nodes: Sequence[Object]
     ) -> tuple[Ingress, ...]:
-        desired = load_balancer_spec.read(service)
-        balancer = await self._describe_load_balancer(desired.name)
-        if balancer is not None and (balancer["Scheme"] == "internal") is not desired.internal:
+        lb_spec = load_balancer_spec.read(service)
+        load_balancer = await self._describe_load_balancer(lb_spec.name)
+        if load_balancer is not None and (load_balancer["Scheme"] == "internal") is not lb_spec.internal:
             await self.delete(cluster, service)
-            balancer = None
-        if balancer is None:
-            balancer = await self._create_load_balancer(cluster, desired)
-        await self._set_attributes(balancer, desired)
-        old = await self._target_groups_by_name(balancer)
+            load_balancer = None
+        if load_balancer is None:
+            load_balancer = await self._create_load_balancer(cluster, lb_spec)
+        await self._set_attributes(load_balancer, lb_spec)
+        old_groups = await self._target_groups_by_name(load_balancer)
         groups = {
-            listener: await self._ensure_target_group(cluster, desired, listener, balancer["VpcId"], old)
-            for listener in desired.listeners
+            listener: await self._ensure_target_group(
+                cluster, lb_spec, listener, load_balancer["VpcId"], old_groups
+            )
+            for listener in lb_spec.listeners
         }
-        await self._sync_listeners(balancer, groups, self._resource_tags(cluster, desired))
-        await self._set_targets(desired, groups, nodes)
-        await self._node_security_rules.ensure_rules(self._cluster_id(cluster), desired, balancer)
+        await self._sync_listeners(load_balancer, groups, self._resource_tags(cluster, lb_spec))
+        await self._set_targets(lb_spec, groups, nodes)
+        await self._node_security_rules.ensure_rules(self._cluster_id(cluster), lb_spec, load_balancer)
         in_use = {group["TargetGroupName"] for group in groups.values()}
         await self._delete_target_groups(
-            await self._owned_target_group_arns(cluster, service, known_names=old, in_use=in_use)
+            await self._owned_target_group_arns(cluster, service, known_names=old_groups, in_use=in_use)
         )
-        return (Ingress(hostname=balancer["DNSName"]),)
+        return (Ingress(hostname=load_balancer["DNSName"]),)
 
-    async def _create_load_balancer(self, cluster: str, desired: LoadBalancerSpec) -> Any:
-        subnets = desired.subnets or await self._select_subnets(cluster, internal=desired.internal)
-        placement: dict[str, Any] = {"Subnets": list(subnets)}
-        if desired.addresses:
-            if len(desired.addresses) != len(subnets):
-                counts = f"{len(desired.addresses)} EIP allocations for {len(subnets)} subnets"
+    async def _create_load_balancer(self, cluster: str, lb_spec: LoadBalancerSpec) -> Any:
+        subnets = lb_spec.subnets or await self._select_subnets(cluster, internal=lb_spec.internal)
+        subnet_args: dict[str, Any] = {"Subnets": list(subnets)}
+        if lb_spec.addresses:
+            if len(lb_spec.addresses) != len(subnets):
+                counts = f"{len(lb_spec.addresses)} EIP allocations for {len(subnets)} subnets"
                 raise CloudError(f"error creating load balancer: {counts}")
-            pairs = zip(subnets, desired.addresses, strict=True)
-            placement = {
+            pairs = zip(subnets, lb_spec.addresses, strict=True)
+            subnet_args = {
                 "SubnetMappings": [{"SubnetId": net, "AllocationId": address} for net, address in pairs]
             }
         response = await self._api.call(
             self._api.elbv2.create_load_balancer,
-            Name=desired.name,
+            Name=lb_spec.name,
             Type="network",
-            Scheme="internal" if desired.internal else "internet-facing",
-            Tags=self._resource_tags(cluster, desired),
-            **placement,
+            Scheme="internal" if lb_spec.internal else "internet-facing",
+            Tags=self._resource_tags(cluster, lb_spec),
+            **subnet_args,
         )
         return response["LoadBalancers"][0]
 
-    def _resource_tags(self, cluster: str, desired: LoadBalancerSpec) -> list[dict[str, str]]:
+    def _resource_tags(self, cluster: str, lb_spec: LoadBalancerSpec) -> list[dict[str, str]]:
         tags = {
             **self._api.config.tags,
-            **desired.tags,
+            **lb_spec.tags,
             cluster_tag(self._cluster_id(cluster)): "owned",
-            _SERVICE_TAG: desired.service,
+            _SERVICE_TAG: lb_spec.service,
         }
         return [{"Key": key, "Value": value} for key, value in tags.items()]
 
@@ -161,20 +163,25 @@ class AwsLoadBalancers:
             raise CloudError("could not find any suitable subnets for creating the ELB")
         return tuple(subnet["SubnetId"] for _, subnet in sorted(by_zone.items()))
 
-    async def _set_attributes(self, balancer: Any, desired: LoadBalancerSpec) -> None:
+    async def _set_attributes(self, load_balancer: Any, lb_spec: LoadBalancerSpec) -> None:
         await self._api.call(
             self._api.elbv2.modify_load_balancer_attributes,
-            LoadBalancerArn=balancer["LoadBalancerArn"],
+            LoadBalancerArn=load_balancer["LoadBalancerArn"],
             Attributes=[
-                {"Key": "load_balancing.cross_zone.enabled", "Value": _format_bool(desired.cross_zone)}
+                {"Key": "load_balancing.cross_zone.enabled", "Value": _format_bool(lb_spec.cross_zone)}
             ],
         )
 
     async def _ensure_target_group(
-        self, cluster: str, desired: LoadBalancerSpec, listener: Listener, vpc: str, existing: dict[str, Any]
+        self,
+        cluster: str,
+        lb_spec: LoadBalancerSpec,
+        listener: Listener,
+        vpc: str,
+        existing_groups: dict[str, Any],
     ) -> Any:
-        name = desired.target_group_name(listener)
-        check = desired.health
+        name = lb_spec.target_group_name(listener)
+        check = lb_spec.health
         health: dict[str, Any] = {
             "HealthCheckProtocol": check.protocol,
             "HealthCheckPort": check.port,
@@ -185,7 +192,7 @@ class AwsLoadBalancers:
         }
         if check.path:
             health["HealthCheckPath"] = check.path
-        group = existing.get(name)
+        group = existing_groups.get(name)
         if group is None:
             try:
                 response = await self._api.call(
@@ -195,7 +202,7 @@ class AwsLoadBalancers:
                     Port=listener.node_port,
                     VpcId=vpc,
                     TargetType="instance",
-                    Tags=self._resource_tags(cluster, desired),
+                    Tags=self._resource_tags(cluster, lb_spec),
                     **health,
                 )
             except ApiError as error:
@@ -212,28 +219,28 @@ class AwsLoadBalancers:
             self._api.elbv2.modify_target_group_attributes,
             TargetGroupArn=group["TargetGroupArn"],
             Attributes=[
-                {"Key": "stickiness.enabled", "Value": _format_bool(desired.sticky)},
+                {"Key": "stickiness.enabled", "Value": _format_bool(lb_spec.sticky)},
                 {"Key": "stickiness.type", "Value": "source_ip"},
             ],
         )
         return group
 
     async def _sync_listeners(
-        self, balancer: Any, groups: dict[Listener, Any], tags: list[dict[str, str]]
+        self, load_balancer: Any, groups: dict[Listener, Any], tags: list[dict[str, str]]
     ) -> None:
         """Syncs the listeners and tags them, as the IAM role may only change tagged resources."""
-        existing = await self._api.list_all(
+        existing_listeners = await self._api.list_all(
             self._api.elbv2,
             "describe_listeners",
             "Listeners",
-            LoadBalancerArn=balancer["LoadBalancerArn"],
+            LoadBalancerArn=load_balancer["LoadBalancerArn"],
         )
-        missing = dict(groups)
-        if existing:
+        missing_groups = dict(groups)
+        if existing_listeners:
             # Listeners from older releases have no tags.
-            arns = [entry["ListenerArn"] for entry in existing]
+            arns = [entry["ListenerArn"] for entry in existing_listeners]
             await self._api.call(self._api.elbv2.add_tags, ResourceArns=arns, Tags=tags)
-        for entry in existing:
+        for entry in existing_listeners:
             match = next(
                 (
                     group
@@ -245,17 +252,17 @@ class AwsLoadBalancers:
             if match is None:
                 await self._api.call(self._api.elbv2.delete_listener, ListenerArn=entry["ListenerArn"])
                 continue
-            arn = missing.pop(match)["TargetGroupArn"]
+            arn = missing_groups.pop(match)["TargetGroupArn"]
             if entry["DefaultActions"][0].get("TargetGroupArn") != arn:
                 await self._api.call(
                     self._api.elbv2.modify_listener,
                     ListenerArn=entry["ListenerArn"],
                     DefaultActions=[{"Type": "forward", "TargetGroupArn": arn}],
                 )
-        for listener, group in missing.items():
+        for listener, group in missing_groups.items():
             await self._api.call(
                 self._api.elbv2.create_listener,
-                LoadBalancerArn=balancer["LoadBalancerArn"],
+                LoadBalancerArn=load_balancer["LoadBalancerArn"],
                 Protocol=listener.protocol,
                 Port=listener.port,
                 DefaultActions=[{"Type": "forward", "TargetGroupArn": group["TargetGroupArn"]}],
@@ -265,30 +272,30 @@ class AwsLoadBalancers:
     # -- targets
 
     async def update_nodes(self, cluster: str, service: Object, nodes: Sequence[Object]) -> None:
-        desired = load_balancer_spec.read(service)
-        balancer = await self._describe_load_balancer(desired.name)
-        if balancer is None:
+        lb_spec = load_balancer_spec.read(service)
+        load_balancer = await self._describe_load_balancer(lb_spec.name)
+        if load_balancer is None:
             await self.ensure_load_balancer(cluster, service, nodes)
             return
-        existing = await self._target_groups_by_name(balancer)
+        existing_groups = await self._target_groups_by_name(load_balancer)
         groups = {
-            listener: existing[desired.target_group_name(listener)]
-            for listener in desired.listeners
-            if desired.target_group_name(listener) in existing
+            listener: existing_groups[lb_spec.target_group_name(listener)]
+            for listener in lb_spec.listeners
+            if lb_spec.target_group_name(listener) in existing_groups
         }
-        await self._set_targets(desired, groups, nodes)
-        await self._node_security_rules.ensure_rules(self._cluster_id(cluster), desired, balancer)
+        await self._set_targets(lb_spec, groups, nodes)
+        await self._node_security_rules.ensure_rules(self._cluster_id(cluster), lb_spec, load_balancer)
 
     async def _set_targets(
-        self, desired: LoadBalancerSpec, groups: dict[Listener, Any], nodes: Sequence[Object]
+        self, lb_spec: LoadBalancerSpec, groups: dict[Listener, Any], nodes: Sequence[Object]
     ) -> None:
         """Registers the nodes' running instances as targets. AWS would reject stopped ones."""
         instance_ids = {
             instance_id(node)
             for node in nodes
-            if instance_id(node) and desired.node_labels.items() <= meta.labels_of(node).items()
+            if instance_id(node) and lb_spec.node_labels.items() <= meta.labels_of(node).items()
         }
-        running = {
+        running_ids = {
             instance["InstanceId"]
             for instance in await self._api.instances_by_id(instance_ids)
             if instance["State"]["Name"] == "running"
@@ -296,29 +303,31 @@ class AwsLoadBalancers:
         for listener, group in groups.items():
             arn = group["TargetGroupArn"]
             response = await self._api.call(self._api.elbv2.describe_target_health, TargetGroupArn=arn)
-            registered = {
+            registered_ids = {
                 entry["Target"]["Id"]
                 for entry in response["TargetHealthDescriptions"]
                 if entry.get("TargetHealth", {}).get("State") != "draining"
             }
-            for method, changed in (
-                (self._api.elbv2.register_targets, running - registered),
-                (self._api.elbv2.deregister_targets, registered - running),
+            for method, changed_ids in (
+                (self._api.elbv2.register_targets, running_ids - registered_ids),
+                (self._api.elbv2.deregister_targets, registered_ids - running_ids),
             ):
-                if changed:
-                    targets = [{"Id": target_id, "Port": listener.node_port} for target_id in sorted(changed)]
+                if changed_ids:
+                    targets = [
+                        {"Id": target_id, "Port": listener.node_port} for target_id in sorted(changed_ids)
+                    ]
                     await self._api.call(method, TargetGroupArn=arn, Targets=targets)
 
     # -- removing
 
     async def delete(self, cluster: str, service: Object) -> None:
         name = load_balancer_spec.load_balancer_name(service)
-        balancer = await self._describe_load_balancer(name)
+        load_balancer = await self._describe_load_balancer(name)
         known_names: Collection[str] = ()
-        if balancer is not None:
-            known_names = await self._target_groups_by_name(balancer)
+        if load_balancer is not None:
+            known_names = await self._target_groups_by_name(load_balancer)
             await self._api.call(
-                self._api.elbv2.delete_load_balancer, LoadBalancerArn=balancer["LoadBalancerArn"]
+                self._api.elbv2.delete_load_balancer, LoadBalancerArn=load_balancer["LoadBalancerArn"]
             )
         await self._node_security_rules.remove(self._cluster_id(cluster), name)
         await self._delete_target_groups(

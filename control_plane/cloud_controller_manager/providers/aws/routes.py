@@ -51,9 +51,9 @@ class AwsRoutes:
                 name=f"{cluster}-{network}",
                 node=names.get(target, ""),
                 destination=network,
-                blackhole=blackhole,
+                blackhole=is_blackhole,
             )
-            for (network, target), blackhole in sorted(routes.items())
+            for (network, target), is_blackhole in sorted(routes.items())
         )
 
     async def create(self, cluster: str, route: Route, node: Object) -> None:

@@ -40,8 +40,11 @@ class Rule(msgspec.Struct, frozen=True, order=True):
         """Report whether this rule allows all traffic that ``other`` allows."""
         if (self.protocol, self.port) != (other.protocol, other.port):
             return False
-        outer, inner = ipaddress.ip_network(self.network), ipaddress.ip_network(other.network)
-        return inner.network_address in outer and inner.broadcast_address in outer
+        outer_network, inner_network = ipaddress.ip_network(self.network), ipaddress.ip_network(other.network)
+        return (
+            inner_network.network_address in outer_network
+            and inner_network.broadcast_address in outer_network
+        )
 
     def to_ip_permission(self) -> dict[str, Any]:
         return {
@@ -94,15 +97,18 @@ class NodeRules:
         response = await self._api.call(self._api.ec2.describe_subnets, SubnetIds=zones)
         networks = [subnet["CidrBlock"] for subnet in response["Subnets"]]
         group = await self._find_security_group(identity)
-        existing = _existing_rules(group, lb_spec.name)
-        desired = desired_rules(lb_spec, networks)
-        allowed, required = {rule.key for rule in existing}, {rule.key for rule in desired}
-        missing = {rule for rule in desired if rule.key not in allowed}
-        stale = {rule for rule in existing if rule.key not in required}
+        existing_rules = _existing_rules(group, lb_spec.name)
+        expected_rules = desired_rules(lb_spec, networks)
+        allowed_keys, required_keys = (
+            {rule.key for rule in existing_rules},
+            {rule.key for rule in expected_rules},
+        )
+        missing_rules = {rule for rule in expected_rules if rule.key not in allowed_keys}
+        stale_rules = {rule for rule in existing_rules if rule.key not in required_keys}
         # Adding first keeps traffic flowing, but a full group needs the stale rules' capacity.
-        complete = await self._authorize_ingress(group, missing)
-        await self._revoke_ingress(group, stale)
-        if not complete and not (stale and await self._authorize_ingress(group, missing)):
+        is_complete = await self._authorize_ingress(group, missing_rules)
+        await self._revoke_ingress(group, stale_rules)
+        if not is_complete and not (stale_rules and await self._authorize_ingress(group, missing_rules)):
             raise CloudError(
                 f"security group {group['GroupId']} has reached its quota of inbound rules; request a higher "
                 "quota (L-0EA8095F of Amazon VPC), or use fewer ports or loadBalancerSourceRanges"

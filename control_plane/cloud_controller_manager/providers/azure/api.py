@@ -83,23 +83,25 @@ class Api:
 
     # -- calls
 
-    def _send_request(self, verb: str, url: str, version: str, body: Any, headers: dict[str, str]) -> Any:
+    def _send_request(self, method: str, url: str, version: str, body: Any, headers: dict[str, str]) -> Any:
         parameters = {"api-version": version} if version else {}
-        request = HttpRequest(verb, url, params=parameters, json=body, headers=headers)
+        request = HttpRequest(method, url, params=parameters, json=body, headers=headers)
         request.url = self._client.format_url(request.url)
         result = self._client.send_request(request, _return_pipeline_response=True)
         response = result.http_response
         if response.status_code >= 400:
             raise HttpResponseError(response=response)
-        if verb in ("PUT", "DELETE"):
-            polling = ARMPolling(timeout=_POLL_SECONDS)
-            poller = LROPoller(self._client, result, lambda last: last.http_response, polling)
+        if method in ("PUT", "DELETE"):
+            polling_method = ARMPolling(timeout=_POLL_SECONDS)
+            poller = LROPoller(
+                self._client, result, lambda last_response: last_response.http_response, polling_method
+            )
             response = poller.result()  # None if the operation has no result.
         return response.json() if response is not None and response.text() else None
 
     async def _call(
         self,
-        verb: str,
+        method: str,
         url: str,
         version: str,
         body: Any = None,
@@ -110,7 +112,7 @@ class Api:
         Raises: ApiError, CloudError.
         """
         try:
-            return await asyncio.to_thread(self._send_request, verb, url, version, body, headers or {})
+            return await asyncio.to_thread(self._send_request, method, url, version, body, headers or {})
         except HttpResponseError as error:
             if error.status_code is None:  # No access token could be obtained.
                 raise CloudError(f"the request to Azure failed: {_single_line(error.message)}") from error

@@ -132,10 +132,10 @@ _REQUIRED_SETTINGS = ("subscriptionId", "resourceGroup", "location", "vnetName",
 
 
 def _validation_error(config: Config) -> str:
-    for name, allowed in _CHOICES.items():
+    for name, allowed_values in _CHOICES.items():
         value = getattr(config, name)
-        if value.lower() not in allowed:
-            return f"{name}: {value!r} is not supported, only {', '.join(filter(None, allowed))}"
+        if value.lower() not in allowed_values:
+            return f"{name}: {value!r} is not supported, only {', '.join(filter(None, allowed_values))}"
     for name in _REQUIRED_SETTINGS:
         if not getattr(config, name):
             return f"{name} is missing"

@@ -98,30 +98,30 @@ class AzureInstances:
         Raises: CloudError.
         """
         interfaces = machine["properties"]["networkProfile"]["networkInterfaces"]
-        primary = next(
+        primary_interface = next(
             (interface for interface in interfaces if (interface.get("properties") or {}).get("primary")),
             interfaces[0] if len(interfaces) == 1 else None,
         )
-        if primary is None:
+        if primary_interface is None:
             raise CloudError(f"failed to find a primary nic for the vm. vmname={machine['name']!r}")
-        if "/virtualmachinescalesets/" in primary["id"].lower():
-            interface = await self._api.get(primary["id"], SCALE_SET_NETWORK_API_VERSION)
+        if "/virtualmachinescalesets/" in primary_interface["id"].lower():
+            interface = await self._api.get(primary_interface["id"], SCALE_SET_NETWORK_API_VERSION)
         else:
-            interface = await self._api.get(primary["id"])
+            interface = await self._api.get(primary_interface["id"])
         if interface is None:
-            raise CloudError(f"network interface {primary['id']} no longer exists")
+            raise CloudError(f"network interface {primary_interface['id']} no longer exists")
         addresses = [Address("Hostname", name)]
         for entry in interface["properties"].get("ipConfigurations") or ():
             settings = entry["properties"]
             if settings.get("privateIPAddress"):
                 addresses.append(Address("InternalIP", settings["privateIPAddress"]))
             if settings.get("publicIPAddress"):
-                public = settings["publicIPAddress"]["id"]
-                scale_set = "/virtualmachinescalesets/" in public.lower()
+                public_ip_id = settings["publicIPAddress"]["id"]
+                scale_set = "/virtualmachinescalesets/" in public_ip_id.lower()
                 address = await (
-                    self._api.get(public, SCALE_SET_NETWORK_API_VERSION)
+                    self._api.get(public_ip_id, SCALE_SET_NETWORK_API_VERSION)
                     if scale_set
-                    else self._api.get(public)
+                    else self._api.get(public_ip_id)
                 )
                 text = ((address or {}).get("properties") or {}).get("ipAddress")
                 if text:
@@ -140,5 +140,5 @@ class AzureInstances:
             machine = await self._find_vm(node)
         except NoSuchMachine:
             return False
-        view = machine["properties"].get("instanceView") or {}
-        return any(status.get("code") in _SHUT_DOWN for status in view.get("statuses") or ())
+        instance_view = machine["properties"].get("instanceView") or {}
+        return any(status.get("code") in _SHUT_DOWN for status in instance_view.get("statuses") or ())

@@ -95,7 +95,7 @@ class LoadBalancerSpec(msgspec.Struct, frozen=True, kw_only=True):
         """Returns the security rules for the frontend address by name, without priorities."""
         result: dict[str, dict[str, Any]] = {}
         for protocol in dict.fromkeys(port.protocol for port in self.ports):
-            numbers = sorted(port.port for port in self.ports if port.protocol == protocol)
+            port_numbers = sorted(port.port for port in self.ports if port.protocol == protocol)
             for source in self.sources:
                 source_name = source.replace("/", "_")
                 result[f"{self.name}-{protocol}-{source_name}"] = {
@@ -105,7 +105,7 @@ class LoadBalancerSpec(msgspec.Struct, frozen=True, kw_only=True):
                     "direction": "Inbound",
                     "sourcePortRange": "*",
                     "sourceAddressPrefix": source,
-                    "destinationPortRanges": [str(number) for number in numbers],
+                    "destinationPortRanges": [str(port_number) for port_number in port_numbers],
                     "destinationAddressPrefix": address,
                 }
         if self.deny_others:
@@ -127,8 +127,12 @@ def read(service: Object, config: Config) -> LoadBalancerSpec:
     spec = service.get("spec") or {}
     annotations = meta.annotations_of(service)
     for name in sorted(annotations):
-        azures = name.startswith((PREFIX, "service.beta.kubernetes.io/port_"))
-        if azures and name not in _SUPPORTED_ANNOTATIONS and not probes.is_probe_annotation(name):
+        is_azure_annotation = name.startswith((PREFIX, "service.beta.kubernetes.io/port_"))
+        if (
+            is_azure_annotation
+            and name not in _SUPPORTED_ANNOTATIONS
+            and not probes.is_probe_annotation(name)
+        ):
             raise CloudError(f"annotation {name} is not supported")
     service_options.require_ipv4(service, "Azure")
     ports = service_options.parse_ports(service, "Azure")
@@ -142,13 +146,13 @@ def read(service: Object, config: Config) -> LoadBalancerSpec:
         raise CloudError(
             "a Service without node ports needs clusterServiceLoadBalancerHealthProbeMode: shared"
         )
-    internal = service_options.boolean_annotation(annotations, _INTERNAL)
+    is_internal = service_options.boolean_annotation(annotations, _INTERNAL)
     sources = (
         *service_options.source_ranges(service, also=_RANGES),
         *service_options.split_comma_list(annotations.get(_TAGS, "")),
     )
     subnet = annotations.get(_SUBNET, "") or config.subnetName
-    if internal and not subnet:
+    if is_internal and not subnet:
         raise CloudError("an internal load balancer needs subnetName in the cloud configuration")
     address = annotations.get(_ADDRESS, "") or str(spec.get("loadBalancerIP") or "")
     try:
@@ -159,12 +163,12 @@ def read(service: Object, config: Config) -> LoadBalancerSpec:
     return LoadBalancerSpec(
         name=service_options.load_balancer_name(service),
         service=service_options.namespaced_name(service),
-        internal=internal,
+        internal=is_internal,
         subnet=subnet,
         ports=ports,
         checks=checks,
         # Azure's default rules allow the virtual network, but the nodes' group may override them.
-        sources=sources or (("VirtualNetwork",) if internal else ("Internet",)),
+        sources=sources or (("VirtualNetwork",) if is_internal else ("Internet",)),
         deny_others=service_options.boolean_annotation(annotations, _DENY),
         sticky=service_options.has_client_ip_affinity(service),
         disable_snat=config.disableOutboundSNAT,
@@ -176,11 +180,11 @@ def read(service: Object, config: Config) -> LoadBalancerSpec:
 
 
 def _parse_int_annotation(
-    annotations: Mapping[str, str], name: str, default: int, low: int, high: int
+    annotations: Mapping[str, str], name: str, default: int, minimum: int, maximum: int
 ) -> int:
     text = annotations.get(name, str(default))
-    if not (text.isascii() and text.isdigit() and low <= int(text) <= high):
-        raise CloudError(f"annotation {name}: {text!r} is not a number from {low} to {high}")
+    if not (text.isascii() and text.isdigit() and minimum <= int(text) <= maximum):
+        raise CloudError(f"annotation {name}: {text!r} is not a number from {minimum} to {maximum}")
     return int(text)
 
 
@@ -192,15 +196,15 @@ def assign_priorities(existing: Mapping[str, int], names: list[str]) -> dict[str
     Raises: CloudError if no priority is free.
     """
     used_priorities = set(existing.values())
-    assigned = {}
+    assigned_priorities = {}
     for name in names:
         if name in existing:
-            assigned[name] = existing[name]
+            assigned_priorities[name] = existing[name]
             continue
         numbers = range(4095, 499, -1) if name.endswith("-deny_all") else range(500, 4096)
-        free = next((number for number in numbers if number not in used_priorities), None)
-        if free is None:
+        free_priority = next((number for number in numbers if number not in used_priorities), None)
+        if free_priority is None:
             raise CloudError("securityGroup priorities are exhausted")
-        used_priorities.add(free)
-        assigned[name] = free
-    return assigned
+        used_priorities.add(free_priority)
+        assigned_priorities[name] = free_priority
+    return assigned_priorities

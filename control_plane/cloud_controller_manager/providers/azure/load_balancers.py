@@ -53,20 +53,20 @@ class AzureLoadBalancers:
 
     async def get_load_balancer(self, cluster: str, service: Object) -> tuple[Ingress, ...] | None:
         name = service_options.load_balancer_name(service)
-        for internal in (False, True):
-            balancer = await self._api.get(self._load_balancer_id(cluster, internal=internal))
+        for is_internal in (False, True):
+            load_balancer = await self._api.get(self._load_balancer_id(cluster, internal=is_internal))
             frontend = _find_entry_by_name(
-                (balancer or {}).get("properties") or {}, "frontendIPConfigurations", name
+                (load_balancer or {}).get("properties") or {}, "frontendIPConfigurations", name
             )
             if frontend is not None:
                 return (Ingress(ip=await self._frontend_ip(frontend)),)
         return () if await self._api.get(self._managed_public_ip_id(cluster, name)) is not None else None
 
     async def _frontend_ip(self, frontend: Any) -> str:
-        public = frontend["properties"].get("publicIPAddress")
-        if public is None:
+        public_ip_ref = frontend["properties"].get("publicIPAddress")
+        if public_ip_ref is None:
             return str(frontend["properties"].get("privateIPAddress") or "")
-        public_ip = await self._api.get(public["id"])
+        public_ip = await self._api.get(public_ip_ref["id"])
         return str(((public_ip or {}).get("properties") or {}).get("ipAddress") or "")
 
     # -- making
@@ -74,70 +74,72 @@ class AzureLoadBalancers:
     async def ensure_load_balancer(
         self, cluster: str, service: Object, nodes: Sequence[Object]
     ) -> tuple[Ingress, ...]:
-        desired = load_balancer_spec.read(service, self._config)
+        lb_spec = load_balancer_spec.read(service, self._config)
         async with self._lock:
             # The Service may have switched between internal and public.
             await self._remove_service_entries(
-                self._load_balancer_id(cluster, internal=not desired.internal), desired.name
+                self._load_balancer_id(cluster, internal=not lb_spec.internal), lb_spec.name
             )
-            public = "" if desired.internal else await self._ensure_public_ip(cluster, desired)
-            identity = self._load_balancer_id(cluster, internal=desired.internal)
-            balancer = await self._write_service_entries(cluster, identity, desired, public)
-            if public != self._managed_public_ip_id(cluster, desired.name):
-                await self._api.delete(self._managed_public_ip_id(cluster, desired.name))
+            public_ip_id = "" if lb_spec.internal else await self._ensure_public_ip(cluster, lb_spec)
+            identity = self._load_balancer_id(cluster, internal=lb_spec.internal)
+            load_balancer = await self._write_service_entries(cluster, identity, lb_spec, public_ip_id)
+            if public_ip_id != self._managed_public_ip_id(cluster, lb_spec.name):
+                await self._api.delete(self._managed_public_ip_id(cluster, lb_spec.name))
             await self._sync_backend_pool(f"{identity}/backendAddressPools/{cluster}", nodes)
-            frontend = _find_entry_by_name(balancer["properties"], "frontendIPConfigurations", desired.name)
+            frontend = _find_entry_by_name(
+                load_balancer["properties"], "frontendIPConfigurations", lb_spec.name
+            )
             address = await self._frontend_ip(frontend)
             if not address:
-                raise CloudError(f"frontend {desired.name} has no address yet", retry_after=5.0)
-            await self._sync_security_rules(desired.name, desired.security_rules(address))
+                raise CloudError(f"frontend {lb_spec.name} has no address yet", retry_after=5.0)
+            await self._sync_security_rules(lb_spec.name, lb_spec.security_rules(address))
         return (Ingress(ip=address),)
 
-    async def _ensure_public_ip(self, cluster: str, desired: LoadBalancerSpec) -> str:
+    async def _ensure_public_ip(self, cluster: str, lb_spec: LoadBalancerSpec) -> str:
         """Returns the ID of the requested public IP, or else of one that we create.
 
         Raises: CloudError.
         """
-        if desired.public_name:
-            identity = self._config.public_ip_id(desired.public_name)
+        if lb_spec.public_name:
+            identity = self._config.public_ip_id(lb_spec.public_name)
             if await self._api.get(identity) is None:
                 raise CloudError(f"the public IP address {identity} does not exist")
             return identity
-        if desired.address:
+        if lb_spec.address:
             list_path = self._config.public_ip_id("").rstrip("/")
             for public_ip in await self._api.list_all(list_path, NETWORK_API_VERSION):
-                if public_ip["properties"].get("ipAddress") == desired.address:
+                if public_ip["properties"].get("ipAddress") == lb_spec.address:
                     return str(public_ip["id"])
             raise CloudError(
-                f"user supplied IP Address {desired.address} was not found in resource group "
+                f"user supplied IP Address {lb_spec.address} was not found in resource group "
                 f"{self._config.loadBalancerResourceGroup or self._config.resourceGroup}"
             )
-        identity = self._managed_public_ip_id(cluster, desired.name)
+        identity = self._managed_public_ip_id(cluster, lb_spec.name)
         settings: dict[str, Any] = {"publicIPAllocationMethod": "Static", "publicIPAddressVersion": "IPv4"}
-        if desired.label:
-            settings["dnsSettings"] = {"domainNameLabel": desired.label}
+        if lb_spec.label:
+            settings["dnsSettings"] = {"domainNameLabel": lb_spec.label}
         body = {
             "location": self._config.location,
             "sku": {"name": "Standard"},
-            "tags": {**self._config.tagsMap, _SERVICE_TAG: desired.service, _CLUSTER_TAG: cluster},
+            "tags": {**self._config.tagsMap, _SERVICE_TAG: lb_spec.service, _CLUSTER_TAG: cluster},
             "properties": settings,
         }
-        existing = await self._api.get(identity)
-        label = ((existing or {}).get("properties") or {}).get("dnsSettings")
+        existing_ip = await self._api.get(identity)
+        dns_settings = ((existing_ip or {}).get("properties") or {}).get("dnsSettings")
         if (
-            existing is None
-            or not _has_desired_fields(existing, body)
-            or bool(label) is not bool(desired.label)
+            existing_ip is None
+            or not _has_desired_fields(existing_ip, body)
+            or bool(dns_settings) is not bool(lb_spec.label)
         ):
             await self._api.put(identity, body)
         return identity
 
     async def _write_service_entries(
-        self, cluster: str, identity: str, desired: LoadBalancerSpec, public: str
+        self, cluster: str, identity: str, lb_spec: LoadBalancerSpec, public_ip_id: str
     ) -> Any:
         """Writes the Service's entries to the load balancer and returns it."""
-        existing = await self._api.get(identity)
-        balancer = existing or {
+        existing_balancer = await self._api.get(identity)
+        load_balancer = existing_balancer or {
             "location": self._config.location,
             "sku": {"name": "Standard"},
             "tags": {**self._config.tagsMap, _CLUSTER_TAG: cluster},
@@ -145,45 +147,45 @@ class AzureLoadBalancers:
         }
         pool = f"{identity}/backendAddressPools/{cluster}"
         parts = {
-            "frontendIPConfigurations": [self._frontend_ip_config(desired, public)],
-            "loadBalancingRules": desired.load_balancing_rules(identity, pool),
-            "probes": list(desired.probes().values()),
+            "frontendIPConfigurations": [self._frontend_ip_config(lb_spec, public_ip_id)],
+            "loadBalancingRules": lb_spec.load_balancing_rules(identity, pool),
+            "probes": list(lb_spec.probes().values()),
         }
-        properties = dict(balancer["properties"])
+        properties = dict(load_balancer["properties"])
         pools = properties.get("backendAddressPools") or []
         is_current = _find_entry_by_name(properties, "backendAddressPools", cluster) is not None
         if not is_current:
             properties["backendAddressPools"] = [*pools, {"name": cluster}]
-        for kind, own_entries in parts.items():
-            entries = properties.get(kind) or []
-            before = [entry for entry in entries if desired.owns_entry(entry["name"])]
-            if len(before) == len(own_entries) and _has_desired_fields(before, own_entries):
+        for section, own_entries in parts.items():
+            entries = properties.get(section) or []
+            old_entries = [entry for entry in entries if lb_spec.owns_entry(entry["name"])]
+            if len(old_entries) == len(own_entries) and _has_desired_fields(old_entries, own_entries):
                 continue
             is_current = False
-            other_entries = [entry for entry in entries if not desired.owns_entry(entry["name"])]
-            properties[kind] = [*other_entries, *own_entries]
-        if existing is not None and is_current:
-            return existing
+            other_entries = [entry for entry in entries if not lb_spec.owns_entry(entry["name"])]
+            properties[section] = [*other_entries, *own_entries]
+        if existing_balancer is not None and is_current:
+            return existing_balancer
         return await self._api.put(
-            identity, {**balancer, "properties": properties}, etag=balancer.get("etag", "")
+            identity, {**load_balancer, "properties": properties}, etag=load_balancer.get("etag", "")
         )
 
-    def _frontend_ip_config(self, desired: LoadBalancerSpec, public: str) -> dict[str, Any]:
-        if public:
-            return {"name": desired.name, "properties": {"publicIPAddress": {"id": public}}}
+    def _frontend_ip_config(self, lb_spec: LoadBalancerSpec, public_ip_id: str) -> dict[str, Any]:
+        if public_ip_id:
+            return {"name": lb_spec.name, "properties": {"publicIPAddress": {"id": public_ip_id}}}
         settings: dict[str, Any] = {
-            "subnet": {"id": f"{self._config.virtual_network_id}/subnets/{desired.subnet}"},
-            "privateIPAllocationMethod": "Static" if desired.address else "Dynamic",
+            "subnet": {"id": f"{self._config.virtual_network_id}/subnets/{lb_spec.subnet}"},
+            "privateIPAllocationMethod": "Static" if lb_spec.address else "Dynamic",
         }
-        if desired.address:
-            settings["privateIPAddress"] = desired.address
-        return {"name": desired.name, "properties": settings}
+        if lb_spec.address:
+            settings["privateIPAddress"] = lb_spec.address
+        return {"name": lb_spec.name, "properties": settings}
 
     # -- nodes
 
     async def update_nodes(self, cluster: str, service: Object, nodes: Sequence[Object]) -> None:
-        desired = load_balancer_spec.read(service, self._config)
-        identity = self._load_balancer_id(cluster, internal=desired.internal)
+        lb_spec = load_balancer_spec.read(service, self._config)
+        identity = self._load_balancer_id(cluster, internal=lb_spec.internal)
         if await self._api.get(identity) is None:
             await self.ensure_load_balancer(cluster, service, nodes)
             return
@@ -197,10 +199,10 @@ class AzureLoadBalancers:
             if internal_address(node)
             and not (self._config.excludeMasterFromStandardLB and _CONTROL_PLANE in meta.labels_of(node))
         }
-        existing = await self._api.get(identity)
-        if existing is None:
+        existing_pool = await self._api.get(identity)
+        if existing_pool is None:
             raise CloudError(f"backend pool {identity} no longer exists")
-        entries = existing["properties"].get("loadBalancerBackendAddresses") or ()
+        entries = existing_pool["properties"].get("loadBalancerBackendAddresses") or ()
         if {entry["name"]: entry["properties"].get("ipAddress") for entry in entries} == members:
             return
         network = {"id": self._config.virtual_network_id}
@@ -209,7 +211,7 @@ class AzureLoadBalancers:
             for name, address in sorted(members.items())
         ]
         body = {"properties": {"loadBalancerBackendAddresses": addresses}}
-        await self._api.put(identity, body, etag=existing.get("etag", ""))
+        await self._api.put(identity, body, etag=existing_pool.get("etag", ""))
 
     async def _sync_security_rules(self, name: str, rules: dict[str, dict[str, Any]]) -> None:
         """Replaces the Service's rules in the nodes' security group."""
@@ -217,20 +219,20 @@ class AzureLoadBalancers:
         group = await self._api.get(group_id)
         if group is None:
             raise CloudError(f"the network security group {group_id} does not exist")
-        existing = {
+        existing_rules = {
             rule["name"]: rule["properties"] for rule in group["properties"].get("securityRules") or ()
         }
-        for rule_name in existing:
+        for rule_name in existing_rules:
             if rule_name.startswith(f"{name}-") and rule_name not in rules:
                 await self._api.delete(f"{group_id}/securityRules/{rule_name}")
         used_priorities = {
             rule: settings["priority"]
-            for rule, settings in existing.items()
+            for rule, settings in existing_rules.items()
             if settings.get("direction") == "Inbound"
         }
         for rule_name, priority in load_balancer_spec.assign_priorities(used_priorities, list(rules)).items():
             body = {**rules[rule_name], "priority": priority}
-            if rule_name not in existing or not _has_desired_fields(existing[rule_name], body):
+            if rule_name not in existing_rules or not _has_desired_fields(existing_rules[rule_name], body):
                 await self._api.put(f"{group_id}/securityRules/{rule_name}", {"properties": body})
 
     # -- removing
@@ -239,49 +241,53 @@ class AzureLoadBalancers:
         name = service_options.load_balancer_name(service)
         async with self._lock:
             await self._sync_security_rules(name, {})
-            for internal in (False, True):
-                await self._remove_service_entries(self._load_balancer_id(cluster, internal=internal), name)
+            for is_internal in (False, True):
+                await self._remove_service_entries(
+                    self._load_balancer_id(cluster, internal=is_internal), name
+                )
             await self._api.delete(self._managed_public_ip_id(cluster, name))
 
     async def _remove_service_entries(self, identity: str, name: str) -> None:
         """Removes a Service's entries, and deletes the load balancer if no frontend remains."""
-        balancer = await self._api.get(identity)
+        load_balancer = await self._api.get(identity)
         if (
-            balancer is None
-            or _find_entry_by_name(balancer["properties"], "frontendIPConfigurations", name) is None
+            load_balancer is None
+            or _find_entry_by_name(load_balancer["properties"], "frontendIPConfigurations", name) is None
         ):
             return
-        properties = dict(balancer["properties"])
-        for kind in _PARTS:
-            properties[kind] = [
+        properties = dict(load_balancer["properties"])
+        for section in _PARTS:
+            properties[section] = [
                 entry
-                for entry in properties.get(kind) or ()
+                for entry in properties.get(section) or ()
                 if entry["name"] != name and not entry["name"].startswith(f"{name}-")
             ]
         if properties["frontendIPConfigurations"]:
-            await self._api.put(identity, {**balancer, "properties": properties}, etag=balancer["etag"])
+            await self._api.put(
+                identity, {**load_balancer, "properties": properties}, etag=load_balancer["etag"]
+            )
         else:
             await self._api.delete(identity)
 
 
-def _find_entry_by_name(properties: Any, kind: str, name: str) -> Any | None:
-    return next((entry for entry in properties.get(kind) or () if entry["name"] == name), None)
+def _find_entry_by_name(properties: Any, section: str, name: str) -> Any | None:
+    return next((entry for entry in properties.get(section) or () if entry["name"] == name), None)
 
 
-def _has_desired_fields(existing: Any, desired: Any) -> bool:
+def _has_desired_fields(existing_value: Any, desired_value: Any) -> bool:
     """Whether a resource has all desired fields, ignoring list order and the case of IDs."""
-    if isinstance(desired, dict):
-        return isinstance(existing, dict) and all(
-            _has_desired_fields(existing.get(key), value) for key, value in desired.items()
+    if isinstance(desired_value, dict):
+        return isinstance(existing_value, dict) and all(
+            _has_desired_fields(existing_value.get(key), value) for key, value in desired_value.items()
         )
-    if isinstance(desired, list):
-        unmatched = list(existing or ())
-        for value in desired:
-            match = next((item for item in unmatched if _has_desired_fields(item, value)), None)
+    if isinstance(desired_value, list):
+        unmatched_items = list(existing_value or ())
+        for value in desired_value:
+            match = next((item for item in unmatched_items if _has_desired_fields(item, value)), None)
             if match is None:
                 return False
-            unmatched.remove(match)
-        return not unmatched
-    if isinstance(desired, str) and isinstance(existing, str):
-        return existing.lower() == desired.lower()
-    return bool(existing == desired)
+            unmatched_items.remove(match)
+        return not unmatched_items
+    if isinstance(desired_value, str) and isinstance(existing_value, str):
+        return existing_value.lower() == desired_value.lower()
+    return bool(existing_value == desired_value)

@@ -76,8 +76,8 @@ def _build_port_probe(
     port: Mapping[str, Any],
     ports: Sequence[Mapping[str, Any]],
     annotations: Mapping[str, str],
-    local: int,
-    shared: bool,
+    local_port: int,
+    is_shared: bool,
 ) -> Probe:
     port_prefix = f"{_PREFIX}port_{port['port']}_health-probe_"
 
@@ -90,11 +90,11 @@ def _build_port_probe(
         )
         return name, annotations.get(name, "").strip()
 
-    def int_annotation(parameter: str, default: int, low: int) -> int:
+    def int_annotation(parameter: str, default: int, minimum: int) -> int:
         name, text = get_annotation(parameter)
-        if text and not (text.isascii() and text.isdigit() and low <= int(text) < _MAX_DETECTION_SECONDS):
+        if text and not (text.isascii() and text.isdigit() and minimum <= int(text) < _MAX_DETECTION_SECONDS):
             raise CloudError(
-                f"annotation {name}: {text!r} is not a number from {low} to {_MAX_DETECTION_SECONDS - 1}"
+                f"annotation {name}: {text!r} is not a number from {minimum} to {_MAX_DETECTION_SECONDS - 1}"
             )
         return int(text or default)
 
@@ -108,10 +108,10 @@ def _build_port_probe(
     name, probe_port = f"{port.get('protocol') or 'TCP'}-{port['port']}", port.get("nodePort") or 0
     if port_override:
         probe_port = _resolve_node_port(port_override, ports, f"{port_prefix}port")
-    elif local or shared or port.get("protocol") == "UDP":
+    elif local_port or is_shared or port.get("protocol") == "UDP":
         return Probe(
-            name="local" if local else "kube-proxy",
-            port=local or _KUBE_PROXY_HEALTH_PORT,
+            name="local" if local_port else "kube-proxy",
+            port=local_port or _KUBE_PROXY_HEALTH_PORT,
             protocol="Http",
             path="/healthz",
             interval=interval,
@@ -130,9 +130,9 @@ def _build_port_probe(
 
 def _probe_protocol(port: Mapping[str, Any], get_annotation: Any) -> str:
     name, text = get_annotation("protocol")
-    application = str(port.get("appProtocol") or "").lower()
-    if get_annotation("request-path")[1] and application in ("http", "https") and "port_" not in name:
-        return _PROTOCOLS[application]
+    app_protocol = str(port.get("appProtocol") or "").lower()
+    if get_annotation("request-path")[1] and app_protocol in ("http", "https") and "port_" not in name:
+        return _PROTOCOLS[app_protocol]
     if text.lower() not in ("", *_PROTOCOLS):
         raise CloudError(f"annotation {name}: {text!r} is not one of tcp, http, https")
     return _PROTOCOLS[text.lower() or "tcp"]

@@ -44,22 +44,23 @@ class AzureRoutes:
             destination = route["properties"]["addressPrefix"]
             if route["properties"].get("nextHopType") != "VirtualAppliance":
                 continue
-            hop = route["properties"].get("nextHopIpAddress")
+            next_hop = route["properties"].get("nextHopIpAddress")
             routes.append(
                 Route(
                     name=route["name"],
                     node=meta.name_of(node) if node is not None else "",
                     destination=destination,
                     # The VM was recreated with a different address.
-                    blackhole=node is not None and hop != internal_address(node, ipv6=":" in destination),
+                    blackhole=node is not None
+                    and next_hop != internal_address(node, ipv6=":" in destination),
                 )
             )
         return tuple(routes)
 
     async def create(self, cluster: str, route: Route, node: Object) -> None:
         ipv6 = ":" in route.destination
-        hop = internal_address(node, ipv6=ipv6)
-        if not hop:
+        next_hop = internal_address(node, ipv6=ipv6)
+        if not next_hop:
             raise CloudError(f"node {route.node} has no internal address yet")
         table_id = self._api.config.route_table_id
         if await self._api.get(table_id, NETWORK_API_VERSION) is None:
@@ -68,7 +69,7 @@ class AzureRoutes:
             "properties": {
                 "addressPrefix": route.destination,
                 "nextHopType": "VirtualAppliance",
-                "nextHopIpAddress": hop,
+                "nextHopIpAddress": next_hop,
             }
         }
         name = route.node + (f"{_SEPARATOR}ipv6" if ipv6 else "")

@@ -94,13 +94,13 @@ class Api:
             return await asyncio.to_thread(self._execute, request)
         except googleapiclient.errors.HttpError as error:
             text = _one_line_message(error.reason or error)
-            slow = error.status_code in _RATE_LIMIT_CODES and any(
+            is_rate_limited = error.status_code in _RATE_LIMIT_CODES and any(
                 reason in str(error.error_details) for reason in _RATE_LIMIT_REASONS
             )
             raise ApiError(
                 f"googleapi: Error {error.status_code}: {text}",
                 int(error.status_code),
-                retry_after=_RETRY_SECONDS if slow or error.status_code == 429 else 0.0,
+                retry_after=_RETRY_SECONDS if is_rate_limited or error.status_code == 429 else 0.0,
             ) from error
         except (
             googleapiclient.errors.Error,

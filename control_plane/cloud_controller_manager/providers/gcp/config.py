@@ -87,15 +87,15 @@ def _iter_global_settings(source: str, text: str) -> Iterator[tuple[str, str]]:
     """Yields the keys and values of [global]. Keys can repeat, which configparser does not allow."""
     section = ""
     for number, line in enumerate(text.splitlines(), 1):
-        stripped = line.strip()
-        if not stripped or stripped[0] in ";#":
+        stripped_line = line.strip()
+        if not stripped_line or stripped_line[0] in ";#":
             continue
-        if stripped.startswith("[") and stripped.endswith("]"):
-            section = stripped[1:-1].strip().lower()
+        if stripped_line.startswith("[") and stripped_line.endswith("]"):
+            section = stripped_line[1:-1].strip().lower()
             if section != "global":
                 raise UsageError(f"{source}: section [{section}] is not supported")
             continue
-        key, separator, value = stripped.partition("=")
+        key, separator, value = stripped_line.partition("=")
         if not separator or not section:
             raise UsageError(f"{source}: line {number} is neither a section nor a setting of one")
         yield key.strip().lower(), value.strip().strip('"')

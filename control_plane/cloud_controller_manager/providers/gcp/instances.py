@@ -97,9 +97,9 @@ def _node_addresses(instance: Any) -> list[Address]:
     for interface in instance.get("networkInterfaces") or ():
         addresses.append(Address("InternalIP", interface["networkIP"]))
         addresses += [
-            Address("ExternalIP", access["natIP"])
-            for access in interface.get("accessConfigs") or ()
-            if access.get("natIP")
+            Address("ExternalIP", access_config["natIP"])
+            for access_config in interface.get("accessConfigs") or ()
+            if access_config.get("natIP")
         ]
     return addresses
 

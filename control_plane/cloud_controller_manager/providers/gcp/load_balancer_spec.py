@@ -115,7 +115,7 @@ class LoadBalancerSpec(msgspec.Struct, frozen=True, kw_only=True):
         }
 
     def forwarding_rule(self, protocol: str, address: str, backend: str) -> dict[str, Any]:
-        numbers = self.port_numbers(protocol)
+        port_numbers = self.port_numbers(protocol)
         body: dict[str, Any] = {
             "name": self.forwarding_rule_name(protocol),
             "description": self.description,
@@ -124,13 +124,13 @@ class LoadBalancerSpec(msgspec.Struct, frozen=True, kw_only=True):
             "loadBalancingScheme": self.scheme,
             "backendService": backend,
         }
-        if len(numbers) <= _MAX_PORTS_PER_RULE:
-            body["ports"] = [str(number) for number in numbers]
+        if len(port_numbers) <= _MAX_PORTS_PER_RULE:
+            body["ports"] = [str(port_number) for port_number in port_numbers]
         elif self.scheme == "INTERNAL":
             body["allPorts"] = True
         else:
             # The firewall allows only the requested ports within this range.
-            body["portRange"] = f"{numbers[0]}-{numbers[-1]}"
+            body["portRange"] = f"{port_numbers[0]}-{port_numbers[-1]}"
         if self.scheme == "INTERNAL":
             body["allowGlobalAccess"] = self.global_access
         else:
@@ -139,23 +139,23 @@ class LoadBalancerSpec(msgspec.Struct, frozen=True, kw_only=True):
 
     def firewalls(self, network: str, address: str, tags: list[str]) -> list[dict[str, Any]]:
         """Returns the firewall rules for clients and health checks. Packets keep the load balancer IP."""
-        common = {"network": network, "targetTags": tags, "description": self.description}
+        common_fields = {"network": network, "targetTags": tags, "description": self.description}
         return [
             {
-                **common,
+                **common_fields,
                 "name": f"k8s-fw-{self.name}",
                 "sourceRanges": list(self.sources or ("0.0.0.0/0",)),
                 "destinationRanges": [address],
                 "allowed": [
                     {
                         "IPProtocol": protocol.lower(),
-                        "ports": [str(number) for number in self.port_numbers(protocol)],
+                        "ports": [str(port_number) for port_number in self.port_numbers(protocol)],
                     }
                     for protocol in self.protocols
                 ],
             },
             {
-                **common,
+                **common_fields,
                 "name": f"k8s-{self.name}-http-hc",
                 "sourceRanges": list(HEALTH_CHECK_SOURCE_RANGES[self.scheme]),
                 "allowed": [{"IPProtocol": "tcp", "ports": [str(self.health_check_port)]}],
@@ -175,15 +175,15 @@ def read(service: Object) -> LoadBalancerSpec:
             f"annotation {_RBS}: only enabled is supported, because target pools are not created"
         )
     service_options.require_ipv4(service, "Google Cloud")
-    tier = annotations.get(_TIER, "Premium")
-    if tier not in ("Premium", "Standard"):
-        raise CloudError(f'unsupported network tier: "{tier}"')
+    network_tier = annotations.get(_TIER, "Premium")
+    if network_tier not in ("Premium", "Standard"):
+        raise CloudError(f'unsupported network tier: "{network_tier}"')
     return LoadBalancerSpec(
         name=service_options.load_balancer_name(service),
         service=service_options.namespaced_name(service),
         scheme=_load_balancing_scheme(spec, annotations),
         ports=service_options.parse_ports(service, "Google Cloud"),
-        tier=tier.upper(),
+        tier=network_tier.upper(),
         subnet=annotations.get(_SUBNET, ""),
         global_access=service_options.boolean_annotation(annotations, _GLOBAL_ACCESS),
         address=str(spec.get("loadBalancerIP") or ""),

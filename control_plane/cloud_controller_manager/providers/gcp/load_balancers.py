@@ -71,24 +71,24 @@ class GcpLoadBalancers:
     async def ensure_load_balancer(
         self, cluster: str, service: Object, nodes: Sequence[Object]
     ) -> tuple[Ingress, ...]:
-        desired = load_balancer_spec.read(service)
+        lb_spec = load_balancer_spec.read(service)
         instances = await instances_of(self._api, nodes)
-        rules = await self._find_forwarding_rules(desired.name)
+        rules = await self._find_forwarding_rules(lb_spec.name)
         if any(
-            rule["loadBalancingScheme"] != desired.scheme
-            or (desired.scheme == "EXTERNAL" and rule.get("networkTier", desired.tier) != desired.tier)
+            rule["loadBalancingScheme"] != lb_spec.scheme
+            or (lb_spec.scheme == "EXTERNAL" and rule.get("networkTier", lb_spec.tier) != lb_spec.tier)
             for rule in rules
         ):
-            await self._delete_resources(desired.name)
+            await self._delete_resources(lb_spec.name)
             rules = []
-        check = await self._ensure_health_check(desired)
+        check = await self._ensure_health_check(lb_spec)
         interface = self._resolve_network(instances)
-        address = await self._ensure_address(desired, interface)
-        await self._ensure_firewalls(desired, interface, address, instances)
-        group_urls = await self._ensure_endpoint_groups(desired, instances)
-        backend = await self._ensure_backend_service(desired, check, group_urls)
-        await self._ensure_forwarding_rules(desired, rules, address, backend, interface)
-        await self._delete_endpoint_groups(desired.name, group_urls)
+        address = await self._ensure_address(lb_spec, interface)
+        await self._ensure_firewalls(lb_spec, interface, address, instances)
+        group_urls = await self._ensure_endpoint_groups(lb_spec, instances)
+        backend = await self._ensure_backend_service(lb_spec, check, group_urls)
+        await self._ensure_forwarding_rules(lb_spec, rules, address, backend, interface)
+        await self._delete_endpoint_groups(lb_spec.name, group_urls)
         return (Ingress(ip=address),)
 
     def _resolve_network(self, instances: list[Any]) -> dict[str, str]:
@@ -101,67 +101,72 @@ class GcpLoadBalancers:
             else ""
         )
         if instances:
-            first = instances[0]["networkInterfaces"][0]
-            network, subnetwork = network or first["network"], subnetwork or first.get("subnetwork", "")
+            first_interface = instances[0]["networkInterfaces"][0]
+            network, subnetwork = (
+                network or first_interface["network"],
+                subnetwork or first_interface.get("subnetwork", ""),
+            )
         if not network:
             raise CloudError("there are no nodes yet, and network-name is not set in the cloud configuration")
         return {"network": network, "subnetwork": subnetwork}
 
-    async def _ensure_health_check(self, desired: LoadBalancerSpec) -> str:
-        checks, body = self._api.compute.regionHealthChecks(), desired.health_check()
-        existing = await self._api.get_or_none(checks.get(**self._region_params, healthCheck=desired.name))
-        if existing is None:
+    async def _ensure_health_check(self, lb_spec: LoadBalancerSpec) -> str:
+        checks, body = self._api.compute.regionHealthChecks(), lb_spec.health_check()
+        existing_check = await self._api.get_or_none(
+            checks.get(**self._region_params, healthCheck=lb_spec.name)
+        )
+        if existing_check is None:
             await self._api.call_and_wait(checks.insert(**self._region_params, body=body))
-            existing = await self._api.call(checks.get(**self._region_params, healthCheck=desired.name))
-        elif not _matches_desired(existing, body):
+            existing_check = await self._api.call(checks.get(**self._region_params, healthCheck=lb_spec.name))
+        elif not _matches_desired(existing_check, body):
             await self._api.call_and_wait(
-                checks.update(**self._region_params, healthCheck=desired.name, body=body)
+                checks.update(**self._region_params, healthCheck=lb_spec.name, body=body)
             )
-        return str(existing["selfLink"])
+        return str(existing_check["selfLink"])
 
-    async def _ensure_address(self, desired: LoadBalancerSpec, interface: dict[str, str]) -> str:
+    async def _ensure_address(self, lb_spec: LoadBalancerSpec, interface: dict[str, str]) -> str:
         """Returns the requested reserved address, or else reserves one.
 
         Raises: CloudError.
         """
         addresses = self._api.compute.addresses()
-        own_address = await self._api.get_or_none(addresses.get(**self._region_params, address=desired.name))
-        if desired.address:
-            reserved = await self._api.list_all_pages(
-                addresses, **self._region_params, filter=f'address = "{desired.address}"'
+        own_address = await self._api.get_or_none(addresses.get(**self._region_params, address=lb_spec.name))
+        if lb_spec.address:
+            reserved_addresses = await self._api.list_all_pages(
+                addresses, **self._region_params, filter=f'address = "{lb_spec.address}"'
             )
-            user_reserved = [entry for entry in reserved if entry["name"] != desired.name]
+            user_reserved = [entry for entry in reserved_addresses if entry["name"] != lb_spec.name]
             if user_reserved:
-                if user_reserved[0]["addressType"] != desired.scheme:
-                    raise CloudError(f"requested ip {desired.address} is not {desired.scheme.lower()}")
-                return desired.address
-            if desired.scheme == "EXTERNAL" and (
-                own_address is None or own_address["address"] != desired.address
+                if user_reserved[0]["addressType"] != lb_spec.scheme:
+                    raise CloudError(f"requested ip {lb_spec.address} is not {lb_spec.scheme.lower()}")
+                return lb_spec.address
+            if lb_spec.scheme == "EXTERNAL" and (
+                own_address is None or own_address["address"] != lb_spec.address
             ):
-                raise CloudError(f'requested ip "{desired.address}" is neither static nor assigned to the LB')
+                raise CloudError(f'requested ip "{lb_spec.address}" is neither static nor assigned to the LB')
         if own_address is not None:
-            suits = own_address["addressType"] == desired.scheme and desired.address in (
+            is_reusable = own_address["addressType"] == lb_spec.scheme and lb_spec.address in (
                 "",
                 own_address["address"],
             )
-            if suits and (
-                desired.scheme == "INTERNAL" or own_address.get("networkTier", desired.tier) == desired.tier
+            if is_reusable and (
+                lb_spec.scheme == "INTERNAL" or own_address.get("networkTier", lb_spec.tier) == lb_spec.tier
             ):
                 return str(own_address["address"])
-            await self._release_address(desired.name)
-        body = {"name": desired.name, "description": desired.description, "addressType": desired.scheme}
-        if desired.scheme == "INTERNAL":
+            await self._release_address(lb_spec.name)
+        body = {"name": lb_spec.name, "description": lb_spec.description, "addressType": lb_spec.scheme}
+        if lb_spec.scheme == "INTERNAL":
             # The TCP and UDP forwarding rules must be able to share the address.
             body |= {
                 "purpose": "SHARED_LOADBALANCER_VIP",
-                "subnetwork": self._subnetwork_url(desired, interface),
+                "subnetwork": self._subnetwork_url(lb_spec, interface),
             }
-            if desired.address:
-                body["address"] = desired.address
+            if lb_spec.address:
+                body["address"] = lb_spec.address
         else:
-            body["networkTier"] = desired.tier
+            body["networkTier"] = lb_spec.tier
         await self._api.call_and_wait(addresses.insert(**self._region_params, body=body))
-        own_address = await self._api.call(addresses.get(**self._region_params, address=desired.name))
+        own_address = await self._api.call(addresses.get(**self._region_params, address=lb_spec.name))
         return str(own_address["address"])
 
     async def _release_address(self, name: str) -> None:
@@ -172,137 +177,146 @@ class GcpLoadBalancers:
             )
         await self._api.remove(self._api.compute.addresses().delete(**self._region_params, address=name))
 
-    def _subnetwork_url(self, desired: LoadBalancerSpec, interface: dict[str, str]) -> str:
-        if desired.subnet:
+    def _subnetwork_url(self, lb_spec: LoadBalancerSpec, interface: dict[str, str]) -> str:
+        if lb_spec.subnet:
             region_path = f"projects/{self._api.network_project}/regions/{self._api.region}"
-            return f"{region_path}/subnetworks/{desired.subnet}"
+            return f"{region_path}/subnetworks/{lb_spec.subnet}"
         if not interface["subnetwork"]:
             raise CloudError("an internal load balancer needs subnetwork-name in the cloud configuration")
         return interface["subnetwork"]
 
-    async def _ensure_backend_service(self, desired: LoadBalancerSpec, check: str, groups: list[str]) -> str:
-        services, body = self._api.compute.regionBackendServices(), desired.backend_service(check, groups)
-        existing = await self._api.get_or_none(
-            services.get(**self._region_params, backendService=desired.name)
+    async def _ensure_backend_service(self, lb_spec: LoadBalancerSpec, check: str, groups: list[str]) -> str:
+        services, body = self._api.compute.regionBackendServices(), lb_spec.backend_service(check, groups)
+        existing_service = await self._api.get_or_none(
+            services.get(**self._region_params, backendService=lb_spec.name)
         )
-        if existing is None:
+        if existing_service is None:
             await self._api.call_and_wait(services.insert(**self._region_params, body=body))
-            existing = await self._api.call(services.get(**self._region_params, backendService=desired.name))
-        elif not _matches_desired(existing, body):
-            body["fingerprint"] = existing["fingerprint"]
-            request = services.patch(**self._region_params, backendService=desired.name, body=body)
+            existing_service = await self._api.call(
+                services.get(**self._region_params, backendService=lb_spec.name)
+            )
+        elif not _matches_desired(existing_service, body):
+            body["fingerprint"] = existing_service["fingerprint"]
+            request = services.patch(**self._region_params, backendService=lb_spec.name, body=body)
             await self._api.call_and_wait(request)
-        return str(existing["selfLink"])
+        return str(existing_service["selfLink"])
 
     async def _ensure_forwarding_rules(
         self,
-        desired: LoadBalancerSpec,
-        existing: list[Any],
+        lb_spec: LoadBalancerSpec,
+        existing_rules: list[Any],
         address: str,
         backend: str,
         interface: dict[str, str],
     ) -> None:
         """Syncs the forwarding rules. They are immutable, so changed ones are recreated."""
         rules = self._api.compute.forwardingRules()
-        missing = {}
-        for protocol in desired.protocols:
-            body = desired.forwarding_rule(protocol, address, backend)
-            missing[body["name"]] = body
-        for rule in existing:
-            match = missing.get(rule["name"])
+        missing_rules = {}
+        for protocol in lb_spec.protocols:
+            body = lb_spec.forwarding_rule(protocol, address, backend)
+            missing_rules[body["name"]] = body
+        for rule in existing_rules:
+            match = missing_rules.get(rule["name"])
             if match is not None and _matches_desired(rule, match):
-                del missing[rule["name"]]
+                del missing_rules[rule["name"]]
                 continue
             await self._api.remove(rules.delete(**self._region_params, forwardingRule=rule["name"]))
-        for body in missing.values():
-            if desired.scheme == "INTERNAL":
+        for body in missing_rules.values():
+            if lb_spec.scheme == "INTERNAL":
                 network_fields = {
                     "network": interface["network"],
-                    "subnetwork": self._subnetwork_url(desired, interface),
+                    "subnetwork": self._subnetwork_url(lb_spec, interface),
                 }
                 body = {**body, **network_fields}
             await self._api.call_and_wait(rules.insert(**self._region_params, body=body))
             if self._api.config.labels:
                 # Labels can be set only after creation.
-                created = await self._api.call(rules.get(**self._region_params, forwardingRule=body["name"]))
-                labels = {"labels": self._api.config.labels, "labelFingerprint": created["labelFingerprint"]}
+                created_rule = await self._api.call(
+                    rules.get(**self._region_params, forwardingRule=body["name"])
+                )
+                labels = {
+                    "labels": self._api.config.labels,
+                    "labelFingerprint": created_rule["labelFingerprint"],
+                }
                 request = rules.setLabels(**self._region_params, resource=body["name"], body=labels)
                 await self._api.call_and_wait(request)
 
     async def _ensure_firewalls(
-        self, desired: LoadBalancerSpec, interface: dict[str, str], address: str, instances: list[Any]
+        self, lb_spec: LoadBalancerSpec, interface: dict[str, str], address: str, instances: list[Any]
     ) -> None:
         config, project = self._api.config, self._api.network_project
         firewalls = self._api.compute.firewalls()
         tags = load_balancer_spec.node_network_tags(instances, config.node_tags, config.node_prefix)
-        for body in desired.firewalls(interface["network"], address, tags):
-            existing = await self._api.get_or_none(firewalls.get(project=project, firewall=body["name"]))
-            if existing is None:
+        for body in lb_spec.firewalls(interface["network"], address, tags):
+            existing_firewall = await self._api.get_or_none(
+                firewalls.get(project=project, firewall=body["name"])
+            )
+            if existing_firewall is None:
                 await self._api.call_and_wait(firewalls.insert(project=project, body=body), project)
-            elif not _matches_desired(existing, body):
+            elif not _matches_desired(existing_firewall, body):
                 request = firewalls.update(project=project, firewall=body["name"], body=body)
                 await self._api.call_and_wait(request, project)
 
     # -- nodes
 
     async def update_nodes(self, cluster: str, service: Object, nodes: Sequence[Object]) -> None:
-        desired = load_balancer_spec.read(service)
+        lb_spec = load_balancer_spec.read(service)
         instances = await instances_of(self._api, nodes)
         if instances:
             await self.ensure_load_balancer(cluster, service, nodes)
             return
         # The network is unknown without a node. Keep the other resources until there is one.
         checks = self._api.compute.regionHealthChecks()
-        check = await self._api.get_or_none(checks.get(**self._region_params, healthCheck=desired.name))
+        check = await self._api.get_or_none(checks.get(**self._region_params, healthCheck=lb_spec.name))
         if check is not None:
-            await self._ensure_backend_service(desired, check["selfLink"], [])
-        await self._delete_endpoint_groups(desired.name)
+            await self._ensure_backend_service(lb_spec, check["selfLink"], [])
+        await self._delete_endpoint_groups(lb_spec.name)
 
-    async def _ensure_endpoint_groups(self, desired: LoadBalancerSpec, instances: list[Any]) -> list[str]:
+    async def _ensure_endpoint_groups(self, lb_spec: LoadBalancerSpec, instances: list[Any]) -> list[str]:
         """Puts each instance in its zone's endpoint group and returns the groups' URLs."""
         members: dict[tuple[str, str], dict[str, str]] = {}
         networks: dict[tuple[str, str], dict[str, str]] = {}
         for instance in instances:
             interface = instance["networkInterfaces"][0]
-            key = (name_from_url(instance["zone"]), desired.endpoint_group_name(interface["subnetwork"]))
+            key = (name_from_url(instance["zone"]), lb_spec.endpoint_group_name(interface["subnetwork"]))
             members.setdefault(key, {})[instance["name"]] = interface["networkIP"]
             networks[key] = {"network": interface["network"], "subnetwork": interface["subnetwork"]}
-        existing = {
+        existing_groups = {
             (name_from_url(group["zone"]), group["name"]): group
-            for group in await self._find_endpoint_groups(desired.name)
+            for group in await self._find_endpoint_groups(lb_spec.name)
         }
         groups = self._api.compute.networkEndpointGroups()
         for key, network in networks.items():
             zone, name = key
-            if key not in existing:
-                body = {"name": name, "networkEndpointType": "GCE_VM_IP", "description": desired.description}
+            if key not in existing_groups:
+                body = {"name": name, "networkEndpointType": "GCE_VM_IP", "description": lb_spec.description}
                 params = {"project": self._api.project, "zone": zone}
                 await self._api.call_and_wait(groups.insert(**params, body={**body, **network}))
                 request = groups.get(**params, networkEndpointGroup=name)
-                existing[key] = await self._api.call(request)
+                existing_groups[key] = await self._api.call(request)
             await self._sync_group_endpoints(zone, name, members[key])
-        return [existing[key]["selfLink"] for key in sorted(networks)]
+        return [existing_groups[key]["selfLink"] for key in sorted(networks)]
 
     async def _sync_group_endpoints(self, zone: str, name: str, desired_members: dict[str, str]) -> None:
         groups = self._api.compute.networkEndpointGroups()
         params = {"project": self._api.project, "zone": zone, "networkEndpointGroup": name}
-        existing: set[tuple[str, str]] = set()
+        existing_endpoints: set[tuple[str, str]] = set()
         request = groups.listNetworkEndpoints(**params, body={"healthStatus": "SKIP"})
         while request is not None:
             response = await self._api.call(request)
             for item in response.get("items") or ():
                 endpoint = item["networkEndpoint"]
-                existing.add((name_from_url(endpoint["instance"]), endpoint["ipAddress"]))
+                existing_endpoints.add((name_from_url(endpoint["instance"]), endpoint["ipAddress"]))
             request = groups.listNetworkEndpoints_next(request, response)
-        desired = set(desired_members.items())
-        for method, changed in (
-            (groups.detachNetworkEndpoints, sorted(existing - desired)),
-            (groups.attachNetworkEndpoints, sorted(desired - existing)),
+        desired_endpoints = set(desired_members.items())
+        for method, changed_endpoints in (
+            (groups.detachNetworkEndpoints, sorted(existing_endpoints - desired_endpoints)),
+            (groups.attachNetworkEndpoints, sorted(desired_endpoints - existing_endpoints)),
         ):
-            for start in range(0, len(changed), _BATCH):
+            for start in range(0, len(changed_endpoints), _BATCH):
                 endpoints = [
                     {"instance": instance, "ipAddress": address}
-                    for instance, address in changed[start : start + _BATCH]
+                    for instance, address in changed_endpoints[start : start + _BATCH]
                 ]
                 await self._api.call_and_wait(method(**params, body={"networkEndpoints": endpoints}))
 
@@ -336,26 +350,28 @@ class GcpLoadBalancers:
         await self._api.remove(compute.regionHealthChecks().delete(**region, healthCheck=name))
 
 
-def _matches_desired(existing: Any, desired: Any) -> bool:
+def _matches_desired(existing_value: Any, desired_value: Any) -> bool:
     """Whether a resource has all desired fields, ignoring list order and URL prefixes."""
-    if isinstance(desired, dict):
-        return isinstance(existing, dict) and all(
-            _matches_desired(existing.get(key, False if value is False else None), value)
-            for key, value in desired.items()
+    if isinstance(desired_value, dict):
+        return isinstance(existing_value, dict) and all(
+            _matches_desired(existing_value.get(key, False if value is False else None), value)
+            for key, value in desired_value.items()
         )
-    if isinstance(desired, list):
-        unmatched = list(existing or ())
-        if len(unmatched) != len(desired):
+    if isinstance(desired_value, list):
+        unmatched_items = list(existing_value or ())
+        if len(unmatched_items) != len(desired_value):
             return False
-        for value in desired:
-            match = next((candidate for candidate in unmatched if _matches_desired(candidate, value)), None)
+        for value in desired_value:
+            match = next(
+                (candidate for candidate in unmatched_items if _matches_desired(candidate, value)), None
+            )
             if match is None:
                 return False
-            unmatched.remove(match)
+            unmatched_items.remove(match)
         return True
-    if isinstance(desired, str) and isinstance(existing, str):
-        return _relative_resource_url(existing) == _relative_resource_url(desired)
-    return bool(existing == desired)
+    if isinstance(desired_value, str) and isinstance(existing_value, str):
+        return _relative_resource_url(existing_value) == _relative_resource_url(desired_value)
+    return bool(existing_value == desired_value)
 
 
 def _relative_resource_url(text: str) -> str:

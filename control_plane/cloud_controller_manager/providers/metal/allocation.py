@@ -47,13 +47,13 @@ def parse_address_request(service: Object, *, ipv6: bool = False) -> AddressRequ
     addresses: set[int] = set()
     for source, text in address_by_source.items():
         try:
-            parsed = [ipaddress.ip_address(address_text.strip()) for address_text in text.split(",")]
+            parsed_ips = [ipaddress.ip_address(address_text.strip()) for address_text in text.split(",")]
         except ValueError as error:
             raise CloudError(f"{source}: {text!r} is not an IP address") from error
-        in_family = {int(ip) for ip in parsed if (ip.version == 6) == ipv6}
-        if len(in_family) > 1:
+        family_ips = {int(ip) for ip in parsed_ips if (ip.version == 6) == ipv6}
+        if len(family_ips) > 1:
             raise CloudError(f"{source}: a Service gets one address, but {text!r} lists several")
-        addresses |= in_family
+        addresses |= family_ips
     if len(addresses) > 1:
         raise CloudError(f"{' and '.join(address_by_source)} name different addresses")
     return AddressRequest(next(iter(addresses), None), service_annotations.get(POOL_ANNOTATION) or "")
@@ -87,18 +87,19 @@ class Addresses:
         Raises: CloudError.
         """
         ip_families = _ip_families(service)
-        required = (service.get("spec") or {}).get("ipFamilyPolicy") == "RequireDualStack"
+        requires_dual_stack = (service.get("spec") or {}).get("ipFamilyPolicy") == "RequireDualStack"
         allocators = self._allocators_by_family(service)
-        without_pool = [family for family in ip_families if not allocators[family].has_addresses]
-        if without_pool and (required or len(without_pool) == len(ip_families)):
-            available = " and ".join(
+        families_without_pool = [family for family in ip_families if not allocators[family].has_addresses]
+        if families_without_pool and (requires_dual_stack or len(families_without_pool) == len(ip_families)):
+            available_families = " and ".join(
                 family for family, allocator in allocators.items() if allocator.has_addresses
             )
             raise CloudError(
-                f"the pools have only {available} addresses, but the Service requests {without_pool[0]}"
+                f"the pools have only {available_families} addresses, "
+                f"but the Service requests {families_without_pool[0]}"
             )
-        families = [family for family in ip_families if family not in without_pool]
-        if not required:
+        families = [family for family in ip_families if family not in families_without_pool]
+        if not requires_dual_stack:
             # If no family applies, the allocators are asked anyway, because their errors say why.
             families = [
                 family for family in families if allocators[family].applies_to_service(service)
@@ -167,12 +168,15 @@ class Allocator:
         """
         request = parse_address_request(service, ipv6=self._is_ipv6)
         pools = self._requested_pools(request)
-        current = self._address_by_service_uid.get(meta.uid_of(service))
-        if current is not None and (
-            current == request.address
-            or (request.address is None and any(current in pool for pool in self._retainable_pools(request)))
+        current_address = self._address_by_service_uid.get(meta.uid_of(service))
+        if current_address is not None and (
+            current_address == request.address
+            or (
+                request.address is None
+                and any(current_address in pool for pool in self._retainable_pools(request))
+            )
         ):
-            return format_address(current)
+            return format_address(current_address)
         address = (
             self._check_requested_address(service, request)
             if request.address is not None
@@ -214,7 +218,11 @@ class Allocator:
                 names = ", ".join(self._pool_names)
                 raise CloudError(f"the address pool {request.pool} does not exist; valid pools: {names}")
             return matches
-        return self._pools if request.address is not None else tuple(p for p in self._pools if p.auto_assign)
+        return (
+            self._pools
+            if request.address is not None
+            else tuple(pool for pool in self._pools if pool.auto_assign)
+        )
 
     def _check_requested_address(self, service: Object, request: AddressRequest) -> int:
         address = request.address

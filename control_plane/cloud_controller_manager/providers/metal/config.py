@@ -111,7 +111,12 @@ def parse_pools(settings: MetalConfiguration) -> tuple[Pool, ...]:
         if next(iter(pool), None) is None:
             raise ValueError(f"{field_path}.addresses: the list is empty")
         for other_pool in pools:
-            for ip_range, other_range in ((a, b) for a in ranges for b in other_pool.ranges if a.overlaps(b)):
+            for ip_range, other_range in (
+                (own_range, pool_range)
+                for own_range in ranges
+                for pool_range in other_pool.ranges
+                if own_range.overlaps(pool_range)
+            ):
                 raise ValueError(
                     f"{field_path}.addresses: {ip_range} overlaps {other_range} of pool {other_pool.name}"
                 )

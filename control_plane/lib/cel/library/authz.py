@@ -79,8 +79,8 @@ async def run_with_authz_checks(
     while True:
         try:
             return run()
-        except CheckPending as pending:
-            cache.results[pending.check] = await authorize(pending.check)
+        except CheckPending as pending_error:
+            cache.results[pending_error.check] = await authorize(pending_error.check)
 
 
 class Authorizer(values.Opaque):
@@ -182,20 +182,20 @@ def _check_resource(resource: ResourceCheck, verb: str) -> Decision:
 
 def register(registry: functions.Registry) -> None:
     python: tuple[type[values.Opaque], ...] = (Authorizer, PathCheck, GroupCheck, ResourceCheck, Decision)
-    for kind in python:
-        functions.PYTHON_TYPES[kind.cel_type.name] = kind
-        registry.types_by_name[kind.cel_type.name] = kind.cel_type
-    member = registry.add_member_function
-    member("path", "authorizer_path", (AUTHORIZER, STRING), PATH_CHECK, _new_path_check)
-    member("group", "authorizer_group", (AUTHORIZER, STRING), GROUP_CHECK, GroupCheck)
-    member(
+    for python_type in python:
+        functions.PYTHON_TYPES[python_type.cel_type.name] = python_type
+        registry.types_by_name[python_type.cel_type.name] = python_type.cel_type
+    add_member = registry.add_member_function
+    add_member("path", "authorizer_path", (AUTHORIZER, STRING), PATH_CHECK, _new_path_check)
+    add_member("group", "authorizer_group", (AUTHORIZER, STRING), GROUP_CHECK, GroupCheck)
+    add_member(
         "serviceAccount",
         "authorizer_serviceaccount",
         (AUTHORIZER, STRING, STRING),
         AUTHORIZER,
         _for_service_account,
     )
-    member("resource", "groupcheck_resource", (GROUP_CHECK, STRING), RESOURCE_CHECK, _new_resource_check)
+    add_member("resource", "groupcheck_resource", (GROUP_CHECK, STRING), RESOURCE_CHECK, _new_resource_check)
     for name, id_, field in (
         ("subresource", "resourcecheck_subresource", "subresource"),
         ("namespace", "resourcecheck_namespace", "namespace"),
@@ -203,10 +203,10 @@ def register(registry: functions.Registry) -> None:
         ("fieldSelector", "authorizer_fieldselector", "field_selector"),
         ("labelSelector", "authorizer_labelselector", "label_selector"),
     ):
-        member(name, id_, (RESOURCE_CHECK, STRING), RESOURCE_CHECK, _resource_check_setter(field))
-    member("check", "pathcheck_check", (PATH_CHECK, STRING), DECISION, _check_path)
-    member("check", "resourcecheck_check", (RESOURCE_CHECK, STRING), DECISION, _check_resource)
-    member("errored", "decision_errored", (DECISION,), BOOL, lambda decision: bool(decision.answer.error))
-    member("error", "decision_error", (DECISION,), STRING, lambda decision: decision.answer.error)
-    member("allowed", "decision_allowed", (DECISION,), BOOL, lambda decision: decision.answer.allowed)
-    member("reason", "decision_reason", (DECISION,), STRING, lambda decision: decision.answer.reason)
+        add_member(name, id_, (RESOURCE_CHECK, STRING), RESOURCE_CHECK, _resource_check_setter(field))
+    add_member("check", "pathcheck_check", (PATH_CHECK, STRING), DECISION, _check_path)
+    add_member("check", "resourcecheck_check", (RESOURCE_CHECK, STRING), DECISION, _check_resource)
+    add_member("errored", "decision_errored", (DECISION,), BOOL, lambda decision: bool(decision.answer.error))
+    add_member("error", "decision_error", (DECISION,), STRING, lambda decision: decision.answer.error)
+    add_member("allowed", "decision_allowed", (DECISION,), BOOL, lambda decision: decision.answer.allowed)
+    add_member("reason", "decision_reason", (DECISION,), STRING, lambda decision: decision.answer.reason)

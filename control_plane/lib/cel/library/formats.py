@@ -41,9 +41,9 @@ class Format(values.Opaque):
         return hash(self.name)
 
 
-def _name_validator(validate: Callable[[str, bool], list[str]], prefix: bool = False) -> _Validate:
-    """Wraps a name validator. With ``prefix``, the name may end in a dash."""
-    return lambda text: validate(text, prefix)
+def _name_validator(validate: Callable[[str, bool], list[str]], is_prefix: bool = False) -> _Validate:
+    """Wraps a name validator. With ``is_prefix``, the name may end in a dash."""
+    return lambda text: validate(text, is_prefix)
 
 
 def _validate_uri(text: str) -> list[str]:
@@ -56,10 +56,10 @@ def _validate_uri(text: str) -> list[str]:
 
 def _validate_base64(text: str) -> list[str]:
     try:
-        valid = bool(text) and bool(base64.b64decode(text, validate=True))
+        is_valid = bool(text) and bool(base64.b64decode(text, validate=True))
     except (ValueError, binascii.Error):
-        valid = False
-    return [] if valid else ["invalid base64"]
+        is_valid = False
+    return [] if is_valid else ["invalid base64"]
 
 
 def _validate_date(text: str) -> list[str]:
@@ -91,7 +91,9 @@ FORMATS: Final = {
     "dns1035LabelPrefix": Format("DNS1035LabelPrefix", 30, _name_validator(_label1035, True)),
     "labelValue": Format("LabelValue", 40, validation_names.is_label_value),
     "uri": Format("URI", 1100, _validate_uri),
-    "uuid": Format("uuid", 83, lambda t: [] if _UUID.fullmatch(t) else ["does not match the UUID format"]),
+    "uuid": Format(
+        "uuid", 83, lambda text: [] if _UUID.fullmatch(text) else ["does not match the UUID format"]
+    ),
     "byte": Format("byte", 85, _validate_base64),
     "date": Format("date", 93, _validate_date),
     "datetime": Format("datetime", 93, _validate_datetime),

@@ -38,9 +38,9 @@ def format_text(template: str, args: list[Any]) -> str:
             raise EvaluationError(f"index {arg_index} out of range")
         if percent + 1 >= len(template):
             raise EvaluationError("unexpected end of string")
-        verb, precision, position = _parse_clause(template, percent + 1)
+        format_verb, precision, position = _parse_clause(template, percent + 1)
         try:
-            output.append(verb(args[arg_index], precision))
+            output.append(format_verb(args[arg_index], precision))
         except EvaluationError as error:
             raise EvaluationError(f"error during formatting: {error}") from None
         length += len(output[-1])
@@ -73,10 +73,10 @@ def _parse_clause(template: str, position: int) -> tuple[_Verb, int | None, int]
         precision = int(digits)
         position = end
     letter = template[position]
-    verb = _VERBS.get(letter)
-    if verb is None:
+    format_verb = _VERBS.get(letter)
+    if format_verb is None:
         raise EvaluationError(f'could not parse formatting clause: unrecognized formatting clause "{letter}"')
-    return verb, precision, position + 1
+    return format_verb, precision, position + 1
 
 
 def _type_name(value: Any) -> str:
@@ -107,20 +107,20 @@ def _format_map(value: dict[Any, Any]) -> str:
 
 def _format_literal(value: Any) -> str:
     """Formats a value as a CEL literal."""
-    kind = type(value)
-    if kind is str:
+    value_type = type(value)
+    if value_type is str:
         return go_quote(value)
-    if kind is bytes:
+    if value_type is bytes:
         return "b" + go_quote(to_cel_string(value))
-    if kind is float:
+    if value_type is float:
         if math.isnan(value):
             return '"NaN"'
         return f"{value:.6f}" if math.isfinite(value) else go_quote("+Inf" if value > 0 else "-Inf")
-    if kind is Timestamp:
+    if value_type is Timestamp:
         return f"timestamp({go_quote(str(value))})"
-    if kind is Duration:
+    if value_type is Duration:
         return f"duration({go_quote(str(value))})"
-    if kind in LISTS or kind in MAPS or isinstance(value, bool | int | Type | type(None)):
+    if value_type in LISTS or value_type in MAPS or isinstance(value, bool | int | Type | type(None)):
         return _format_string(value)
     raise EvaluationError(f"no formatting function for {_type_name(value)}")
 
@@ -226,14 +226,14 @@ def check_format_string(template: str, args: list[Type]) -> tuple[str, int | Non
         if percent + 1 >= len(template):
             return "unexpected end of string", None
         try:
-            verb, precision, position = _parse_clause(template, percent + 1)
+            format_verb, precision, position = _parse_clause(template, percent + 1)
         except EvaluationError as error:
             return str(error), None
-        accepted = _ACCEPTED.get(template[position - 1])
-        kind = args[arg_index].kind
-        if accepted is not None and kind in _SAMPLES and kind not in accepted:
+        accepted_types = _ACCEPTED.get(template[position - 1])
+        arg_kind = args[arg_index].kind
+        if accepted_types is not None and arg_kind in _SAMPLES and arg_kind not in accepted_types:
             try:
-                verb(_SAMPLES[kind], precision)
+                format_verb(_SAMPLES[arg_kind], precision)
             except EvaluationError as error:
                 return f"error during formatting: {error}", arg_index
         arg_index += 1

@@ -55,9 +55,9 @@ def check_object_type_names(value: Any, path: str = OBJECT_NAME) -> str | None:
             "which matches field name path from root Object type"
         )
     if isinstance(value, dict):
-        typed = isinstance(value, values.ObjectValue)
+        is_object_value = isinstance(value, values.ObjectValue)
         for name, item in value.items():
-            problem = check_object_type_names(item, f"{path}.{name}" if typed else path)
+            problem = check_object_type_names(item, f"{path}.{name}" if is_object_value else path)
             if problem is not None:
                 return problem
     elif isinstance(value, list):

@@ -56,11 +56,11 @@ def _min_or_max_function(name: str, direction: int) -> functions.Implementation:
     def find_min_or_max(items: list[Any]) -> Any:
         if not items:
             raise EvaluationError(f"{name} called on empty list")
-        best = items[0]
+        best_item = items[0]
         for item in items[1:]:
-            if operators.compare(item, best) == direction:
-                best = item
-        return best
+            if operators.compare(item, best_item) == direction:
+                best_item = item
+        return best_item
 
     return find_min_or_max
 
@@ -114,18 +114,18 @@ def _sort(items: list[Any]) -> list[Any]:
 def _sort_by(items: list[Any], keys: list[Any]) -> list[Any]:
     if not keys:
         return []
-    kind = type(keys[0])
+    key_type = type(keys[0])
     if functions.type_of(keys[0]).kind not in _COMPARABLE:
         raise EvaluationError("list elements must be comparable")
-    if any(type(key) is not kind for key in keys):
+    if any(type(key) is not key_type for key in keys):
         raise EvaluationError("list elements must have the same type")
 
-    if kind in (Timestamp, Duration):
+    if key_type in (Timestamp, Duration):
         keys = [key.nanoseconds for key in keys]
-    elif kind is float and any(key != key for key in keys):
+    elif key_type is float and any(key != key for key in keys):
         raise EvaluationError("NaN values cannot be ordered")
-    order = sorted(range(len(items)), key=keys.__getitem__)
-    return [items[index] for index in order]
+    sorted_indexes = sorted(range(len(items)), key=keys.__getitem__)
+    return [items[index] for index in sorted_indexes]
 
 
 def _range(count: int) -> list[int]:
@@ -135,27 +135,35 @@ def _range(count: int) -> list[int]:
 
 
 def register(registry: functions.Registry) -> None:
-    member = registry.add_member_function
+    add_member = registry.add_member_function
     for name, type_ in _COMPARABLE.items():
-        member("isSorted", f"list_{name}_is_sorted_bool", (list_of(type_),), BOOL, _is_sorted)
-        member("min", f"list_{name}_min_{name}", (list_of(type_),), type_, _min_or_max_function("min", -1))
-        member("max", f"list_{name}_max_{name}", (list_of(type_),), type_, _min_or_max_function("max", 1))
-    for name, (type_, zero) in _SUMMABLE.items():
-        member("sum", f"list_{name}_sum_{name}", (list_of(type_),), type_, functools.partial(_sum, zero=zero))
-    member("indexOf", "list_a_index_of_int", (_LIST, _T), INT, _index_of)
-    member("lastIndexOf", "list_a_last_index_of_int", (_LIST, _T), INT, _last_index_of)
-    member("slice", "list_slice", (_LIST, INT, INT), _LIST, _slice)
-    member("flatten", "list_flatten", (list_of(_LIST),), _LIST, _flatten)
-    member("flatten", "list_flatten_int", (list_of(DYN), INT), list_of(DYN), _flatten)
+        add_member("isSorted", f"list_{name}_is_sorted_bool", (list_of(type_),), BOOL, _is_sorted)
+        add_member(
+            "min", f"list_{name}_min_{name}", (list_of(type_),), type_, _min_or_max_function("min", -1)
+        )
+        add_member("max", f"list_{name}_max_{name}", (list_of(type_),), type_, _min_or_max_function("max", 1))
+    for name, (type_, zero_value) in _SUMMABLE.items():
+        add_member(
+            "sum",
+            f"list_{name}_sum_{name}",
+            (list_of(type_),),
+            type_,
+            functools.partial(_sum, zero=zero_value),
+        )
+    add_member("indexOf", "list_a_index_of_int", (_LIST, _T), INT, _index_of)
+    add_member("lastIndexOf", "list_a_last_index_of_int", (_LIST, _T), INT, _last_index_of)
+    add_member("slice", "list_slice", (_LIST, INT, INT), _LIST, _slice)
+    add_member("flatten", "list_flatten", (list_of(_LIST),), _LIST, _flatten)
+    add_member("flatten", "list_flatten_int", (list_of(DYN), INT), list_of(DYN), _flatten)
     for name, type_ in _COMPARABLE.items():
-        member("sort", f"list_{name}_sort", (list_of(type_),), list_of(type_), _sort)
-        member(
+        add_member("sort", f"list_{name}_sort", (list_of(type_),), list_of(type_), _sort)
+        add_member(
             "@sortByAssociatedKeys",
             f"list_{name}_sortByAssociatedKeys",
             (_LIST, list_of(type_)),
             _LIST,
             _sort_by,
         )
-    member("distinct", "list_distinct", (_LIST,), _LIST, _distinct)
-    member("reverse", "list_reverse", (_LIST,), _LIST, lambda items: items[::-1])
+    add_member("distinct", "list_distinct", (_LIST,), _LIST, _distinct)
+    add_member("reverse", "list_reverse", (_LIST,), _LIST, lambda items: items[::-1])
     registry.add("lists.range", "lists_range", (INT,), list_of(INT), _range)

@@ -112,23 +112,25 @@ def _parse_cidr(text: str) -> CIDR:
 
     Raises: ValueError.
     """
-    failed = f"network address parse error during conversion from string: netip.ParsePrefix({go_quote(text)})"
+    error_prefix = (
+        f"network address parse error during conversion from string: netip.ParsePrefix({go_quote(text)})"
+    )
     address, slash, bits = text.rpartition("/")
     if not slash:
-        raise ValueError(f"{failed}: no '/'")
+        raise ValueError(f"{error_prefix}: no '/'")
     try:
-        parsed = ipaddress.ip_address(address)
+        parsed_address = ipaddress.ip_address(address)
     except ValueError:
-        raise ValueError(f"{failed}: ParseAddr({go_quote(address)}): unable to parse IP") from None
+        raise ValueError(f"{error_prefix}: ParseAddr({go_quote(address)}): unable to parse IP") from None
     if "%" in address:
-        raise ValueError(f"{failed}: IPv6 zones cannot be present in a prefix")
+        raise ValueError(f"{error_prefix}: IPv6 zones cannot be present in a prefix")
     if not bits.isascii() or not bits.isdigit() or (len(bits) > 1 and bits[0] == "0") or len(bits) > 3:
-        raise ValueError(f"{failed}: bad bits after slash: {go_quote(bits)}")
-    if int(bits) > parsed.max_prefixlen:
-        raise ValueError(f"{failed}: prefix length out of range")
-    if isinstance(parsed, ipaddress.IPv6Address) and parsed.ipv4_mapped is not None:
+        raise ValueError(f"{error_prefix}: bad bits after slash: {go_quote(bits)}")
+    if int(bits) > parsed_address.max_prefixlen:
+        raise ValueError(f"{error_prefix}: prefix length out of range")
+    if isinstance(parsed_address, ipaddress.IPv6Address) and parsed_address.ipv4_mapped is not None:
         raise ValueError(f"IPv4-mapped IPv6 address {go_quote(text)} is not allowed")
-    return CIDR(parsed, int(bits))
+    return CIDR(parsed_address, int(bits))
 
 
 def _string_to_cidr(text: str) -> CIDR:
@@ -150,19 +152,19 @@ def _contains_ip(cidr: CIDR, ip: IP) -> bool:
     return ip.address in cidr.network
 
 
-def _contains_cidr(cidr: CIDR, other: CIDR) -> bool:
+def _contains_cidr(cidr: CIDR, other_cidr: CIDR) -> bool:
     return (
-        cidr.address.version == other.address.version
-        and cidr.prefix_length <= other.prefix_length
-        and other.address in cidr.network
+        cidr.address.version == other_cidr.address.version
+        and cidr.prefix_length <= other_cidr.prefix_length
+        and other_cidr.address in cidr.network
     )
 
 
 def _is_link_local_multicast(ip: IP) -> bool:
-    packed = ip.address.packed
+    address_bytes = ip.address.packed
     if ip.address.version == 4:
-        return packed[:3] == bytes((224, 0, 0))
-    return packed[0] == 0xFF and packed[1] & 0x0F == 2
+        return address_bytes[:3] == bytes((224, 0, 0))
+    return address_bytes[0] == 0xFF and address_bytes[1] & 0x0F == 2
 
 
 def _is_global_unicast(ip: IP) -> bool:
@@ -177,40 +179,44 @@ def register(registry: functions.Registry) -> None:
     functions.PYTHON_TYPES["net.CIDR"] = CIDR
     registry.types_by_name["net.IP"] = _IP
     registry.types_by_name["net.CIDR"] = _CIDR
-    add, member = registry.add, registry.add_member_function
+    add, add_member = registry.add, registry.add_member_function
     add("ip", "string_to_ip", (STRING,), _IP, _string_to_ip)
     add("isIP", "is_ip", (STRING,), BOOL, _is_ip)
     add("ip.isCanonical", "ip_is_canonical", (STRING,), BOOL, lambda text: str(_string_to_ip(text)) == text)
     add("string", "ip_to_string", (_IP,), STRING, str)
-    member("family", "ip_family", (_IP,), INT, lambda ip: ip.address.version)
-    member("isUnspecified", "ip_is_unspecified", (_IP,), BOOL, lambda ip: ip.address.is_unspecified)
-    member("isLoopback", "ip_is_loopback", (_IP,), BOOL, lambda ip: ip.address.is_loopback)
-    member("isLinkLocalMulticast", "ip_is_link_local_multicast", (_IP,), BOOL, _is_link_local_multicast)
-    member(
+    add_member("family", "ip_family", (_IP,), INT, lambda ip: ip.address.version)
+    add_member("isUnspecified", "ip_is_unspecified", (_IP,), BOOL, lambda ip: ip.address.is_unspecified)
+    add_member("isLoopback", "ip_is_loopback", (_IP,), BOOL, lambda ip: ip.address.is_loopback)
+    add_member("isLinkLocalMulticast", "ip_is_link_local_multicast", (_IP,), BOOL, _is_link_local_multicast)
+    add_member(
         "isLinkLocalUnicast", "ip_is_link_local_unicast", (_IP,), BOOL, lambda ip: ip.address.is_link_local
     )
-    member("isGlobalUnicast", "ip_is_global_unicast", (_IP,), BOOL, _is_global_unicast)
+    add_member("isGlobalUnicast", "ip_is_global_unicast", (_IP,), BOOL, _is_global_unicast)
     add("cidr", "string_to_cidr", (STRING,), _CIDR, _string_to_cidr)
     add("isCIDR", "is_cidr", (STRING,), BOOL, _is_cidr)
     add("string", "cidr_to_string", (_CIDR,), STRING, str)
-    member(
+    add_member(
         "containsIP",
         "cidr_contains_ip_string",
         (_CIDR, STRING),
         BOOL,
-        lambda c, t: _contains_ip(c, _string_to_ip(t)),
+        lambda cidr, text: _contains_ip(cidr, _string_to_ip(text)),
     )
-    member("containsIP", "cidr_contains_ip_ip", (_CIDR, _IP), BOOL, _contains_ip)
-    member(
+    add_member("containsIP", "cidr_contains_ip_ip", (_CIDR, _IP), BOOL, _contains_ip)
+    add_member(
         "containsCIDR",
         "cidr_contains_cidr_string",
         (_CIDR, STRING),
         BOOL,
-        lambda c, t: _contains_cidr(c, _string_to_cidr(t)),
+        lambda cidr, text: _contains_cidr(cidr, _string_to_cidr(text)),
     )
-    member("containsCIDR", "cidr_contains_cidr", (_CIDR, _CIDR), BOOL, _contains_cidr)
-    member("ip", "cidr_ip", (_CIDR,), _IP, lambda cidr: IP(cidr.address))
-    member("prefixLength", "cidr_prefix_length", (_CIDR,), INT, lambda cidr: cidr.prefix_length)
-    member(
-        "masked", "cidr_masked", (_CIDR,), _CIDR, lambda c: CIDR(c.network.network_address, c.prefix_length)
+    add_member("containsCIDR", "cidr_contains_cidr", (_CIDR, _CIDR), BOOL, _contains_cidr)
+    add_member("ip", "cidr_ip", (_CIDR,), _IP, lambda cidr: IP(cidr.address))
+    add_member("prefixLength", "cidr_prefix_length", (_CIDR,), INT, lambda cidr: cidr.prefix_length)
+    add_member(
+        "masked",
+        "cidr_masked",
+        (_CIDR,),
+        _CIDR,
+        lambda cidr: CIDR(cidr.network.network_address, cidr.prefix_length),
     )

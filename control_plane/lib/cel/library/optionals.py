@@ -33,10 +33,10 @@ def _optional_of_non_zero_value(value: Any) -> Optional:
     return NONE if _is_zero(value) else Optional(True, value)
 
 
-def _unwrap_value(optional: Optional) -> Any:
-    if not optional.present:
+def _unwrap_value(optional_value: Optional) -> Any:
+    if not optional_value.present:
         raise EvaluationError("optional.none() dereference")
-    return optional.value
+    return optional_value.value
 
 
 def _raise_no_such_overload(*args: Any) -> Any:
@@ -45,14 +45,16 @@ def _raise_no_such_overload(*args: Any) -> Any:
 
 def register(registry: functions.Registry) -> None:
     registry.types_by_name["optional_type"] = optional_of(DYN)
-    add, member = registry.add, registry.add_member_function
+    add, add_member = registry.add, registry.add_member_function
     add("optional.of", "optional_of", (_V,), _OPTIONAL, lambda value: Optional(True, value))
     add("optional.ofNonZeroValue", "optional_ofNonZeroValue", (_V,), _OPTIONAL, _optional_of_non_zero_value)
     add("optional.none", "optional_none", (), _OPTIONAL, lambda: NONE)
-    member("value", "optional_value", (_OPTIONAL,), _V, _unwrap_value)
-    member("hasValue", "optional_hasValue", (_OPTIONAL,), BOOL, lambda optional: optional.present)
-    member("or", "optional_or_optional", (_OPTIONAL, _OPTIONAL), _OPTIONAL, _raise_no_such_overload)
-    member("orValue", "optional_orValue_value", (_OPTIONAL, _V), _V, _raise_no_such_overload)
+    add_member("value", "optional_value", (_OPTIONAL,), _V, _unwrap_value)
+    add_member(
+        "hasValue", "optional_hasValue", (_OPTIONAL,), BOOL, lambda optional_value: optional_value.present
+    )
+    add_member("or", "optional_or_optional", (_OPTIONAL, _OPTIONAL), _OPTIONAL, _raise_no_such_overload)
+    add_member("orValue", "optional_orValue_value", (_OPTIONAL, _V), _V, _raise_no_such_overload)
     add("_?._", "select_optional_field", (DYN, STRING), _OPTIONAL, _raise_no_such_overload)
     add("_[?_]", "list_optindex_optional_int", (_LIST, INT), _OPTIONAL, _raise_no_such_overload)
     add(

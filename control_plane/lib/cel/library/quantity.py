@@ -64,31 +64,37 @@ def _sign(amount: Fraction) -> int:
 def register(registry: functions.Registry) -> None:
     functions.PYTHON_TYPES["kubernetes.Quantity"] = Quantity
     registry.types_by_name["kubernetes.Quantity"] = QUANTITY
-    add, member = registry.add, registry.add_member_function
+    add, add_member = registry.add, registry.add_member_function
     add("quantity", "string_to_quantity", (STRING,), QUANTITY, _string_to_quantity)
     add("isQuantity", "is_quantity_string", (STRING,), BOOL, _is_quantity)
-    member("sign", "quantity_sign", (QUANTITY,), INT, lambda a: _sign(a.amount))
-    member(
+    add_member("sign", "quantity_sign", (QUANTITY,), INT, lambda value: _sign(value.amount))
+    add_member(
         "isGreaterThan",
         "quantity_is_greater_than",
         (QUANTITY, QUANTITY),
         BOOL,
         lambda a, b: a.amount > b.amount,
     )
-    member(
+    add_member(
         "isLessThan", "quantity_is_less_than", (QUANTITY, QUANTITY), BOOL, lambda a, b: a.amount < b.amount
     )
-    member(
+    add_member(
         "compareTo",
         "quantity_compare_to",
         (QUANTITY, QUANTITY),
         INT,
         lambda a, b: _sign(a.amount - b.amount),
     )
-    member("asApproximateFloat", "quantity_get_float", (QUANTITY,), DOUBLE, lambda a: float(a.amount))
-    member("asInteger", "quantity_get_int", (QUANTITY,), INT, _as_integer)
-    member("isInteger", "quantity_is_integer", (QUANTITY,), BOOL, _is_integer)
-    member("add", "quantity_add", (QUANTITY, QUANTITY), QUANTITY, lambda a, b: Quantity(a.amount + b.amount))
-    member("add", "quantity_add_int", (QUANTITY, INT), QUANTITY, lambda a, b: Quantity(a.amount + b))
-    member("sub", "quantity_sub", (QUANTITY, QUANTITY), QUANTITY, lambda a, b: Quantity(a.amount - b.amount))
-    member("sub", "quantity_sub_int", (QUANTITY, INT), QUANTITY, lambda a, b: Quantity(a.amount - b))
+    add_member(
+        "asApproximateFloat", "quantity_get_float", (QUANTITY,), DOUBLE, lambda value: float(value.amount)
+    )
+    add_member("asInteger", "quantity_get_int", (QUANTITY,), INT, _as_integer)
+    add_member("isInteger", "quantity_is_integer", (QUANTITY,), BOOL, _is_integer)
+    add_member(
+        "add", "quantity_add", (QUANTITY, QUANTITY), QUANTITY, lambda a, b: Quantity(a.amount + b.amount)
+    )
+    add_member("add", "quantity_add_int", (QUANTITY, INT), QUANTITY, lambda a, b: Quantity(a.amount + b))
+    add_member(
+        "sub", "quantity_sub", (QUANTITY, QUANTITY), QUANTITY, lambda a, b: Quantity(a.amount - b.amount)
+    )
+    add_member("sub", "quantity_sub_int", (QUANTITY, INT), QUANTITY, lambda a, b: Quantity(a.amount - b))

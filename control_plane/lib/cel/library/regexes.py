@@ -34,7 +34,7 @@ def _find_all(text: str, pattern: str, count: int = -1) -> list[str]:
 
 
 def register(registry: functions.Registry) -> None:
-    member = registry.add_member_function
-    member("find", "string_find_string", (STRING, STRING), STRING, _find)
-    member("findAll", "string_find_all_string", (STRING, STRING), list_of(STRING), _find_all)
-    member("findAll", "string_find_all_string_int", (STRING, STRING, INT), list_of(STRING), _find_all)
+    add_member = registry.add_member_function
+    add_member("find", "string_find_string", (STRING, STRING), STRING, _find)
+    add_member("findAll", "string_find_all_string", (STRING, STRING), list_of(STRING), _find_all)
+    add_member("findAll", "string_find_all_string_int", (STRING, STRING, INT), list_of(STRING), _find_all)

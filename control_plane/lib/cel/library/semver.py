@@ -74,10 +74,10 @@ def parse(text: str) -> Semver:
     if len(parts) != 3:
         raise EvaluationError("No Major.Minor.Patch elements found")
     major, minor = _parse_number(parts[0], "major"), _parse_number(parts[1], "minor")
-    patch_text, plus, build_text = parts[2].partition("+")
+    patch_text, plus_sign, build_text = parts[2].partition("+")
     patch_text, dash, pre_text = patch_text.partition("-")
     patch = _parse_number(patch_text, "patch")
-    pre: list[int | str] = []
+    prerelease: list[int | str] = []
     for identifier in pre_text.split(".") if dash else ():
         if not identifier:
             raise EvaluationError("Prerelease is empty")
@@ -86,18 +86,18 @@ def parse(text: str) -> Semver:
                 raise EvaluationError(
                     f"Numeric PreRelease version must not contain leading zeroes {go_quote(identifier)}"
                 )
-            pre.append(int(identifier[:30]))
+            prerelease.append(int(identifier[:30]))
         elif _IDENTIFIER.fullmatch(identifier):
-            pre.append(identifier)
+            prerelease.append(identifier)
         else:
             raise EvaluationError(f"Invalid character(s) found in prerelease {go_quote(identifier)}")
-    build = build_text.split(".") if plus else []
+    build = build_text.split(".") if plus_sign else []
     for identifier in build:
         if not identifier:
             raise EvaluationError("Build meta data is empty")
         if not _IDENTIFIER.fullmatch(identifier):
             raise EvaluationError(f"Invalid character(s) found in build meta data {go_quote(identifier)}")
-    return Semver((major, minor, patch), tuple(pre), tuple(build))
+    return Semver((major, minor, patch), tuple(prerelease), tuple(build))
 
 
 def _normalize_version(text: str) -> str:
@@ -105,8 +105,12 @@ def _normalize_version(text: str) -> str:
     parts = text.removeprefix("v").split(".", 2)
     for index, component in enumerate(parts):
         if len(component) > 1:
-            stripped = component.lstrip("0")
-            parts[index] = stripped if stripped[:1] in tuple("0123456789") else "0" + stripped
+            stripped_component = component.lstrip("0")
+            parts[index] = (
+                stripped_component
+                if stripped_component[:1] in tuple("0123456789")
+                else "0" + stripped_component
+            )
     if len(parts) < 3:
         if "+" in parts[-1] or "-" in parts[-1]:
             raise EvaluationError("short version cannot contain PreRelease/Build meta data")
@@ -129,14 +133,16 @@ def _is_semver(text: str, normalize: bool = False) -> bool:
 def register(registry: functions.Registry) -> None:
     functions.PYTHON_TYPES["kubernetes.Semver"] = Semver
     registry.types_by_name["kubernetes.Semver"] = _SEMVER
-    add, member = registry.add, registry.add_member_function
+    add, add_member = registry.add, registry.add_member_function
     add("semver", "string_to_semver", (STRING,), _SEMVER, _string_to_semver)
     add("semver", "string_bool_to_semver", (STRING, BOOL), _SEMVER, _string_to_semver)
     add("isSemver", "is_semver_string", (STRING,), BOOL, _is_semver)
     add("isSemver", "is_semver_string_bool", (STRING, BOOL), BOOL, _is_semver)
-    member("isGreaterThan", "semver_is_greater_than", (_SEMVER, _SEMVER), BOOL, lambda a, b: a.compare(b) > 0)
-    member("isLessThan", "semver_is_less_than", (_SEMVER, _SEMVER), BOOL, lambda a, b: a.compare(b) < 0)
-    member("compareTo", "semver_compare_to", (_SEMVER, _SEMVER), INT, lambda a, b: a.compare(b))
-    member("major", "semver_major", (_SEMVER,), INT, lambda version: version.numbers[0])
-    member("minor", "semver_minor", (_SEMVER,), INT, lambda version: version.numbers[1])
-    member("patch", "semver_patch", (_SEMVER,), INT, lambda version: version.numbers[2])
+    add_member(
+        "isGreaterThan", "semver_is_greater_than", (_SEMVER, _SEMVER), BOOL, lambda a, b: a.compare(b) > 0
+    )
+    add_member("isLessThan", "semver_is_less_than", (_SEMVER, _SEMVER), BOOL, lambda a, b: a.compare(b) < 0)
+    add_member("compareTo", "semver_compare_to", (_SEMVER, _SEMVER), INT, lambda a, b: a.compare(b))
+    add_member("major", "semver_major", (_SEMVER,), INT, lambda version: version.numbers[0])
+    add_member("minor", "semver_minor", (_SEMVER,), INT, lambda version: version.numbers[1])
+    add_member("patch", "semver_patch", (_SEMVER,), INT, lambda version: version.numbers[2])

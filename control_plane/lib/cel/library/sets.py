@@ -20,12 +20,12 @@ def _contains_all(items: list[Any], part: list[Any]) -> bool:
     return all(operators.to_hashable(item) in hashes for item in part)
 
 
-def _are_sets_equivalent(first: list[Any], second: list[Any]) -> bool:
-    return set(map(operators.to_hashable, first)) == set(map(operators.to_hashable, second))
+def _are_sets_equivalent(left: list[Any], right: list[Any]) -> bool:
+    return set(map(operators.to_hashable, left)) == set(map(operators.to_hashable, right))
 
 
-def _intersects(first: list[Any], second: list[Any]) -> bool:
-    return not set(map(operators.to_hashable, first)).isdisjoint(map(operators.to_hashable, second))
+def _intersects(left: list[Any], right: list[Any]) -> bool:
+    return not set(map(operators.to_hashable, left)).isdisjoint(map(operators.to_hashable, right))
 
 
 def _map_insert_placeholder(*args: Any) -> Any:

@@ -168,9 +168,9 @@ def go_quote(text: str) -> str:
     output = []
     for char in text:
         code = ord(char)
-        escaped = _QUOTED.get(char)
-        if escaped is not None:
-            output.append(escaped)
+        escaped_char = _QUOTED.get(char)
+        if escaped_char is not None:
+            output.append(escaped_char)
         elif code < 32 or code == 127:
             output.append(f"\\x{code:02x}")
         elif char.isprintable() or code < 127:
@@ -208,10 +208,10 @@ def _string_to_double(text: str) -> float:
 
 
 def _string_to_bool(text: str) -> bool:
-    parsed = _BOOLEANS.get(text)
-    if parsed is None:
+    parsed_bool = _BOOLEANS.get(text)
+    if parsed_bool is None:
         raise _conversion_error(BOOL)
-    return parsed
+    return parsed_bool
 
 
 def _bytes_to_string(value: bytes) -> str:
@@ -251,7 +251,10 @@ def _register_conversions(registry: functions.Registry) -> None:
         (
             "bytes",
             BYTES,
-            (("bytes", BYTES, _identity), ("string", STRING, lambda v: v.encode("utf-8", "surrogatepass"))),
+            (
+                ("bytes", BYTES, _identity),
+                ("string", STRING, lambda value: value.encode("utf-8", "surrogatepass")),
+            ),
         ),
         (
             "double",
@@ -278,10 +281,10 @@ def _register_conversions(registry: functions.Registry) -> None:
             (
                 ("int64", INT, _identity),
                 ("double", DOUBLE, _double_to_int),
-                ("duration", DURATION, lambda v: v.nanoseconds),
+                ("duration", DURATION, lambda value: value.nanoseconds),
                 ("string", STRING, _string_to_int),
-                ("timestamp", TIMESTAMP, lambda v: v.nanoseconds // SECOND),
-                ("uint64", UINT, lambda v: _checked_int64(int(v))),
+                ("timestamp", TIMESTAMP, lambda value: value.nanoseconds // SECOND),
+                ("uint64", UINT, lambda value: _checked_int64(int(value))),
             ),
         ),
         (
@@ -303,7 +306,7 @@ def _register_conversions(registry: functions.Registry) -> None:
             TIMESTAMP,
             (
                 ("timestamp", TIMESTAMP, _identity),
-                ("int64", INT, lambda v: Timestamp(v * SECOND)),
+                ("int64", INT, lambda value: Timestamp(value * SECOND)),
                 ("string", STRING, _string_to_timestamp),
             ),
         ),
@@ -332,19 +335,19 @@ def _matches_regex(text: str, pattern: str) -> bool:
 
 
 def _register_string_functions(registry: functions.Registry) -> None:
-    member = registry.add_member_function
-    member("contains", "contains_string", (STRING, STRING), BOOL, lambda text, part: part in text)
-    member("endsWith", "ends_with_string", (STRING, STRING), BOOL, str.endswith)
-    member("startsWith", "starts_with_string", (STRING, STRING), BOOL, str.startswith)
+    add_member = registry.add_member_function
+    add_member("contains", "contains_string", (STRING, STRING), BOOL, lambda text, part: part in text)
+    add_member("endsWith", "ends_with_string", (STRING, STRING), BOOL, str.endswith)
+    add_member("startsWith", "starts_with_string", (STRING, STRING), BOOL, str.startswith)
     registry.add("matches", "matches", (STRING, STRING), BOOL, _matches_regex)
-    member("matches", "matches_string", (STRING, STRING), BOOL, _matches_regex)
+    add_member("matches", "matches_string", (STRING, STRING), BOOL, _matches_regex)
 
 
 # --- times ---
 
 
-def _to_time_zone(when: Timestamp, zone: str) -> datetime.datetime:
-    utc = when.datetime
+def _to_time_zone(timestamp: Timestamp, zone: str) -> datetime.datetime:
+    utc = timestamp.datetime
     if zone in ("UTC", ""):
         return utc
     if ":" in zone:
@@ -366,15 +369,15 @@ def _to_time_zone(when: Timestamp, zone: str) -> datetime.datetime:
 
 
 _FIELDS: Final[dict[str, tuple[str, Callable[[datetime.datetime], int]]]] = {
-    "getFullYear": ("year", lambda t: t.year),
-    "getMonth": ("month", lambda t: t.month - 1),
-    "getDayOfYear": ("day_of_year", lambda t: t.timetuple().tm_yday - 1),
-    "getDayOfMonth": ("day_of_month", lambda t: t.day - 1),
-    "getDate": ("day_of_month_1_based", lambda t: t.day),
-    "getDayOfWeek": ("day_of_week", lambda t: t.isoweekday() % 7),
-    "getHours": ("hours", lambda t: t.hour),
-    "getMinutes": ("minutes", lambda t: t.minute),
-    "getSeconds": ("seconds", lambda t: t.second),
+    "getFullYear": ("year", lambda moment: moment.year),
+    "getMonth": ("month", lambda moment: moment.month - 1),
+    "getDayOfYear": ("day_of_year", lambda moment: moment.timetuple().tm_yday - 1),
+    "getDayOfMonth": ("day_of_month", lambda moment: moment.day - 1),
+    "getDate": ("day_of_month_1_based", lambda moment: moment.day),
+    "getDayOfWeek": ("day_of_week", lambda moment: moment.isoweekday() % 7),
+    "getHours": ("hours", lambda moment: moment.hour),
+    "getMinutes": ("minutes", lambda moment: moment.minute),
+    "getSeconds": ("seconds", lambda moment: moment.second),
 }
 
 
@@ -386,22 +389,22 @@ def _duration_accessor(divisor: int) -> Callable[[Duration], int]:
     return to_whole_units
 
 
-def _timestamp_milliseconds(when: Timestamp, zone: str = "UTC") -> int:
-    _to_time_zone(when, zone)
-    return when.nanoseconds % SECOND // 1_000_000
+def _timestamp_milliseconds(timestamp: Timestamp, zone: str = "UTC") -> int:
+    _to_time_zone(timestamp, zone)
+    return timestamp.nanoseconds % SECOND // 1_000_000
 
 
 def _register_time_functions(registry: functions.Registry) -> None:
-    member = registry.add_member_function
+    add_member = registry.add_member_function
 
     def timestamp_accessor(getter: Callable[[datetime.datetime], int]) -> functions.Implementation:
-        return lambda when, zone="UTC": getter(_to_time_zone(when, zone))
+        return lambda timestamp, zone="UTC": getter(_to_time_zone(timestamp, zone))
 
     for name, (id_, getter) in _FIELDS.items():
-        member(name, f"timestamp_to_{id_}", (TIMESTAMP,), INT, timestamp_accessor(getter))
-        member(name, f"timestamp_to_{id_}_with_tz", (TIMESTAMP, STRING), INT, timestamp_accessor(getter))
-    member("getMilliseconds", "timestamp_to_milliseconds", (TIMESTAMP,), INT, _timestamp_milliseconds)
-    member(
+        add_member(name, f"timestamp_to_{id_}", (TIMESTAMP,), INT, timestamp_accessor(getter))
+        add_member(name, f"timestamp_to_{id_}_with_tz", (TIMESTAMP, STRING), INT, timestamp_accessor(getter))
+    add_member("getMilliseconds", "timestamp_to_milliseconds", (TIMESTAMP,), INT, _timestamp_milliseconds)
+    add_member(
         "getMilliseconds",
         "timestamp_to_milliseconds_with_tz",
         (TIMESTAMP, STRING),
@@ -414,4 +417,4 @@ def _register_time_functions(registry: functions.Registry) -> None:
         ("getSeconds", "seconds", SECOND),
         ("getMilliseconds", "milliseconds", 1_000_000),
     ):
-        member(name, f"duration_to_{id_}", (DURATION,), INT, _duration_accessor(divisor))
+        add_member(name, f"duration_to_{id_}", (DURATION,), INT, _duration_accessor(divisor))

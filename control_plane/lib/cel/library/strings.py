@@ -55,8 +55,8 @@ def _last_index_of(text: str, part: str, offset: int | None = None) -> int:
 
 def _replace(text: str, old: str, new: str, count: int = -1) -> str:
     count = max(count, -1)
-    replaced = text.count(old) if count < 0 else min(text.count(old), count)
-    _check_result_size(len(text) + replaced * (len(new) - len(old)))
+    replaced_count = text.count(old) if count < 0 else min(text.count(old), count)
+    _check_result_size(len(text) + replaced_count * (len(new) - len(old)))
     return text.replace(old, new, count)
 
 
@@ -89,29 +89,31 @@ def _substring(text: str, start: int, end: int | None = None) -> str:
 
 
 def _quote(text: str) -> str:
-    escaped = "".join("\ufffd" if "\ud800" <= c <= "\udfff" else _QUOTE_ESCAPES.get(c, c) for c in text)
-    return f'"{escaped}"'
+    escaped_text = "".join(
+        "\ufffd" if "\ud800" <= char <= "\udfff" else _QUOTE_ESCAPES.get(char, char) for char in text
+    )
+    return f'"{escaped_text}"'
 
 
 def register(registry: functions.Registry) -> None:
-    member = registry.add_member_function
+    add_member = registry.add_member_function
     string_list = list_of(STRING)
-    member("charAt", "string_char_at_int", (STRING, INT), STRING, _char_at)
-    member("indexOf", "string_index_of_string", (STRING, STRING), INT, _index_of)
-    member("indexOf", "string_index_of_string_int", (STRING, STRING, INT), INT, _index_of)
-    member("lastIndexOf", "string_last_index_of_string", (STRING, STRING), INT, _last_index_of)
-    member("lastIndexOf", "string_last_index_of_string_int", (STRING, STRING, INT), INT, _last_index_of)
-    member("lowerAscii", "string_lower_ascii", (STRING,), STRING, lambda text: text.translate(_LOWER))
-    member("upperAscii", "string_upper_ascii", (STRING,), STRING, lambda text: text.translate(_UPPER))
-    member("replace", "string_replace_string_string", (STRING, STRING, STRING), STRING, _replace)
-    member("replace", "string_replace_string_string_int", (STRING, STRING, STRING, INT), STRING, _replace)
-    member("split", "string_split_string", (STRING, STRING), string_list, _split)
-    member("split", "string_split_string_int", (STRING, STRING, INT), string_list, _split)
-    member("substring", "string_substring_int", (STRING, INT), STRING, _substring)
-    member("substring", "string_substring_int_int", (STRING, INT, INT), STRING, _substring)
-    member("trim", "string_trim", (STRING,), STRING, lambda text: text.strip(_SPACE))
-    member("join", "list_join", (string_list,), STRING, _join)
-    member("join", "list_join_string", (string_list, STRING), STRING, _join)
-    member("reverse", "string_reverse", (STRING,), STRING, lambda text: text[::-1])
-    member("format", "string_format", (STRING, list_of(DYN)), STRING, formatting.format_text)
+    add_member("charAt", "string_char_at_int", (STRING, INT), STRING, _char_at)
+    add_member("indexOf", "string_index_of_string", (STRING, STRING), INT, _index_of)
+    add_member("indexOf", "string_index_of_string_int", (STRING, STRING, INT), INT, _index_of)
+    add_member("lastIndexOf", "string_last_index_of_string", (STRING, STRING), INT, _last_index_of)
+    add_member("lastIndexOf", "string_last_index_of_string_int", (STRING, STRING, INT), INT, _last_index_of)
+    add_member("lowerAscii", "string_lower_ascii", (STRING,), STRING, lambda text: text.translate(_LOWER))
+    add_member("upperAscii", "string_upper_ascii", (STRING,), STRING, lambda text: text.translate(_UPPER))
+    add_member("replace", "string_replace_string_string", (STRING, STRING, STRING), STRING, _replace)
+    add_member("replace", "string_replace_string_string_int", (STRING, STRING, STRING, INT), STRING, _replace)
+    add_member("split", "string_split_string", (STRING, STRING), string_list, _split)
+    add_member("split", "string_split_string_int", (STRING, STRING, INT), string_list, _split)
+    add_member("substring", "string_substring_int", (STRING, INT), STRING, _substring)
+    add_member("substring", "string_substring_int_int", (STRING, INT, INT), STRING, _substring)
+    add_member("trim", "string_trim", (STRING,), STRING, lambda text: text.strip(_SPACE))
+    add_member("join", "list_join", (string_list,), STRING, _join)
+    add_member("join", "list_join_string", (string_list, STRING), STRING, _join)
+    add_member("reverse", "string_reverse", (STRING,), STRING, lambda text: text[::-1])
+    add_member("format", "string_format", (STRING, list_of(DYN)), STRING, formatting.format_text)
     registry.add("strings.quote", "strings_quote", (STRING,), STRING, _quote)

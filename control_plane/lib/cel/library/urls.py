@@ -49,54 +49,54 @@ def parse(text: str) -> URL:
 
     Raises: ValueError with Go's wording.
     """
-    failed = f"parse {go_quote(text)}: "
+    error_prefix = f"parse {go_quote(text)}: "
     if any(ord(char) < 0x20 or ord(char) == 0x7F for char in text):
-        raise ValueError(f"{failed}net/url: invalid control character in URL")
+        raise ValueError(f"{error_prefix}net/url: invalid control character in URL")
     if not text:
-        raise ValueError(f"{failed}empty url")
+        raise ValueError(f"{error_prefix}empty url")
     match = _SCHEME.match(text)
     if match is None and text[0] == ":":
-        raise ValueError(f"{failed}missing protocol scheme")
+        raise ValueError(f"{error_prefix}missing protocol scheme")
     scheme = match[1].lower() if match else ""
-    rest = text[match.end() :] if match else text
-    if not rest.startswith("/") and (not scheme or not rest):
-        raise ValueError(f"{failed}invalid URI for request")
-    rest = rest.partition("#")[0]
-    rest, _, query = rest.partition("?")
-    if not rest.startswith("/"):
+    remaining_text = text[match.end() :] if match else text
+    if not remaining_text.startswith("/") and (not scheme or not remaining_text):
+        raise ValueError(f"{error_prefix}invalid URI for request")
+    remaining_text = remaining_text.partition("#")[0]
+    remaining_text, _, query = remaining_text.partition("?")
+    if not remaining_text.startswith("/"):
         if not scheme:
-            raise ValueError(f"{failed}invalid URI for request")
+            raise ValueError(f"{error_prefix}invalid URI for request")
         # An opaque URL, mailto:x for instance, has neither host nor path.
         return URL(text, scheme, "", "", query)
-    host, path = "", rest
-    if rest.startswith("//") and (scheme or not rest.startswith("///")):
-        host, slash, path = rest[2:].partition("/")
+    host, path = "", remaining_text
+    if remaining_text.startswith("//") and (scheme or not remaining_text.startswith("///")):
+        host, slash, path = remaining_text[2:].partition("/")
         path = slash + path
-        host = _parse_host(host, failed)
+        host = _parse_host(host, error_prefix)
     bad_escape = _BAD_ESCAPE.search(path)
     if bad_escape is not None:
-        raise ValueError(f"{failed}invalid URL escape {go_quote(bad_escape[0])}")
+        raise ValueError(f"{error_prefix}invalid URL escape {go_quote(bad_escape[0])}")
     return URL(text, scheme, host, path, query)
 
 
-def _parse_host(text: str, failed: str) -> str:
+def _parse_host(text: str, error_prefix: str) -> str:
     host = text.rpartition("@")[2]
     if host.startswith("["):
         end = host.rfind("]")
         if end < 0:
-            raise ValueError(f"{failed}missing ']' in host")
+            raise ValueError(f"{error_prefix}missing ']' in host")
         port = host[end + 1 :]
     else:
         colon = host.find(":")
         port = host[colon:] if colon >= 0 else ""
         bad_escape = _BAD_ESCAPE.search(host)
         if bad_escape is not None:
-            raise ValueError(f"{failed}invalid URL escape {go_quote(bad_escape[0])}")
+            raise ValueError(f"{error_prefix}invalid URL escape {go_quote(bad_escape[0])}")
         for char in host:
             if char in ' "<>\\^`{|}':
-                raise ValueError(f"{failed}invalid character {go_quote(char)} in host name")
+                raise ValueError(f"{error_prefix}invalid character {go_quote(char)} in host name")
     if port and not re.fullmatch(r":[0-9]*", port, re.ASCII):
-        raise ValueError(f"{failed}invalid port {go_quote(port)} after host")
+        raise ValueError(f"{error_prefix}invalid port {go_quote(port)} after host")
     return host
 
 
@@ -140,18 +140,18 @@ def _query_parameters(url: URL) -> dict[str, list[str]]:
 def register(registry: functions.Registry) -> None:
     functions.PYTHON_TYPES["kubernetes.URL"] = URL
     registry.types_by_name["kubernetes.URL"] = _URL
-    add, member = registry.add, registry.add_member_function
+    add, add_member = registry.add, registry.add_member_function
     add("url", "string_to_url", (STRING,), _URL, _string_to_url)
     add("isURL", "is_url_string", (STRING,), BOOL, _is_url)
-    member("getScheme", "url_get_scheme", (_URL,), STRING, lambda url: url.scheme)
-    member("getHost", "url_get_host", (_URL,), STRING, lambda url: url.host)
-    member("getHostname", "url_get_hostname", (_URL,), STRING, _hostname)
-    member("getPort", "url_get_port", (_URL,), STRING, _port)
-    member(
+    add_member("getScheme", "url_get_scheme", (_URL,), STRING, lambda url: url.scheme)
+    add_member("getHost", "url_get_host", (_URL,), STRING, lambda url: url.host)
+    add_member("getHostname", "url_get_hostname", (_URL,), STRING, _hostname)
+    add_member("getPort", "url_get_port", (_URL,), STRING, _port)
+    add_member(
         "getEscapedPath",
         "url_get_escaped_path",
         (_URL,),
         STRING,
         lambda url: urllib.parse.quote(url.path, safe=_PATH_SAFE),
     )
-    member("getQuery", "url_get_query", (_URL,), map_of(STRING, list_of(STRING)), _query_parameters)
+    add_member("getQuery", "url_get_query", (_URL,), map_of(STRING, list_of(STRING)), _query_parameters)

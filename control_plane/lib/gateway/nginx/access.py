@@ -28,8 +28,8 @@ def rate_limit_rules(rates: RateLimits, ingress: str, output: Output) -> Iterato
     expiry = f"{2 * rates.burst}{'m' if rates.per_minute else 's'}"
     line = f"stick-table type ipv6 size {limits.RATE_LIMIT_CLIENTS} expire {expiry} store {counters}"
     table = output.add_backend(Backend(f"_rate_{ingress.replace('/', '_')}", lines=(line,)))
-    exempt = f" if !{_source_range_acl(rates.exempt, output)}" if rates.exempt else ""
-    yield f"http-request track-sc0 src table {table}{exempt}"
+    exempt_condition = f" if !{_source_range_acl(rates.exempt, output)}" if rates.exempt else ""
+    yield f"http-request track-sc0 src table {table}{exempt_condition}"
     if rates.connections:
         yield f"http-request return status 503 if {{ sc0_conn_cur gt {rates.connections} }}"
     for counter, rate in enumerate((rates.per_second, rates.per_minute)):
@@ -49,75 +49,75 @@ def access_rules(access: Access, namespace: str, host: str, output: Output) -> I
     """
     needs_any = access.satisfy_any and bool(access.basic or access.external)
     # With `satisfy: any`, the conditions under which no check has passed yet.
-    pending = "TRUE"
+    untrusted_condition = "TRUE"
     if not needs_any:
         if access.denied:
             yield f"http-request return status 403 if {_source_range_acl(access.denied, output)}"
         if access.allowed:
             yield f"http-request return status 403 if !{_source_range_acl(access.allowed, output)}"
     elif access.allowed:
-        denied = f" !{_source_range_acl(access.denied, output)}" if access.denied else ""
+        denied_condition = f" !{_source_range_acl(access.denied, output)}" if access.denied else ""
         allowed_acl = _source_range_acl(access.allowed, output)
-        yield f"http-request set-var(txn.trusted) bool(1) if {allowed_acl}{denied}"
-        pending = "!{ var(txn.trusted) -m found }"
-    challenge = ""
+        yield f"http-request set-var(txn.trusted) bool(1) if {allowed_acl}{denied_condition}"
+        untrusted_condition = "!{ var(txn.trusted) -m found }"
+    challenge_rule = ""
     if access.basic:
         key = password_key(namespace, access.basic)
         realm = re.sub(r'["\\]', r"\\\g<0>", access.basic.realm)
-        challenge = "http-request return status 401 hdr WWW-Authenticate " + escape_log_format(
+        challenge_rule = "http-request return status 401 hdr WWW-Authenticate " + escape_log_format(
             f'Basic realm="{realm}"'
         )
-        yield from _basic_auth_rules(key, pending, output)
+        yield from _basic_auth_rules(key, untrusted_condition, output)
         if needs_any and access.external:
-            pending += f" !{_BASIC_OK}"
+            untrusted_condition += f" !{_BASIC_OK}"
         else:
-            yield f"{challenge} if {{ var(txn.basic) -m int 401 }}"
-            yield f"http-request return status 503 if {pending} !{_BASIC_OK}"
-            challenge = ""
+            yield f"{challenge_rule} if {{ var(txn.basic) -m int 401 }}"
+            yield f"http-request return status 503 if {untrusted_condition} !{_BASIC_OK}"
+            challenge_rule = ""
     if access.external:
-        yield from _external_auth_rules(access.external, host, pending, challenge, output)
+        yield from _external_auth_rules(access.external, host, untrusted_condition, challenge_rule, output)
     if access.basic and not (access.external and "authorization" in access.external.response_headers):
         yield "http-request del-header Authorization"
 
 
-def _basic_auth_rules(key: str, pending: str, output: Output) -> Iterator[str]:
+def _basic_auth_rules(key: str, untrusted_condition: str, output: Output) -> Iterator[str]:
     """Set ``txn.basic``. A table that all threads share remembers the hashes of accepted credentials."""
     line = f"stick-table type binary len 32 size {limits.CACHED_CREDENTIALS}"
     table = output.add_backend(Backend("_accepted_credentials", lines=(line,)))
     version = short_hash((key, output.password_hashes[key]))
     yield f"http-request set-var(txn.credentials) req.fhdr(authorization),concat({version}),sha2(256)"
     yield f"http-request set-var(txn.basic) int(200) if {{ var(txn.credentials),in_table({table}) }}"
-    yield f"{subrequests.BASIC} {key} if {pending} !{_BASIC_OK}"
+    yield f"{subrequests.BASIC} {key} if {untrusted_condition} !{_BASIC_OK}"
     yield f"http-request track-sc1 var(txn.credentials) table {table} if {_BASIC_OK}"
 
 
 def _external_auth_rules(
-    auth: ExternalAuth, host: str, pending: str, challenge: str, output: Output
+    auth: ExternalAuth, host: str, untrusted_condition: str, challenge: str, output: Output
 ) -> Iterator[str]:
     service = output.add_backend(_auth_service_backend(auth, host))
     # NGINX drops these, because many applications read X_User as X-User.
     yield "http-request del-header _ -m sub"
     is_first = f"!{{ req.fhdr({_SUBREQUEST_HEADER}) -m found }}"
     header_names = ",".join((*auth.response_headers, *auth.variable_headers))
-    yield f"{subrequests.EXTERNAL} {service} ,{header_names} if {pending} {is_first}"
-    unauthorized = "if { var(txn.auth) -m int 401 }"
+    yield f"{subrequests.EXTERNAL} {service} ,{header_names} if {untrusted_condition} {is_first}"
+    unauthorized_condition = "if { var(txn.auth) -m int 401 }"
     if auth.sign_in:
         yield (
             "http-request return status 302 hdr Location "
-            f"{to_haproxy_log_format(auth.sign_in)} {unauthorized}"
+            f"{to_haproxy_log_format(auth.sign_in)} {unauthorized_condition}"
         )
-    passed_on = "http-request return status 401 hdr WWW-Authenticate %[var(txn.auth_challenge)]"
-    yield f"{challenge or passed_on} {unauthorized}"
+    challenge_rule = "http-request return status 401 hdr WWW-Authenticate %[var(txn.auth_challenge)]"
+    yield f"{challenge or challenge_rule} {unauthorized_condition}"
     yield "http-request return status 403 if { var(txn.auth) -m int 403 }"
-    yield f"http-request return status 500 if {pending} !{_EXTERNAL_OK}"
+    yield f"http-request return status 500 if {untrusted_condition} !{_EXTERNAL_OK}"
     for number, name in enumerate(auth.response_headers, start=1):
         value = f"var(txn.auth_header{number})"
         yield f"http-request del-header {name}"
         yield f"http-request set-header {name} %[{value}] if {{ {value} -m found }}"
-    successful = "" if auth.always_set_cookie else " { status lt 400 }"
+    if_success = "" if auth.always_set_cookie else " { status lt 400 }"
     for number in range(1, limits.AUTH_COOKIES + 1):
         value = f"var(txn.auth_cookie{number})"
-        yield f"http-after-response add-header Set-Cookie %[{value}] if {{ {value} -m found }}{successful}"
+        yield f"http-after-response add-header Set-Cookie %[{value}] if {{ {value} -m found }}{if_success}"
 
 
 def _auth_service_backend(auth: ExternalAuth, rule_host: str) -> Backend:

@@ -18,10 +18,10 @@ _TOO_LARGE = ("HTTP/1.1 413 Content Too Large", "content-length: 0", "connection
 def body_limit_rules(limit: int, output: Output) -> Iterator[str]:
     yield f"http-request return status 413 if {{ req.hdr_val(content-length) gt {limit} }}"
     # Only a chunked HTTP/1 request or an HTTP/2 request can have a body of unknown length.
-    assign = f"http-request set-var(txn.body_limit) int({limit})"
-    yield f"{assign} if {{ req.fhdr(transfer-encoding) -m found }}"
+    assign_rule = f"http-request set-var(txn.body_limit) int({limit})"
+    yield f"{assign_rule} if {{ req.fhdr(transfer-encoding) -m found }}"
     has_length, is_tunnel = (f"{{ req.fhdr({name}) -m found }}" for name in ("content-length", "upgrade"))
-    yield f"{assign} if {{ fc_http_major 2 }} !{has_length} !{is_tunnel}"
+    yield f"{assign_rule} if {{ fc_http_major 2 }} !{has_length} !{is_tunnel}"
     yield FILTER
     # A filter cannot respond. HAProxy treats its error like a malformed chunk, and sends this file.
     yield f"errorfile 400 {output.add_data_file(_TOO_LARGE)}"

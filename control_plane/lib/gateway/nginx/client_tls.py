@@ -28,8 +28,8 @@ def client_certificate_rules(client: ClientTls, output: Output) -> Iterator[str]
     """Yield the rules that check the certificate, and describe it to the pod."""
     yield "http-request return status 421 if { ssl_fc } !{ ssl_fc_sni,lower,strcmp(txn.host) eq 0 }"
     if client.is_required:
-        page = rewrites.redirect_rule(302, client.error_page) if client.error_page else ""
-        yield f"{page or 'http-request return status 400'} if !{_HAS_CERTIFICATE}"
+        error_redirect = rewrites.redirect_rule(302, client.error_page) if client.error_page else ""
+        yield f"{error_redirect or 'http-request return status 400'} if !{_HAS_CERTIFICATE}"
     if client.subject:
         file = output.add_data_file((f"{STEP_LIMIT}^.*?(?:{client.subject})",))
         yield f"http-request return status 403 if !{{ {_SUBJECT} -m reg -f {file} }}"

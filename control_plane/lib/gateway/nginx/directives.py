@@ -64,9 +64,9 @@ def backend_for_location(base: Backend, location: Location, output: Output, cana
     """
     options, host_options = location.options, location.host_options
     if location.path.startswith(_ACME):
-        public = msgspec.structs.replace(options.access, basic=None, external=None)
+        public_access = msgspec.structs.replace(options.access, basic=None, external=None)
         options = msgspec.structs.replace(
-            options, access=public, ssl_redirect=False, force_ssl_redirect=False
+            options, access=public_access, ssl_redirect=False, force_ssl_redirect=False
         )
         host_options = msgspec.structs.replace(host_options, client_tls=None)
     location = msgspec.structs.replace(location, options=options, host_options=host_options)
@@ -125,13 +125,13 @@ def _location_rules(
     if options.cors:
         yield from _cors_rules(options.cors, output)
     yield from snippet.early_request_rules()
-    unchanged = snippet_rules.NOT_REWRITTEN if snippet.rewrites_path else "TRUE"
+    not_rewritten = snippet_rules.NOT_REWRITTEN if snippet.rewrites_path else "TRUE"
     if location.pattern:
         templates = (
             f"{options.rewrite} {options.forwarded_prefix} {options.redirect[1] if options.redirect else ''}"
         )
         for group in sorted(values.capture_groups(templates)):
-            yield from rewrites.capture_rules(f"(?i:{location.pattern})", group, output, unchanged)
+            yield from rewrites.capture_rules(f"(?i:{location.pattern})", group, output, not_rewritten)
     if options.redirect:
         yield rewrites.redirect_rule(*options.redirect)
     if options.body_size:
@@ -140,7 +140,7 @@ def _location_rules(
         yield from access.rate_limit_rules(options.rate_limits, location.ingress, output)
     yield from snippet.access_rules()
     yield from access.access_rules(options.access, location.ingress.partition("/")[0], location.host, output)
-    yield from _forwarding_rules(location, snippet, unchanged)
+    yield from _forwarding_rules(location, snippet, not_rewritten)
     if options.error_codes:
         yield from error_pages.intercept_error_rules(options.error_codes, location.default_backend, output)
     if options.location_rewrite:
@@ -151,16 +151,16 @@ def _location_rules(
         yield from _affinity_rules(options.affinity, location, canary_role)
 
 
-def _forwarding_rules(location: Location, snippet: snippet_rules.Rules, unchanged: str) -> Iterator[str]:
+def _forwarding_rules(location: Location, snippet: snippet_rules.Rules, not_rewritten: str) -> Iterator[str]:
     """Yield the rules that prepare an admitted request for the pod."""
     options = location.options
     if options.forwarded_prefix:
         yield f"http-request set-header X-Forwarded-Prefix {to_haproxy_log_format(options.forwarded_prefix)}"
     yield from snippet.rewrite_rules()
     if location.pattern and options.rewrite.startswith(("http://", "https://", "$scheme")):
-        yield f"{rewrites.redirect_rule(302, options.rewrite, keeps_query=True)} if {unchanged}"
+        yield f"{rewrites.redirect_rule(302, options.rewrite, keeps_query=True)} if {not_rewritten}"
     elif location.pattern and options.rewrite not in ("", location.path):
-        yield from rewrites.set_path_rules(options.rewrite, unchanged)
+        yield from rewrites.set_path_rules(options.rewrite, not_rewritten)
     if options.vhost:
         yield f"http-request set-header Host {to_haproxy_log_format(options.vhost)}"
     yield from snippet.header_rules()
@@ -179,11 +179,11 @@ def _cors_rules(cors: Cors, output: Output) -> Iterator[str]:
         header = "req.fhdr(origin,1)"
         yield f"http-request set-var(txn.origin) {header} if {{ {header} -m reg -f {file} }}"
         yield "http-after-response add-header Vary Origin"
-    allowed = "if { var(txn.origin) -m found }"
-    yield f"http-request return status 204 {allowed} {{ method OPTIONS }}"
-    yield f"http-after-response set-header Access-Control-Allow-Origin %[var(txn.origin)] {allowed}"
+    if_allowed = "if { var(txn.origin) -m found }"
+    yield f"http-request return status 204 {if_allowed} {{ method OPTIONS }}"
+    yield f"http-after-response set-header Access-Control-Allow-Origin %[var(txn.origin)] {if_allowed}"
     for name, value in cors.headers:
-        yield f"http-after-response set-header Access-Control-{name} {escape_log_format(value)} {allowed}"
+        yield f"http-after-response set-header Access-Control-{name} {escape_log_format(value)} {if_allowed}"
 
 
 def _affinity_rules(affinity: Affinity, location: Location, canary_role: str) -> Iterator[str]:
@@ -197,13 +197,13 @@ def _affinity_rules(affinity: Affinity, location: Location, canary_role: str) ->
     yield f"cookie {name} insert indirect nocache dynamic"
     if canary_role:
         yield f"http-request set-var(txn.side) req.cook({name}-canary)"
-        is_known = f"{{ var(txn.side) -m str {canary_role} }}"
-        yield f"http-response add-header Set-Cookie {name}-canary={canary_role} if !{is_known}"
+        canary_condition = f"{{ var(txn.side) -m str {canary_role} }}"
+        yield f"http-response add-header Set-Cookie {name}-canary={canary_role} if !{canary_condition}"
     attributes = escape_log_format("; ".join(("", f"Path={path}", *affinity.attributes)))
-    replace = f"http-after-response replace-header Set-Cookie ^({name.replace('.', '[.]')}(?:-canary)?="
-    yield rf"{replace}[^;]*).* \1{attributes}"
+    replace_rule = f"http-after-response replace-header Set-Cookie ^({name.replace('.', '[.]')}(?:-canary)?="
+    yield rf"{replace_rule}[^;]*).* \1{attributes}"
     if "Secure" not in affinity.attributes:
-        yield rf"{replace}.*) \1{escape_log_format('; Secure')} if {{ ssl_fc }}"
+        yield rf"{replace_rule}.*) \1{escape_log_format('; Secure')} if {{ ssl_fc }}"
 
 
 def canary_rules(

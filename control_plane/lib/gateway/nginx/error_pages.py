@@ -25,13 +25,15 @@ def intercept_error_rules(codes: Sequence[int], default: Backend | None, output:
     """Replace these responses of pods with the default backend's, or else with their bare status."""
     if default is not None:
         lines = ("http-request set-pathq /",)
-        pages = msgspec.structs.replace(default, name=f"{default.name}_{short_hash(lines)}", lines=lines)
+        error_backend = msgspec.structs.replace(
+            default, name=f"{default.name}_{short_hash(lines)}", lines=lines
+        )
         yield "http-request set-var(txn.accept) req.fhdr(accept,1)"
         yield "http-request set-var(txn.http_host) req.fhdr(x-forwarded-host)"
         yield "http-request set-var(txn.request_id) req.fhdr(x-request-id,1)"
         for start in range(0, len(codes), 40):  # A line of HAProxy's configuration has at most 64 words.
             batch = " ".join(map(str, codes[start : start + 40]))
-            yield f"{subrequests.ERROR_PAGE} {output.add_backend(pages)} if {{ status {batch} }}"
+            yield f"{subrequests.ERROR_PAGE} {output.add_backend(error_backend)} if {{ status {batch} }}"
     for code in codes:
         yield f"http-response return status {code} if {{ status {code} }}"
 

@@ -30,8 +30,8 @@ _HASH = re.compile(
 _CRYPT_DATA_BYTES = 32768
 
 
-def _is_supported_hash(hashed: str) -> bool:
-    match = _HASH.fullmatch(hashed)
+def _is_supported_hash(password_hash: str) -> bool:
+    match = _HASH.fullmatch(password_hash)
     return bool(
         match
         and int(match["cost"] or 0) <= limits.BCRYPT_COST
@@ -62,25 +62,29 @@ def read(data: Mapping[str, str], *, is_map: bool) -> tuple[dict[str, str], int]
         raise ValueError("it has no key named auth")
     if len(entries) > limits.PASSWORD_USERS:
         raise ValueError(f"it has more than {limits.PASSWORD_USERS} users")
-    first = {user: hashed for user, hashed in reversed(entries)}
-    users = {user: hashed for user, hashed in first.items() if _is_supported_hash(hashed)}
-    return users, len(first) - len(users)
+    hash_by_user = {user: password_hash for user, password_hash in reversed(entries)}
+    users = {
+        user: password_hash
+        for user, password_hash in hash_by_user.items()
+        if _is_supported_hash(password_hash)
+    }
+    return users, len(hash_by_user) - len(users)
 
 
 def verify_password(password: bytes, hashed: str) -> bool:
     """Check a password against a hash from ``read``. This is slow, and safe to call in a thread."""
-    expected = hashed.encode("latin-1")
+    expected_hash = hashed.encode("latin-1")
     if hashed.startswith("{PLAIN}"):
-        actual = b"{PLAIN}" + password
+        actual_hash = b"{PLAIN}" + password
     elif hashed.startswith("{"):
-        expected = base64.b64decode(hashed.partition("}")[2])
-        actual = hashlib.sha1(password + expected[20:]).digest() + expected[20:]
+        expected_hash = base64.b64decode(hashed.partition("}")[2])
+        actual_hash = hashlib.sha1(password + expected_hash[20:]).digest() + expected_hash[20:]
     elif hashed.startswith("$apr1$"):
-        actual = _apr1_hash(password, expected.split(b"$")[2])
+        actual_hash = _apr1_hash(password, expected_hash.split(b"$")[2])
     else:
-        scratch = ctypes.create_string_buffer(_CRYPT_DATA_BYTES)
-        actual = _load_libcrypt().crypt_rn(password, expected, scratch, _CRYPT_DATA_BYTES) or b""
-    return b"\0" not in password and hmac.compare_digest(actual, expected)
+        crypt_data = ctypes.create_string_buffer(_CRYPT_DATA_BYTES)
+        actual_hash = _load_libcrypt().crypt_rn(password, expected_hash, crypt_data, _CRYPT_DATA_BYTES) or b""
+    return b"\0" not in password and hmac.compare_digest(actual_hash, expected_hash)
 
 
 @functools.cache
@@ -98,10 +102,12 @@ def _apr1_hash(password: bytes, salt: bytes) -> bytes:
     bits = b"".join(b"\0" if length >> bit & 1 else password[:1] for bit in range(length.bit_length()))
     state = hashlib.md5(password + b"$apr1$" + salt + filler[:length] + bits).digest()
     for step in range(1000):
-        middle = (salt if step % 3 else b"") + (password if step % 7 else b"")
-        state = hashlib.md5(password + middle + state if step % 2 else state + middle + password).digest()
-    order = (12, 6, 0, 13, 7, 1, 14, 8, 2, 15, 9, 3, 5, 10, 4, 11)
-    number = int.from_bytes(bytes(state[index] for index in order), "little")
+        round_input = (salt if step % 3 else b"") + (password if step % 7 else b"")
+        state = hashlib.md5(
+            password + round_input + state if step % 2 else state + round_input + password
+        ).digest()
+    byte_order = (12, 6, 0, 13, 7, 1, 14, 8, 2, 15, 9, 3, 5, 10, 4, 11)
+    number = int.from_bytes(bytes(state[index] for index in byte_order), "little")
     return b"$apr1$%b$%b" % (
         salt,
         "".join(_ALPHABET[number >> 6 * index & 63] for index in range(22)).encode(),

@@ -189,19 +189,21 @@ class _AnnotationReader:
     def __call__(self, name: str, parse: Callable[[str], T], default: D) -> T | D:
         value = self._annotations.get(PREFIX + name, "").strip()
         try:
-            parsed = parse(value) if value else default
+            parsed_value = parse(value) if value else default
         except ValueError as error:
             self.unread_annotations[PREFIX + name] = str(error)
             return default
         self.unread_annotations.pop(PREFIX + name, None)
-        return parsed
+        return parsed_value
 
 
 def parse(annotations: Mapping[str, str], namespace: str) -> tuple[Options, dict[str, str]]:
     """Return the options, and the keys of all unread annotations with the reason, if there is one."""
     nginx_items = tuple((key, value) for key, value in annotations.items() if key.startswith(PREFIX))
-    options, unread = _parse_annotations_cached(nginx_items, namespace) if nginx_items else (DEFAULTS, {})
-    return options, {key: "" for key in annotations if not key.startswith(PREFIX)} | unread
+    options, unread_annotations = (
+        _parse_annotations_cached(nginx_items, namespace) if nginx_items else (DEFAULTS, {})
+    )
+    return options, {key: "" for key in annotations if not key.startswith(PREFIX)} | unread_annotations
 
 
 @memo.bounded_cache(8192)
@@ -209,57 +211,61 @@ def _parse_annotations_cached(
     annotations: tuple[tuple[str, str], ...], namespace: str
 ) -> tuple[Options, dict[str, str]]:
     """Cached, because all Ingresses are planned again whenever a pod changes."""
-    read = _AnnotationReader(dict(annotations))
+    read_annotation = _AnnotationReader(dict(annotations))
     for name, check in _BUILT_IN.items():
-        read(name, check, None)
-    access, snippet = _read_configuration_snippet(read, _read_access(read, namespace))
-    host_snippet = read("server-snippet", snippets.snippet_parser("server"), snippets.EMPTY)
+        read_annotation(name, check, None)
+    access_options, snippet = _read_configuration_snippet(
+        read_annotation, _read_access(read_annotation, namespace)
+    )
+    host_snippet = read_annotation("server-snippet", snippets.snippet_parser("server"), snippets.EMPTY)
     options = Options(
-        access=access,
-        rate_limits=_read_rate_limits(read),
-        cors=_read_cors(read),
-        affinity=_read_affinity(read),
-        canary=_read_canary(read),
-        redirect=_read_redirect(read),
-        ssl_redirect=read("ssl-redirect", parse_boolean, True),
-        force_ssl_redirect=read("force-ssl-redirect", parse_boolean, False),
-        www_redirect=read("from-to-www-redirect", parse_boolean, False),
-        app_root=read(
+        access=access_options,
+        rate_limits=_read_rate_limits(read_annotation),
+        cors=_read_cors(read_annotation),
+        affinity=_read_affinity(read_annotation),
+        canary=_read_canary(read_annotation),
+        redirect=_read_redirect(read_annotation),
+        ssl_redirect=read_annotation("ssl-redirect", parse_boolean, True),
+        force_ssl_redirect=read_annotation("force-ssl-redirect", parse_boolean, False),
+        www_redirect=read_annotation("from-to-www-redirect", parse_boolean, False),
+        app_root=read_annotation(
             "app-root", values.pattern_parser(re.compile(r"/[!-#%-~]+", re.ASCII), "a path other than /"), ""
         ),
-        aliases=read("server-alias", values.parse_list, ()),
-        use_regex=read("use-regex", parse_boolean, False),
-        rewrite=read("rewrite-target", values.parse_template, ""),
-        forwarded_prefix=read("x-forwarded-prefix", values.parse_template, ""),
-        vhost=read("upstream-vhost", values.parse_host_template, ""),
-        protocol=_PROTOCOLS.get(read("backend-protocol", choice_parser(*_PROTOCOLS), "")),
-        body_size=read("proxy-body-size", values.parse_size, 0),
-        connect_timeout=read("proxy-connect-timeout", _PARSE_SECONDS, 0),
-        timeout=max(_read_timeout(read), snippet.timeout),
+        aliases=read_annotation("server-alias", values.parse_list, ()),
+        use_regex=read_annotation("use-regex", parse_boolean, False),
+        rewrite=read_annotation("rewrite-target", values.parse_template, ""),
+        forwarded_prefix=read_annotation("x-forwarded-prefix", values.parse_template, ""),
+        vhost=read_annotation("upstream-vhost", values.parse_host_template, ""),
+        protocol=_PROTOCOLS.get(read_annotation("backend-protocol", choice_parser(*_PROTOCOLS), "")),
+        body_size=read_annotation("proxy-body-size", values.parse_size, 0),
+        connect_timeout=read_annotation("proxy-connect-timeout", _PARSE_SECONDS, 0),
+        timeout=max(_read_timeout(read_annotation), snippet.timeout),
         header_bytes=max(
-            read("proxy-buffer-size", values.parse_size, 0), snippet.header_bytes, host_snippet.header_bytes
+            read_annotation("proxy-buffer-size", values.parse_size, 0),
+            snippet.header_bytes,
+            host_snippet.header_bytes,
         ),
         snippet=snippet,
         host_snippet=host_snippet,
-        client_tls=_read_client_tls(read, namespace),
-        error_codes=read("custom-http-errors", _parse_error_codes, ()),
-        default_backend=read("default-backend", _PARSE_OBJECT_NAME, ""),
-        location_rewrite=_read_proxy_redirect(read),
-        passthrough=read("ssl-passthrough", parse_boolean, False),
-        service_upstream=read("service-upstream", parse_boolean, False),
-        access_log=read("enable-access-log", parse_boolean, True),
+        client_tls=_read_client_tls(read_annotation, namespace),
+        error_codes=read_annotation("custom-http-errors", _parse_error_codes, ()),
+        default_backend=read_annotation("default-backend", _PARSE_OBJECT_NAME, ""),
+        location_rewrite=_read_proxy_redirect(read_annotation),
+        passthrough=read_annotation("ssl-passthrough", parse_boolean, False),
+        service_upstream=read_annotation("service-upstream", parse_boolean, False),
+        access_log=read_annotation("enable-access-log", parse_boolean, True),
     )
-    return options, read.unread_annotations
+    return options, read_annotation.unread_annotations
 
 
 def basic_auth_secret_name(annotations: Mapping[str, str], namespace: str) -> str:
     """Return the name of the Secret for basic authentication, if there is one."""
-    basic = (
+    basic_auth = (
         _read_basic_auth(_AnnotationReader(annotations), namespace)
         if f"{PREFIX}auth-secret" in annotations
         else None
     )
-    return basic.secret if basic else ""
+    return basic_auth.secret if basic_auth else ""
 
 
 def client_ca_secret_name(annotations: Mapping[str, str], namespace: str) -> str:
@@ -272,36 +278,44 @@ def client_ca_secret_name(annotations: Mapping[str, str], namespace: str) -> str
     return client.secret if client else ""
 
 
-def _read_secret_name(read: _AnnotationReader, annotation: str, namespace: str) -> str:
-    return read(annotation, lambda value: _PARSE_OBJECT_NAME(value.removeprefix(f"{namespace}/")), "")
+def _read_secret_name(read_annotation: _AnnotationReader, annotation: str, namespace: str) -> str:
+    return read_annotation(
+        annotation, lambda value: _PARSE_OBJECT_NAME(value.removeprefix(f"{namespace}/")), ""
+    )
 
 
-def _read_configuration_snippet(read: _AnnotationReader, access: Access) -> tuple[Access, snippets.Snippet]:
+def _read_configuration_snippet(
+    read_annotation: _AnnotationReader, access_options: Access
+) -> tuple[Access, snippets.Snippet]:
     """Read the configuration-snippet, which can ask for more headers of the authentication response."""
-    external = access.external
-    first = len(external.response_headers) + 1 if external else 1
-    snippet = read("configuration-snippet", snippets.snippet_parser("location", first), snippets.EMPTY)
-    if snippet.sources and access.satisfy_any:
-        read.unread_annotations[f"{PREFIX}configuration-snippet"] = (
+    external_auth = access_options.external
+    first_index = len(external_auth.response_headers) + 1 if external_auth else 1
+    snippet = read_annotation(
+        "configuration-snippet", snippets.snippet_parser("location", first_index), snippets.EMPTY
+    )
+    if snippet.sources and access_options.satisfy_any:
+        read_annotation.unread_annotations[f"{PREFIX}configuration-snippet"] = (
             "allow and deny cannot be combined with satisfy: any"
         )
-    if external and snippet.auth_headers:
-        external = msgspec.structs.replace(external, variable_headers=snippet.auth_headers)
-    return msgspec.structs.replace(access, external=external), snippet
+    if external_auth and snippet.auth_headers:
+        external_auth = msgspec.structs.replace(external_auth, variable_headers=snippet.auth_headers)
+    return msgspec.structs.replace(access_options, external=external_auth), snippet
 
 
-def _read_client_tls(read: _AnnotationReader, namespace: str) -> ClientTls | None:
-    secret = _read_secret_name(read, "auth-tls-secret", namespace)
+def _read_client_tls(read_annotation: _AnnotationReader, namespace: str) -> ClientTls | None:
+    secret = _read_secret_name(read_annotation, "auth-tls-secret", namespace)
     if not secret:
         return None
-    mode = read("auth-tls-verify-client", choice_parser("on", "off", "optional"), "on")
-    read("auth-tls-verify-depth", _PARSE_COUNT, 1)  # HAProxy accepts a chain of any length to the CA.
+    mode = read_annotation("auth-tls-verify-client", choice_parser("on", "off", "optional"), "on")
+    read_annotation(
+        "auth-tls-verify-depth", _PARSE_COUNT, 1
+    )  # HAProxy accepts a chain of any length to the CA.
     client = ClientTls(
         secret,
         mode == "on",
-        read("auth-tls-match-cn", paths.validate_pattern, ""),
-        read("auth-tls-error-page", values.parse_host_template, ""),
-        read("auth-tls-pass-certificate-to-upstream", parse_boolean, False),
+        read_annotation("auth-tls-match-cn", paths.validate_pattern, ""),
+        read_annotation("auth-tls-error-page", values.parse_host_template, ""),
+        read_annotation("auth-tls-pass-certificate-to-upstream", parse_boolean, False),
     )
     return client if mode != "off" or client.subject else None
 
@@ -310,143 +324,156 @@ def _parse_error_codes(value: str) -> tuple[int, ...]:
     return tuple(sorted(set(map(number_parser(300, 599), values.parse_list(value)))))
 
 
-def _read_proxy_redirect(read: _AnnotationReader) -> tuple[str, str] | None:
-    literal = values.pattern_parser(
+def _read_proxy_redirect(read_annotation: _AnnotationReader) -> tuple[str, str] | None:
+    parse_literal = values.pattern_parser(
         re.compile(r"(?!~)[!-#%-~]+", re.ASCII), "text without variables or patterns"
     )
-    old = read("proxy-redirect-from", literal, "off")
-    if old in ("off", "default"):
+    redirect_from = read_annotation("proxy-redirect-from", parse_literal, "off")
+    if redirect_from in ("off", "default"):
         return None
-    new = read("proxy-redirect-to", literal, "off")
-    return None if new == "off" else (old, new)
+    redirect_to = read_annotation("proxy-redirect-to", parse_literal, "off")
+    return None if redirect_to == "off" else (redirect_from, redirect_to)
 
 
-def _read_timeout(read: _AnnotationReader) -> int:
+def _read_timeout(read_annotation: _AnnotationReader) -> int:
     """HAProxy has one timeout for both directions. A send timeout must not shorten the default for reads."""
-    receive, send = (read(f"proxy-{name}-timeout", _PARSE_SECONDS, 0) for name in ("read", "send"))
-    return max(receive or 60, send) if send else receive
+    read_timeout, send_timeout = (
+        read_annotation(f"proxy-{name}-timeout", _PARSE_SECONDS, 0) for name in ("read", "send")
+    )
+    return max(read_timeout or 60, send_timeout) if send_timeout else read_timeout
 
 
-def _read_redirect(read: _AnnotationReader) -> tuple[int, str] | None:
+def _read_redirect(read_annotation: _AnnotationReader) -> tuple[int, str] | None:
     for name, code in (("temporal", 302), ("permanent", 301)):
-        if location := read(f"{name}-redirect", values.parse_template, ""):
-            return read(f"{name}-redirect-code", number_parser(300, 308), code), location
+        if location := read_annotation(f"{name}-redirect", values.parse_template, ""):
+            return read_annotation(f"{name}-redirect-code", number_parser(300, 308), code), location
     return None
 
 
-def _read_access(read: _AnnotationReader, namespace: str) -> Access:
-    newer, older = (
-        read(f"{name}list-source-range", values.parse_networks, ()) for name in ("allow", "white")
+def _read_access(read_annotation: _AnnotationReader, namespace: str) -> Access:
+    allowlist, whitelist = (
+        read_annotation(f"{name}list-source-range", values.parse_networks, ()) for name in ("allow", "white")
     )
-    allowed = newer or older
-    satisfy_any = read("satisfy", choice_parser("all", "any"), "all") == "any"
-    is_open = _ALL_NETWORKS.issubset(allowed) and not satisfy_any
-    denied = read("denylist-source-range", values.parse_networks, ())
+    allowed_networks = allowlist or whitelist
+    satisfy_any = read_annotation("satisfy", choice_parser("all", "any"), "all") == "any"
+    is_open = _ALL_NETWORKS.issubset(allowed_networks) and not satisfy_any
+    denied_networks = read_annotation("denylist-source-range", values.parse_networks, ())
     return Access(
-        () if is_open else allowed,
-        denied,
-        _read_basic_auth(read, namespace),
-        _read_external_auth(read),
+        () if is_open else allowed_networks,
+        denied_networks,
+        _read_basic_auth(read_annotation, namespace),
+        _read_external_auth(read_annotation),
         satisfy_any,
     )
 
 
-def _read_basic_auth(read: _AnnotationReader, namespace: str) -> BasicAuth | None:
-    if not read("auth-type", choice_parser("basic"), ""):
+def _read_basic_auth(read_annotation: _AnnotationReader, namespace: str) -> BasicAuth | None:
+    if not read_annotation("auth-type", choice_parser("basic"), ""):
         return None
-    secret = _read_secret_name(read, "auth-secret", namespace)
-    is_map = read("auth-secret-type", choice_parser("auth-file", "auth-map"), "") == "auth-map"
-    realm = read(
+    secret = _read_secret_name(read_annotation, "auth-secret", namespace)
+    is_map = read_annotation("auth-secret-type", choice_parser("auth-file", "auth-map"), "") == "auth-map"
+    realm = read_annotation(
         "auth-realm",
         values.pattern_parser(re.compile(r"[^\x00-\x1f\x7f]{1,256}", re.ASCII), "one short line"),
         "",
     )
     if not secret:
-        read.unread_annotations[f"{PREFIX}auth-type"] = "it requires a valid auth-secret"
+        read_annotation.unread_annotations[f"{PREFIX}auth-type"] = "it requires a valid auth-secret"
     return BasicAuth(secret, is_map, realm) if secret else None
 
 
-def _read_external_auth(read: _AnnotationReader) -> ExternalAuth | None:
-    url = read("auth-url", values.parse_url, None)
+def _read_external_auth(read_annotation: _AnnotationReader) -> ExternalAuth | None:
+    url = read_annotation("auth-url", values.parse_url, None)
     if url is None:
         return None
-    sign_in = read("auth-signin", values.parse_host_template, "")
-    parameter = read("auth-signin-redirect-param", values.parse_token, "rd")
+    sign_in = read_annotation("auth-signin", values.parse_host_template, "")
+    parameter = read_annotation("auth-signin-redirect-param", values.parse_token, "rd")
     if sign_in and f"&{parameter}=" not in sign_in.replace("?", "&"):
         sign_in += f"{'&' if '?' in sign_in else '?'}{parameter}=$scheme://$http_host$escaped_request_uri"
     return ExternalAuth(
         url,
-        read("auth-method", choice_parser("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"), "GET"),
+        read_annotation(
+            "auth-method", choice_parser("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"), "GET"
+        ),
         sign_in,
-        read("auth-request-redirect", values.parse_request_template, "$request_uri"),
-        read("auth-response-headers", values.parse_header_names, ()),
-        read("auth-always-set-cookie", parse_boolean, False),
-        read("auth-snippet", snippets.snippet_parser("auth"), snippets.EMPTY).headers,
+        read_annotation("auth-request-redirect", values.parse_request_template, "$request_uri"),
+        read_annotation("auth-response-headers", values.parse_header_names, ()),
+        read_annotation("auth-always-set-cookie", parse_boolean, False),
+        read_annotation("auth-snippet", snippets.snippet_parser("auth"), snippets.EMPTY).headers,
     )
 
 
-def _read_rate_limits(read: _AnnotationReader) -> RateLimits | None:
+def _read_rate_limits(read_annotation: _AnnotationReader) -> RateLimits | None:
     connections, per_second, per_minute = (
-        read(f"limit-{suffix}", _PARSE_COUNT, 0) for suffix in ("connections", "rps", "rpm")
+        read_annotation(f"limit-{suffix}", _PARSE_COUNT, 0) for suffix in ("connections", "rps", "rpm")
     )
     if not (connections or per_second or per_minute):
         return None
-    exempt = read("limit-allowlist", values.parse_networks, ()) or read(
+    exempt_networks = read_annotation("limit-allowlist", values.parse_networks, ()) or read_annotation(
         "limit-whitelist", values.parse_networks, ()
     )
     return RateLimits(
-        connections, per_second, per_minute, read("limit-burst-multiplier", number_parser(1, 1000), 5), exempt
+        connections,
+        per_second,
+        per_minute,
+        read_annotation("limit-burst-multiplier", number_parser(1, 1000), 5),
+        exempt_networks,
     )
 
 
-def _read_cors(read: _AnnotationReader) -> Cors | None:
-    if not read("enable-cors", parse_boolean, False):
+def _read_cors(read_annotation: _AnnotationReader) -> Cors | None:
+    if not read_annotation("enable-cors", parse_boolean, False):
         return None
-    origins = read("cors-allow-origin", values.parse_origins, ("*",))
+    origins = read_annotation("cors-allow-origin", values.parse_origins, ("*",))
     headers = {
-        "Allow-Credentials": "true" if read("cors-allow-credentials", parse_boolean, True) else "",
-        "Allow-Methods": read("cors-allow-methods", values.parse_header_list, _CORS_METHODS),
-        "Allow-Headers": read("cors-allow-headers", values.parse_header_list, _CORS_HEADERS),
-        "Expose-Headers": read("cors-expose-headers", values.parse_header_list, ""),
-        "Max-Age": str(read("cors-max-age", _PARSE_SECONDS, 1728000)),
+        "Allow-Credentials": "true" if read_annotation("cors-allow-credentials", parse_boolean, True) else "",
+        "Allow-Methods": read_annotation("cors-allow-methods", values.parse_header_list, _CORS_METHODS),
+        "Allow-Headers": read_annotation("cors-allow-headers", values.parse_header_list, _CORS_HEADERS),
+        "Expose-Headers": read_annotation("cors-expose-headers", values.parse_header_list, ""),
+        "Max-Age": str(read_annotation("cors-max-age", _PARSE_SECONDS, 1728000)),
     }
     # The defaults allow more than an invalid value meant to.
     if any(
-        reason and key.startswith(f"{PREFIX}cors-allow-") for key, reason in read.unread_annotations.items()
+        reason and key.startswith(f"{PREFIX}cors-allow-")
+        for key, reason in read_annotation.unread_annotations.items()
     ):
-        read.unread_annotations[f"{PREFIX}enable-cors"] = "a cors-allow annotation is invalid"
+        read_annotation.unread_annotations[f"{PREFIX}enable-cors"] = "a cors-allow annotation is invalid"
         return None
     return Cors(origins, tuple((name, value) for name, value in headers.items() if value))
 
 
-def _read_affinity(read: _AnnotationReader) -> Affinity | None:
-    if not read("affinity", choice_parser("cookie"), ""):
+def _read_affinity(read_annotation: _AnnotationReader) -> Affinity | None:
+    if not read_annotation("affinity", choice_parser("cookie"), ""):
         return None
-    read("affinity-mode", choice_parser("persistent"), "")
-    read("session-cookie-change-on-failure", choice_parser("true"), "")
-    expires = read("session-cookie-expires", _PARSE_SECONDS, 0)
+    read_annotation("affinity-mode", choice_parser("persistent"), "")
+    read_annotation("session-cookie-change-on-failure", choice_parser("true"), "")
+    expires = read_annotation("session-cookie-expires", _PARSE_SECONDS, 0)
     cookie_attrs = {
-        "Domain": read("session-cookie-domain", values.parse_domain, ""),
-        "Max-Age": read("session-cookie-max-age", _PARSE_SECONDS, expires),
-        "SameSite": read("session-cookie-samesite", choice_parser("None", "Lax", "Strict"), ""),
+        "Domain": read_annotation("session-cookie-domain", values.parse_domain, ""),
+        "Max-Age": read_annotation("session-cookie-max-age", _PARSE_SECONDS, expires),
+        "SameSite": read_annotation("session-cookie-samesite", choice_parser("None", "Lax", "Strict"), ""),
     }
     attributes = ["HttpOnly", *(f"{name}={value}" for name, value in cookie_attrs.items() if value)]
-    if read("session-cookie-secure", parse_boolean, False):
+    if read_annotation("session-cookie-secure", parse_boolean, False):
         attributes.append("Secure")
-    cookie = read("session-cookie-name", values.parse_token, "INGRESSCOOKIE")
-    return Affinity(cookie, read("session-cookie-path", values.parse_cookie_path, ""), tuple(attributes))
+    cookie = read_annotation("session-cookie-name", values.parse_token, "INGRESSCOOKIE")
+    return Affinity(
+        cookie, read_annotation("session-cookie-path", values.parse_cookie_path, ""), tuple(attributes)
+    )
 
 
-def _read_canary(read: _AnnotationReader) -> Canary | None:
-    is_sticky = read("affinity-canary-behavior", choice_parser("sticky", "legacy"), "sticky") == "sticky"
-    if not read("canary", parse_boolean, False):
+def _read_canary(read_annotation: _AnnotationReader) -> Canary | None:
+    is_sticky = (
+        read_annotation("affinity-canary-behavior", choice_parser("sticky", "legacy"), "sticky") == "sticky"
+    )
+    if not read_annotation("canary", parse_boolean, False):
         return None
     return Canary(
-        read("canary-by-header", values.parse_token, ""),
-        read("canary-by-header-value", values.parse_printable, ""),
-        read("canary-by-header-pattern", paths.validate_pattern, ""),
-        read("canary-by-cookie", values.parse_token, ""),
-        read("canary-weight", _PARSE_COUNT, 0),
-        max(read("canary-weight-total", _PARSE_COUNT, 100), 100),
+        read_annotation("canary-by-header", values.parse_token, ""),
+        read_annotation("canary-by-header-value", values.parse_printable, ""),
+        read_annotation("canary-by-header-pattern", paths.validate_pattern, ""),
+        read_annotation("canary-by-cookie", values.parse_token, ""),
+        read_annotation("canary-weight", _PARSE_COUNT, 0),
+        max(read_annotation("canary-weight-total", _PARSE_COUNT, 100), 100),
         is_sticky,
     )

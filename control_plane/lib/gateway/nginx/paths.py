@@ -31,16 +31,16 @@ def validate_pattern(pattern: str) -> str:
         raise ValueError(problem.message[:300]) from None
     if re.search(r"\[([:.=])[^\[\]]*\1\]", pattern):
         raise ValueError("POSIX character classes are not supported")
-    word = re.sub(r"\\.| ", lambda match: r"\x20" if match[0].endswith(" ") else match[0], pattern)
-    if len(word) > limits.PATTERN_BYTES:
+    escaped_pattern = re.sub(r"\\.| ", lambda match: r"\x20" if match[0].endswith(" ") else match[0], pattern)
+    if len(escaped_pattern) > limits.PATTERN_BYTES:
         raise ValueError(f"a pattern is longer than {limits.PATTERN_BYTES} characters")
-    return word
+    return escaped_pattern
 
 
 def literal_pattern(path: str) -> str:
     """Return a pattern for the decoded form of a percent-encoded path."""
-    decoded = unquote(path, "latin-1")
-    return re.sub(r"[^A-Za-z0-9/_-]", lambda match: rf"\x{ord(match[0]):02x}", decoded)
+    decoded_path = unquote(path, "latin-1")
+    return re.sub(r"[^A-Za-z0-9/_-]", lambda match: rf"\x{ord(match[0]):02x}", decoded_path)
 
 
 def literal_prefix_pattern(pattern: str) -> str:
@@ -65,8 +65,8 @@ def route_pattern(route: Route) -> str:
 
 def can_exceed_step_limit(pattern: str) -> bool:
     """Return whether a long path could make a pattern reach the step limit."""
-    repeats, choices = (sum(map(pattern.count, signs)) for signs in ("*+{", "|?"))
-    return repeats > 1 or choices > 3 or re.search(r"\)[*+{]", pattern) is not None
+    repeat_count, choices = (sum(map(pattern.count, chars)) for chars in ("*+{", "|?"))
+    return repeat_count > 1 or choices > 3 or re.search(r"\)[*+{]", pattern) is not None
 
 
 def _map_index(site: Site) -> int:
@@ -77,22 +77,22 @@ def regex_map_lines(sites: Iterable[Site], guarded: set[str]) -> dict[str, list[
     """Return the lines of each map. ``guarded`` has the names of the backends that restrict access."""
     lines_by_map: dict[str, list[str]] = {}
     for site in sites:
-        number, host = _map_index(site), f"^{re.escape(site.host)}(?=/)"
-        lines_by_map.setdefault("regex-hosts.map", []).append(f"{site.host} {number}")
-        lines_by_map.setdefault(f"regex-{number}.map", []).extend(
+        map_index, host = _map_index(site), f"^{re.escape(site.host)}(?=/)"
+        lines_by_map.setdefault("regex-hosts.map", []).append(f"{site.host} {map_index}")
+        lines_by_map.setdefault(f"regex-{map_index}.map", []).extend(
             f"{STEP_LIMIT}{host}{'(?i)' if route.backend in guarded else ''}{route_pattern(route)} "
             f"{route.backend}"
             for route in site.routes
         )
         # A restricted path that reaches the step limit must not fall through to an open one. This pattern
         # ends in an empty alternative, so it fails only by reaching its lower limit.
-        risky = "".join(
+        risky_patterns = "".join(
             f"{route.pattern}|"
             for route in site.routes
             if route.backend in guarded and can_exceed_step_limit(route.pattern)
         )
-        check = f"(*LIMIT_MATCH={limits.PATTERN_STEPS // 2}){host}(?i:{risky}) 1"
-        lines_by_map.setdefault(f"regex-steps-{number}.map", []).append(check)
+        check = f"(*LIMIT_MATCH={limits.PATTERN_STEPS // 2}){host}(?i:{risky_patterns}) 1"
+        lines_by_map.setdefault(f"regex-steps-{map_index}.map", []).append(check)
     return lines_by_map
 
 
@@ -101,8 +101,8 @@ def map_lookup_rules(sites: Iterable[Site]) -> Iterator[str]:
     yield "acl has_regex var(txn.regex) -m found"
     yield "http-request set-var(txn.regex) var(txn.site),map_str_int(regex-hosts.map)"
     yield f"http-request return status 414 if has_regex {{ path_len gt {limits.PATH_BYTES} }}"
-    for number in sorted(set(map(_map_index, sites))):
-        condition = f"if {{ var(txn.regex) -m int {number} }}"
-        within_limit = f"{{ {_SUBJECT},map_reg(regex-steps-{number}.map) -m found }}"
+    for map_index in sorted(set(map(_map_index, sites))):
+        condition = f"if {{ var(txn.regex) -m int {map_index} }}"
+        within_limit = f"{{ {_SUBJECT},map_reg(regex-steps-{map_index}.map) -m found }}"
         yield f"http-request return status 400 {condition} !{within_limit}"
-        yield f"http-request set-var(txn.backend) {_SUBJECT},map_reg(regex-{number}.map) {condition}"
+        yield f"http-request set-var(txn.backend) {_SUBJECT},map_reg(regex-{map_index}.map) {condition}"

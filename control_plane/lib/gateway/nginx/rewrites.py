@@ -12,10 +12,13 @@ from control_plane.lib.gateway.nginx.variables import to_haproxy_log_format
 def capture_rules(pattern: str, group: str, output: Output, acl: str) -> Iterator[str]:
     """Capture from the path as the client encoded it, or from the decoded path if only that matches."""
     file = output.add_data_file((rf"{STEP_LIMIT}^{pattern} \{group}",))
-    assign, missing = f"http-request set-var(txn.group{group})", f"!{{ var(txn.group{group}) -m found }}"
+    assign_rule, unset_condition = (
+        f"http-request set-var(txn.group{group})",
+        f"!{{ var(txn.group{group}) -m found }}",
+    )
     yield f"http-request unset-var(txn.group{group}) if {acl}"
-    yield f"{assign} path,regsub(/+,/,g),map_regm({file}) if {acl}"
-    yield f"{assign} var(txn.plain),map_regm({file}),url_enc,regsub(%2F,/,g) if {acl} {missing}"
+    yield f"{assign_rule} path,regsub(/+,/,g),map_regm({file}) if {acl}"
+    yield f"{assign_rule} var(txn.plain),map_regm({file}),url_enc,regsub(%2F,/,g) if {acl} {unset_condition}"
 
 
 def redirect_rule(code: int, location: str, *, keeps_query: bool = False) -> str:

@@ -66,14 +66,18 @@ class Rules:
 
     def access_rules(self) -> Iterator[str]:
         for snippet in self._snippets:
-            allowed: tuple[str, ...] = ()
+            allowed_networks: tuple[str, ...] = ()
             for rule in snippet.sources:
                 if rule.is_allowed:
-                    allowed += rule.networks
+                    allowed_networks += rule.networks
                     continue
-                exempt = f" !{{ src -f {self._output_collector.add_data_file(allowed)} }}" if allowed else ""
-                denied = f"{{ src -f {self._output_collector.add_data_file(rule.networks)} }}"
-                yield f"http-request return status 403 if {denied}{exempt}"
+                exempt_condition = (
+                    f" !{{ src -f {self._output_collector.add_data_file(allowed_networks)} }}"
+                    if allowed_networks
+                    else ""
+                )
+                denied_condition = f"{{ src -f {self._output_collector.add_data_file(rule.networks)} }}"
+                yield f"http-request return status 403 if {denied_condition}{exempt_condition}"
 
     def rewrite_rules(self) -> Iterator[str]:
         for number, step in enumerate(self._rewrite_steps):
@@ -96,31 +100,31 @@ class Rules:
                 phase = "http-response" if header.action == "hide" else "http-after-response"
                 yield f"{phase} del-header {header.name} if {acl}"
             if value:
-                successful = f" {_SUCCESS}" if header.action == "add" else ""
-                yield f"http-after-response add-header {header.name} {value} if {acl}{non_empty}{successful}"
+                if_success = f" {_SUCCESS}" if header.action == "add" else ""
+                yield f"http-after-response add-header {header.name} {value} if {acl}{non_empty}{if_success}"
 
     def _conditions_acl(self, conditions: Iterable[Condition]) -> str:
-        tests = (
+        acl_tests = (
             f"{'!' if condition.is_negated else ''}"
             f"{{ var(txn.match{self._condition_numbers[condition]}) -m found }}"
             for condition in conditions
         )
-        return " ".join(tests) or "TRUE"
+        return " ".join(acl_tests) or "TRUE"
 
     def _condition_rules(self, condition: Condition) -> Iterator[str]:
-        subject, search = _condition_sample(condition), _anchored_pattern(condition)
-        matched = f"http-request set-var(txn.match{self._condition_numbers[condition]}) bool(1)"
+        subject, pattern = _condition_sample(condition), _anchored_pattern(condition)
+        set_match_rule = f"http-request set-var(txn.match{self._condition_numbers[condition]}) bool(1)"
         # A pattern that reaches the step limit does not match, which would skip a `deny`. This one has an
         # empty alternative, so it fails only by reaching its lower limit.
         check = self._output_collector.add_data_file(
-            (f"(*LIMIT_MATCH={limits.PATTERN_STEPS // 2})^(?:{search}|)",)
+            (f"(*LIMIT_MATCH={limits.PATTERN_STEPS // 2})^(?:{pattern}|)",)
         )
         has_value = f"{{ {subject} -m len gt 0 }}"
         yield f"http-request return status 400 if {has_value} !{{ {subject} -m reg -f {check} }}"
-        file = self._output_collector.add_data_file((f"{STEP_LIMIT}^{search}",))
-        yield f"{matched} if {{ {subject} -m reg -f {file} }}"
+        file = self._output_collector.add_data_file((f"{STEP_LIMIT}^{pattern}",))
+        yield f"{set_match_rule} if {{ {subject} -m reg -f {file} }}"
         # In NGINX, a missing value is the empty string.
-        yield f"{matched} if !{has_value} {{ str(x),regsub(x,) -m reg -f {file} }}"
+        yield f"{set_match_rule} if !{has_value} {{ str(x),regsub(x,) -m reg -f {file} }}"
 
     def _capture_rules(self, condition: Condition, group: str, acl: str) -> Iterator[str]:
         if condition.variable == "uri":

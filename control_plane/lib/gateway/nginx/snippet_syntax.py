@@ -31,7 +31,7 @@ def parse(snippet: str) -> tuple[Directive, ...]:
     if len(snippet) > limits.SNIPPET_BYTES:
         raise ValueError(f"expected at most {limits.SNIPPET_BYTES} characters")
     blocks: list[list[Directive]] = [[]]
-    openings: list[list[str]] = []
+    open_blocks: list[list[str]] = []
     words: list[str] = []
     position = count = 0
     while position < len(snippet):
@@ -43,8 +43,8 @@ def parse(snippet: str) -> tuple[Directive, ...]:
             continue
         if token.lastgroup != "sign":
             words.append(_unescape(token[token.lastgroup]))
-        elif token[0] == "}" and openings and not words:
-            name, *arguments = openings.pop()
+        elif token[0] == "}" and open_blocks and not words:
+            name, *arguments = open_blocks.pop()
             children = tuple(blocks.pop())
             blocks[-1].append(Directive(name, tuple(arguments), children))
         elif token[0] == "}" or not words:
@@ -55,13 +55,13 @@ def parse(snippet: str) -> tuple[Directive, ...]:
             blocks[-1].append(Directive(words[0], tuple(words[1:])))
             words = []
         else:
-            openings.append(words)
+            open_blocks.append(words)
             blocks.append([])
             words = []
-    if words or openings:
+    if words or open_blocks:
         raise ValueError("a semicolon or a closing brace is missing at the end")
     return tuple(blocks[0])
 
 
-def _unescape(word: str) -> str:
-    return re.sub(r"\\(.)", lambda match: _ESCAPES.get(match[1], match[0]), word)
+def _unescape(token: str) -> str:
+    return re.sub(r"\\(.)", lambda match: _ESCAPES.get(match[1], match[0]), token)

@@ -158,18 +158,22 @@ class _SnippetReader:
         if not is_supported:
             raise ValueError(f"`{' '.join((name, *arguments))[:60]}` is not supported")
 
-    def _read_block(self, head: Directive, block: Sequence[Directive], outer: tuple[Condition, ...]) -> bool:
-        if head.name not in ("if", "location") or len(outer) > 1:
+    def _read_block(
+        self, block_directive: Directive, block: Sequence[Directive], outer_conditions: tuple[Condition, ...]
+    ) -> bool:
+        if block_directive.name not in ("if", "location") or len(outer_conditions) > 1:
             return False
         condition = (
-            _parse_if_condition(head.arguments)
-            if head.name == "if"
-            else _parse_location_condition(head.arguments)
+            _parse_if_condition(block_directive.arguments)
+            if block_directive.name == "if"
+            else _parse_location_condition(block_directive.arguments)
         )
         for directive in block:
-            self._read_directive(directive, (*outer, condition))
+            self._read_directive(directive, (*outer_conditions, condition))
         # A location without proxy_pass serves no pod, so it must answer all of its requests.
-        if head.name == "location" and not any(child.name in ("return", "deny") for child in block):
+        if block_directive.name == "location" and not any(
+            child.name in ("return", "deny") for child in block
+        ):
             raise ValueError("the block must have `return` or `deny all`")
         return True
 
@@ -222,8 +226,8 @@ class _SnippetReader:
         match name, arguments:
             case "return", [url] if _is_absolute_url(url):
                 step = Step(302, values.parse_template(url))
-            case "return", [code, *rest] if len(rest) < 2:
-                status, target = values.number_parser(200, 599)(code), "".join(rest)
+            case "return", [code, *extra_args] if len(extra_args) < 2:
+                status, target = values.number_parser(200, 599)(code), "".join(extra_args)
                 variables.to_haproxy_log_format(
                     values.parse_template(target) if status in _REDIRECTS else _parse_text(target)
                 )
@@ -260,10 +264,10 @@ class _SnippetReader:
                 and variable.startswith("$")
                 and source.startswith("$upstream_http_")
             ):
-                number = self._first_auth_header + len(self._auth_headers)
+                header_index = self._first_auth_header + len(self._auth_headers)
                 header = source.removeprefix("$upstream_http_").replace("_", "-")
                 self._auth_headers.append(values.parse_token(header).lower())
-                self._auth_variables[variable[1:]] = f"{variables.AUTH_HEADER}{number}"
+                self._auth_variables[variable[1:]] = f"{variables.AUTH_HEADER}{header_index}"
             case _:
                 return False
         return True
@@ -290,8 +294,8 @@ def _build_condition(
     variables.haproxy_sample(variable)
     if variable.isdecimal() or variable.startswith(variables.AUTH_HEADER):
         raise ValueError(f"the variable ${variable} is not supported in a condition")
-    checked = paths.validate_pattern(pattern)
-    return Condition(variable, f"(?{'i' if ignores_case else ''}:{checked})", negated)
+    checked_pattern = paths.validate_pattern(pattern)
+    return Condition(variable, f"(?{'i' if ignores_case else ''}:{checked_pattern})", negated)
 
 
 def _parse_if_condition(arguments: Sequence[str]) -> Condition:
@@ -314,8 +318,8 @@ def _parse_if_condition(arguments: Sequence[str]) -> Condition:
 
 def _parse_location_condition(arguments: Sequence[str]) -> Condition:
     match arguments:
-        case [word] if modifier := re.match(r"=|~\*?|\^~", word):
-            return _parse_location_condition((modifier[0], word[modifier.end() :]))
+        case [token] if modifier := re.match(r"=|~\*?|\^~", token):
+            return _parse_location_condition((modifier[0], token[modifier.end() :]))
         case ["~" | "~*" as modifier, pattern]:
             return _build_condition("uri", pattern, ignores_case=modifier == "~*")
         case ["=", path]:

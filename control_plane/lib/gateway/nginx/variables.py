@@ -47,8 +47,8 @@ _PREFIXED = re.compile(rf"(http_|cookie_|arg_)(\w{{1,100}})|{AUTH_HEADER}[0-9]{{
 
 def haproxy_sample(name: str) -> str:
     """Return the sample that reads a variable while the request is processed. Raises: ValueError."""
-    if mapped := _SAFE_IN_URL.get(name) or _CONNECTION_SAMPLES.get(name):
-        return mapped
+    if mapped_sample := _SAFE_IN_URL.get(name) or _CONNECTION_SAMPLES.get(name):
+        return mapped_sample
     if name in ("req_id", "request_id"):
         return _REQUEST_ID
     match = _PREFIXED.fullmatch(name)
@@ -102,8 +102,8 @@ def saved_variable_sample(name: str) -> str:
 
     Responses can use it.
     """
-    original = haproxy_sample(name)
-    return original if original.startswith("var(") else f"var(txn.saved_{name.lower()})"
+    original_sample = haproxy_sample(name)
+    return original_sample if original_sample.startswith("var(") else f"var(txn.saved_{name.lower()})"
 
 
 def save_variable_rules(used: Iterable[str]) -> Iterator[str]:
@@ -125,10 +125,10 @@ def to_haproxy_log_format(value: str, *, saved: bool = False) -> str:
 
 def variable_setup_rules(rules: Iterable[str], ingress_values: Mapping[str, str]) -> Iterator[str]:
     """Yield the rules that set the variables which ``rules`` read. The values are names from the API."""
-    combined = " ".join(rules)
+    rules_text = " ".join(rules)
     yield "http-request set-var(txn.uri) pathq"
-    if "var(txn.method)" in combined:
+    if "var(txn.method)" in rules_text:
         yield "http-request set-var(txn.method) method"
     for name, value in ingress_values.items():
-        if value and f"var(txn.{name})" in combined:
+        if value and f"var(txn.{name})" in rules_text:
             yield f"http-request set-var(txn.{name}) str({quote(value, safe='')}),url_dec"

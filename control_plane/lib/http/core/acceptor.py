@@ -92,10 +92,10 @@ class Acceptor:
         if self._listen_socket.fileno() >= 0:
             self._loop.remove_reader(self._listen_socket.fileno())
             self._listen_socket.close()
-        pending = list(self._handshake_tasks)
-        for task in pending:
+        pending_tasks = list(self._handshake_tasks)
+        for task in pending_tasks:
             task.cancel()
-        await asyncio.gather(*pending, return_exceptions=True)
+        await asyncio.gather(*pending_tasks, return_exceptions=True)
 
     def _accept_connections(self) -> None:
         for _ in range(_ACCEPT_BATCH_SIZE):
@@ -135,14 +135,14 @@ class Acceptor:
                 await self._loop.connect_accepted_socket(self._protocol_factory, connection)
                 return
             async with asyncio.timeout(HANDSHAKE_TIMEOUT):
-                first = await self._peek_first_bytes(connection)
-                if not first:
+                first_bytes = await self._peek_first_bytes(connection)
+                if not first_bytes:
                     connection.close()
                     return
-                if first[0] != _TLS_HANDSHAKE:
+                if first_bytes[0] != _TLS_HANDSHAKE:
                     await self._reject_plain_http(connection)
                     return
-                await self._handshake_queue.wait_for_turn(first)
+                await self._handshake_queue.wait_for_turn(first_bytes)
             if (task := asyncio.current_task()) in self._handshake_tasks:
                 self._handshake_tasks[task] = self._handshake_tasks.pop(task)
             if sockets.peer_has_closed(connection):
@@ -175,16 +175,16 @@ class Acceptor:
                 return b""
 
     async def _wait_readable(self, connection: socket.socket) -> None:
-        ready = self._loop.create_future()
+        readable_future = self._loop.create_future()
         descriptor = connection.fileno()
 
         def wake() -> None:
-            if not ready.done():
-                ready.set_result(None)
+            if not readable_future.done():
+                readable_future.set_result(None)
 
         self._loop.add_reader(descriptor, wake)
         try:
-            await ready
+            await readable_future
         finally:
             self._loop.remove_reader(descriptor)
 

@@ -139,8 +139,8 @@ class HttpConnection(asyncio.Protocol):
         return True
 
     def _is_upgrade_pending(self) -> bool:
-        last = self._pipelined_requests[-1] if self._pipelined_requests else self.current_request
-        return last is not None and last.is_upgrade
+        last_request = self._pipelined_requests[-1] if self._pipelined_requests else self.current_request
+        return last_request is not None and last_request.is_upgrade
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.lost = True
@@ -324,15 +324,15 @@ class HttpConnection(asyncio.Protocol):
         if request.is_upgrade or not request.body_complete or self.server.is_draining:
             request.keep_alive = False
         length = "" if response.status in (204, 304) else f"Content-Length: {size}\r\n"
-        head = framing.format_response_head(
+        response_head = framing.format_response_head(
             request, response.status, response.content_type, response.headers, length
         )
         if request.method == "HEAD":
-            self.write(head)
+            self.write(response_head)
         elif size < WRITE_HIGH_WATER:
-            self.write(b"".join((head, *parts)))
+            self.write(b"".join((response_head, *parts)))
         else:
-            for chunk in (head, *parts):
+            for chunk in (response_head, *parts):
                 self.write(chunk)
 
     def start_stream(self, request: Request, status: int, content_type: str, headers: Pairs) -> Stream:
@@ -354,8 +354,8 @@ class HttpConnection(asyncio.Protocol):
         carrier.run_start_callbacks(request)
         if head:
             self.write(head)
-        tail, self._upgrade_tail = self._upgrade_tail, b""
-        self._hijacked_stream = RawStream(self, tail)
+        extra_bytes, self._upgrade_tail = self._upgrade_tail, b""
+        self._hijacked_stream = RawStream(self, extra_bytes)
         return self._hijacked_stream
 
     # -- reading and writing
@@ -417,15 +417,15 @@ class HttpConnection(asyncio.Protocol):
         if self._rejection is None:
             self._rejection = (400, "Bad Request", "")
         self._closing = True
-        incoming, self._incoming_request = self._incoming_request, None
-        if incoming is not None and incoming in self._pipelined_requests:
-            self._pipelined_requests.remove(incoming)
+        incoming_request, self._incoming_request = self._incoming_request, None
+        if incoming_request is not None and incoming_request in self._pipelined_requests:
+            self._pipelined_requests.remove(incoming_request)
         if self.current_request is None or self.lost:
             self._send_rejection()
-        elif incoming is self.current_request:
+        elif incoming_request is self.current_request:
             # The current request's body is malformed, which is handled like a disconnect.
-            if not incoming.status:
-                incoming.status = self._rejection[0]
+            if not incoming_request.status:
+                incoming_request.status = self._rejection[0]
                 self._send_rejection()
             else:
                 self.abort()

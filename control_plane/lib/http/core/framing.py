@@ -38,9 +38,11 @@ def format_response_head(
     """Formats the status line and headers. ``framing`` is the header that delimits the body."""
     pairs = [*request.extra_headers, *headers] if headers else request.extra_headers
     lines = "\r\n".join((_status_line(status), *map(": ".join, pairs)))
-    kind = f"Content-Type: {content_type}\r\n" if content_type else ""
-    last = "" if request.keep_alive else "Connection: close\r\n"
-    return f"{lines}\r\n{kind}{http_date()}{framing}{last}\r\n".encode("latin-1", "replace")
+    content_type_line = f"Content-Type: {content_type}\r\n" if content_type else ""
+    connection_header = "" if request.keep_alive else "Connection: close\r\n"
+    return f"{lines}\r\n{content_type_line}{http_date()}{framing}{connection_header}\r\n".encode(
+        "latin-1", "replace"
+    )
 
 
 @functools.lru_cache(128)

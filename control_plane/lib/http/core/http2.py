@@ -170,9 +170,9 @@ class Http2Connection(asyncio.Protocol):
             raise Http2ConnectionError(frames.ENHANCE_YOUR_CALM, "responses are not being read")
 
     def _flush(self) -> None:
-        out, self._write_queue, self._queued_bytes = self._write_queue, [], 0
-        if out and not self.lost:
-            self.paused = self._write_buffer.write(b"".join(out))
+        pending_writes, self._write_queue, self._queued_bytes = self._write_queue, [], 0
+        if pending_writes and not self.lost:
+            self.paused = self._write_buffer.write(b"".join(pending_writes))
 
     # -- responses
 
@@ -182,11 +182,13 @@ class Http2Connection(asyncio.Protocol):
         if len(block) <= self._peer_max_frame_size:
             self.write(frames.encode_frame(frames.HEADERS, flags | frames.END_HEADERS, number, block))
             return
-        kind = frames.HEADERS
+        frame_type = frames.HEADERS
         while block:
             chunk, block = block[: self._peer_max_frame_size], block[self._peer_max_frame_size :]
-            self.write(frames.encode_frame(kind, flags | (0 if block else frames.END_HEADERS), number, chunk))
-            kind, flags = frames.CONTINUATION, 0
+            self.write(
+                frames.encode_frame(frame_type, flags | (0 if block else frames.END_HEADERS), number, chunk)
+            )
+            frame_type, flags = frames.CONTINUATION, 0
 
     def try_send_data(self, stream: Http2Stream, parts: list[bytes], size: int, *, end: bool) -> bool:
         """Sends the data if all of it fits the flow control windows, and returns whether it did."""
@@ -207,8 +209,8 @@ class Http2Connection(asyncio.Protocol):
     def _send_blocked_data(self) -> None:
         """Sends what the windows allow, a frame of each stream in turn."""
         while self._blocked_streams and not self.paused:
-            moved = False
-            for number, stream in list(self._blocked_streams.items()):
+            made_progress = False
+            for stream_id, stream in list(self._blocked_streams.items()):
                 data = stream.pending_chunks[0]
                 size = max(
                     0, min(len(data), self._peer_max_frame_size, self._send_window, stream.send_window)
@@ -217,26 +219,28 @@ class Http2Connection(asyncio.Protocol):
                     return
                 if not size and data:
                     continue
-                moved = True
+                made_progress = True
                 self._send_window -= size
                 stream.send_window -= size
                 if size == len(data):
                     stream.pending_chunks.popleft()
                 else:
                     stream.pending_chunks[0] = data[size:]
-                last = stream.response_ended and not stream.pending_chunks
+                is_last_frame = stream.response_ended and not stream.pending_chunks
                 self.write(
-                    frames.encode_frame_header(frames.DATA, frames.END_STREAM if last else 0, number, size)
+                    frames.encode_frame_header(
+                        frames.DATA, frames.END_STREAM if is_last_frame else 0, stream_id, size
+                    )
                 )
                 self.write(data[:size])
                 stream.on_bytes_sent(size)
                 if not stream.pending_chunks:
-                    self._blocked_streams.pop(number, None)
-                    if last and stream.current_request is None:
+                    self._blocked_streams.pop(stream_id, None)
+                    if is_last_frame and stream.current_request is None:
                         self.on_response_sent(stream)
-                elif self._blocked_streams.pop(number, None):
-                    self._blocked_streams[number] = stream  # After a pause, the other streams go first.
-            if not moved:
+                elif self._blocked_streams.pop(stream_id, None):
+                    self._blocked_streams[stream_id] = stream  # After a pause, the other streams go first.
+            if not made_progress:
                 return
 
     def on_handler_done(self, stream: Http2Stream, request: Request) -> None:
@@ -257,29 +261,29 @@ class Http2Connection(asyncio.Protocol):
         else:
             self.loop.call_later(LINGER, self._stop_lingering, stream.stream_id)
 
-    def _stop_lingering(self, number: int) -> None:
-        if number in self._streams:
-            self.reset_stream(self._streams[number], frames.NO_ERROR)
+    def _stop_lingering(self, stream_id: int) -> None:
+        if stream_id in self._streams:
+            self.reset_stream(self._streams[stream_id], frames.NO_ERROR)
 
     def reset_stream(self, stream: Http2Stream, code: int) -> None:
         self._write_reset(stream.stream_id, code)
         self._remove_stream(stream)
         stream.on_closed()
 
-    def _write_reset(self, number: int, code: int) -> None:
-        self.write(frames.encode_frame(frames.RST_STREAM, 0, number, frames.U32.pack(code)))
-        self._recent_resets[number] = None
+    def _write_reset(self, stream_id: int, code: int) -> None:
+        self.write(frames.encode_frame(frames.RST_STREAM, 0, stream_id, frames.U32.pack(code)))
+        self._recent_resets[stream_id] = None
         if len(self._recent_resets) > _RECENT_RESETS:
             del self._recent_resets[next(iter(self._recent_resets))]
 
-    def _reject_stream(self, number: int, code: int) -> None:
+    def _reject_stream(self, stream_id: int, code: int) -> None:
         """A stream error that the client caused. Raises: Http2ConnectionError if there are too many."""
         self._count_control_frame()
         self._frame_reader.count_overhead_frame()
-        if number in self._streams:
-            self.reset_stream(self._streams[number], code)
+        if stream_id in self._streams:
+            self.reset_stream(self._streams[stream_id], code)
         else:
-            self._write_reset(number, code)
+            self._write_reset(stream_id, code)
 
     def _remove_stream(self, stream: Http2Stream) -> None:
         self._blocked_streams.pop(stream.stream_id, None)
@@ -314,15 +318,17 @@ class Http2Connection(asyncio.Protocol):
                 self._count_control_frame()
                 self.write(frames.encode_frame(frames.PING, frames.ACK, 0, payload))
 
-    def _get_stream(self, number: int) -> Http2Stream | None:
+    def _get_stream(self, stream_id: int) -> Http2Stream | None:
         """Returns None if the stream is closed. Raises: Http2ConnectionError if it was never opened."""
-        stream = self._streams.get(number)
-        if stream is None and (not number % 2 or (number > self._last_stream_id and not self._goaway_sent)):
-            raise Http2ConnectionError(frames.PROTOCOL_ERROR, f"stream {number} is idle")
+        stream = self._streams.get(stream_id)
+        if stream is None and (
+            not stream_id % 2 or (stream_id > self._last_stream_id and not self._goaway_sent)
+        ):
+            raise Http2ConnectionError(frames.PROTOCOL_ERROR, f"stream {stream_id} is idle")
         return stream
 
-    def _on_reset(self, number: int) -> None:
-        stream = self._get_stream(number)
+    def _on_reset(self, stream_id: int) -> None:
+        stream = self._get_stream(stream_id)
         if stream is None or (stream.current_request is not None and not stream.current_request.status):
             self._frame_reader.count_overhead_frame()
         if stream is not None:
@@ -351,59 +357,61 @@ class Http2Connection(asyncio.Protocol):
         else:
             raise Http2ConnectionError(frames.STREAM_CLOSED, f"stream {number} is closed")
 
-    def _open_stream(self, number: int, flags: int, headers: hpack.Headers, size: int) -> None:
+    def _open_stream(self, stream_id: int, flags: int, headers: hpack.Headers, size: int) -> None:
         self._count_control_frame()
         limit = self.server.stream_limit
         if self._running_handlers >= HANDLERS_PER_STREAM * limit:
             raise Http2ConnectionError(frames.ENHANCE_YOUR_CALM, "too many requests were reset")
-        excess = size - limits.HTTP2_FREE_HEADER_BYTES
+        excess_bytes = size - limits.HTTP2_FREE_HEADER_BYTES
         if len(self._streams) >= limit or (
-            excess > 0 and self._open_header_bytes() + excess > limits.HTTP2_OPEN_HEADER_BYTES
+            excess_bytes > 0 and self._open_header_bytes() + excess_bytes > limits.HTTP2_OPEN_HEADER_BYTES
         ):
-            self._reject_stream(number, frames.REFUSED_STREAM)
+            self._reject_stream(stream_id, frames.REFUSED_STREAM)
             return
-        stream = Http2Stream(self, number, self._initial_stream_window)
+        stream = Http2Stream(self, stream_id, self._initial_stream_window)
         request = self._build_request(stream, headers)
-        if excess > 0:
+        if excess_bytes > 0:
             self._header_cache = ((), {}, {})
         if request is None or (flags & frames.END_STREAM and stream.content_length):
-            self._reject_stream(number, frames.PROTOCOL_ERROR)
+            self._reject_stream(stream_id, frames.PROTOCOL_ERROR)
             return
         request.keep_alive = not self.server.is_draining
         request.body_complete = stream.body_complete = bool(flags & frames.END_STREAM)
-        self._streams[number] = stream
+        self._streams[stream_id] = stream
         self.server.connections.add(stream)
         stream.start_request(request)
         self._running_handlers += 1
         if stream.handler_task is not None:
             stream.handler_task.add_done_callback(self._on_task_done)
-            if excess > 0:
-                stream.header_bytes = self._large_header_handlers[stream.handler_task] = excess
+            if excess_bytes > 0:
+                stream.header_bytes = self._large_header_handlers[stream.handler_task] = excess_bytes
 
     def _open_header_bytes(self) -> int:
         """Large headers count until their response is sent, because an error message can repeat them."""
-        unsent = (stream.header_bytes for stream in self._streams.values() if stream.handler_task is None)
-        return sum(self._large_header_handlers.values()) + sum(unsent)
+        unsent_sizes = (
+            stream.header_bytes for stream in self._streams.values() if stream.handler_task is None
+        )
+        return sum(self._large_header_handlers.values()) + sum(unsent_sizes)
 
     def _build_request(self, stream: Http2Stream, headers: hpack.Headers) -> Request | None:
         """Builds the request, reusing parsed headers if they repeat. Returns None if it is malformed."""
-        head = parse_pseudo_headers(headers)
-        if head is None:
+        pseudo_headers = parse_pseudo_headers(headers)
+        if pseudo_headers is None:
             return None
-        method, target, authority, rest = head
-        if rest != self._header_cache[0]:
-            parsed = parse_header_fields(rest)
-            if parsed is None:
+        method, target, authority_header, regular_headers = pseudo_headers
+        if regular_headers != self._header_cache[0]:
+            parsed_fields = parse_header_fields(regular_headers)
+            if parsed_fields is None:
                 return None
-            self._header_cache = (rest, *parsed)
-        _, fields, repeated = self._header_cache
+            self._header_cache = (regular_headers, *parsed_fields)
+        _, fields, repeated_fields = self._header_cache
         request = Request(stream, method, target.encode("latin-1"))
         # Copied because filters remove credentials from the request.
         request.headers = fields.copy()
-        if repeated:
-            request.repeated = {name: list(values) for name, values in repeated.items()}
-        if authority is not None:
-            request.headers["host"] = authority
+        if repeated_fields:
+            request.repeated = {name: list(values) for name, values in repeated_fields.items()}
+        if authority_header is not None:
+            request.headers["host"] = authority_header
         if "content-length" in fields:
             stream.content_length = int(fields["content-length"])
         request.expects_continue = fields.get("expect", "").lower() == "100-continue"
@@ -448,21 +456,21 @@ class Http2Connection(asyncio.Protocol):
         elif not stream.pending_chunks:
             self.on_response_sent(stream)
 
-    def _on_window_update(self, number: int, size: int) -> None:
-        if number == 0:
+    def _on_window_update(self, stream_id: int, size: int) -> None:
+        if stream_id == 0:
             self._send_window += size
             if self._send_window > frames.MAX_WINDOW:
                 raise Http2ConnectionError(frames.FLOW_CONTROL_ERROR, "the window is too large")
-        elif (stream := self._get_stream(number)) is not None:
+        elif (stream := self._get_stream(stream_id)) is not None:
             stream.send_window += size
             if stream.send_window > frames.MAX_WINDOW:
-                self._reject_stream(number, frames.FLOW_CONTROL_ERROR)
+                self._reject_stream(stream_id, frames.FLOW_CONTROL_ERROR)
         if self._blocked_streams:
             self._frame_reader.work_this_iteration += len(self._blocked_streams)
             self._send_blocked_data()
 
     def _on_settings(self, payload: bytes) -> None:
-        before = self._initial_stream_window
+        old_window = self._initial_stream_window
         for key, value in struct.iter_unpack(">HL", payload):
             if key == frames.INITIAL_WINDOW_SIZE:
                 if value > frames.MAX_WINDOW:
@@ -475,7 +483,7 @@ class Http2Connection(asyncio.Protocol):
             elif key == frames.ENABLE_PUSH and value > 1:
                 raise Http2ConnectionError(frames.PROTOCOL_ERROR, "SETTINGS_ENABLE_PUSH must be 0 or 1")
         for stream in self._streams.values():
-            stream.send_window += self._initial_stream_window - before
+            stream.send_window += self._initial_stream_window - old_window
             if stream.send_window > frames.MAX_WINDOW:
                 raise Http2ConnectionError(frames.FLOW_CONTROL_ERROR, "the window is too large")
         self._frame_reader.work_this_iteration += len(self._streams) + len(payload) // 32

@@ -17,29 +17,33 @@ _TARGET = re.compile(r"/[!-~\x80-\xff]*")
 
 def parse_pseudo_headers(headers: hpack.Headers) -> tuple[str, str, str | None, hpack.Headers] | None:
     """Returns the method, target, authority and other headers, or None if malformed (RFC 9113, 8.3.1)."""
-    regular = 0
+    pseudo_count = 0
     for name, _ in headers:
         if name not in _PSEUDO:
             break
-        regular += 1
-    pseudo = dict(headers[:regular])
-    method, target, authority = pseudo.get(":method", ""), pseudo.get(":path", ""), pseudo.get(":authority")
+        pseudo_count += 1
+    pseudo_headers = dict(headers[:pseudo_count])
+    method, target, authority_header = (
+        pseudo_headers.get(":method", ""),
+        pseudo_headers.get(":path", ""),
+        pseudo_headers.get(":authority"),
+    )
     if (
-        len(pseudo) != regular
+        len(pseudo_headers) != pseudo_count
         or len(headers) > HEADER_LINES_LIMIT
-        or not pseudo.get(":scheme")
+        or not pseudo_headers.get(":scheme")
         or not method.isalpha()
         or not _TARGET.fullmatch(target)
-        or not _VALUE.fullmatch(authority or "")
+        or not _VALUE.fullmatch(authority_header or "")
     ):
         return None
-    return method, target, authority, headers[regular:]
+    return method, target, authority_header, headers[pseudo_count:]
 
 
 def parse_header_fields(headers: hpack.Headers) -> tuple[dict[str, str], dict[str, list[str]]] | None:
     """Returns the headers by name and the repeated ones, or None if malformed (RFC 9113, 8.2)."""
     fields: dict[str, str] = {}
-    repeated: dict[str, list[str]] = {}
+    repeated_fields: dict[str, list[str]] = {}
     for name, value in headers:
         if (
             not _NAME.fullmatch(name)
@@ -50,11 +54,11 @@ def parse_header_fields(headers: hpack.Headers) -> tuple[dict[str, str], dict[st
             return None
         value = value.strip(" \t")
         if name in fields:
-            repeated.setdefault(name, [fields[name]]).append(value)
+            repeated_fields.setdefault(name, [fields[name]]).append(value)
         else:
             fields[name] = value
-    for name, values in repeated.items():
+    for name, values in repeated_fields.items():
         fields[name] = ("; " if name == "cookie" else ", ").join(values)
     if not _LENGTH.fullmatch(fields.get("content-length", "0")):
         return None
-    return fields, repeated
+    return fields, repeated_fields

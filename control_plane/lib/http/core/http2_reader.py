@@ -141,8 +141,10 @@ class FrameReader:
             while (
                 size - offset >= 9 and self._has_preface and self.work_this_iteration < MAX_WORK_PER_ITERATION
             ):
-                high, low, kind, flags, number = frames.FRAME_HEADER.unpack_from(data, offset)
-                length = high << 8 | low
+                length_high, length_low, frame_type, flags, stream_id = frames.FRAME_HEADER.unpack_from(
+                    data, offset
+                )
+                length = length_high << 8 | length_low
                 if length > limits.HTTP2_FRAME_BYTES:
                     raise Http2ConnectionError(frames.FRAME_SIZE_ERROR, "a frame is too large")
                 if size - offset - 9 < length:
@@ -151,10 +153,10 @@ class FrameReader:
                 offset += 9 + length
                 self.work_this_iteration += 1
                 self._handle_frame(
-                    receiver, kind, flags, number & frames.MAX_STREAM, data[offset - length : offset]
+                    receiver, frame_type, flags, stream_id & frames.MAX_STREAM, data[offset - length : offset]
                 )
-        except Http2ConnectionError as broken:
-            receiver.on_error(broken.code, broken.reason)
+        except Http2ConnectionError as protocol_error:
+            receiver.on_error(protocol_error.code, protocol_error.reason)
         except hpack.DecodeError as error:
             receiver.on_error(frames.COMPRESSION_ERROR, str(error))
         else:
@@ -171,32 +173,34 @@ class FrameReader:
         self._has_preface = len(data) >= len(frames.PREFACE)
         return len(frames.PREFACE) if self._has_preface else 0
 
-    def _handle_frame(self, receiver: Receiver, kind: int, flags: int, number: int, payload: bytes) -> None:
+    def _handle_frame(
+        self, receiver: Receiver, frame_type: int, flags: int, stream_id: int, payload: bytes
+    ) -> None:
         if not self._has_settings:
-            if kind != frames.SETTINGS:
+            if frame_type != frames.SETTINGS:
                 raise Http2ConnectionError(frames.PROTOCOL_ERROR, "the first frame must be SETTINGS")
             self._has_settings, self.headers_started_at = True, 0.0
         if self._partial_header_block is not None:
-            if kind != frames.CONTINUATION or number != self._partial_header_block.stream_id:
+            if frame_type != frames.CONTINUATION or stream_id != self._partial_header_block.stream_id:
                 raise Http2ConnectionError(frames.PROTOCOL_ERROR, "a header block was interrupted")
             self._add_fragment(receiver, self._partial_header_block, flags, payload)
-        elif kind == frames.DATA and number:
-            receiver.on_data(number, flags, payload)
-        elif kind == frames.HEADERS and number:
+        elif frame_type == frames.DATA and stream_id:
+            receiver.on_data(stream_id, flags, payload)
+        elif frame_type == frames.HEADERS and stream_id:
             if flags & (frames.PADDED | frames.PRIORITY):
-                payload = _header_block_fragment(flags, number, payload)
+                payload = _header_block_fragment(flags, stream_id, payload)
             if flags & frames.END_HEADERS and len(payload) <= hpack.STEP_BYTES:
                 self.work_this_iteration += len(payload) >> 2
-                self._deliver_headers(receiver, number, flags, self._hpack_decoder.decode(payload))
+                self._deliver_headers(receiver, stream_id, flags, self._hpack_decoder.decode(payload))
             else:
                 self._partial_header_block, self.headers_started_at = (
-                    _Block(number, flags),
+                    _Block(stream_id, flags),
                     self._server.clock(),
                 )
                 self._add_fragment(receiver, self._partial_header_block, flags, payload)
         else:
-            _validate_frame(kind, flags, number, payload)
-            receiver.on_frame(kind, flags, number, payload)
+            _validate_frame(frame_type, flags, stream_id, payload)
+            receiver.on_frame(frame_type, flags, stream_id, payload)
 
     def _add_fragment(self, receiver: Receiver, block: _Block, flags: int, fragment: bytes) -> None:
         block.data += fragment
@@ -231,10 +235,12 @@ class FrameReader:
             self._server.large_header_count -= self._partial_header_block.is_large
         self._partial_header_block, self.headers_started_at = None, 0.0
 
-    def _deliver_headers(self, receiver: Receiver, number: int, flags: int, headers: hpack.Headers) -> None:
+    def _deliver_headers(
+        self, receiver: Receiver, stream_id: int, flags: int, headers: hpack.Headers
+    ) -> None:
         size = self._hpack_decoder.decoded_size
         self.work_this_iteration += _REQUEST_WORK + (size >> 6)
-        receiver.on_headers(number, flags, headers, size)
+        receiver.on_headers(stream_id, flags, headers, size)
 
 
 def strip_padding(flags: int, payload: bytes) -> bytes:
@@ -248,38 +254,38 @@ def strip_padding(flags: int, payload: bytes) -> bytes:
         raise Http2ConnectionError(frames.PROTOCOL_ERROR, "a frame has more padding than payload") from None
 
 
-def _header_block_fragment(flags: int, number: int, payload: bytes) -> bytes:
+def _header_block_fragment(flags: int, stream_id: int, payload: bytes) -> bytes:
     """The payload of HEADERS without padding and priority."""
     payload = strip_padding(flags, payload)
     if not flags & frames.PRIORITY:
         return payload
-    _validate_frame(frames.PRIORITY_FRAME, 0, number, payload[:_PRIORITY_BYTES])
+    _validate_frame(frames.PRIORITY_FRAME, 0, stream_id, payload[:_PRIORITY_BYTES])
     return payload[_PRIORITY_BYTES:]
 
 
-def _validate_frame(kind: int, flags: int, number: int, payload: bytes) -> None:
+def _validate_frame(frame_type: int, flags: int, stream_id: int, payload: bytes) -> None:
     """The rules for a frame that do not depend on the state of its stream. Raises: Http2ConnectionError."""
     size = len(payload)
-    if kind in (_NEED_NO_STREAM if number else _NEED_STREAM):
+    if frame_type in (_NEED_NO_STREAM if stream_id else _NEED_STREAM):
         raise Http2ConnectionError(
-            frames.PROTOCOL_ERROR, f"a frame of type {kind} is not allowed on stream {number}"
+            frames.PROTOCOL_ERROR, f"a frame of type {frame_type} is not allowed on stream {stream_id}"
         )
     if (
-        size != _FIXED_SIZES.get(kind, size)
-        or (kind == frames.GOAWAY and size < 8)
-        or (kind == frames.SETTINGS and (size if flags & frames.ACK else size % _SETTING_BYTES))
+        size != _FIXED_SIZES.get(frame_type, size)
+        or (frame_type == frames.GOAWAY and size < 8)
+        or (frame_type == frames.SETTINGS and (size if flags & frames.ACK else size % _SETTING_BYTES))
     ):
         raise Http2ConnectionError(
-            frames.FRAME_SIZE_ERROR, f"a frame of type {kind} cannot have {size} bytes"
+            frames.FRAME_SIZE_ERROR, f"a frame of type {frame_type} cannot have {size} bytes"
         )
-    if kind == frames.WINDOW_UPDATE:
+    if frame_type == frames.WINDOW_UPDATE:
         if not frames.U32.unpack(payload)[0] & frames.MAX_WINDOW:
             raise Http2ConnectionError(frames.PROTOCOL_ERROR, "a window increment is zero")
-    elif kind == frames.SETTINGS:
+    elif frame_type == frames.SETTINGS:
         if size > limits.HTTP2_SETTINGS * _SETTING_BYTES:
             raise Http2ConnectionError(frames.PROTOCOL_ERROR, "too many settings in one frame")
-    elif kind == frames.PRIORITY_FRAME:
-        if frames.U32.unpack_from(payload)[0] & frames.MAX_STREAM == number:
+    elif frame_type == frames.PRIORITY_FRAME:
+        if frames.U32.unpack_from(payload)[0] & frames.MAX_STREAM == stream_id:
             raise Http2ConnectionError(frames.PROTOCOL_ERROR, "a stream depends on itself")
-    elif kind in (frames.CONTINUATION, frames.PUSH_PROMISE):
-        raise Http2ConnectionError(frames.PROTOCOL_ERROR, f"unexpected frame of type {kind}")
+    elif frame_type in (frames.CONTINUATION, frames.PUSH_PROMISE):
+        raise Http2ConnectionError(frames.PROTOCOL_ERROR, f"unexpected frame of type {frame_type}")

@@ -146,8 +146,11 @@ class Http2Stream:
             and self.content_length - self.received_bytes < self.receive_window
         ):
             return
-        increment, self.receive_window = frames.U32.pack(_BODY_WINDOW - self.receive_window), _BODY_WINDOW
-        self._connection.write(frames.encode_frame(frames.WINDOW_UPDATE, 0, self.stream_id, increment))
+        window_increment, self.receive_window = (
+            frames.U32.pack(_BODY_WINDOW - self.receive_window),
+            _BODY_WINDOW,
+        )
+        self._connection.write(frames.encode_frame(frames.WINDOW_UPDATE, 0, self.stream_id, window_increment))
 
     # -- the response
 
@@ -177,9 +180,9 @@ class Http2Stream:
         fields = _response_header_fields(
             request, response.status, response.content_type, response.headers, length
         )
-        bodiless = request.method == "HEAD" or not size
-        self._connection.send_headers(self.stream_id, fields, end=bodiless)
-        if bodiless:
+        has_no_body = request.method == "HEAD" or not size
+        self._connection.send_headers(self.stream_id, fields, end=has_no_body)
+        if has_no_body:
             self.response_ended = True
         else:
             self.put(parts, size, end=True)

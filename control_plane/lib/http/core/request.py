@@ -133,8 +133,8 @@ class Request:
         raw, _, query = target.decode("latin-1").partition("?")
         if not raw.startswith("/"):
             # absolute-form (RFC 9112 section 3.2.2)
-            _, _, rest = raw.partition("://")
-            raw = "/" + rest.partition("/")[2]
+            _, _, host_and_path = raw.partition("://")
+            raw = "/" + host_and_path.partition("/")[2]
         self.raw_path = raw
         self.path = unquote(raw) if "%" in raw else raw
         self.query = query

@@ -75,10 +75,12 @@ class ServerCore:
         for connection in list(self.connections):
             request = connection.current_request
             if request is None:
-                idle = now - connection.idle_since
-                if idle > unread_timeout and connection.unsent_bytes:
+                idle_seconds = now - connection.idle_since
+                if idle_seconds > unread_timeout and connection.unsent_bytes:
                     connection.abort()
-                elif idle > idle_timeout or now - (connection.headers_started_at or now) > head_timeout:
+                elif (
+                    idle_seconds > idle_timeout or now - (connection.headers_started_at or now) > head_timeout
+                ):
                     connection.close()
             elif request.deadline and now > request.deadline and not request.timed_out:
                 request.timed_out = True

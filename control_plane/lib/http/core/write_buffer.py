@@ -91,15 +91,15 @@ class WriteBuffer:
         )
         return self._is_above_high_water
 
-    def _next_piece(self, waiting: deque[bytes | memoryview]) -> bytes | memoryview:
-        parts, remaining = [], self._piece_size()
-        while waiting and remaining:
-            chunk = waiting.popleft()
-            if len(chunk) > remaining:
+    def _next_piece(self, pending_chunks: deque[bytes | memoryview]) -> bytes | memoryview:
+        parts, remaining_bytes = [], self._piece_size()
+        while pending_chunks and remaining_bytes:
+            chunk = pending_chunks.popleft()
+            if len(chunk) > remaining_bytes:
                 view = memoryview(chunk)
-                waiting.appendleft(view[remaining:])
-                chunk = view[:remaining]
+                pending_chunks.appendleft(view[remaining_bytes:])
+                chunk = view[:remaining_bytes]
             parts.append(chunk)
-            remaining -= len(chunk)
+            remaining_bytes -= len(chunk)
             self._buffered_bytes -= len(chunk)
         return parts[0] if len(parts) == 1 else b"".join(parts)

@@ -24,21 +24,23 @@ class InstalledRules(msgspec.Struct, frozen=True):
     used: dict[str, set[str]]
 
     def missing_jumps(self, jumps: Iterable[chains.Jump]) -> list[chains.Jump]:
-        installed = {
+        installed_jumps = {
             (table, *_chain_and_target(rule)) for table, rules in self.entrances.items() for rule in rules
         }
-        return [jump for jump in jumps if (jump.table, jump.source, jump.target) not in installed]
+        return [jump for jump in jumps if (jump.table, jump.source, jump.target) not in installed_jumps]
 
     def cleanup_script(self) -> str:
         """Returns ``iptables-restore --noflush`` input that removes the chains that no other program uses."""
         text = ""
         for table, names in self.ours.items():
-            stale = [name for name in names if name not in self.used[table]]
-            jumps = [rule for rule in self.entrances[table] if _chain_and_target(rule)[1] in stale]
-            if stale:
-                lines = [f"*{table}", *(f":{name} - [0:0]" for name in stale)]
-                lines += [f"-D{rule.removeprefix('-A')}" for rule in jumps]
-                lines += [f"-X {name}" for name in stale]
+            stale_chains = [name for name in names if name not in self.used[table]]
+            jump_rules = [
+                rule for rule in self.entrances[table] if _chain_and_target(rule)[1] in stale_chains
+            ]
+            if stale_chains:
+                lines = [f"*{table}", *(f":{name} - [0:0]" for name in stale_chains)]
+                lines += [f"-D{rule.removeprefix('-A')}" for rule in jump_rules]
+                lines += [f"-X {name}" for name in stale_chains]
                 text += "\n".join((*lines, "COMMIT\n"))
         return text
 
@@ -51,20 +53,20 @@ def _chain_and_target(rule: str) -> tuple[str, str]:
 
 def parse_installed_rules(saved: str) -> InstalledRules:
     result = InstalledRules({}, {}, {})
-    table, builtin = "", set[str]()
+    table, builtin_chains = "", set[str]()
     for line in saved.splitlines():
         if line.startswith("*"):
-            table, builtin = line[1:], set()
+            table, builtin_chains = line[1:], set()
             result.ours[table], result.entrances[table], result.used[table] = [], [], set()
         elif line.startswith(":"):
             name, policy = line[1:].split()[:2]
             if policy != "-":
-                builtin.add(name)
+                builtin_chains.add(name)
             elif _is_kube_proxy_chain(table, name):
                 result.ours[table].append(name)
         elif line.startswith("-A"):
             source, target = _chain_and_target(line)
-            if source in builtin:
+            if source in builtin_chains:
                 result.entrances[table].append(line)
             elif _is_kube_proxy_chain(table, target) and not _is_kube_proxy_chain(table, source):
                 result.used[table].add(target)

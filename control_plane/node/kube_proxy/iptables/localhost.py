@@ -21,10 +21,10 @@ _ROUTE_LOCALNET: Final = Path("/proc/sys/net/ipv4/conf/all/route_localnet")
 def wants_localhost_node_ports(settings: Settings) -> bool:
     """Whether the settings include loopback among the NodePort addresses."""
     ranges = [cidr for cidr in settings.node_port_addresses if ":" not in cidr]
-    loopback = ipaddress.ip_network("127.0.0.0/8")
-    included = any(ipaddress.ip_network(cidr, False).overlaps(loopback) for cidr in ranges)
+    loopback_network = ipaddress.ip_network("127.0.0.0/8")
+    includes_loopback = any(ipaddress.ip_network(cidr, False).overlaps(loopback_network) for cidr in ranges)
     return settings.localhost_node_ports is not False and (
-        included or (not ranges and settings.node_ports_everywhere)
+        includes_loopback or (not ranges and settings.node_ports_everywhere)
     )
 
 

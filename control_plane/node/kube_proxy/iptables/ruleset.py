@@ -87,33 +87,37 @@ class Compiler:
         return ServiceRules(tuple(shared_rules), nat_chains)
 
     def _add_internal_rules(
-        self, port: ServicePort, backends: Backends, names: _PortChains, shared: list[tuple[str, str, str]]
+        self,
+        port: ServicePort,
+        backends: Backends,
+        names: _PortChains,
+        shared_rules: list[tuple[str, str, str]],
     ) -> None:
         if backends.local if port.internal_local else backends.any_endpoints:
             chain = names.local_chain if port.internal_local else names.cluster_chain
             rule = f"{names.destination_match('cluster IP', port.cluster_ip)} -j {chain}"
-            shared.append(("nat", chains.SERVICES, rule))
+            shared_rules.append(("nat", chains.SERVICES, rule))
         else:
             comment, verdict = _no_endpoints_verdict(backends)
             rule = f"{names.destination_match(comment, port.cluster_ip)} -j {verdict}"
-            shared.append(("filter", chains.SERVICES, rule))
+            shared_rules.append(("filter", chains.SERVICES, rule))
 
     def _add_external_rules(
         self,
         port: ServicePort,
         backends: Backends,
         names: _PortChains,
-        shared: list[tuple[str, str, str]],
+        shared_rules: list[tuple[str, str, str]],
         nat_chains: dict[str, tuple[str, ...]],
     ) -> None:
-        guarded = bool(backends.any_endpoints and port.source_ranges and port.load_balancer_ips)
+        has_source_ranges = bool(backends.any_endpoints and port.source_ranges and port.load_balancer_ips)
         if backends.any_endpoints:
-            balanced = names.firewall_chain if guarded else names.external_chain
-            shared += [
-                ("nat", chains.SERVICES, f"{names.destination_match(f'{kind} IP', ip)} -j {chain}")
-                for kind, addresses, chain in (
+            lb_chain = names.firewall_chain if has_source_ranges else names.external_chain
+            shared_rules += [
+                ("nat", chains.SERVICES, f"{names.destination_match(f'{ip_type} IP', ip)} -j {chain}")
+                for ip_type, addresses, chain in (
                     ("external", port.external_ips, names.external_chain),
-                    ("loadbalancer", port.load_balancer_ips, balanced),
+                    ("loadbalancer", port.load_balancer_ips, lb_chain),
                 )
                 for ip in addresses
             ]
@@ -122,18 +126,18 @@ class Compiler:
                     f"{_comment(port.key)} {names.protocol_match} "
                     f"--dport {port.node_port} -j {names.external_chain}"
                 )
-                shared.append(("nat", chains.NODE_PORTS, rule))
+                shared_rules.append(("nat", chains.NODE_PORTS, rule))
             nat_chains[names.external_chain] = self._external_chain_rules(port, backends, names)
-        if guarded:
+        if has_source_ranges:
             nat_chains[names.firewall_chain] = self._firewall_rules(port, names)
             text = f"traffic not accepted by {names.firewall_chain}"
-            shared += [
+            shared_rules += [
                 ("filter", chains.FIREWALL, f"{names.destination_match(text, ip)} -j DROP")
                 for ip in port.load_balancer_ips
             ]
         if not (backends.local if port.external_local else backends.any_endpoints):
             comment, verdict = _no_endpoints_verdict(backends)
-            shared += [
+            shared_rules += [
                 ("filter", chains.EXTERNAL_SERVICES, f"{names.destination_match(comment, ip)} -j {verdict}")
                 for ip in (*port.external_ips, *port.load_balancer_ips)
             ]
@@ -143,7 +147,7 @@ class Compiler:
                     f"--dst-type LOCAL {names.protocol_match} "
                     f"--dport {port.node_port} -j {verdict}"
                 )
-                shared.append(("filter", chains.EXTERNAL_SERVICES, rule))
+                shared_rules.append(("filter", chains.EXTERNAL_SERVICES, rule))
 
     def _external_chain_rules(
         self, port: ServicePort, backends: Backends, names: _PortChains
@@ -154,15 +158,15 @@ class Compiler:
         if not port.external_local:
             return (f"{comment('masquerade traffic')} -j {chains.MARK}", f"-j {names.cluster_chain}")
         # Pods and the node itself may reach any endpoint by an external address.
-        local = "-m addrtype --src-type LOCAL"
+        local_match = "-m addrtype --src-type LOCAL"
         return (
             *(
                 (f"{comment('pod traffic')} {self._pod_traffic_match} -j {names.cluster_chain}",)
                 if self._pod_traffic_match
                 else ()
             ),
-            f"{comment('masquerade LOCAL traffic')} {local} -j {chains.MARK}",
-            f"{comment('route LOCAL traffic')} {local} -j {names.cluster_chain}",
+            f"{comment('masquerade LOCAL traffic')} {local_match} -j {chains.MARK}",
+            f"{comment('route LOCAL traffic')} {local_match} -j {names.cluster_chain}",
             *((f"-j {names.local_chain}",) if backends.local else ()),
         )
 
@@ -189,28 +193,28 @@ class Compiler:
         policies = dict(
             zip((names.cluster_chain, names.local_chain), endpoints_by_policy(port, backends), strict=True)
         )
-        internal = names.local_chain if port.internal_local else names.cluster_chain
+        internal_chain = names.local_chain if port.internal_local else names.cluster_chain
         for chain, endpoints in policies.items():
             if endpoints:
-                masquerade = self._masquerade_rules(port, names) if chain == internal else ()
-                nat_chains[chain] = (*masquerade, *self._endpoint_selection_rules(port, endpoints))
+                masquerade_rules = self._masquerade_rules(port, names) if chain == internal_chain else ()
+                nat_chains[chain] = (*masquerade_rules, *self._endpoint_selection_rules(port, endpoints))
         for endpoint in dict.fromkeys(item for endpoints in policies.values() for item in endpoints):
             chain = _endpoint_chain(port, endpoint)
             comment = f"{_comment(port.key)} " if self._emit_comments else ""
-            remember = f"-m recent --name {chain} --set " if port.affinity_seconds else ""
+            affinity_match = f"-m recent --name {chain} --set " if port.affinity_seconds else ""
             nat_chains[chain] = (
                 f"{comment}-s {endpoint.ip} -j {chains.MARK}",
-                f"{comment}{remember}{names.protocol_match} -j DNAT "
+                f"{comment}{affinity_match}{names.protocol_match} -j DNAT "
                 f"--to-destination {_endpoint_address(endpoint)}",
             )
 
     def _masquerade_rules(self, port: ServicePort, names: _PortChains) -> tuple[str, ...]:
         """Masquerades non-pod traffic to the ClusterIP, so that replies return through this node."""
-        to_cluster_ip = names.destination_match("cluster IP", port.cluster_ip)
+        cluster_ip_match = names.destination_match("cluster IP", port.cluster_ip)
         if self._masquerade_all:
-            return (f"{to_cluster_ip} -j {chains.MARK}",)
+            return (f"{cluster_ip_match} -j {chains.MARK}",)
         return (
-            (f"{to_cluster_ip} ! {self._pod_traffic_match} -j {chains.MARK}",)
+            (f"{cluster_ip_match} ! {self._pod_traffic_match} -j {chains.MARK}",)
             if self._pod_traffic_match
             else ()
         )
@@ -228,11 +232,13 @@ class Compiler:
             for comment, chain in targets:
                 recent_match = f"-m recent --name {chain} --rcheck --seconds {port.affinity_seconds} --reap"
                 yield f"{comment}{recent_match} -j {chain}"
-        for remaining, (comment, chain) in zip(range(len(targets), 0, -1), targets, strict=True):
-            chance = (
-                f"-m statistic --mode random --probability {1 / remaining:.10f} " if remaining > 1 else ""
+        for remaining_count, (comment, chain) in zip(range(len(targets), 0, -1), targets, strict=True):
+            probability_match = (
+                f"-m statistic --mode random --probability {1 / remaining_count:.10f} "
+                if remaining_count > 1
+                else ""
             )
-            yield f"{comment}{chance}-j {chain}"
+            yield f"{comment}{probability_match}-j {chain}"
 
 
 def _no_endpoints_verdict(backends: Backends) -> tuple[str, str]:
@@ -258,8 +264,8 @@ def node_port_rules(node: Node, *, ipv6: bool, localhost: bool) -> tuple[str, ..
     127.0.0.1.
     """
     if node.node_port_addresses is None:
-        loopback = " ! -d ::1/128" if ipv6 else "" if localhost else " ! -d 127.0.0.0/8"
-        return (f"{_NODE_PORTS_COMMENT} -m addrtype --dst-type LOCAL{loopback} -j {chains.NODE_PORTS}",)
+        loopback_match = " ! -d ::1/128" if ipv6 else "" if localhost else " ! -d 127.0.0.0/8"
+        return (f"{_NODE_PORTS_COMMENT} -m addrtype --dst-type LOCAL{loopback_match} -j {chains.NODE_PORTS}",)
     return tuple(
         f"{_NODE_PORTS_COMMENT} -d {ip} -j {chains.NODE_PORTS}"
         for ip in node.node_port_addresses
@@ -292,16 +298,18 @@ def render_transaction(old: Tables, new: Tables, jumps: Iterable[chains.Jump] = 
     jumps = tuple(jumps)
     text = ""
     for table in dict.fromkeys((*old, *new)):
-        before, after = old.get(table, {}), new.get(table, {})
-        changed = {chain: rules or () for chain, rules in after.items() if before.get(chain) != rules}
-        stale = [chain for chain in before if chain not in after]
-        missing = [jump.rule for jump in jumps if jump.table == table]
-        if changed or stale or missing:
+        old_chains, new_chains = old.get(table, {}), new.get(table, {})
+        changed_chains = {
+            chain: rules or () for chain, rules in new_chains.items() if old_chains.get(chain) != rules
+        }
+        stale_chains = [chain for chain in old_chains if chain not in new_chains]
+        missing_jumps = [jump.rule for jump in jumps if jump.table == table]
+        if changed_chains or stale_chains or missing_jumps:
             lines = [f"*{table}"]
             # iptables inserts each chain into a sorted list by linear search, so reverse order is fastest.
-            lines += [f":{chain} - [0:0]" for chain in sorted((*changed, *stale), reverse=True)]
-            lines += [f"-A {chain} {rule}" for chain, rules in changed.items() for rule in rules]
-            lines += [f"-I {rule}" for rule in missing]
-            lines += [f"-X {chain}" for chain in stale]
+            lines += [f":{chain} - [0:0]" for chain in sorted((*changed_chains, *stale_chains), reverse=True)]
+            lines += [f"-A {chain} {rule}" for chain, rules in changed_chains.items() for rule in rules]
+            lines += [f"-I {rule}" for rule in missing_jumps]
+            lines += [f"-X {chain}" for chain in stale_chains]
             text += "\n".join((*lines, "COMMIT\n"))
     return text

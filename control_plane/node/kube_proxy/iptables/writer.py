@@ -74,33 +74,37 @@ class IptablesRules:
         self._shared_chains = None
 
     async def write(self, services: Entries, changed: Collection[ObjectKey], node: Node) -> None:
-        dirty = set(changed)
+        dirty_keys = set(changed)
         if node != self._node_settings:
             self._node_settings = node
-            dirty |= services.keys()
-        before = self._service_chains(dirty)
-        self._compile_changed_services(services, dirty)
-        common = ruleset.build_shared_chains(
+            dirty_keys |= services.keys()
+        old_chains = self._service_chains(dirty_keys)
+        self._compile_changed_services(services, dirty_keys)
+        common_chains = ruleset.build_shared_chains(
             self._static_rules,
             self._rules_by_service.values(),
             ruleset.node_port_rules(node, ipv6=self._family == "ip6", localhost=self._localhost_node_ports),
         )
         if self._shared_chains is None:
             log.info("writing all chains of %s", self._iptables_command)
-            installed = parse_installed_rules(await _run_iptables_save(self._iptables_command))
-            old: ruleset.Tables = {table: dict.fromkeys(names) for table, names in installed.ours.items()}
-            after, missing = (
+            installed_rules = parse_installed_rules(await _run_iptables_save(self._iptables_command))
+            old_tables: ruleset.Tables = {
+                table: dict.fromkeys(names) for table, names in installed_rules.ours.items()
+            }
+            new_chains, missing_jumps = (
                 self._service_chains(self._rules_by_service),
-                installed.missing_jumps(self._jumps),
+                installed_rules.missing_jumps(self._jumps),
             )
         else:
-            old = ruleset.with_service_chains(self._shared_chains, before)
-            after, missing = self._service_chains(dirty), []
-        script = ruleset.render_transaction(old, ruleset.with_service_chains(common, after), missing)
+            old_tables = ruleset.with_service_chains(self._shared_chains, old_chains)
+            new_chains, missing_jumps = self._service_chains(dirty_keys), []
+        script = ruleset.render_transaction(
+            old_tables, ruleset.with_service_chains(common_chains, new_chains), missing_jumps
+        )
         self._shared_chains = None
         if script:
             await _run_iptables_restore(self._iptables_command, script)
-        self._shared_chains = common
+        self._shared_chains = common_chains
 
     def _service_chains(self, keys: Iterable[ObjectKey]) -> dict[str, tuple[str, ...]]:
         by_name: dict[str, tuple[str, ...]] = {}
@@ -109,14 +113,14 @@ class IptablesRules:
                 by_name.update(self._rules_by_service[key].own)
         return by_name
 
-    def _compile_changed_services(self, services: Entries, dirty: Collection[ObjectKey]) -> None:
+    def _compile_changed_services(self, services: Entries, dirty_keys: Collection[ObjectKey]) -> None:
         endpoints = sum(len(backends.known) for entries in services.values() for _, backends in entries)
         compiler = ruleset.Compiler(
             node=self._node_settings,
             masquerade_all=self._masquerade_all,
             comments=endpoints <= _LARGE_CLUSTER_ENDPOINTS,
         )
-        for key in dirty:
+        for key in dirty_keys:
             if key in services:
                 self._rules_by_service[key] = compiler.compile(services[key])
             else:

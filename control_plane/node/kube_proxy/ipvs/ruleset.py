@@ -43,15 +43,17 @@ class Compiler:
         chains: dict[str, tuple[str, ...]] = {}
         verdicts: dict[str, str] = {}
         firewalls: dict[str, str] = {}
-        hairpins: dict[str, str] = {}
+        hairpin_elements: dict[str, str] = {}
         for port, backends in entries:
-            balancing = servers.Balancing(self._scheduler, port.affinity_seconds)
+            balancing_config = servers.Balancing(self._scheduler, port.affinity_seconds)
             external_ips = (*port.external_ips, *port.load_balancer_ips)
             addresses.update((port.cluster_ip, *external_ips))
-            for ip, number, endpoints, verdict in self._frontends(port, backends):
+            for ip, port_number, endpoints, verdict in self._frontends(port, backends):
                 real_servers = tuple(servers.format_host_port(item.ip, item.port) for item in endpoints)
-                by_frontend[port.protocol, ip, number] = servers.DesiredServer(balancing, real_servers)
-                verdicts[f"{ip} . {port.protocol} . {number}"] = verdict
+                by_frontend[port.protocol, ip, port_number] = servers.DesiredServer(
+                    balancing_config, real_servers
+                )
+                verdicts[f"{ip} . {port.protocol} . {port_number}"] = verdict
             if port.health_check_node_port:
                 verdicts.update(
                     {f"{ip} . tcp . {port.health_check_node_port}": "accept" for ip in external_ips}
@@ -63,12 +65,12 @@ class Compiler:
                 firewalls |= {
                     f"{ip} . {port.protocol} . {port.port}": f"jump {name}" for ip in port.load_balancer_ips
                 }
-            hairpins |= {
+            hairpin_elements |= {
                 f"{item.ip} . {port.protocol} . {item.port} . {item.ip}": ""
                 for item in backends.known
                 if item.node == self._node_name
             }
-        elements = {"services": verdicts, "firewall-ips": firewalls, "hairpins": hairpins}
+        elements = {"services": verdicts, "firewall-ips": firewalls, "hairpins": hairpin_elements}
         return ServiceRules(by_frontend, frozenset(addresses), nftables.Ruleset(chains, elements=elements))
 
     def _frontends(

@@ -66,14 +66,14 @@ def parse_servers(text: str, *, ipv6: bool) -> dict[Frontend, InstalledServer]:
     real_servers: dict[str, RealServer] = {}
     for line in text.splitlines():
         if match := _REAL.match(line):
-            weight, active, inactive = map(int, match.groups()[1:])
-            real_servers[match[1]] = RealServer(weight, active + inactive)
+            weight, active_count, inactive_count = map(int, match.groups()[1:])
+            real_servers[match[1]] = RealServer(weight, active_count + inactive_count)
             continue
         real_servers = {}
         if (match := _VIRTUAL.match(line)) and (":" in match[2]) == ipv6:
             protocol, ip, port, scheduler, affinity = match.groups()
-            balancing = Balancing(scheduler, int(affinity or 0))
-            by_frontend[protocol.lower(), ip, int(port)] = InstalledServer(balancing, real_servers)
+            balancing_config = Balancing(scheduler, int(affinity or 0))
+            by_frontend[protocol.lower(), ip, int(port)] = InstalledServer(balancing_config, real_servers)
     return by_frontend
 
 
@@ -83,13 +83,13 @@ def ipvsadm_sync_commands(
     """Returns the input for ``ipvsadm --restore``, with deletions last."""
     lines: list[str] = []
     for frontend, server in desired.items():
-        name, before = _virtual_server_args(frontend), installed.get(frontend)
-        if before is None:
+        name, installed_server = _virtual_server_args(frontend), installed.get(frontend)
+        if installed_server is None:
             lines.append(f"-A {name} {server.balancing.ipvsadm_options}")
-        elif before.balancing != server.balancing:
+        elif installed_server.balancing != server.balancing:
             lines.append(f"-E {name} {server.balancing.ipvsadm_options}")
         lines += _real_server_commands(
-            name, before.real if before else {}, server.real, waits=frontend[0] == "tcp"
+            name, installed_server.real if installed_server else {}, server.real, waits=frontend[0] == "tcp"
         )
     lines += [f"-D {_virtual_server_args(frontend)}" for frontend in installed if frontend not in desired]
     return lines
@@ -101,15 +101,15 @@ def _virtual_server_args(frontend: Frontend) -> str:
 
 
 def _real_server_commands(
-    name: str, installed: Mapping[str, RealServer], desired: tuple[str, ...], *, waits: bool
+    name: str, installed_servers: Mapping[str, RealServer], desired_servers: tuple[str, ...], *, waits: bool
 ) -> Iterable[str]:
-    for address in desired:
-        if address not in installed:
+    for address in desired_servers:
+        if address not in installed_servers:
             yield f"-a {name} -r {address} -m -w 1"
-        elif installed[address].weight != 1:
+        elif installed_servers[address].weight != 1:
             yield f"-e {name} -r {address} -m -w 1"
-    desired_set = frozenset(desired)
-    for address, state in installed.items():
+    desired_set = frozenset(desired_servers)
+    for address, state in installed_servers.items():
         if address not in desired_set and not (waits and state.connections):
             yield f"-d {name} -r {address}"
         elif address not in desired_set and state.weight:

@@ -23,8 +23,8 @@ def render_base_table(*, family: str, mark: int, node: Node, masquerade_all: boo
     key_expression = f"{family} daddr . meta l4proto . th dport"
     bit = f"0x{mark:x}"
     masquerade_local = "fib saddr type local goto mark-for-masquerade"
-    is_pod, is_no_pod = pod_traffic_matches(family, node)
-    to_cluster_ip = f"{is_no_pod or 'fib saddr type local'} goto mark-for-masquerade"
+    is_pod, is_not_pod = pod_traffic_matches(family, node)
+    cluster_ip_rule = f"{is_not_pod or 'fib saddr type local'} goto mark-for-masquerade"
     return f"""add table {family} {TABLE}
 delete table {family} {TABLE}
 table {family} {TABLE} {{
@@ -37,7 +37,7 @@ table {family} {TABLE} {{
     meta mark set meta mark or {bit}
   }}
   chain cluster-ip {{
-    {"goto mark-for-masquerade" if masquerade_all else to_cluster_ip}
+    {"goto mark-for-masquerade" if masquerade_all else cluster_ip_rule}
   }}
   chain external-local {{
     {masquerade_local}

@@ -56,39 +56,39 @@ class IpvsRules:
 
     async def write(self, services: Entries, changed: Collection[ObjectKey], node: Node) -> None:
         self._compile_changed_services(services, changed, node)
-        interfaces_here = await interfaces.addresses_by_interface(ipv6=self._is_ipv6)
-        bound_addresses = interfaces_here.pop(interfaces.DUMMY_INTERFACE, None)
+        local_interfaces = await interfaces.addresses_by_interface(ipv6=self._is_ipv6)
+        bound_addresses = local_interfaces.pop(interfaces.DUMMY_INTERFACE, None)
         # An external IP may be the node's own address, whose other ports must keep working.
         addresses = set[str]().union(
             *(service_rules.addresses for service_rules in self._rules_by_service.values())
         )
-        addresses -= set[str]().union(*interfaces_here.values())
+        addresses -= set[str]().union(*local_interfaces.values())
         # Write the filters first, then the virtual servers, and last the addresses that attract traffic.
         await self._write_table(addresses)
         await self._write_virtual_servers()
         await interfaces.sync_addresses(addresses, bound_addresses)
 
     def _compile_changed_services(
-        self, services: Entries, changed: Collection[ObjectKey], node: Node
+        self, services: Entries, changed_keys: Collection[ObjectKey], node: Node
     ) -> None:
-        dirty = set(changed)
+        dirty_keys = set(changed_keys)
         if node != self._node_settings:
             self._node_settings = node
-            dirty |= services.keys()
+            dirty_keys |= services.keys()
         compiler = ruleset.Compiler(
             family=self._family,
             node=node,
             node_name=self._settings.node_name,
             scheduler=self._settings.virtual_servers.scheduler,
         )
-        for key in dirty:
+        for key in dirty_keys:
             if key in services:
                 self._rules_by_service[key] = compiler.compile(services[key])
             else:
                 self._rules_by_service.pop(key, None)
 
     async def _write_table(self, addresses: Collection[str]) -> None:
-        base = render_base_table(
+        base_table = render_base_table(
             family=self._family,
             mark=1 << self._settings.masquerade_bit,
             node=self._node_settings,
@@ -98,26 +98,28 @@ class IpvsRules:
         rules = nftables.merge_rulesets(
             (address_set, *(service_rules.rules for service_rules in self._rules_by_service.values()))
         )
-        before, self._applied_table = self._applied_table, None
-        if before is not None and before[0] == base:
-            script = nftables.render_transaction(f"{self._family} {TABLE}", before[1], rules)
+        old_table, self._applied_table = self._applied_table, None
+        if old_table is not None and old_table[0] == base_table:
+            script = nftables.render_transaction(f"{self._family} {TABLE}", old_table[1], rules)
         else:
             log.info("writing the table %s %s", self._family, TABLE)
-            script = base + nftables.render_transaction(f"{self._family} {TABLE}", nftables.EMPTY, rules)
+            script = base_table + nftables.render_transaction(
+                f"{self._family} {TABLE}", nftables.EMPTY, rules
+            )
         if script:
             await self._table_watch.apply(script)
-        self._applied_table = base, rules
+        self._applied_table = base_table, rules
 
     async def _write_virtual_servers(self) -> None:
-        desired: dict[servers.Frontend, servers.DesiredServer] = {}
+        desired_servers: dict[servers.Frontend, servers.DesiredServer] = {}
         for service_rules in self._rules_by_service.values():
-            desired.update(service_rules.servers)
-        installed = await _list_virtual_servers(self._is_ipv6)
-        excluded = self._settings.virtual_servers.excluded
-        for frontend in installed.keys() - desired.keys():
-            if any(ipaddress.ip_address(frontend[1]) in network for network in excluded):
-                del installed[frontend]
-        await _run_ipvsadm_restore(servers.ipvsadm_sync_commands(installed, desired))
+            desired_servers.update(service_rules.servers)
+        installed_servers = await _list_virtual_servers(self._is_ipv6)
+        excluded_cidrs = self._settings.virtual_servers.excluded
+        for frontend in installed_servers.keys() - desired_servers.keys():
+            if any(ipaddress.ip_address(frontend[1]) in network for network in excluded_cidrs):
+                del installed_servers[frontend]
+        await _run_ipvsadm_restore(servers.ipvsadm_sync_commands(installed_servers, desired_servers))
 
     @staticmethod
     async def remove(family: str) -> None:

@@ -43,8 +43,8 @@ def _digest(text: str) -> str:
 def chain_name(kind: str, port: ServicePort, tail: str = "") -> str:
     """Returns a readable chain name with a hash for uniqueness. nft allows 127 characters."""
     text = f"{port.namespace}/{port.name}/{port.protocol}/{port.port_name}{tail}"
-    safe = f"{kind}-{_digest(text)}-{text}".replace(":", ".").replace("[", "").replace("]", "")
-    return safe[:120]
+    safe_name = f"{kind}-{_digest(text)}-{text}".replace(":", ".").replace("[", "").replace("]", "")
+    return safe_name[:120]
 
 
 def _map_key(ip: str, port: ServicePort) -> str:
@@ -92,17 +92,17 @@ class Compiler:
         policies = dict(zip(("service", "local"), endpoints_by_policy(port, backends), strict=True))
         for endpoint in dict.fromkeys((*policies["service"], *policies["local"])):
             self._add_endpoint_chain(port, endpoint, chains, affinity)
-        internal = "local" if port.internal_local else "service"
+        internal_chain_kind = "local" if port.internal_local else "service"
         for policy, endpoints in policies.items():
             if endpoints:
-                masquerade = self._masquerade_rules(port) if policy == internal else ()
+                masquerade_rules = self._masquerade_rules(port) if policy == internal_chain_kind else ()
                 chains[chain_name(policy, port)] = (
-                    *masquerade,
+                    *masquerade_rules,
                     *self._endpoint_selection_rules(port, endpoints),
                 )
         key = _map_key(port.cluster_ip, port)
-        if policies[internal]:
-            maps.put("service-ips", key, f"goto {chain_name(internal, port)}")
+        if policies[internal_chain_kind]:
+            maps.put("service-ips", key, f"goto {chain_name(internal_chain_kind, port)}")
         elif backends.any_endpoints:
             maps.put("no-endpoint-services", key, "drop")
         else:
@@ -206,12 +206,13 @@ def _random_goto_rules(chains: list[str]) -> list[str]:
     if len(chains) > _MAX_LINEAR_CHAINS:
         choices = ", ".join(f"{number} : goto {name}" for number, name in enumerate(chains))
         return [f"numgen random mod {len(chains)} vmap {{ {choices} }}"]
-    *leading, last = chains
-    remaining = range(len(chains), 1, -1)
+    *leading_chains, last_chain = chains
+    remaining_counts = range(len(chains), 1, -1)
     goto_rules = [
-        f"numgen random mod {count} == 0 goto {name}" for count, name in zip(remaining, leading, strict=True)
+        f"numgen random mod {count} == 0 goto {name}"
+        for count, name in zip(remaining_counts, leading_chains, strict=True)
     ]
-    return [*goto_rules, f"goto {last}"]
+    return [*goto_rules, f"goto {last_chain}"]
 
 
 def _affinity_set_name(port: ServicePort, chain: str) -> str:
@@ -240,9 +241,9 @@ def merge_rulesets(parts: Iterable[Ruleset]) -> Ruleset:
         chains.update(ruleset.chains)
         affinity.update(ruleset.affinity)
         for name, elements in ruleset.maps.items():
-            merged = maps.setdefault(name, {})
+            merged_map = maps.setdefault(name, {})
             for key, value in elements.items():
-                merged.setdefault(key, value)
+                merged_map.setdefault(key, value)
     return Ruleset(chains, maps, affinity)
 
 

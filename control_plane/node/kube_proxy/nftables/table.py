@@ -44,9 +44,9 @@ def parse_installed_table(listings: list[dict[str, Any]]) -> InstalledTable:
     """Parses the ``nft -j`` listings of a family's chains, maps and sets."""
     names_by_kind: dict[str, list[str]] = {"chain": [], "map": [], "set": []}
     for item in listings:
-        for kind, names in names_by_kind.items():
-            if kind in item and item[kind]["table"] == TABLE:
-                names.append(item[kind]["name"])
+        for object_type, names in names_by_kind.items():
+            if object_type in item and item[object_type]["table"] == TABLE:
+                names.append(item[object_type]["name"])
     affinity = {name: int(match[1]) for name in names_by_kind["set"] if (match := _AFFINITY.match(name))}
     return InstalledTable(
         tuple(names_by_kind["chain"]),
@@ -56,14 +56,14 @@ def parse_installed_table(listings: list[dict[str, Any]]) -> InstalledTable:
     )
 
 
-def _clear_table_commands(table: str, installed: InstalledTable | None) -> str:
-    """Returns the commands that clear the table, or delete it if ``installed`` is None."""
-    if installed is None:
+def _clear_table_commands(table: str, installed_table: InstalledTable | None) -> str:
+    """Returns the commands that clear the table, or delete it if ``installed_table`` is None."""
+    if installed_table is None:
         return f"add table {table}\ndelete table {table}\n"
     lines = [f"add table {table}", f"flush table {table}"]
-    lines.extend(f"delete map {table} {name}" for name in installed.maps)
-    lines.extend(f"delete set {table} {name}" for name in installed.sets)
-    lines.extend(f"delete chain {table} {name}" for name in installed.chains)
+    lines.extend(f"delete map {table} {name}" for name in installed_table.maps)
+    lines.extend(f"delete set {table} {name}" for name in installed_table.sets)
+    lines.extend(f"delete chain {table} {name}" for name in installed_table.chains)
     return "\n".join(lines) + "\n"
 
 

@@ -59,24 +59,28 @@ class NftablesRules:
         self._applied_rulesets = None
 
     async def write(self, services: Entries, changed: Collection[ObjectKey], node: Node) -> None:
-        dirty = self._compile_changed_services(services, changed, node)
-        applied, script = self._applied_rulesets, ""
+        dirty_keys = self._compile_changed_services(services, changed, node)
+        applied_rulesets, script = self._applied_rulesets, ""
         try:
-            if applied is None:
-                installed = await self._installed_table() if self._reuse_table else None
+            if applied_rulesets is None:
+                installed_table = await self._installed_table() if self._reuse_table else None
                 script = table.render_base_table(
-                    family=self._family, mark=self._masquerade_mark, there=installed
+                    family=self._family, mark=self._masquerade_mark, there=installed_table
                 )
-                applied = (
-                    {_LEFTOVER_RULES_KEY: ruleset.Ruleset({}, {}, installed.affinity)} if installed else {}
+                applied_rulesets = (
+                    {_LEFTOVER_RULES_KEY: ruleset.Ruleset({}, {}, installed_table.affinity)}
+                    if installed_table
+                    else {}
                 )
-                dirty = {*self._desired_rulesets, *applied}
+                dirty_keys = {*self._desired_rulesets, *applied_rulesets}
                 log.info("writing the table %s %s", self._family, table.TABLE)
-            old = ruleset.merge_rulesets(applied[key] for key in dirty if key in applied)
-            new = ruleset.merge_rulesets(
-                self._desired_rulesets[key] for key in dirty if key in self._desired_rulesets
+            old_ruleset = ruleset.merge_rulesets(
+                applied_rulesets[key] for key in dirty_keys if key in applied_rulesets
             )
-            script += ruleset.render_transaction(old, new, family=self._family)
+            new_ruleset = ruleset.merge_rulesets(
+                self._desired_rulesets[key] for key in dirty_keys if key in self._desired_rulesets
+            )
+            script += ruleset.render_transaction(old_ruleset, new_ruleset, family=self._family)
             if script:
                 await self._table_watch.apply(script)
         except subprocesses.CommandError:
@@ -84,18 +88,18 @@ class NftablesRules:
             self._reuse_table = self._applied_rulesets is not None
             self._applied_rulesets = None
             raise
-        self._applied_rulesets = applied
-        for key in dirty:
+        self._applied_rulesets = applied_rulesets
+        for key in dirty_keys:
             if key in self._desired_rulesets:
-                applied[key] = self._desired_rulesets[key]
+                applied_rulesets[key] = self._desired_rulesets[key]
             else:
-                applied.pop(key, None)
+                applied_rulesets.pop(key, None)
 
     def _compile_changed_services(
-        self, services: Entries, changed: Collection[ObjectKey], node: Node
+        self, services: Entries, changed_keys: Collection[ObjectKey], node: Node
     ) -> set[ObjectKey]:
         """Recompiles the changed Services and returns the keys to write."""
-        dirty = set(changed)
+        dirty_keys = set(changed_keys)
         if node != self._node_settings:
             self._node_settings = node
             self._desired_rulesets[_NODE_RULES_KEY] = ruleset.merge_rulesets(
@@ -104,19 +108,19 @@ class NftablesRules:
                     ruleset.service_cidr_set(node.service_cidrs),
                 )
             )
-            dirty |= {_NODE_RULES_KEY, *services}
+            dirty_keys |= {_NODE_RULES_KEY, *services}
         compiler = ruleset.Compiler(family=self._family, node=node, masquerade_all=self._masquerade_all)
-        for key in dirty - {_NODE_RULES_KEY}:
+        for key in dirty_keys - {_NODE_RULES_KEY}:
             if key in services:
                 self._desired_rulesets[key] = compiler.compile(services[key])
             else:
                 self._desired_rulesets.pop(key, None)
-        return dirty
+        return dirty_keys
 
     async def _installed_table(self) -> table.InstalledTable:
         listings: list[dict[str, Any]] = []
-        for kind in ("chains", "maps", "sets"):
-            output = await subprocesses.run("nft", "-j", "-t", "list", kind, self._family)
+        for object_type in ("chains", "maps", "sets"):
+            output = await subprocesses.run("nft", "-j", "-t", "list", object_type, self._family)
             listings += msgspec.json.decode(output)["nftables"]
         return table.parse_installed_table(listings)
 

@@ -37,16 +37,16 @@ def build_loops(parts: Parts) -> Loops:
 
 def _standalone_loops(parts: Parts) -> Loops:
     """Returns the loops that also run in standalone mode."""
-    base, storage, node = parts.base, parts.storage, parts.node
-    options, workers = base.host.options, base.workers
+    base_deps, storage, node = parts.base, parts.storage, parts.node
+    options, workers = base_deps.host.options, base_deps.workers
     pod_resources = PodResources(
         options.root_dir, parts.plugins.devices, parts.plugins.claims, node.placement, workers.active_pods
     )
-    pods_api = PodsApi(options.root_dir, workers, parts.pods.status, base.host.clock)
+    pods_api = PodsApi(options.root_dir, workers, parts.pods.status, base_deps.host.clock)
     loops: Loops = {
-        "pleg": base.cache.run,
-        "runtime-events": base.cache.watch_runtime_events,
-        "runtime-health": base.health.run,
+        "pleg": base_deps.cache.run,
+        "runtime-events": base_deps.cache.watch_runtime_events,
+        "runtime-health": base_deps.health.run,
         "housekeeping": parts.pods.manager.run,
         "eviction": storage.eviction.run,
         "gc": storage.gc.run,
@@ -54,18 +54,18 @@ def _standalone_loops(parts: Parts) -> Loops:
         "storage": storage.local.run,
         "volume-stats": storage.volume_stats.run,
         "serving-files": parts.listener.watch_tls_files,
-        "oom": OomWatcher(base.report.node).run,
+        "oom": OomWatcher(base_deps.report.node).run,
         "devices": parts.plugins.devices.run,
         "pod-resources": pod_resources.run,
         "pods-api": pods_api.run,
     }
-    if (cgroups := base.cgroups) is not None:
-        loops["node-allocatable"] = lambda: _enforce_allocatable(base, cgroups)
+    if (cgroups := base_deps.cgroups) is not None:
+        loops["node-allocatable"] = lambda: _enforce_allocatable(base_deps, cgroups)
     if options.config.kubelet_cgroups or options.config.system_cgroups:
         from control_plane.node.kubelet.node.system_cgroups import SystemCgroups
 
         system_cgroups = SystemCgroups(
-            options.config.kubelet_cgroups, options.config.system_cgroups, base.host.clock
+            options.config.kubelet_cgroups, options.config.system_cgroups, base_deps.host.clock
         )
         loops["own-cgroups"] = system_cgroups.run
     if node.shutdown.is_enabled:
@@ -73,9 +73,11 @@ def _standalone_loops(parts: Parts) -> Loops:
     if node.placement.needs_reconcile_loop:
         loops["placement"] = node.placement.run
     pods_by_source: StaticPods = {}
-    for source in base.static:
-        follow = functools.partial(_follow_static_pods, base, parts.pods, source, pods_by_source)
-        loops[f"static-pods-{source.kind}"] = follow
+    for source in base_deps.static:
+        follow_static_pods = functools.partial(
+            _follow_static_pods, base_deps, parts.pods, source, pods_by_source
+        )
+        loops[f"static-pods-{source.kind}"] = follow_static_pods
     return loops
 
 
@@ -91,9 +93,9 @@ def _cluster_loops(plugins: Plugins, member: Membership) -> Loops:
     }
 
 
-async def _enforce_allocatable(base: Base, cgroups: CgroupManager) -> None:
-    config, machine = base.host.options.config, base.host.machine
-    desired = allocatable_enforcement.kubepods_limits(
+async def _enforce_allocatable(base_deps: Base, cgroups: CgroupManager) -> None:
+    config, machine = base_deps.host.options.config, base_deps.host.machine
+    desired_limits = allocatable_enforcement.kubepods_limits(
         machine.cpus,
         machine.memory,
         allocatable_enforcement.sum_reservations(config.system_reserved, config.kube_reserved),
@@ -101,11 +103,13 @@ async def _enforce_allocatable(base: Base, cgroups: CgroupManager) -> None:
         pids=machines.pid_stats()[0],
         huge_pages=machine.huge_pages,
     )
-    await allocatable_enforcement.enforce_kubepods_limits(cgroups, desired, base.host.clock, base.report.node)
+    await allocatable_enforcement.enforce_kubepods_limits(
+        cgroups, desired_limits, base_deps.host.clock, base_deps.report.node
+    )
 
 
 async def _follow_static_pods(
-    base: Base, pods: Pods, source: static.Source, pods_by_source: StaticPods
+    base_deps: Base, pods: Pods, source: static.Source, pods_by_source: StaticPods
 ) -> None:
     """Follows a static pod source.
 
@@ -118,8 +122,8 @@ async def _follow_static_pods(
             {uid: pod for by_uid in pods_by_source.values() for uid, pod in by_uid.items()}
         )
 
-    if base.api is not None and any(pod.running_containers for pod in base.cache.all()):
+    if base_deps.api is not None and any(pod.running_containers for pod in base_deps.cache.all()):
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_MIRRORS_SECONDS):
-                await base.api.informers.pods.wait_for_sync()
+                await base_deps.api.informers.pods.wait_for_sync()
     await source.run(on_pods_changed)

@@ -42,13 +42,13 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     def admit(self, pod: v1.Pod, others: Sequence[v1.Pod]) -> admission.Rejection | None:
         if self.shutdown.is_shutting_down:
             return shutdown.REJECTION
-        unsupported = admission.check_security_support(
+        security_rejection = admission.check_security_support(
             pod,
             strict_groups=self.base.health.runtime_features.supplemental_groups_policy,
             apparmor=self.base.host.machine.apparmor,
         )
         spec = pod_util.spec_of(pod)
-        return unsupported or admission.check(
+        return security_rejection or admission.check(
             # ``prepare`` checks these two fields.
             {**pod, "spec": {**spec, "nodeSelector": {}, "affinity": {}}},
             self.base.cached_node(),
@@ -89,16 +89,20 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
 
     def _recheck_against_running_pods(self, pod: v1.Pod) -> admission.Rejection | None:
         """Repeats admission if running pods were listed after this one, as happens after a restart."""
-        earlier, later, is_past_pod = [], [], False
+        earlier_pods, later_pods, is_past_pod = [], [], False
         for worker in self.base.workers.workers_holding_resources():
             is_past_pod = is_past_pod or worker.uid == meta.uid_of(pod)
             if worker.removed or worker.uid == meta.uid_of(pod):
                 continue
             if not is_past_pod:
-                earlier.append(worker)
+                earlier_pods.append(worker)
             elif self.base.cache.get(worker.uid).sandboxes:
-                later.append(worker)
-        return self.admit(pod, [worker.allocated_pod for worker in (*earlier, *later)]) if later else None
+                later_pods.append(worker)
+        return (
+            self.admit(pod, [worker.allocated_pod for worker in (*earlier_pods, *later_pods)])
+            if later_pods
+            else None
+        )
 
     async def _check_taints_and_affinity(self, pod: v1.Pod) -> admission.Rejection | None:
         """Checks taints and node affinity. A mismatch rereads the Node, whose cached labels may be stale."""
@@ -121,14 +125,14 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
         if not pod_util.is_critical(pod):
             return None
         workers, other_pods = self.base.workers, self.base.workers.other_active_pods(meta.uid_of(pod))
-        shortfall = preemption.resource_shortfall(pod, other_pods, self._allocatable_resources())
+        resource_shortfall = preemption.resource_shortfall(pod, other_pods, self._allocatable_resources())
         try:
-            victims = preemption.select_victims(pod, other_pods, shortfall)
+            victims = preemption.select_victims(pod, other_pods, resource_shortfall)
         except preemption.NoVictims as error:
             return "UnexpectedAdmissionError", f"{_PREEMPTION_FAILED_MESSAGE}: {error}"
         for victim in victims:
             self.base.report.pod(victim, "Warning", "Preempting", preemption.MESSAGE, "")
-            metrics.PREEMPTIONS.labels(next(iter(shortfall))).inc()
+            metrics.PREEMPTIONS.labels(next(iter(resource_shortfall))).inc()
             workers.preempt(meta.uid_of(victim), preemption.MESSAGE)
         while not workers.are_pods_released([meta.uid_of(victim) for victim in victims]):
             await self.base.host.clock.sleep(_POLL_SECONDS)
@@ -138,11 +142,11 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
         """Returns why a resized pod does not fit, or None."""
         workers, uid = self.base.workers, meta.uid_of(pod)
         worker = workers.get(uid)
-        allocated = worker.allocated_pod if worker is not None else pod
-        problem = self.placement.resize_rejection_reason(pod, allocated)
+        allocated_pod = worker.allocated_pod if worker is not None else pod
+        problem = self.placement.resize_rejection_reason(pod, allocated_pod)
         behavior = self.base.host.options.config.memory_swap.swap_behavior
         if behavior == "LimitedSwap" and cgroups.is_cgroup_v2() and swap.has_swap_accounting():
-            problem = resize_admission.swap_resize_problem(pod, allocated) or problem
+            problem = resize_admission.swap_resize_problem(pod, allocated_pod) or problem
         return resize_admission.check_resize(
             pod, workers.other_active_pods(uid), self._allocatable_resources(), problem
         )
@@ -155,7 +159,7 @@ def build_node_managers(base: Base, plugins: Plugins, storage: Storage) -> Node:
     """
     host, workers = base.host, base.workers
     options, clock = host.options, host.clock
-    down = shutdown.Shutdown(
+    shutdown_manager = shutdown.Shutdown(
         shutdown.shutdown_periods(options.config),
         clock,
         active=workers.active_pods,
@@ -176,7 +180,7 @@ def build_node_managers(base: Base, plugins: Plugins, storage: Storage) -> Node:
             workers.active_pod_uids,
             storage.eviction.reserved_resources,
         ),
-        shutdown=down,
+        shutdown=shutdown_manager,
         devices=plugins.devices,
         facts=NodeFacts(
             options,
@@ -184,7 +188,9 @@ def build_node_managers(base: Base, plugins: Plugins, storage: Storage) -> Node:
             host.addresses,
             host.runtime,
             clock,
-            problems=lambda: readiness.not_ready_reasons(base.health, base.cache, down.not_ready_reasons),
+            problems=lambda: readiness.not_ready_reasons(
+                base.health, base.cache, shutdown_manager.not_ready_reasons
+            ),
             eviction_manager=storage.eviction,
             volumes_in_use=storage.volumes.volumes_in_use,
             own_node=base.cached_node,

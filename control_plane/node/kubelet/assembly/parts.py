@@ -28,21 +28,23 @@ def build_kubelet(host: base.Host, client: rest.Client | None, group: asyncio.Ta
 
     Raises: UsageError.
     """
-    first = base.build_base_dependencies(host, client, group)
-    device_plugins = plugins.build_device_managers(first)
-    disks = storage.build_storage_managers(first, device_plugins)
-    machine = node.build_node_managers(first, device_plugins, disks)
-    running = pods.build_pod_managers(first, device_plugins, disks, machine)
-    listener = server.build_listener(first, disks, running)
-    member = None
-    if first.api is not None and disks.csi is not None:
-        member = membership.build_node_registration(first, first.api, disks.csi, machine, listener)
+    base_deps = base.build_base_dependencies(host, client, group)
+    device_plugins = plugins.build_device_managers(base_deps)
+    storage_managers = storage.build_storage_managers(base_deps, device_plugins)
+    machine = node.build_node_managers(base_deps, device_plugins, storage_managers)
+    pod_managers = pods.build_pod_managers(base_deps, device_plugins, storage_managers, machine)
+    listener = server.build_listener(base_deps, storage_managers, pod_managers)
+    node_registration = None
+    if base_deps.api is not None and storage_managers.csi is not None:
+        node_registration = membership.build_node_registration(
+            base_deps, base_deps.api, storage_managers.csi, machine, listener
+        )
     return Parts(
-        base=first,
+        base=base_deps,
         plugins=device_plugins,
-        storage=disks,
+        storage=storage_managers,
         node=machine,
-        pods=running,
+        pods=pod_managers,
         listener=listener,
-        membership=member,
+        membership=node_registration,
     )

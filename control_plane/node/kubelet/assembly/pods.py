@@ -29,16 +29,16 @@ class Pods(msgspec.Struct, frozen=True, kw_only=True):
     status: StatusManager
 
 
-def _runtime_node_settings(base: Base, node: Node) -> cri_translation.Node:
+def _runtime_node_settings(base_deps: Base, node: Node) -> cri_translation.Node:
     """Collects the node settings that affect container configuration."""
-    config, machine, v2 = base.host.options.config, base.host.machine, cgroups.is_cgroup_v2()
+    config, machine, v2 = base_deps.host.options.config, base_deps.host.machine, cgroups.is_cgroup_v2()
     return cri_translation.Node(
-        name=base.host.options.node_name,
+        name=base_deps.host.options.node_name,
         memory_capacity=machine.memory,
-        root_dir=base.host.options.root_dir,
+        root_dir=base_deps.host.options.root_dir,
         log_root=config.pod_logs_dir,
         cluster_domain=config.cluster_domain,
-        legacy_container_hash=base.host.options.legacy_container_hash,
+        legacy_container_hash=base_deps.host.options.legacy_container_hash,
         seccomp_default=config.seccomp_default,
         enforce_cpu_limits=config.cpu_cfs_quota,
         cpu_period=int(config.cpu_cfs_quota_period * 1_000_000),
@@ -50,7 +50,7 @@ def _runtime_node_settings(base: Base, node: Node) -> cri_translation.Node:
         throttling=config.memory_throttling_factor if v2 else None,
         allocatable_memory=lambda: quantity.value(node.facts.allocatable()["memory"]),
         kill_alone=config.single_process_oom_kill,
-        runtime=lambda: base.health.runtime_version,
+        runtime=lambda: base_deps.health.runtime_version,
         selinux=machine.selinux is not None,
         # These counters are a side channel between containers.
         more_masked_paths=tuple(sorted(glob.glob("/sys/devices/system/cpu/cpu[0-9]*/thermal_throttle"))),

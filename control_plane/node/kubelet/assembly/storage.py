@@ -59,7 +59,7 @@ def build_storage_managers(base: Base, plugins: Plugins) -> Storage:
         host.machine.selinux,
         base.cached_node,
     )
-    local = local_storage.LocalStorage(
+    storage_monitor = local_storage.LocalStorage(
         runtime,
         clock,
         log_root=config.pod_logs_dir,
@@ -79,7 +79,7 @@ def build_storage_managers(base: Base, plugins: Plugins) -> Storage:
         references=references,
         volumes=volumes,
         volume_stats=VolumeStats(volumes, workers.active_pods, clock),
-        local=local,
+        local=storage_monitor,
         log_rotation=log_rotation.LogRotation(
             runtime,
             base.cache,
@@ -101,10 +101,10 @@ def build_storage_managers(base: Base, plugins: Plugins) -> Storage:
                 record=base.report.pod,
                 record_node=base.report.node,
                 reclaim_disk=collector.delete_unused_images,
-                disk_usage=local.pod_usage,
+                disk_usage=storage_monitor.pod_usage,
                 running=lambda uid: base.cache.get(uid).running_containers,
                 on_pressure=base.node_changed.set,
-                measure_disk=local.measure_pod_usage,
+                measure_disk=storage_monitor.measure_pod_usage,
                 released=workers.are_pods_released,
                 remove_containers=workers.free_disk_space,
                 record_annotated=base.report.pod,
@@ -114,39 +114,41 @@ def build_storage_managers(base: Base, plugins: Plugins) -> Storage:
     )
 
 
-def _build_object_references(base: Base) -> References:
-    api, clock, wake = base.api, base.host.clock, base.workers.wake_many
+def _build_object_references(base_deps: Base) -> References:
+    api, clock, wake_workers = base_deps.api, base_deps.host.clock, base_deps.workers.wake_many
     if api is None:
         return References(None, None, None)
-    projected = projections.build_projections(
+    projected_sources = projections.build_projections(
         api.client,
-        base.group,
+        base_deps.group,
         clock,
         api.tokens,
-        node_name=base.host.options.node_name,
-        node=base.cached_node,
-        wake=wake,
-        record=base.report.pod,
+        node_name=base_deps.host.options.node_name,
+        node=base_deps.cached_node,
+        wake=wake_workers,
+        record=base_deps.report.pod,
     )
     return References(
-        api.client, config_map_and_secret_watches.ObjectCache(api.client, base.group, clock, wake), projected
+        api.client,
+        config_map_and_secret_watches.ObjectCache(api.client, base_deps.group, clock, wake_workers),
+        projected_sources,
     )
 
 
 def _build_csi_plugin(
-    base: Base, api: ApiServer, expander: expansion.Expander, plugins: Plugins
+    base_deps: Base, api: ApiServer, expander: expansion.Expander, plugins: Plugins
 ) -> CsiPlugin:
-    options = base.host.options
+    options = base_deps.host.options
     return CsiPlugin(
         api.client,
-        base.host.clock,
+        base_deps.host.clock,
         root_dir=options.root_dir,
         node_name=options.node_name,
         node=api.informers.node,
         drivers=api.informers.csi_drivers,
         token_manager=api.tokens,
-        on_in_use_change=base.node_changed.set,
+        on_in_use_change=base_deps.node_changed.set,
         expander=expander,
         others={"DRAPlugin": plugins.claims, "DevicePlugin": plugins.devices},
-        record=base.report.pod,
+        record=base_deps.report.pod,
     )

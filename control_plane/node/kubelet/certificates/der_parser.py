@@ -40,10 +40,11 @@ def _first_certificate_der(text: str) -> bytes:
 def covers_subject_alt_names(text: str, addresses: Iterable[str], hostnames: Iterable[str] = ()) -> bool:
     """Whether the first certificate in ``text`` is for all these IPs and DNS names. Raises ValueError."""
     der = _first_certificate_der(text)
-    required = [(_IP_ADDRESS, ipaddress.ip_address(address).packed) for address in addresses]
-    required += [(_DNS_NAME, hostname.encode()) for hostname in hostnames]
+    required_sans = [(_IP_ADDRESS, ipaddress.ip_address(address).packed) for address in addresses]
+    required_sans += [(_DNS_NAME, hostname.encode()) for hostname in hostnames]
     return all(
-        bytes((tag, *([0x81] if len(name) > 127 else []), len(name))) + name in der for tag, name in required
+        bytes((tag, *([0x81] if len(name) > 127 else []), len(name))) + name in der
+        for tag, name in required_sans
     )
 
 
@@ -57,14 +58,14 @@ def parse_validity(text: str) -> Validity:
         _, certificate, _ = _read_element(der, 0)
         _, body, _ = _read_element(certificate, 0)
         position = 0
-        tag, _, following = _read_element(body, 0)
+        tag, _, next_offset = _read_element(body, 0)
         if tag == _VERSION:
-            position = following
+            position = next_offset
         for _ in range(3):  # serial number, algorithm, issuer
             _, _, position = _read_element(body, position)
         _, validity, _ = _read_element(body, position)
-        tag, first, position = _read_element(validity, 0)
-        not_before = _parse_time(tag, first)
+        tag, first_value, position = _read_element(validity, 0)
+        not_before = _parse_time(tag, first_value)
         tag, not_after, _ = _read_element(validity, position)
     except IndexError as error:
         raise ValueError("the certificate is truncated") from error

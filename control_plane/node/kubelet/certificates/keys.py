@@ -89,8 +89,8 @@ def _make_stub_csr(key_type: str) -> KeyPair:
             raise ValueError(f'unknown key type "{key_type}"')
     request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, digest)
     pem = serialization.Encoding.PEM
-    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    return KeyPair(private.decode(), request.public_bytes(pem).decode())
+    private_key = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    return KeyPair(private_key.decode(), request.public_bytes(pem).decode())
 
 
 def _make_key_pair(request: dict[str, Any]) -> KeyPair:
@@ -131,8 +131,8 @@ def _make_key_pair(request: dict[str, Any]) -> KeyPair:
             .sign(key, hashes.SHA256())
         )
         document = certificate.public_bytes(pem)
-    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    return KeyPair(private.decode(), document.decode())
+    private_key = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    return KeyPair(private_key.decode(), document.decode())
 
 
 if __name__ == "__main__":

@@ -34,7 +34,7 @@ async def obtain(client: rest.Client, signer: str, request: str) -> str:
 
     Raises: RequestDenied, StatusError, Unavailable.
     """
-    created = await client.create(
+    created_csr = await client.create(
         resources.CERTIFICATE_SIGNING_REQUESTS,
         {
             "apiVersion": "certificates.k8s.io/v1",
@@ -47,10 +47,10 @@ async def obtain(client: rest.Client, signer: str, request: str) -> str:
             },
         },
     )
-    name, version = meta.name_of(created), meta.resource_version_of(created)
+    name, version = meta.name_of(created_csr), meta.resource_version_of(created_csr)
     log.info("waiting for certificate signing request %s (%s)", name, signer)
     while True:
-        certificate = _issued_certificate(created)
+        certificate = _issued_certificate(created_csr)
         if certificate:
             return certificate
         try:
@@ -73,10 +73,10 @@ async def obtain(client: rest.Client, signer: str, request: str) -> str:
             log.info("cannot watch certificate signing request %s: %s", name, error)
             await asyncio.sleep(_RETRY_SECONDS)
         try:
-            created = await client.get(resources.CERTIFICATE_SIGNING_REQUESTS, name)
+            created_csr = await client.get(resources.CERTIFICATE_SIGNING_REQUESTS, name)
         except rest.Unavailable:
             continue  # A new request would need a new approval.
-        version = meta.resource_version_of(created)
+        version = meta.resource_version_of(created_csr)
 
 
 def _issued_certificate(request: meta.Object) -> str:
@@ -91,5 +91,5 @@ def _issued_certificate(request: meta.Object) -> str:
                 f"certificate signing request {meta.name_of(request)} is {condition['type'].lower()}: "
                 f"{condition.get('reason', '')}: {condition.get('message', '')}"
             )
-    encoded = status.get("certificate") or ""
-    return base64.b64decode(encoded).decode("ascii") if encoded else ""
+    encoded_certificate = status.get("certificate") or ""
+    return base64.b64decode(encoded_certificate).decode("ascii") if encoded_certificate else ""

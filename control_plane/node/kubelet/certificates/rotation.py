@@ -164,11 +164,15 @@ class Rotation:
             return
         rotation_deadline = period.time_at_lifetime_fraction(random.uniform(0.7, 0.9))
         while True:
-            remaining = (rotation_deadline - self._clock.now()).total_seconds()
-            if remaining <= 0:
+            remaining_seconds = (rotation_deadline - self._clock.now()).total_seconds()
+            if remaining_seconds <= 0:
                 return
-            current = identity and self._get_serving_identity()
-            if identity and current and not {*current[0], *current[1]} <= {*identity[0], *identity[1]}:
+            current_identity = identity and self._get_serving_identity()
+            if (
+                identity
+                and current_identity
+                and not {*current_identity[0], *current_identity[1]} <= {*identity[0], *identity[1]}
+            ):
                 return
             # Sleep in steps, so that a clock jump cannot make the certificate expire unnoticed.
-            await self._clock.sleep(min(remaining, _ADDRESS_CHECK_SECONDS if identity else 600.0))
+            await self._clock.sleep(min(remaining_seconds, _ADDRESS_CHECK_SECONDS if identity else 600.0))

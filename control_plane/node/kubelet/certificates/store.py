@@ -60,8 +60,8 @@ class CertificateStore:
     def save(self, certificate: str, key: str) -> str:
         """Writes a pair (mode 0600), makes it current and returns the symlink's path."""
         os.makedirs(self._cert_dir, mode=0o750, exist_ok=True)
-        stamp = datetime.now(UTC).strftime("%Y-%m-%d-%H-%M-%S")
-        path = os.path.join(self._cert_dir, f"{self._file_prefix}-{stamp}.pem")
+        timestamp = datetime.now(UTC).strftime("%Y-%m-%d-%H-%M-%S")
+        path = os.path.join(self._cert_dir, f"{self._file_prefix}-{timestamp}.pem")
         atomic_write.write(path, (certificate.rstrip("\n") + "\n" + key.rstrip("\n") + "\n").encode("ascii"))
         atomic_write.symlink(path, self.current_path)
         return self.current_path

@@ -50,14 +50,19 @@ async def client_credentials(
     certificates.repair_current_symlink(now)
     if not bootstrap:
         return client_config.load_kubeconfig(kubeconfig)
-    existing = client_config.load_kubeconfig(kubeconfig) if os.path.exists(kubeconfig) else None
-    if existing and (existing.certificate_file != certificates.current_path or certificates.is_usable(now)):
-        return existing
+    existing_config = client_config.load_kubeconfig(kubeconfig) if os.path.exists(kubeconfig) else None
+    if existing_config and (
+        existing_config.certificate_file != certificates.current_path or certificates.is_usable(now)
+    ):
+        return existing_config
     cluster = client_config.load_kubeconfig(bootstrap)
     if not certificates.is_usable(now):
         await _run_tls_bootstrap(cluster, certificates, node_name, clock)
     # Keep a kubeconfig that already points to this cluster: another tool may manage it.
-    if existing is None or (existing.server, existing.ca) != (cluster.server, cluster.ca):
+    if existing_config is None or (existing_config.server, existing_config.ca) != (
+        cluster.server,
+        cluster.ca,
+    ):
         write_kubeconfig(kubeconfig, cluster, certificates.current_path)
     return client_config.load_kubeconfig(kubeconfig)
 

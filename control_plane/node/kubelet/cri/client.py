@@ -80,17 +80,17 @@ class RuntimeClient:
 
     async def _call(self, path: str, request: Any, response: Any, timeout: float | None = None) -> Any:
         channel = self._image_channel if path.startswith(_IMAGE) else self._channel
-        procedure = path.rpartition("/")[2]
+        rpc_name = path.rpartition("/")[2]
         try:
             with (
-                metrics.measure_runtime_operation(procedure),
+                metrics.measure_runtime_operation(rpc_name),
                 self._trace_spans.grpc_call_span(path) as metadata,
             ):
                 message = request.SerializeToString()
                 data = await channel.unary(path, message, timeout or self._timeout_seconds, metadata)
                 return messages.decode(response, data)
         except RpcError as error:
-            raise RuntimeCallError(procedure, error.code.name, error.details) from error
+            raise RuntimeCallError(rpc_name, error.code.name, error.details) from error
 
     async def _stream_events(
         self, path: str, request: Any, event: type[_Event], metadata: Metadata = ()

@@ -81,10 +81,10 @@ def has_container_hash_changed(container: v1.Container, recorded: str) -> bool:
     )
 
 
-def _fnv_hash(name: str, image: str, legacy: bool) -> str:
+def _fnv_hash(name: str, image: str, use_legacy_format: bool) -> str:
     data = _compact_json({"image": image, "name": name}).encode()
     value = 0x811C9DC5
-    for byte in data if legacy else f"([]uint8)[{' '.join(map(str, data))}]".encode():
+    for byte in data if use_legacy_format else f"([]uint8)[{' '.join(map(str, data))}]".encode():
         value = ((value ^ byte) * 0x01000193) & 0xFFFFFFFF
     return f"{value:x}"
 

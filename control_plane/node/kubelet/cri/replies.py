@@ -26,7 +26,9 @@ def container_status(
 ) -> ContainerStatus:
     """Converts a container status. A termination ``message`` is appended to the runtime's message."""
     annotations = status.annotations
-    linux = status.resources.linux if status.HasField("resources") else cri.LinuxContainerResources()
+    linux_resources = (
+        status.resources.linux if status.HasField("resources") else cri.LinuxContainerResources()
+    )
     user = None
     if status.HasField("user") and status.user.HasField("linux"):
         linux_user = status.user.linux
@@ -49,10 +51,10 @@ def container_status(
         hash=annotations.get(labels.CONTAINER_HASH, ""),
         restart_count=int(count) if (count := annotations.get(labels.RESTART_COUNT, "")).isdecimal() else 0,
         log_path=status.log_path,
-        cpu_shares=linux.cpu_shares,
-        cpu_period=linux.cpu_period,
-        cpu_quota=linux.cpu_quota,
-        memory_limit=linux.memory_limit_in_bytes,
+        cpu_shares=linux_resources.cpu_shares,
+        cpu_period=linux_resources.cpu_period,
+        cpu_quota=linux_resources.cpu_quota,
+        memory_limit=linux_resources.memory_limit_in_bytes,
         user=user,
         runtime=runtime,
     )
@@ -63,8 +65,8 @@ def sandbox_status(status: cri.PodSandboxStatus, *, ipv6_first: bool) -> Sandbox
     host_network = status.linux.namespaces.options.network == cri.NODE
     ips: tuple[str, ...] = ()
     if not host_network and status.network.ip:
-        reported = (status.network.ip, *(extra.ip for extra in status.network.additional_ips))
-        ips = _first_ip_per_family(reported, (6, 4) if ipv6_first else (4, 6))
+        reported_ips = (status.network.ip, *(extra_ip.ip for extra_ip in status.network.additional_ips))
+        ips = _first_ip_per_family(reported_ips, (6, 4) if ipv6_first else (4, 6))
     return SandboxStatus(
         id=status.id,
         ready=status.state == cri.SANDBOX_READY,
@@ -75,13 +77,13 @@ def sandbox_status(status: cri.PodSandboxStatus, *, ipv6_first: bool) -> Sandbox
     )
 
 
-def _first_ip_per_family(reported: Iterable[str], families: Iterable[int]) -> tuple[str, ...]:
+def _first_ip_per_family(reported_ips: Iterable[str], families: Iterable[int]) -> tuple[str, ...]:
     """Returns the first address of each family in canonical form, which is all that the API accepts."""
-    first: dict[int, str] = {}
-    for text in reported:
+    first_by_family: dict[int, str] = {}
+    for text in reported_ips:
         try:
             address = ipaddress.ip_address(text)
         except ValueError:
             continue
-        first.setdefault(address.version, str(address))
-    return tuple(first[family] for family in families if family in first)
+        first_by_family.setdefault(address.version, str(address))
+    return tuple(first_by_family[family] for family in families if family in first_by_family)

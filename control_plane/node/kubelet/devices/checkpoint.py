@@ -82,10 +82,10 @@ class AllocationCheckpoint:
 
     def __init__(self, path: str, pods_on_disk: Callable[[], Iterable[str]] = tuple) -> None:
         self._checkpoint_path = path
-        saved = self._read_checkpoint(pods_on_disk)
-        self.resource_names = saved.resources
-        self.untracked_pod_uids = saved.unknown
-        self._allocations_by_pod = saved.pods
+        saved_allocations = self._read_checkpoint(pods_on_disk)
+        self.resource_names = saved_allocations.resources
+        self.untracked_pod_uids = saved_allocations.unknown
+        self._allocations_by_pod = saved_allocations.pods
 
     def _read_checkpoint(self, pods_on_disk: Callable[[], Iterable[str]]) -> _CheckpointFile:
         upstream = os.path.join(os.path.dirname(self._checkpoint_path), "kubelet_internal_checkpoint")

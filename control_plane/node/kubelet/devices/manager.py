@@ -119,10 +119,10 @@ class DeviceManager:
 
     async def run(self) -> None:
         """Serves registrations. Plugins register again when they see the kubelet's socket recreated."""
-        serving = registration.serve_registrations(
+        registration_loop = registration.serve_registrations(
             self._device_plugins_dir, self._new_plugin_queue.put_nowait
         )
-        async with tasks.IsolatingTaskGroup() as group, serving:
+        async with tasks.IsolatingTaskGroup() as group, registration_loop:
             group.create_task(self._poll_capacity_changes(), name="lost-device-plugins")
             while True:
                 name, plugin = await self._new_plugin_queue.get()
@@ -136,9 +136,9 @@ class DeviceManager:
 
     async def _watch_plugin_devices(self, name: str, plugin: Plugin) -> None:
         resource = self._resources_by_name.setdefault(name, _Resource())
-        before, resource.plugin = resource.plugin, plugin
-        if before is not None:
-            await before.close()
+        old_plugin, resource.plugin = resource.plugin, plugin
+        if old_plugin is not None:
+            await old_plugin.close()
         log.info("the device plugin for %s has connected", name)
         try:
             await plugin.fetch_options()
@@ -177,9 +177,9 @@ class DeviceManager:
         if not any(self.wanted(container) for container in containers_in_allocation_order(pod)):
             return None
         try:
-            async with self.allocation_transaction(pod) as reusable:
+            async with self.allocation_transaction(pod) as reusable_devices:
                 for container in containers_in_allocation_order(pod):
-                    await self.allocate_devices(pod, container, reusable)
+                    await self.allocate_devices(pod, container, reusable_devices)
         except (PluginFailed, OSError) as error:
             return "UnexpectedAdmissionError", f"Allocate failed due to {error}, which is unexpected"
         return None
@@ -220,19 +220,21 @@ class DeviceManager:
         """
         for name, count in self.wanted(container).items():
             self._check_no_unknown_allocations(name)
-            before = reusable.setdefault(name, set())
-            selected = await self._select_devices(name, count, before, near)
+            reusable_ids = reusable.setdefault(name, set())
+            selected_devices = await self._select_devices(name, count, reusable_ids, near)
             plugin = self._resources_by_name[name].plugin
             if plugin is None:
                 raise PluginFailed(_NONE_HEALTHY.format(name))
             with metrics.DEVICE_ALLOCATION.labels(name).time():
-                response = await plugin.allocate_devices(selected)
+                response = await plugin.allocate_devices(selected_devices)
             allocation = DeviceAllocation(
-                tuple(sorted(selected)), response.SerializeToString(), self._boot_id
+                tuple(sorted(selected_devices)), response.SerializeToString(), self._boot_id
             )
             self._checkpoint.record_allocation(meta.uid_of(pod), container["name"], name, allocation)
             is_long_running = container in pod_util.containers(pod) or pod_util.is_sidecar(container)
-            reusable[name] = before - selected if is_long_running else before | selected
+            reusable[name] = (
+                reusable_ids - selected_devices if is_long_running else reusable_ids | selected_devices
+            )
 
     def _check_no_unknown_allocations(self, name: str) -> None:
         """Blocks allocation while a pod may hold devices that the checkpoint does not list.
@@ -252,51 +254,53 @@ class DeviceManager:
         return self._resources_by_name[name].healthy_devices - self._checkpoint.allocated_devices(name)
 
     async def _select_devices(
-        self, name: str, count: int, reusable: set[str], numa_mask: int | None
+        self, name: str, count: int, reusable_devices: set[str], numa_mask: int | None
     ) -> set[str]:
         """Selects ``count`` devices, reusable ones first.
 
         Raises: PluginFailed.
         """
         resource = self._resources_by_name[name]
-        healthy = resource.healthy_devices
-        if not healthy:
+        healthy_devices = resource.healthy_devices
+        if not healthy_devices:
             raise PluginFailed(_NONE_HEALTHY.format(name))
-        selected = set(sorted(reusable & healthy)[:count])
-        if len(selected) == count:
-            return selected
-        available = self.available_devices(name)
-        if len(available) < count - len(selected):
+        selected_devices = set(sorted(reusable_devices & healthy_devices)[:count])
+        if len(selected_devices) == count:
+            return selected_devices
+        available_devices = self.available_devices(name)
+        if len(available_devices) < count - len(selected_devices):
             raise PluginFailed(
                 f"requested number of devices unavailable for {name}. "
-                f"Requested: {count - len(selected)}, Available: {len(available)}"
+                f"Requested: {count - len(selected_devices)}, Available: {len(available_devices)}"
             )
         if numa_mask is not None:
-            aligned = {
+            aligned_devices = {
                 device_id
-                for device_id in available
+                for device_id in available_devices
                 if numa_node_mask(resource.devices[device_id]) & numa_mask
             }
-            if len(aligned) <= count - len(selected):
-                selected |= aligned
+            if len(aligned_devices) <= count - len(selected_devices):
+                selected_devices |= aligned_devices
             else:
-                available = aligned
-        preferred: list[str] = []
+                available_devices = aligned_devices
+        preferred_devices: list[str] = []
         has_preference = (
             resource.plugin is not None and resource.plugin.options.get_preferred_allocation_available
         )
-        if resource.plugin is not None and has_preference and len(selected) < count:
-            preferred = await resource.plugin.get_preferred_allocation(available | selected, selected, count)
+        if resource.plugin is not None and has_preference and len(selected_devices) < count:
+            preferred_devices = await resource.plugin.get_preferred_allocation(
+                available_devices | selected_devices, selected_devices, count
+            )
         # Devices without NUMA information come last.
         fallback = sorted(
-            available, key=lambda device: (not numa_node_mask(resource.devices[device]), device)
+            available_devices, key=lambda device: (not numa_node_mask(resource.devices[device]), device)
         )
-        for device in (*preferred, *fallback):
-            if len(selected) == count:
+        for device in (*preferred_devices, *fallback):
+            if len(selected_devices) == count:
                 break
-            if device in available:
-                selected.add(device)
-        return selected
+            if device in available_devices:
+                selected_devices.add(device)
+        return selected_devices
 
     async def access(self, pod: v1.Pod, container: str) -> DeviceRunOptions:
         """Returns the device settings for a container that is about to start.
@@ -320,8 +324,8 @@ class DeviceManager:
                 # After a reboot, the plugin may first have to load drivers and create device files.
                 if not resource.healthy_devices.issuperset(allocation.devices):
                     raise PluginFailed(_NOT_HEALTHY_YET.format(name))
-                verified = msgspec.structs.replace(allocation, boot_id=self._boot_id)
-                self._checkpoint.record_allocation(meta.uid_of(pod), container, name, verified)
+                verified_allocation = msgspec.structs.replace(allocation, boot_id=self._boot_id)
+                self._checkpoint.record_allocation(meta.uid_of(pod), container, name, verified_allocation)
                 self._save_checkpoint()
             if resource.pre_start_required:
                 if resource.plugin is None:
@@ -336,12 +340,16 @@ class DeviceManager:
         Raises: PluginFailed.
         """
         uid = meta.uid_of(pod)
-        wants = any(
+        needs_devices = any(
             self.wanted(container)
             for container in containers_in_allocation_order(pod)
             if container["name"] == name
         )
-        if wants and not self._checkpoint.pod_allocations(uid) and (rejection := await self.admit(pod)):
+        if (
+            needs_devices
+            and not self._checkpoint.pod_allocations(uid)
+            and (rejection := await self.admit(pod))
+        ):
             raise PluginFailed(rejection[1])
 
     def _save_checkpoint(self) -> None:
@@ -373,10 +381,10 @@ class DeviceManager:
 
     def _device_health(self, name: str, device: str) -> str:
         resource = self._resources_by_name[name]
-        reported = resource.devices.get(device) if resource.plugin is not None else None
-        if reported is None:
+        reported_device = resource.devices.get(device) if resource.plugin is not None else None
+        if reported_device is None:
             return "Unknown"
-        return HEALTHY if reported.health == HEALTHY else "Unhealthy"
+        return HEALTHY if reported_device.health == HEALTHY else "Unhealthy"
 
     def given(self, uid: str) -> Mapping[str, Mapping[str, DeviceAllocation]]:
         return self._checkpoint.pod_allocations(uid)

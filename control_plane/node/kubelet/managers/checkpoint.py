@@ -51,8 +51,8 @@ def checksum(text: str) -> int:
     return value
 
 
-def _format_go_map(values: Mapping[Any, Any], show: Callable[[Any], str]) -> str:
-    return f"map[{' '.join(f'{key}:{show(value)}' for key, value in sorted(values.items()))}]"
+def _format_go_map(values: Mapping[Any, Any], format_value: Callable[[Any], str]) -> str:
+    return f"map[{' '.join(f'{key}:{format_value(value)}' for key, value in sorted(values.items()))}]"
 
 
 def _cpu_checksum_text(file: _CpuFile) -> str:
@@ -119,9 +119,10 @@ def check_checkpoint_policy(path: str, kind: str, configured: str) -> None:
         raise _restore_error(path, kind, text)
 
 
-def _restore_error(path: str, kind: str, reason: str) -> StateMismatch:
+def _restore_error(path: str, manager_name: str, reason: str) -> StateMismatch:
     return StateMismatch(
-        f"could not restore state from checkpoint: {reason}, please drain this node and delete the {kind} "
+        f"could not restore state from checkpoint: {reason}, "
+        f"please drain this node and delete the {manager_name} "
         f'manager checkpoint file "{path}" before restarting Kubelet'
     )
 

@@ -38,13 +38,13 @@ def pod_exclusive_cpu_count(pod: v1.Pod) -> int:
 
 def pod_peak_demand(pod: v1.Pod, demand_of: Callable[[v1.Container], int]) -> int:
     """Returns the pod's peak demand. Each init container runs alongside the sidecars before it."""
-    sidecars = peak = 0
+    sidecars = peak_demand = 0
     for container in pod_util.init_containers(pod):
         if pod_util.is_sidecar(container):
             sidecars += demand_of(container)
         else:
-            peak = max(peak, sidecars + demand_of(container))
-    return max(peak, sidecars + sum(map(demand_of, pod_util.containers(pod))))
+            peak_demand = max(peak_demand, sidecars + demand_of(container))
+    return max(peak_demand, sidecars + sum(map(demand_of, pod_util.containers(pod))))
 
 
 class CpuManager:
@@ -107,7 +107,7 @@ class CpuManager:
             raise StateMismatch(
                 f'not all reserved cpus: "{reserved_text}" are present in defaultCpuSet: "{shared_text}"'
             )
-        accounted = shared
+        accounted_cpus = shared
         for uid, containers in assignments.items():
             for name, cpus in containers.items():
                 if cpus & shared:
@@ -115,11 +115,11 @@ class CpuManager:
                         f'pod: {uid}, container: {name} cpuset: "{cpuset.format_cpu_list(cpus)}" '
                         f'overlaps with default cpuset "{shared_text}"'
                     )
-                accounted |= cpus
-        if accounted != self._initial_shared_pool:
+                accounted_cpus |= cpus
+        if accounted_cpus != self._initial_shared_pool:
             raise StateMismatch(
                 f'current set of available CPUs "{cpuset.format_cpu_list(self._initial_shared_pool)}" '
-                f'doesn\'t match with CPUs in state "{cpuset.format_cpu_list(accounted)}"'
+                f'doesn\'t match with CPUs in state "{cpuset.format_cpu_list(accounted_cpus)}"'
             )
         self.shared_pool, self.cpu_assignments = shared, assignments
 
@@ -162,13 +162,13 @@ class CpuManager:
         if not count:
             return
         self._check_smt_alignment(count)
-        free = self._free_cpus | self._reusable_cpus
+        free_cpus = self._free_cpus | self._reusable_cpus
         try:
             cpus: CpuSet = frozenset()
             if near is not None:
-                aligned = self._topology.cpus_in_numa_nodes(near, free)
-                cpus = self._take_by_topology(aligned, min(count, len(aligned)))
-            cpus |= self._take_by_topology(free - cpus, count - len(cpus))
+                aligned_cpus = self._topology.cpus_in_numa_nodes(near, free_cpus)
+                cpus = self._take_by_topology(aligned_cpus, min(count, len(aligned_cpus)))
+            cpus |= self._take_by_topology(free_cpus - cpus, count - len(cpus))
         except cpu_selection.NotEnoughCpus as error:
             raise AllocationError(str(error)) from error
         self.shared_pool -= cpus
@@ -178,21 +178,22 @@ class CpuManager:
     def _check_smt_alignment(self, count: int) -> None:
         if "full-pcpus-only" not in self._policy_options:
             return
-        threads = self._topology.cpus_per_core
+        threads_per_core = self._topology.cpus_per_core
         problem = ""
-        if count % threads:
-            problem = f"requested {count} cpus not multiple cpus per core = {threads}"
-        elif count > (free := len(self.shared_pool - self._reserved_cores)):
+        if count % threads_per_core:
+            problem = f"requested {count} cpus not multiple cpus per core = {threads_per_core}"
+        elif count > (free_count := len(self.shared_pool - self._reserved_cores)):
             problem = (
-                f"not enough free physical CPUs: available physical CPUs = {free}, requested CPUs = {count}, "
-                f"CPUs per core = {threads}"
+                "not enough free physical CPUs: available physical "
+                f"CPUs = {free_count}, requested CPUs = {count}, "
+                f"CPUs per core = {threads_per_core}"
             )
         if problem:
             raise AllocationError(f"SMT Alignment Error: {problem}", "SMTAlignmentError")
 
-    def _take_by_topology(self, free: CpuSet, count: int) -> CpuSet:
+    def _take_by_topology(self, free_cpus: CpuSet, count: int) -> CpuSet:
         if "distribute-cpus-across-numa" in self._policy_options:
             group = self._topology.cpus_per_core if "full-pcpus-only" in self._policy_options else 1
-            return cpu_selection.take_cpus_distributed(self._topology, free, count, group)
+            return cpu_selection.take_cpus_distributed(self._topology, free_cpus, count, group)
         by_cache = "prefer-align-cpus-by-uncorecache" in self._policy_options
-        return cpu_selection.take_cpus_packed(self._topology, free, count, by_cache=by_cache)
+        return cpu_selection.take_cpus_packed(self._topology, free_cpus, count, by_cache=by_cache)

@@ -38,28 +38,30 @@ def device_topology_hints(
         if not any(device_masks.values()):
             by_resource[name] = None
             continue
-        reused = [device_masks.get(device, 0) for device in reusable.get(name, ())]
-        free = [device_masks[device] for device in devices.available_devices(name)]
-        by_resource[name] = _resource_hints(count, list(device_masks.values()), reused, free, nodes)
+        reused_masks = [device_masks.get(device, 0) for device in reusable.get(name, ())]
+        free_masks = [device_masks[device] for device in devices.available_devices(name)]
+        by_resource[name] = _resource_hints(
+            count, list(device_masks.values()), reused_masks, free_masks, nodes
+        )
     return by_resource
 
 
 def _resource_hints(
     count: int,
     all_masks: Collection[int],
-    reused: Collection[int],
-    free: Collection[int],
+    reused_masks: Collection[int],
+    free_masks: Collection[int],
     nodes: Collection[int],
 ) -> list[Hint]:
     """Computes one resource's hints. Each device is given as its NUMA node mask."""
-    if len(reused) + len(free) < count:
+    if len(reused_masks) + len(free_masks) < count:
         return []
     min_nodes, candidates = len(nodes), []
     for mask in iter_numa_masks(nodes):
         if sum(bool(device & mask) for device in all_masks) >= count:
             min_nodes = min(min_nodes, mask.bit_count())
-        if any(device and not device & mask for device in reused):
+        if any(device and not device & mask for device in reused_masks):
             continue
-        if sum(bool(device & mask) for device in (*reused, *free)) >= count:
+        if sum(bool(device & mask) for device in (*reused_masks, *free_masks)) >= count:
             candidates.append(mask)
     return [Hint(mask, mask.bit_count() == min_nodes) for mask in candidates]

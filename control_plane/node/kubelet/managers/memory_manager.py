@@ -77,8 +77,8 @@ def pod_requested_memory(pod: v1.Pod) -> dict[str, int]:
 def default_machine_state(machine: Topology, reserved: Reserved) -> Nodes:
     """Returns the state of a machine without allocations."""
     nodes = {}
-    for number, node in machine.nodes.items():
-        node_reserved = reserved.get(number, {})
+    for numa_id, node in machine.nodes.items():
+        node_reserved = reserved.get(numa_id, {})
         tables = {
             name: MemoryTable(
                 size,
@@ -89,17 +89,17 @@ def default_machine_state(machine: Topology, reserved: Reserved) -> Nodes:
             )
             for name, size in node.pages.items()
         }
-        free = node.memory - node_reserved.get("memory", 0) - sum(node.pages.values())
-        tables["memory"] = MemoryTable(node.memory, node_reserved.get("memory", 0), free, 0, free)
-        nodes[number] = NodeState(0, tables, [number])
+        free_bytes = node.memory - node_reserved.get("memory", 0) - sum(node.pages.values())
+        tables["memory"] = MemoryTable(node.memory, node_reserved.get("memory", 0), free_bytes, 0, free_bytes)
+        nodes[numa_id] = NodeState(0, tables, [numa_id])
     return nodes
 
 
 def _charge_block(nodes: Nodes, block: MemoryBlock, size: int) -> None:
-    for number in block.nodes:
-        nodes[number].number_of_assignments += 1
-        nodes[number].cells = list(block.nodes)
-        table = nodes[number].memory_map[block.type]
+    for numa_id in block.nodes:
+        nodes[numa_id].number_of_assignments += 1
+        nodes[numa_id].cells = list(block.nodes)
+        table = nodes[numa_id].memory_map[block.type]
         charged_bytes = min(size, max(table.free, 0))
         table.reserved += charged_bytes
         table.free -= charged_bytes
@@ -108,11 +108,11 @@ def _charge_block(nodes: Nodes, block: MemoryBlock, size: int) -> None:
 
 def _release_block(nodes: Nodes, block: MemoryBlock) -> None:
     size = block.size
-    for number in block.nodes:
-        node = nodes[number]
+    for numa_id in block.nodes:
+        node = nodes[numa_id]
         node.number_of_assignments -= 1
         if not node.number_of_assignments:
-            node.cells = [number]
+            node.cells = [numa_id]
         table = node.memory_map[block.type]
         released_bytes = min(size, table.reserved)
         table.reserved -= released_bytes
@@ -138,22 +138,22 @@ class MemoryManager:
             return
         if not nodes:
             raise StateMismatch("machine state can not be empty when it has memory assignments")
-        expected = self._initial_state
+        expected_state = self._initial_state
         for uid, containers in assignments.items():
             for name, blocks in containers.items():
                 for block in blocks:
-                    if any(node not in expected for node in block.nodes):
+                    if any(node not in expected_state for node in block.nodes):
                         raise StateMismatch(
                             f"(pod: {uid}, container: {name}) the memory assignment uses the NUMA that does "
                             "not exist"
                         )
-                    if any(block.type not in expected[node].memory_map for node in block.nodes):
+                    if any(block.type not in expected_state[node].memory_map for node in block.nodes):
                         raise StateMismatch(
                             f"(pod: {uid}, container: {name}) the memory assignment uses memory resource "
                             "that does not exist"
                         )
-                    _charge_block(expected, block, block.size)
-        if _comparable_state(nodes) != _comparable_state(expected):
+                    _charge_block(expected_state, block, block.size)
+        if _comparable_state(nodes) != _comparable_state(expected_state):
             raise StateMismatch("the expected machine state is different from the real one")
         self.numa_node_states, self.memory_assignments = nodes, assignments
 
@@ -194,8 +194,8 @@ class MemoryManager:
         }
 
     def _memory_tables(self, mask: int, name: str) -> list[MemoryTable]:
-        maps = (self.numa_node_states[number].memory_map for number in numa_nodes_of(mask))
-        return [memory_map[name] for memory_map in maps if name in memory_map]
+        memory_maps = (self.numa_node_states[numa_id].memory_map for numa_id in numa_nodes_of(mask))
+        return [memory_map[name] for memory_map in memory_maps if name in memory_map]
 
     def _has_group_conflict(self, mask: int) -> bool:
         """Whether a NUMA node in the mask already belongs to a different group."""
@@ -204,7 +204,7 @@ class MemoryManager:
             return len(self.numa_node_states[group[0]].cells) > 1
         return any(
             node.number_of_assignments > 0 and sorted(node.cells) != group
-            for node in (self.numa_node_states[number] for number in group)
+            for node in (self.numa_node_states[numa_id] for numa_id in group)
         )
 
     def allocate_memory(
@@ -226,7 +226,7 @@ class MemoryManager:
         if not sizes:
             return
         mask = self._select_numa_nodes(sizes, near)
-        blocks = [MemoryBlock(numa_nodes_of(mask), kind, size) for kind, size in sizes.items()]
+        blocks = [MemoryBlock(numa_nodes_of(mask), memory_type, size) for memory_type, size in sizes.items()]
         for block in blocks:
             _charge_block(
                 self.numa_node_states,
@@ -239,61 +239,65 @@ class MemoryManager:
 
     def _select_numa_nodes(self, sizes: Mapping[str, int], numa_hint: Hint) -> int:
         """Returns the hinted NUMA nodes, extended if they have too little memory."""
-        hints, preferred, mask = (
+        hints, is_preferred, mask = (
             self.topology_hints(sizes).get("memory", []),
             numa_hint.preferred,
             numa_hint.nodes,
         )
         if mask is None:
-            best = _best_hint(hints)
-            if best is None:
+            best_hint = _best_hint(hints)
+            if best_hint is None:
                 raise AllocationError(
                     "[memorymanager] failed to get the default NUMA affinity, no NUMA nodes with enough "
                     "memory is available"
                 )
-            if preferred and not best.preferred:
+            if is_preferred and not best_hint.preferred:
                 raise AllocationError("[memorymanager] failed to find the default preferred hint")
-            mask, preferred = best.nodes or 0, best.preferred
+            mask, is_preferred = best_hint.nodes or 0, best_hint.preferred
         if any(
             sum(table.free for table in self._memory_tables(mask, name)) < size
             for name, size in sizes.items()
         ):
-            wider = _best_hint(hint for hint in hints if hint.nodes is not None and hint.nodes & mask == mask)
-            if wider is None:
+            wider_hint = _best_hint(
+                numa_hint
+                for numa_hint in hints
+                if numa_hint.nodes is not None and numa_hint.nodes & mask == mask
+            )
+            if wider_hint is None:
                 raise AllocationError(
                     "[memorymanager] failed to find NUMA nodes to extend the current topology hint"
                 )
-            if preferred and not wider.preferred:
+            if is_preferred and not wider_hint.preferred:
                 raise AllocationError("[memorymanager] failed to find the extended preferred hint")
-            mask = wider.nodes or 0
+            mask = wider_hint.nodes or 0
         if mask.bit_count() > 1 and self._has_group_conflict(mask):
             raise AllocationError("[memorymanager] preferred hint violates NUMA node allocation")
         return mask
 
     def _update_reusable_memory(self, mask: int, block: MemoryBlock, *, long_running: bool) -> None:
-        reusable = self._reusable_memory.get((mask, block.type), 0)
+        reusable_bytes = self._reusable_memory.get((mask, block.type), 0)
         self._reusable_memory[mask, block.type] = (
-            max(0, reusable - block.size) if long_running else max(reusable, block.size)
+            max(0, reusable_bytes - block.size) if long_running else max(reusable_bytes, block.size)
         )
 
     def _deduct_from_init_containers(self, uid: str, block: MemoryBlock, init_names: Iterable[str]) -> None:
         """Deducts reused memory from the init containers' blocks, so that it is counted only once."""
-        remaining = block.size
+        remaining_bytes = block.size
         for name in init_names:
             for init_block in self.memory_assignments.get(uid, {}).get(name, ()):
                 if init_block.type == block.type and numa_mask_of(init_block.nodes) == numa_mask_of(
                     block.nodes
                 ):
-                    deducted_bytes = min(remaining, init_block.size)
+                    deducted_bytes = min(remaining_bytes, init_block.size)
                     init_block.size -= deducted_bytes
-                    remaining -= deducted_bytes
+                    remaining_bytes -= deducted_bytes
 
 
 def _best_hint(hints: Iterable[Hint]) -> Hint | None:
     """Picks a hint: preferred first, then fewest nodes, then lowest node numbers."""
 
-    def hint_sort_key(hint: Hint) -> tuple[bool, int, int]:
-        return not hint.preferred, (hint.nodes or 0).bit_count(), hint.nodes or 0
+    def hint_sort_key(numa_hint: Hint) -> tuple[bool, int, int]:
+        return not numa_hint.preferred, (numa_hint.nodes or 0).bit_count(), numa_hint.nodes or 0
 
     return min(hints, key=hint_sort_key, default=None)
 
@@ -301,7 +305,7 @@ def _best_hint(hints: Iterable[Hint]) -> Hint | None:
 def _comparable_state(nodes: Nodes) -> dict[int, object]:
     """Reduces the state to comparable values. The distribution within a group may differ."""
     summary: dict[int, object] = {}
-    for number, node in nodes.items():
+    for numa_id, node in nodes.items():
         group = [nodes[cell].memory_map for cell in node.cells if cell in nodes]
         tables = {
             name: (
@@ -313,5 +317,5 @@ def _comparable_state(nodes: Nodes) -> dict[int, object]:
             )
             for name, table in node.memory_map.items()
         }
-        summary[number] = node.number_of_assignments, sorted(node.cells), tables
+        summary[numa_id] = node.number_of_assignments, sorted(node.cells), tables
     return summary

@@ -91,14 +91,14 @@ class ManagedPlacement(plain.Placement):
             ) from error
         self._save_checkpoints()
 
-    def _build_cpu_manager(self, reserved: Mapping[str, str]) -> cpu_manager.CpuManager | None:
+    def _build_cpu_manager(self, reserved_resources: Mapping[str, str]) -> cpu_manager.CpuManager | None:
         config = self._config
         if config.cpu_manager_policy != "static":
             checkpoint.check_checkpoint_policy(self._checkpoint_path(checkpoint.CPU_FILE), "CPU", "none")
             return None
         manager = cpu_manager.CpuManager(
             self._topology,
-            quantity.parse(reserved.get("cpu", "0")),
+            quantity.parse(reserved_resources.get("cpu", "0")),
             cpuset.parse(config.reserved_system_cpus),
             policy_options.enabled_cpu_policy_options(config.cpu_manager_policy_options),
         )
@@ -107,13 +107,17 @@ class ManagedPlacement(plain.Placement):
         )
         return manager
 
-    def _build_memory_manager(self, reserved: Mapping[str, str]) -> memory_manager.MemoryManager | None:
+    def _build_memory_manager(
+        self, reserved_resources: Mapping[str, str]
+    ) -> memory_manager.MemoryManager | None:
         if self._config.memory_manager_policy != "Static":
             checkpoint.check_checkpoint_policy(
                 self._checkpoint_path(checkpoint.MEMORY_FILE), "memory", "None"
             )
             return None
-        reserved_by_node = policy_options.parse_reserved_memory(self._config, self._topology, reserved)
+        reserved_by_node = policy_options.parse_reserved_memory(
+            self._config, self._topology, reserved_resources
+        )
         manager = memory_manager.MemoryManager(self._topology, reserved_by_node)
         manager.restore_assignments(
             *checkpoint.read_memory_checkpoint(self._checkpoint_path(checkpoint.MEMORY_FILE))
@@ -123,10 +127,10 @@ class ManagedPlacement(plain.Placement):
     def _checkpoint_path(self, name: str) -> str:
         return os.path.join(self._options.root_dir, name)
 
-    def _state_mismatch_advice(self, error: Exception, kind: str) -> str:
+    def _state_mismatch_advice(self, error: Exception, manager_name: str) -> str:
         if not isinstance(error, StateMismatch) or "drain" in str(error):
             return ""
-        path = self._checkpoint_path(f"{kind}_manager_state")
+        path = self._checkpoint_path(f"{manager_name}_manager_state")
         return f"; drain this node and delete {path} before restarting the kubelet"
 
     def _save_checkpoints(self) -> None:
@@ -156,8 +160,8 @@ class ManagedPlacement(plain.Placement):
             self._remove_stale_allocations(uid)
             metrics.ADMISSIONS.inc()
             try:
-                async with self._device_manager.allocation_transaction(pod) as reusable:
-                    await self._allocate_pod(pod, reusable)
+                async with self._device_manager.allocation_transaction(pod) as reusable_devices:
+                    await self._allocate_pod(pod, reusable_devices)
                     self._save_checkpoints()
             except (AllocationError, PluginFailed, OSError, UsageError) as error:
                 metrics.ADMISSION_ERRORS.inc()
@@ -178,43 +182,43 @@ class ManagedPlacement(plain.Placement):
 
     def _remove_stale_allocations(self, uid: str = "") -> None:
         """Frees the allocations of terminated pods."""
-        active = self._list_active_pod_uids()
-        if active is not None:
+        active_uids = self._list_active_pod_uids()
+        if active_uids is not None:
             for manager in self._enabled_managers:
-                manager.retain_pods({*active, uid})
+                manager.retain_pods({*active_uids, uid})
             self._applied_cpusets = {
                 key: cpus_
                 for key, cpus_ in self._applied_cpusets.items()
-                if key[0] in active or key[0] == uid
+                if key[0] in active_uids or key[0] == uid
             }
         if uid:
             self._begin_allocation(uid)
 
-    async def _allocate_pod(self, pod: v1.Pod, reusable: devices.Reusable) -> None:
+    async def _allocate_pod(self, pod: v1.Pod, reusable_devices: devices.Reusable) -> None:
         """Allocates resources to each container of a pod.
 
         Raises: AllocationError, PluginFailed.
         """
         pod_scope = self._config.topology_manager_scope == "pod"
-        hint = self._merge_hints(self._pod_hints(pod)) if pod_scope else topology_hints.NO_AFFINITY
+        numa_hint = self._merge_hints(self._pod_hints(pod)) if pod_scope else topology_hints.NO_AFFINITY
         earlier_containers: list[str] = []
         for container in devices.containers_in_allocation_order(pod):
             if not pod_scope:
-                hint = self._merge_hints(self._container_hints(pod, container, reusable))
+                numa_hint = self._merge_hints(self._container_hints(pod, container, reusable_devices))
             long_running = container in pod_util.containers(pod) or pod_util.is_sidecar(container)
-            await self._device_manager.allocate_devices(pod, container, reusable, hint.nodes)
+            await self._device_manager.allocate_devices(pod, container, reusable_devices, numa_hint.nodes)
             uid, name = meta.uid_of(pod), container["name"]
             if self._cpu_manager is not None:
                 with metrics.count_pinning_request(
                     metrics.CPU_PINNING, count := cpu_manager.exclusive_cpu_count(pod, container)
                 ):
-                    self._cpu_manager.allocate_cpus(uid, name, count, hint.nodes, lasting=long_running)
+                    self._cpu_manager.allocate_cpus(uid, name, count, numa_hint.nodes, lasting=long_running)
             if self._memory_manager is not None:
                 with metrics.count_pinning_request(
                     metrics.MEMORY_PINNING, sizes := memory_manager.requested_memory(pod, container)
                 ):
                     self._memory_manager.allocate_memory(
-                        uid, name, sizes, hint, earlier_containers, lasting=long_running
+                        uid, name, sizes, numa_hint, earlier_containers, lasting=long_running
                     )
             if not long_running:
                 earlier_containers.append(name)
@@ -226,16 +230,19 @@ class ManagedPlacement(plain.Placement):
         """
         if self._hint_merger is None:
             return topology_hints.NO_AFFINITY
-        hint, admitted = self._hint_merger.merge_hints(provider_hints)
-        if not admitted:
+        numa_hint, is_admitted = self._hint_merger.merge_hints(provider_hints)
+        if not is_admitted:
             raise _MISALIGNED
-        return hint
+        return numa_hint
 
     def _container_hints(
-        self, pod: v1.Pod, container: v1.Container, reusable: devices.Reusable
+        self, pod: v1.Pod, container: v1.Container, reusable_devices: devices.Reusable
     ) -> Iterator[topology_hints.Hints]:
         yield device_hints.device_topology_hints(
-            self._device_manager, self._device_manager.wanted(container), reusable, self._topology.nodes
+            self._device_manager,
+            self._device_manager.wanted(container),
+            reusable_devices,
+            self._topology.nodes,
         )
         if self._cpu_manager is not None:
             yield self._cpu_manager.topology_hints(cpu_manager.exclusive_cpu_count(pod, container))
@@ -259,10 +266,10 @@ class ManagedPlacement(plain.Placement):
     def apply_pinning(self, pod: v1.Pod, name: str, linux: cri.LinuxContainerResources) -> None:
         uid = meta.uid_of(pod)
         if self._cpu_manager is not None:
-            exclusive = self._cpu_manager.cpu_assignments.get(uid, {}).get(name)
-            assigned = self._applied_cpusets[uid, name] = exclusive or self._cpu_manager.shared_pool
-            linux.cpuset_cpus = cpuset.format_cpu_list(assigned)
-            if exclusive and linux.cpu_quota:
+            exclusive_cpus = self._cpu_manager.cpu_assignments.get(uid, {}).get(name)
+            assigned_cpus = self._applied_cpusets[uid, name] = exclusive_cpus or self._cpu_manager.shared_pool
+            linux.cpuset_cpus = cpuset.format_cpu_list(assigned_cpus)
+            if exclusive_cpus and linux.cpu_quota:
                 linux.cpu_quota = -1
         if self._memory_manager is not None:
             nodes = {node for block in self.memory_of(uid, name) for node in block.nodes}
@@ -288,10 +295,10 @@ class ManagedPlacement(plain.Placement):
             (self._cpu_manager, "cpu", 'CPU Manager policy "static"'),
             (self._memory_manager, "memory", 'Memory Manager policy "Static"'),
         ):
-            changed = allocated is None or _container_resource_requests(
+            has_changed = allocated is None or _container_resource_requests(
                 pod, resource
             ) != _container_resource_requests(allocated, resource)
-            if manager is not None and changed:
+            if manager is not None and has_changed:
                 return f"Resize is infeasible for Guaranteed Pods alongside {policy}"
         return ""
 
@@ -303,9 +310,9 @@ class ManagedPlacement(plain.Placement):
         while True:
             self._cpusets_changed_event.clear()
             async with self._lock:
-                before = self._pods_with_allocations()
+                old_pods = self._pods_with_allocations()
                 self._remove_stale_allocations()
-                if before != self._pods_with_allocations():
+                if old_pods != self._pods_with_allocations():
                     self._save_checkpoints()
             await self._reconcile_cpusets()
             try:
@@ -326,19 +333,21 @@ class ManagedPlacement(plain.Placement):
         for uid in self._list_active_pod_uids() or ():
             for container in self._runtime_cache.get(uid).running_containers:
                 key = uid, container.name
-                assigned = (
+                assigned_cpus = (
                     self._cpu_manager.cpu_assignments.get(uid, {}).get(container.name)
                     or self._cpu_manager.shared_pool
                 )
-                if not assigned or self._applied_cpusets.get(key) == assigned:
+                if not assigned_cpus or self._applied_cpusets.get(key) == assigned_cpus:
                     continue
-                linux = cri.LinuxContainerResources(cpuset_cpus=cpuset.format_cpu_list(assigned))
+                linux_resources = cri.LinuxContainerResources(
+                    cpuset_cpus=cpuset.format_cpu_list(assigned_cpus)
+                )
                 try:
-                    await self._runtime.update_container_resources(container.id, linux)
+                    await self._runtime.update_container_resources(container.id, linux_resources)
                 except client.RuntimeCallError as error:
                     log.info("cannot move container %s to its CPUs yet: %s", container.name, error)
                 else:
-                    self._applied_cpusets[key] = assigned
+                    self._applied_cpusets[key] = assigned_cpus
 
     # ---- queries
 
@@ -365,8 +374,8 @@ class ManagedPlacement(plain.Placement):
         if self._memory_manager is None:
             return ()
         return [
-            plain.MemoryBlock([number], name, table.allocatable)
-            for number, node in self._memory_manager.numa_node_states.items()
+            plain.MemoryBlock([numa_id], name, table.allocatable)
+            for numa_id, node in self._memory_manager.numa_node_states.items()
             for name, table in node.memory_map.items()
             if table.allocatable
         ]

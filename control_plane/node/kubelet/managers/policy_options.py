@@ -48,13 +48,15 @@ def enabled_cpu_policy_options(policy_options: Mapping[str, str]) -> frozenset[s
             raise ValueError(
                 f'unknown CPU Manager Policy option: "{name}"; known: {", ".join(_CPU_POLICY_OPTIONS)}'
             )
-    enabled = frozenset(name for name, text in policy_options.items() if _parse_bool_option(name, text))
-    if enabled >= {"prefer-align-cpus-by-uncorecache", "distribute-cpus-across-numa"}:
+    enabled_options = frozenset(
+        name for name, text in policy_options.items() if _parse_bool_option(name, text)
+    )
+    if enabled_options >= {"prefer-align-cpus-by-uncorecache", "distribute-cpus-across-numa"}:
         raise ValueError(
             "static policy options prefer-align-cpus-by-uncorecache and distribute-cpus-across-numa can not "
             "be used at the same time"
         )
-    return enabled
+    return enabled_options
 
 
 def build_hint_merger(config: KubeletConfiguration, machine: Topology) -> topology_hints.HintMerger | None:
@@ -64,10 +66,10 @@ def build_hint_merger(config: KubeletConfiguration, machine: Topology) -> topolo
     """
     if config.topology_manager_policy == "none":
         return None
-    closest, max_nodes = False, _MAX_NUMA_NODES
+    prefer_closest, max_nodes = False, _MAX_NUMA_NODES
     for name, text in config.topology_manager_policy_options.items():
         if name == "prefer-closest-numa-nodes":
-            closest = _parse_bool_option(name, text)
+            prefer_closest = _parse_bool_option(name, text)
         elif name == "max-allowable-numa-nodes":
             if not text.isdecimal() or int(text) < _MAX_NUMA_NODES:
                 raise ValueError(
@@ -78,7 +80,7 @@ def build_hint_merger(config: KubeletConfiguration, machine: Topology) -> topolo
             raise ValueError(f'unknown Topology Manager Policy option: "{name}"')
     if len(machine.nodes) > max_nodes:
         raise ValueError(f"unsupported on machines with more than {max_nodes} NUMA Nodes")
-    return topology_hints.HintMerger(machine, config.topology_manager_policy, closest=closest)
+    return topology_hints.HintMerger(machine, config.topology_manager_policy, closest=prefer_closest)
 
 
 def parse_reserved_memory(
@@ -103,10 +105,10 @@ def parse_reserved_memory(
         reserved_by_node[node][name] = quantity.value(amount)
         total[name] = quantity.add(total.get(name, "0"), amount)
     for name, amount in total.items():
-        expected = reserved.get(name, "0")
-        if quantity.parse(amount) != quantity.parse(expected):
+        expected_amount = reserved.get(name, "0")
+        if quantity.parse(amount) != quantity.parse(expected_amount):
             raise ValueError(
-                f'the total amount "{amount}" of type "{name}" is not equal to the value "{expected}" '
+                f'the total amount "{amount}" of type "{name}" is not equal to the value "{expected_amount}" '
                 "determined by Node Allocatable feature (kubeReserved + systemReserved + evictionHard): "
                 "change reservedMemory"
             )

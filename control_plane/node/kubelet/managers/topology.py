@@ -57,10 +57,10 @@ class Topology(msgspec.Struct, frozen=True):
 
     def group_cpus(self, level: Level, cpus: Iterable[int]) -> dict[int, set[int]]:
         """Groups CPUs by a topology level."""
-        grouped: dict[int, set[int]] = {}
+        cpus_by_group: dict[int, set[int]] = {}
         for cpu in cpus:
-            grouped.setdefault(getattr(self.cpus[cpu], level), set()).add(cpu)
-        return grouped
+            cpus_by_group.setdefault(getattr(self.cpus[cpu], level), set()).add(cpu)
+        return cpus_by_group
 
     def cpus_in_numa_nodes(self, mask: int, cpus: Iterable[int]) -> CpuSet:
         """Returns the CPUs that belong to the NUMA nodes in ``mask``."""
@@ -91,11 +91,11 @@ def read(memory: int, root: str = ROOT) -> Topology:
         number = int(directory.name[4:])
         nodes[number] = _read_numa_node(directory)
         node_by_cpu |= dict.fromkeys(cpuset.parse(_read_sysfs(directory / "cpulist")), number)
-    online = cpuset.online_cpus(str(system / "cpu/online"))
+    online_cpus = cpuset.online_cpus(str(system / "cpu/online"))
     cpus = {}
-    for cpu in sorted(online):
+    for cpu in sorted(online_cpus):
         directory = system / f"cpu/cpu{cpu}"
-        siblings = cpuset.parse(_read_sysfs(directory / "topology/thread_siblings_list")) & online
+        siblings = cpuset.parse(_read_sysfs(directory / "topology/thread_siblings_list")) & online_cpus
         socket = max(0, int(_read_sysfs(directory / "topology/physical_package_id") or 0))
         cpus[cpu] = Cpu(
             min(siblings, default=cpu), socket, node_by_cpu.get(cpu, 0), _read_l3_cache_id(directory, socket)
@@ -109,13 +109,13 @@ def _read_numa_node(directory: pathlib.Path) -> Node:
         fields = line.split()
         if "MemTotal:" in fields:
             total = int(fields[3]) * 1024
-    pages = {}
+    huge_pages = {}
     for size in (directory / "hugepages").glob("hugepages-*kB"):
         amount = int(size.name.removeprefix("hugepages-").removesuffix("kB")) * 1024
         name = f"hugepages-{quantity.render(Fraction(amount), quantity.Format.BINARY_SI)}"
-        pages[name] = amount * int(_read_sysfs(size / "nr_hugepages") or 0)
+        huge_pages[name] = amount * int(_read_sysfs(size / "nr_hugepages") or 0)
     distances = tuple(map(int, _read_sysfs(directory / "distance").split()))
-    return Node(memory=total, pages=pages, distances=distances)
+    return Node(memory=total, pages=huge_pages, distances=distances)
 
 
 def _read_l3_cache_id(directory: pathlib.Path, socket: int) -> int:

@@ -41,60 +41,74 @@ class HintMerger:
 
     def merge_hints(self, provider_hints: Iterable[Hints]) -> tuple[Hint, bool]:
         """Returns the best hint and whether the policy admits the pod."""
-        dimensions = [candidates for hints in provider_hints for candidates in _hints_per_resource(hints)]
+        hints_by_resource = [
+            candidates for hints in provider_hints for candidates in _hints_per_resource(hints)
+        ]
         if self._policy == "single-numa-node":
-            dimensions = [
-                [hint for hint in dimension if _is_preferred_single_node(hint)] for dimension in dimensions
+            hints_by_resource = [
+                [numa_hint for numa_hint in resource_hints if _is_preferred_single_node(numa_hint)]
+                for resource_hints in hints_by_resource
             ]
-        best = self._best_merged_hint(dimensions) or Hint(self._all_numa_nodes_mask, False)
-        if self._policy == "single-numa-node" and best.nodes == self._all_numa_nodes_mask:
-            best = Hint(None, best.preferred)
-        return best, best.preferred or self._policy == "best-effort"
+        best_hint = self._best_merged_hint(hints_by_resource) or Hint(self._all_numa_nodes_mask, False)
+        if self._policy == "single-numa-node" and best_hint.nodes == self._all_numa_nodes_mask:
+            best_hint = Hint(None, best_hint.preferred)
+        return best_hint, best_hint.preferred or self._policy == "best-effort"
 
-    def _best_merged_hint(self, dimensions: Sequence[Sequence[Hint]]) -> Hint | None:
+    def _best_merged_hint(self, hints_by_resource: Sequence[Sequence[Hint]]) -> Hint | None:
         """Combines hints one resource at a time, deduplicating intermediate results."""
-        merged: dict[tuple[int, int | None, bool], None] = {(self._all_numa_nodes_mask, None, True): None}
-        for hints in dimensions:
+        merged_hints: dict[tuple[int, int | None, bool], None] = {
+            (self._all_numa_nodes_mask, None, True): None
+        }
+        for hints in hints_by_resource:
             next_merged: dict[tuple[int, int | None, bool], None] = {}
-            for nodes, first, preferred in merged:
-                for hint in hints:
-                    all_preferred = preferred and hint.preferred
-                    if hint.nodes is None:
-                        next_merged[nodes, first if all_preferred else None, all_preferred] = None
-                    elif nodes & hint.nodes:
+            for nodes, first_mask, is_preferred in merged_hints:
+                for numa_hint in hints:
+                    all_preferred = is_preferred and numa_hint.preferred
+                    if numa_hint.nodes is None:
+                        next_merged[nodes, first_mask if all_preferred else None, all_preferred] = None
+                    elif nodes & numa_hint.nodes:
                         # A merged hint is preferred only if all masks are identical.
-                        all_preferred = all_preferred and first in (None, hint.nodes)
+                        all_preferred = all_preferred and first_mask in (None, numa_hint.nodes)
                         next_merged[
-                            nodes & hint.nodes, hint.nodes if all_preferred else None, all_preferred
+                            nodes & numa_hint.nodes, numa_hint.nodes if all_preferred else None, all_preferred
                         ] = None
-            merged = next_merged
+            merged_hints = next_merged
         min_nodes = max(
-            (min(counts) for dimension in dimensions if (counts := _numa_node_counts(dimension))), default=0
+            (
+                min(counts)
+                for resource_hints in hints_by_resource
+                if (counts := _numa_node_counts(resource_hints))
+            ),
+            default=0,
         )
-        best: Hint | None = None
-        for nodes, _, preferred in merged:
-            candidate = Hint(nodes, preferred)
-            best = candidate if best is None else self._pick_better_hint(best, candidate, min_nodes)
-        return best
+        best_hint: Hint | None = None
+        for nodes, _, is_preferred in merged_hints:
+            candidate = Hint(nodes, is_preferred)
+            best_hint = (
+                candidate if best_hint is None else self._pick_better_hint(best_hint, candidate, min_nodes)
+            )
+        return best_hint
 
-    def _pick_better_hint(self, current: Hint, candidate: Hint, min_nodes: int) -> Hint:
+    def _pick_better_hint(self, current_hint: Hint, candidate: Hint, min_nodes: int) -> Hint:
         """Picks the better hint. ``min_nodes`` is the minimum node count of the most demanding resource."""
-        if current.preferred != candidate.preferred:
-            return current if current.preferred else candidate
-        current_count, candidate_count = _numa_node_count(current), _numa_node_count(candidate)
-        if current.preferred or current_count > min_nodes or current_count == candidate_count:
-            return self._pick_narrower_hint(current, candidate)
+        if current_hint.preferred != candidate.preferred:
+            return current_hint if current_hint.preferred else candidate
+        current_count, candidate_count = _numa_node_count(current_hint), _numa_node_count(candidate)
+        if current_hint.preferred or current_count > min_nodes or current_count == candidate_count:
+            return self._pick_narrower_hint(current_hint, candidate)
         if current_count == min_nodes or candidate_count > min_nodes:
-            return current
-        return candidate if candidate_count > current_count else current
+            return current_hint
+        return candidate if candidate_count > current_count else current_hint
 
-    def _pick_narrower_hint(self, current: Hint, candidate: Hint) -> Hint:
-        def hint_sort_key(hint: Hint) -> tuple[int, Fraction, int]:
-            assert hint.nodes is not None
-            distance = self._average_distance(hint.nodes) if self._prefer_closest_numa_nodes else Fraction(0)
-            return _numa_node_count(hint), distance, hint.nodes
+    def _pick_narrower_hint(self, current_hint: Hint, candidate: Hint) -> Hint:
+        def hint_sort_key(numa_hint: Hint) -> tuple[int, Fraction, int]:
+            assert numa_hint.nodes is not None
+            distance = (
+                self._average_distance(numa_hint.nodes) if self._prefer_closest_numa_nodes else Fraction(0)
+            )
+            return _numa_node_count(numa_hint), distance, numa_hint.nodes
 
-        return min(current, candidate, key=hint_sort_key)
+        return min(current_hint, candidate, key=hint_sort_key)
 
     def _average_distance(self, mask: int) -> Fraction:
         """Returns the average distance between the NUMA nodes of a mask."""
@@ -106,16 +120,19 @@ class HintMerger:
 def _hints_per_resource(hints: Hints) -> list[Sequence[Hint]]:
     if not hints:
         return [[ANY_NUMA_NODE]]
-    return [[ANY_NUMA_NODE] if hint is None else hint or [Hint(None, False)] for hint in hints.values()]
+    return [
+        [ANY_NUMA_NODE] if numa_hint is None else numa_hint or [Hint(None, False)]
+        for numa_hint in hints.values()
+    ]
 
 
-def _is_preferred_single_node(hint: Hint) -> bool:
-    return hint.preferred and (hint.nodes is None or hint.nodes.bit_count() == 1)
+def _is_preferred_single_node(numa_hint: Hint) -> bool:
+    return numa_hint.preferred and (numa_hint.nodes is None or numa_hint.nodes.bit_count() == 1)
 
 
-def _numa_node_count(hint: Hint) -> int:
-    return (hint.nodes or 0).bit_count()
+def _numa_node_count(numa_hint: Hint) -> int:
+    return (numa_hint.nodes or 0).bit_count()
 
 
 def _numa_node_counts(hints: Iterable[Hint]) -> list[int]:
-    return [hint.nodes.bit_count() for hint in hints if hint.nodes is not None]
+    return [numa_hint.nodes.bit_count() for numa_hint in hints if numa_hint.nodes is not None]

@@ -49,12 +49,12 @@ def check(
     ``others`` are the pods already admitted. ``unsafe_sysctls`` lists further allowed names, or prefixes
     ending in ``*``.
     """
-    critical = pod_util.is_critical(pod)
+    is_critical = pod_util.is_critical(pod)
     return (
         _check_node_pressure(pod, pressure)
         or _check_sysctls(pod, unsafe_sysctls)
         or _check_pod_os(pod)
-        or (None if critical else check_resources(pod, others, allocatable))
+        or (None if is_critical else check_resources(pod, others, allocatable))
         or (check_node_affinity(pod, node) if node else None)
         or _check_host_port_conflicts(pod, others)
         or (check_no_execute_taints(pod, node) if node and not pod_util.is_static(pod) else None)
@@ -83,24 +83,25 @@ def _needs_apparmor(pod: v1.Pod) -> bool:
     )
 
 
-def _check_node_pressure(pod: v1.Pod, pressure: Mapping[str, bool]) -> Rejection | None:
-    conditions = [kind for kind, active in pressure.items() if active]
+def _check_node_pressure(pod: v1.Pod, pressure_by_condition: Mapping[str, bool]) -> Rejection | None:
+    conditions = [condition_type for condition_type, is_active in pressure_by_condition.items() if is_active]
     if not conditions or pod_util.is_critical(pod):
         return None
     taint: v1.Taint = {"key": "node.kubernetes.io/memory-pressure", "effect": "NoSchedule"}
-    bearable = pod_util.qos_class(pod) != "BestEffort" or _tolerates_taint(pod, taint)
-    if conditions == ["MemoryPressure"] and bearable:
+    tolerates_pressure = pod_util.qos_class(pod) != "BestEffort" or _tolerates_taint(pod, taint)
+    if conditions == ["MemoryPressure"] and tolerates_pressure:
         return None
     return "Evicted", f"The node had condition: [{' '.join(conditions)}]. "
 
 
-def _check_sysctls(pod: v1.Pod, unsafe: Sequence[str]) -> Rejection | None:
+def _check_sysctls(pod: v1.Pod, unsafe_sysctls: Sequence[str]) -> Rejection | None:
     spec = pod_util.spec_of(pod)
     for sysctl in (spec.get("securityContext") or {}).get("sysctls") or ():
         name = _sysctl_to_dotted(sysctl.get("name") or "")
         problem = ""
         if not any(
-            _matches_sysctl_pattern(_sysctl_to_dotted(allowed), name) for allowed in (*SAFE_SYSCTLS, *unsafe)
+            _matches_sysctl_pattern(_sysctl_to_dotted(allowed_pattern), name)
+            for allowed_pattern in (*SAFE_SYSCTLS, *unsafe_sysctls)
         ):
             problem = "not allowlisted"
         elif spec.get("hostNetwork") and name.startswith("net."):
@@ -117,8 +118,8 @@ def _sysctl_to_dotted(name: str) -> str:
     return name.translate(str.maketrans("./", "/.")) if "/" in name.partition(".")[0] else name
 
 
-def _matches_sysctl_pattern(allowed: str, name: str) -> bool:
-    return name.startswith(allowed[:-1]) if allowed.endswith("*") else name == allowed
+def _matches_sysctl_pattern(allowed_pattern: str, name: str) -> bool:
+    return name.startswith(allowed_pattern[:-1]) if allowed_pattern.endswith("*") else name == allowed_pattern
 
 
 def _check_pod_os(pod: v1.Pod) -> Rejection | None:
@@ -176,27 +177,30 @@ def held_requests(pod: v1.Pod) -> dict[str, Fraction]:
     requests = resource_conversion.pod_requests(pod_util.without_dra_resources(pod))
     status = pod.get("status") or {}
     if any(condition["type"] == "PodResizeInProgress" for condition in status.get("conditions") or ()):
-        actuated = resource_conversion.parse_quantities((status.get("resources") or {}).get("requests"))
-        for name in actuated.keys() & {"cpu", "memory"}:
-            requests[name] = max(actuated[name], requests.get(name, Fraction(0)))
+        actuated_requests = resource_conversion.parse_quantities(
+            (status.get("resources") or {}).get("requests")
+        )
+        for name in actuated_requests.keys() & {"cpu", "memory"}:
+            requests[name] = max(actuated_requests[name], requests.get(name, Fraction(0)))
     return requests
 
 
 def _insufficient_resource_rejection(
-    name: str, requested: Fraction, used: Fraction, capacity: Fraction
+    name: str, requested_amount: Fraction, used_amount: Fraction, capacity: Fraction
 ) -> Rejection:
     scale = 1000 if name == "cpu" else 1
     numbers = (
-        f"requested: {int(requested * scale)}, used: {int(used * scale)}, capacity: {int(capacity * scale)}"
+        f"requested: {int(requested_amount * scale)}, used: "
+        f"{int(used_amount * scale)}, capacity: {int(capacity * scale)}"
     )
     return f"OutOf{name}", f"Node didn't have enough resource: {name}, {numbers}"
 
 
 def _check_host_port_conflicts(pod: v1.Pod, other_pods: Sequence[v1.Pod]) -> Rejection | None:
     used_ports = {port for other_pod in other_pods for port in _host_ports(other_pod)}
-    for protocol, address, number in _host_ports(pod):
+    for protocol, address, port_number in _host_ports(pod):
         for other_protocol, other_address, other_number in used_ports:
-            same_port = (protocol, number) == (other_protocol, other_number)
+            same_port = (protocol, port_number) == (other_protocol, other_number)
             if same_port and (address == other_address or "0.0.0.0" in (address, other_address)):
                 text = (
                     "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports"

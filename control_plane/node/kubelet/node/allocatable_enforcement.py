@@ -67,7 +67,7 @@ def reserved_cgroup_limits(
 ) -> resource_conversion.CgroupLimits:
     """Converts a reservation to cgroup limits. ``compressible`` limits only CPU, which kills no process."""
     amounts = {name: quantity.parse(text) for name, text in reservation.items()}
-    shares = (
+    cpu_shares = (
         resource_conversion.cpu_shares(resource_conversion.milli_value(amounts["cpu"]))
         if "cpu" in amounts
         else None
@@ -76,7 +76,7 @@ def reserved_cgroup_limits(
         resource_conversion.ceil_value(amounts[name]) if name in amounts and not compressible else None
         for name in ("memory", "pid")
     )
-    return resource_conversion.CgroupLimits(cpu_shares=shares, memory=memory, pids=pids)
+    return resource_conversion.CgroupLimits(cpu_shares=cpu_shares, memory=memory, pids=pids)
 
 
 async def limit_reserved_cgroups(
@@ -87,11 +87,13 @@ async def limit_reserved_cgroups(
     Raises: UsageError if a cgroup is missing or cannot be limited.
     """
     manager = manager.root_manager()
-    for kind, reservation, path in (
+    for reservation_type, reservation, path in (
         ("system", config.system_reserved, config.system_reserved_cgroup),
         ("kube", config.kube_reserved, config.kube_reserved_cgroup),
     ):
-        enforced_names = [name for name in config.enforce_node_allocatable if name.startswith(kind)]
+        enforced_names = [
+            name for name in config.enforce_node_allocatable if name.startswith(reservation_type)
+        ]
         if not enforced_names:
             continue
         name = manager.name_from_absolute_path(path)
@@ -103,10 +105,14 @@ async def limit_reserved_cgroups(
                 reserved_cgroup_limits(reservation, compressible=enforced_names[0].endswith("-compressible")),
             )
         except cgroups.CgroupError as error:
-            text = f'Failed to enforce {kind.title()} Reserved Cgroup Limits on "{path}": {error}'
+            text = f'Failed to enforce {reservation_type.title()} Reserved Cgroup Limits on "{path}": {error}'
             record("Warning", "FailedNodeAllocatableEnforcement", text)
             raise UsageError(f"kubelet: {text}") from error
-        record("Normal", "NodeAllocatableEnforced", f"Updated limits on {kind} reserved cgroup {path}")
+        record(
+            "Normal",
+            "NodeAllocatableEnforced",
+            f"Updated limits on {reservation_type} reserved cgroup {path}",
+        )
 
 
 async def enforce_kubepods_limits(

@@ -72,10 +72,10 @@ def encode_strings(*strings: str) -> bytes:
 def encode(kind: int, serial: int, fields: tuple[tuple[int, str, str | int], ...], body: bytes) -> bytes:
     """A complete message. ``fields`` of its header are given as code, type and value."""
     header_fields = {HeaderFields(code): value for code, _, value in fields}
-    head = bytes(
+    header_bytes = bytes(
         low_level.Header(Endianness.little, kind, 0, 1, len(body), serial, header_fields).serialise()
     )
-    return head + bytes(low_level.padding(len(head), 8)) + body
+    return header_bytes + bytes(low_level.padding(len(header_bytes), 8)) + body
 
 
 def encode_call(serial: int, target: Object, member: str, signature: str, body: bytes) -> bytes:
@@ -93,13 +93,13 @@ def decode(data: bytes) -> tuple[Message, int] | None:
     """The first message and its length; None while it is incomplete. Descriptors are left as indexes."""
     if len(data) < _FIXED_HEADER or len(data) < (length := low_level.calc_msg_size(data[:_FIXED_HEADER])):
         return None
-    parsed = low_level.Message.from_buffer(data[:length], fds=range(256))
-    fields = parsed.header.fields
+    parsed_message = low_level.Message.from_buffer(data[:length], fds=range(256))
+    fields = parsed_message.header.fields
     message = Message(
-        kind=parsed.header.message_type.value,
+        kind=parsed_message.header.message_type.value,
         member=fields.get(HeaderFields.member, ""),
         reply_to=fields.get(HeaderFields.reply_serial, 0),
-        values=parsed.body,
+        values=parsed_message.body,
         error=fields.get(HeaderFields.error_name, ""),
         broadcast=HeaderFields.destination not in fields,
     )
@@ -144,9 +144,9 @@ class Bus:
                 raise DBusError(f"{self._path}: {error.strerror}; {hint}") from error
             # BEGIN goes out before the response is awaited, as in systemd's own client. If systemd reads it
             # together with a short first call, that call stays in its buffer until more bytes arrive.
-            descriptors = b"" if self._is_direct else auth.NEGOTIATE_UNIX_FD
+            negotiate_fds = b"" if self._is_direct else auth.NEGOTIATE_UNIX_FD
             await loop.sock_sendall(
-                self._socket, b"\0" + auth.make_auth_external() + descriptors + auth.BEGIN
+                self._socket, b"\0" + auth.make_auth_external() + negotiate_fds + auth.BEGIN
             )
             await self._expect_auth_reply(b"OK")
             if not self._is_direct:
@@ -164,11 +164,11 @@ class Bus:
         except ConnectionError as error:
             raise DBusError(f"{operation}: {self._path} closed the connection") from error
 
-    async def _expect_auth_reply(self, expected: bytes) -> None:
+    async def _expect_auth_reply(self, expected_prefix: bytes) -> None:
         while b"\r\n" not in self._receive_buffer:
             await self._receive()
         line, _, self._receive_buffer = self._receive_buffer.partition(b"\r\n")
-        if not line.startswith(expected):
+        if not line.startswith(expected_prefix):
             raise DBusError(f"{self._path} refused the connection: {line.decode(errors='replace')}")
 
     async def call(self, target: Object, member: str, signature: str = "", body: bytes = b"") -> Message:
@@ -180,13 +180,13 @@ class Bus:
         request = encode_call(self._serial, target, member, signature, body)
         async with self._with_timeout(member):
             await asyncio.get_running_loop().sock_sendall(self._socket, request)
-            while (parsed := await self._next_message()).reply_to != self._serial:
+            while (parsed_message := await self._next_message()).reply_to != self._serial:
                 continue
-        if parsed.kind == ERROR:
-            error = DBusError(f"{member}: {parsed.first_string or parsed.error}")
-            error.name = parsed.error
+        if parsed_message.kind == ERROR:
+            error = DBusError(f"{member}: {parsed_message.first_string or parsed_message.error}")
+            error.name = parsed_message.error
             raise error
-        return parsed
+        return parsed_message
 
     def take_file_descriptor(self) -> int:
         """The file descriptor that came with the last reply. The caller closes it."""
@@ -202,9 +202,9 @@ class Bus:
             await self._next_message()
 
     async def _next_message(self) -> Message:
-        while (decoded := decode(self._receive_buffer)) is None:
+        while (decoded_message := decode(self._receive_buffer)) is None:
             await self._receive()
-        message, length = decoded
+        message, length = decoded_message
         self._receive_buffer = self._receive_buffer[length:]
         # Any local user can address a signal to us, and the bus does not check it against our match rules.
         if message.kind == SIGNAL and message.broadcast:
@@ -213,10 +213,10 @@ class Bus:
 
     async def _receive(self) -> None:
         loop = asyncio.get_running_loop()
-        readable = asyncio.Event()
-        loop.add_reader(self._socket, readable.set)
+        readable_event = asyncio.Event()
+        loop.add_reader(self._socket, readable_event.set)
         try:
-            await readable.wait()
+            await readable_event.wait()
         finally:
             loop.remove_reader(self._socket)
         data, descriptors, _, _ = socket.recv_fds(self._socket, 65536, 4)

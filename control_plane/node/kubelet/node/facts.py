@@ -97,8 +97,8 @@ class NodeFacts:
 
         Raises: UsageError.
         """
-        if excess := status.excess_reservation_message(self._build_status_input(())):
-            raise UsageError(f"kubelet: invalid Node Allocatable configuration. {excess}")
+        if excess_message := status.excess_reservation_message(self._build_status_input(())):
+            raise UsageError(f"kubelet: invalid Node Allocatable configuration. {excess_message}")
 
     def allocatable(self) -> dict[str, str]:
         return status.allocatable(self._build_status_input(()))

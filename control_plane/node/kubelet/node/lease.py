@@ -86,9 +86,9 @@ class LeaseController:
     def _renewed_lease(self, lease: meta.Object) -> meta.Object:
         spec = {**(lease.get("spec") or {}), "renewTime": meta.format_micro_time(self._clock.now())}
         spec["holderIdentity"], spec["leaseDurationSeconds"] = self._node_name, self._duration_seconds
-        updated = {**lease, "spec": spec}
+        updated_lease = {**lease, "spec": spec}
         uid = self._get_node_uid()
         if uid and not meta.owner_references(lease):
             reference = {"apiVersion": "v1", "kind": "Node", "name": self._node_name, "uid": uid}
-            updated = meta.with_metadata(updated, ownerReferences=[reference])
-        return updated
+            updated_lease = meta.with_metadata(updated_lease, ownerReferences=[reference])
+        return updated_lease

@@ -50,18 +50,18 @@ class Logind:
 
     async def allow(self, seconds: float) -> float:
         """Asks logind to wait this long. Returns how long it will: less, if another file overrides ours."""
-        if (longest := await self.max_inhibit_delay()) >= seconds:
-            return longest
+        if (max_delay := await self.max_inhibit_delay()) >= seconds:
+            return max_delay
         path = pathlib.Path(self._drop_in_path)
         path.parent.mkdir(parents=True, exist_ok=True)
         text = f"# Written by the kubelet\n[Login]\nInhibitDelayMaxSec={seconds:.0f}\n"
         atomic_write.write(path, text.encode(), mode=0o644)
         await systemd.Manager().send_sighup("systemd-logind.service")
         for _ in range(_TRIES):
-            if (longest := await self.max_inhibit_delay()) >= seconds:
+            if (max_delay := await self.max_inhibit_delay()) >= seconds:
                 break
             await self._clock.sleep(_PAUSE)
-        return longest
+        return max_delay
 
     async def acquire_inhibitor(self) -> None:
         """Takes an inhibitor lock, which delays shutdown until ``release_inhibitor``."""

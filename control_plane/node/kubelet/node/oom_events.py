@@ -41,13 +41,13 @@ class OomWatcher:
         except OSError as error:
             log.warning("OOM kills will not be reported: %s", error)
             return
-        loop, readable = asyncio.get_running_loop(), asyncio.Event()
+        loop, readable_event = asyncio.get_running_loop(), asyncio.Event()
         try:
             os.lseek(descriptor, 0, os.SEEK_END)
-            loop.add_reader(descriptor, readable.set)
+            loop.add_reader(descriptor, readable_event.set)
             while True:
-                await readable.wait()
-                readable.clear()
+                await readable_event.wait()
+                readable_event.clear()
                 self._read_kernel_log(descriptor)
         finally:
             loop.remove_reader(descriptor)
@@ -62,7 +62,7 @@ class OomWatcher:
             except BrokenPipeError:
                 # Unread records were overwritten. The next read returns the oldest remaining one.
                 continue
-            killed = parse_oom_victim(record)
-            if killed is not None:
-                text = f"System OOM encountered, victim process: {killed[0]}, pid: {killed[1]}"
+            oom_victim = parse_oom_victim(record)
+            if oom_victim is not None:
+                text = f"System OOM encountered, victim process: {oom_victim[0]}, pid: {oom_victim[1]}"
                 self._record_event("Warning", "SystemOOM", text)

@@ -21,22 +21,24 @@ def check_resize(
     """
     if problem:
         return "Infeasible", problem
-    shortage = check_resources(pod, other_pods, allocatable)
-    return ("Deferred", shortage[1]) if shortage is not None else None
+    rejection = check_resources(pod, other_pods, allocatable)
+    return ("Deferred", rejection[1]) if rejection is not None else None
 
 
 def swap_resize_problem(pod: v1.Pod, allocated: v1.Pod) -> str:
     """Objects to changing the memory request of a container that swaps, unless it restarts for that."""
     for container in (*pod_util.containers(pod), *pod_util.init_containers(pod)):
-        before = pod_util.find_container(allocated, container["name"]) or container
+        old_container = pod_util.find_container(allocated, container["name"]) or container
         requests = {
-            resource_conversion.container_requests(spec).get("memory") for spec in (before, container)
+            resource_conversion.container_requests(spec).get("memory") for spec in (old_container, container)
         }
-        restarts = any(
+        needs_restart = any(
             rule["resourceName"] == "memory" and rule["restartPolicy"] == "RestartContainer"
-            for rule in before.get("resizePolicy") or ()
+            for rule in old_container.get("resizePolicy") or ()
         )
-        swaps = swap.is_eligible_for_swap(pod, container) or swap.is_eligible_for_swap(allocated, before)
-        if len(requests) > 1 and swaps and not restarts:
+        uses_swap = swap.is_eligible_for_swap(pod, container) or swap.is_eligible_for_swap(
+            allocated, old_container
+        )
+        if len(requests) > 1 and uses_swap and not needs_restart:
             return "In-place resize of containers with swap is not supported."
     return ""

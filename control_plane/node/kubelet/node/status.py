@@ -120,22 +120,24 @@ def excess_reservation_message(inputs: NodeStatusInput) -> str:
 def allocatable(inputs: NodeStatusInput) -> dict[str, str]:
     """Capacity less what is reserved for the system, the kubelet and hard eviction; never below 0."""
     result = {}
-    pages = sum(inputs.machine.huge_pages.values())
+    huge_page_bytes = sum(inputs.machine.huge_pages.values())
     for name, amount in capacity(inputs).items():
-        reserved = inputs.reserved.get(name)
-        if name == "memory" and pages:
+        reserved_amount = inputs.reserved.get(name)
+        if name == "memory" and huge_page_bytes:
             # Huge pages are unavailable as regular memory, even when unused.
-            reserved = str(math.ceil(quantity.parse(reserved or "0")) + pages)
-        if reserved is None:
+            reserved_amount = str(math.ceil(quantity.parse(reserved_amount or "0")) + huge_page_bytes)
+        if reserved_amount is None:
             result[name] = amount
             continue
-        remaining = max(quantity.parse("0"), quantity.parse(amount) - quantity.parse(reserved))
+        remaining_amount = max(quantity.parse("0"), quantity.parse(amount) - quantity.parse(reserved_amount))
         result[name] = (
-            f"{int(remaining * 1000)}m" if name == "cpu" and remaining * 1000 % 1000 else str(int(remaining))
+            f"{int(remaining_amount * 1000)}m"
+            if name == "cpu" and remaining_amount * 1000 % 1000
+            else str(int(remaining_amount))
         )
-        if name == "memory" and int(remaining) % 1024 == 0:
-            result[name] = f"{int(remaining) // 1024}Ki"
-    return result | {name: str(healthy) for name, (_, healthy) in inputs.devices.items()}
+        if name == "memory" and int(remaining_amount) % 1024 == 0:
+            result[name] = f"{int(remaining_amount) // 1024}Ki"
+    return result | {name: str(healthy_count) for name, (_, healthy_count) in inputs.devices.items()}
 
 
 def build_node_status(inputs: NodeStatusInput) -> v1.NodeStatus:
@@ -193,19 +195,19 @@ def build_runtime_handlers(
 
 
 def conditions(inputs: NodeStatusInput) -> list[v1.NodeCondition]:
-    desired: list[v1.NodeCondition] = []
-    for kind, pressure_reason, ok_reason, _ in _PRESSURES:
-        under_pressure = inputs.pressure.get(kind, False)
-        desired.append(
+    desired_conditions: list[v1.NodeCondition] = []
+    for condition_type, pressure_reason, ok_reason, _ in _PRESSURES:
+        under_pressure = inputs.pressure.get(condition_type, False)
+        desired_conditions.append(
             {
-                "type": kind,
+                "type": condition_type,
                 "status": "True" if under_pressure else "False",
                 "reason": pressure_reason if under_pressure else ok_reason,
-                "message": _PRESSURE_TEXT[kind][0 if under_pressure else 1],
+                "message": _PRESSURE_TEXT[condition_type][0 if under_pressure else 1],
             }
         )
     problems = list(inputs.ready_problems)
-    desired.append(
+    desired_conditions.append(
         {
             "type": "Ready",
             "status": "False" if problems else "True",
@@ -213,17 +215,19 @@ def conditions(inputs: NodeStatusInput) -> list[v1.NodeCondition]:
             "message": _problem_text(problems) if problems else "kubelet is posting ready status",
         }
     )
-    stamp = meta.format_time(inputs.now)
-    previous = {condition["type"]: condition for condition in inputs.old_conditions}
+    timestamp = meta.format_time(inputs.now)
+    previous_conditions = {condition["type"]: condition for condition in inputs.old_conditions}
     result: list[v1.NodeCondition] = []
-    for condition in desired:
-        before = previous.pop(condition["type"], None)
-        unchanged = before is not None and before.get("status") == condition["status"]
+    for condition in desired_conditions:
+        old_condition = previous_conditions.pop(condition["type"], None)
+        is_unchanged = old_condition is not None and old_condition.get("status") == condition["status"]
         transition_time = (
-            before.get("lastTransitionTime") or stamp if unchanged and before is not None else stamp
+            old_condition.get("lastTransitionTime") or timestamp
+            if is_unchanged and old_condition is not None
+            else timestamp
         )
-        result.append({**condition, "lastHeartbeatTime": stamp, "lastTransitionTime": transition_time})
-    return [*previous.values(), *result]
+        result.append({**condition, "lastHeartbeatTime": timestamp, "lastTransitionTime": transition_time})
+    return [*previous_conditions.values(), *result]
 
 
 def _problem_text(problems: Sequence[str]) -> str:
@@ -269,7 +273,7 @@ def build_node_object(
     annotations: Mapping[str, str],
 ) -> v1.Node:
     """Builds the Node object to register."""
-    base = default_labels(inputs.machine, inputs.hostname)
+    base_labels = default_labels(inputs.machine, inputs.hostname)
     all_taints = [taint.copy() for taint in taints]
     if inputs.external_cloud:
         all_taints.append(
@@ -281,7 +285,7 @@ def build_node_object(
     node: v1.Node = {
         "apiVersion": "v1",
         "kind": "Node",
-        "metadata": {"name": inputs.name, "labels": {**base, **labels}},
+        "metadata": {"name": inputs.name, "labels": {**base_labels, **labels}},
         "spec": spec,
         "status": build_node_status(inputs),
     }

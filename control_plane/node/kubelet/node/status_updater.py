@@ -113,10 +113,10 @@ class NodeStatusUpdater:
         )
         if marked_unknown or node_status.extended_resources(old) != node_status.extended_resources(new):
             self._status_changed_event.set()
-        unschedulable = bool((new.get("spec") or {}).get("unschedulable"))
-        if unschedulable != self._unschedulable:
-            self._unschedulable = unschedulable
-            reason = "NodeNotSchedulable" if unschedulable else "NodeSchedulable"
+        is_unschedulable = bool((new.get("spec") or {}).get("unschedulable"))
+        if is_unschedulable != self._unschedulable:
+            self._unschedulable = is_unschedulable
+            reason = "NodeNotSchedulable" if is_unschedulable else "NodeSchedulable"
             self._record_event("Normal", reason, f"Node {self._node_name} status is now: {reason}")
 
     def on_delete(self, _: v1.Node) -> None:
@@ -204,12 +204,14 @@ class NodeStatusUpdater:
         """Takes over what others have written since the last update, such as an Unknown Ready condition."""
         if _resource_version_of(self._watched_node) <= _resource_version_of(self._stored_node):
             return
-        before, now = (
+        old_status, new_status = (
             cast("dict[str, Any]", node.get("status") or {})
             for node in (self._stored_node, self._watched_node)
         )
         differences = {
-            key: now.get(key) for key in before.keys() | now.keys() if before.get(key) != now.get(key)
+            key: new_status.get(key)
+            for key in old_status.keys() | new_status.keys()
+            if old_status.get(key) != new_status.get(key)
         }
         self._stored_node, self._last_status = (
             self._watched_node,
@@ -244,13 +246,13 @@ class NodeStatusUpdater:
         }
         for section in ("capacity", "allocatable"):
             # Remove a deleted extended resource from both capacity and allocatable.
-            removed = (
+            removed_keys = (
                 self._last_status[section].keys() - new_status[section].keys()
                 if self._last_status.get(section)
                 else ()
             )
-            if removed:
-                patch[section] = {**new_status[section], **dict.fromkeys(removed)}
+            if removed_keys:
+                patch[section] = {**new_status[section], **dict.fromkeys(removed_keys)}
         if "addresses" in patch:
             patch["addresses"] = [*patch["addresses"], {"$patch": "replace"}]
         if "swap" in (self._last_status.get("nodeInfo") or {}) and "swap" not in new_status["nodeInfo"]:
@@ -285,10 +287,12 @@ def transition_events(name: str, before: v1.NodeStatus, now: v1.NodeStatus) -> l
     boot_id, old_boot_id = now["nodeInfo"]["bootID"], (before.get("nodeInfo") or {}).get("bootID")
     if old_boot_id and old_boot_id != boot_id:
         events.append(("Warning", "Rebooted", f"Node {name} has been rebooted, boot id: {boot_id}"))
-    old = {condition["type"]: condition.get("status") for condition in before.get("conditions") or ()}
+    old_statuses = {
+        condition["type"]: condition.get("status") for condition in before.get("conditions") or ()
+    }
     for condition in now["conditions"]:
         reason = _EVENTS.get((condition["type"], condition["status"]))
-        if reason and old.get(condition["type"]) != condition["status"]:
+        if reason and old_statuses.get(condition["type"]) != condition["status"]:
             events.append(("Normal", reason, f"Node {name} status is now: {reason}"))
     return events
 
@@ -301,5 +305,7 @@ def _kubelet_annotations(provided_ips: Sequence[str]) -> dict[str, str | None]:
     }
 
 
-def _changed_entries(desired: Mapping[str, str | None], current: Mapping[str, str]) -> dict[str, str | None]:
-    return {key: value for key, value in desired.items() if current.get(key) != value}
+def _changed_entries(
+    desired_entries: Mapping[str, str | None], current_entries: Mapping[str, str]
+) -> dict[str, str | None]:
+    return {key: value for key, value in desired_entries.items() if current_entries.get(key) != value}

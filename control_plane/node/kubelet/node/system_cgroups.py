@@ -61,10 +61,10 @@ class SystemCgroups:
         """
         if self._system_cgroup:
             for _ in range(_ROUNDS):
-                loose = self._root_cgroup_user_pids()
-                if not loose:
+                root_pids = self._root_cgroup_user_pids()
+                if not root_pids:
                     break
-                await self._ensure_cgroup_and_move(self._system_cgroup, loose)
+                await self._ensure_cgroup_and_move(self._system_cgroup, root_pids)
         if self._kubelet_cgroup:
             await self._ensure_cgroup_and_move(self._kubelet_cgroup, [os.getpid()])
 
@@ -90,8 +90,14 @@ class SystemCgroups:
         await self._cgroup_manager.ensure(name, resource_conversion.CgroupLimits())
         directories = self._cgroup_manager.cgroup_directories(name)
         if not self._cgroup_manager.v2:
-            mounted = [os.path.join(self._cgroupfs_root, controller) for controller in _V1_CONTROLLERS]
-            directories = [os.path.join(base, *name) for base in mounted if os.path.isdir(base)]
+            controller_paths = [
+                os.path.join(self._cgroupfs_root, controller) for controller in _V1_CONTROLLERS
+            ]
+            directories = [
+                os.path.join(mount_path, *name)
+                for mount_path in controller_paths
+                if os.path.isdir(mount_path)
+            ]
         for directory in directories:
             _move_pids(pids, directory)
 

@@ -66,10 +66,10 @@ class Manager:
         """Starts the slice, or changes its limits if it exists."""
         if self._started_slices.get(name) == properties:
             return
-        created = await self._call(
+        was_created = await self._call(
             "StartTransientUnit", _START, start_transient_unit_body(name, properties), "UnitExists"
         )
-        if not created and properties:
+        if not was_created and properties:
             await self._call("SetUnitProperties", _SET, set_unit_properties_body(name, properties))
         self._started_slices[name] = dict(properties)
 
@@ -81,14 +81,14 @@ class Manager:
         """Makes a unit's processes reload their configuration."""
         await self._call("KillUnit", "ssi", dbus.encode_arguments("ssi", unit, "all", int(signal.SIGHUP)))
 
-    async def _call(self, member: str, signature: str, body: bytes, tolerated: str = "") -> bool:
-        """Returns False if systemd responds with the error ``tolerated``."""
+    async def _call(self, member: str, signature: str, body: bytes, tolerated_error: str = "") -> bool:
+        """Returns False if systemd responds with the error ``tolerated_error``."""
         with contextlib.closing(dbus.Bus(self._socket_path, direct=True)) as connection:
             try:
                 await connection.open()
                 await connection.call(_MANAGER, member, signature, body)
             except dbus.DBusError as error:
-                if error.name != f"{_MANAGER.destination}.{tolerated}":
+                if error.name != f"{_MANAGER.destination}.{tolerated_error}":
                     raise SystemdError(f"systemd: {error}") from error
                 return False
         return True

@@ -71,14 +71,17 @@ class PodManager:
         if not pod_util.is_mirror(pod):
             worker = self._workers.get(meta.uid_of(pod))
             first_seen = meta.annotations_of(worker.pod).get(pod_util.CONFIG_SEEN) if worker else None
-            local = {
+            local_annotations = {
                 pod_util.CONFIG_SOURCE: "api",
                 pod_util.CONFIG_SEEN: first_seen
                 or self._pod_services.clock.now().strftime(pod_util.SEEN_FORMAT),
             }
             pod = {
                 **pod,
-                "metadata": {**pod["metadata"], "annotations": {**meta.annotations_of(pod), **local}},
+                "metadata": {
+                    **pod["metadata"],
+                    "annotations": {**meta.annotations_of(pod), **local_annotations},
+                },
             }
         self.on_add(pod)
 
@@ -222,7 +225,7 @@ class PodManager:
 
     # ---- housekeeping
     async def run(self) -> None:
-        rounds = itertools.count(1)
+        round_counter = itertools.count(1)
         while True:
             await self._pod_services.clock.sleep(HOUSEKEEPING_SECONDS)
             if not self._workers.sources_ready():
@@ -232,7 +235,7 @@ class PodManager:
             self._update_gauges()
             try:
                 await self._run_housekeeping()
-                if next(rounds) % _LOG_CLEANUP_ROUNDS == 0:
+                if next(round_counter) % _LOG_CLEANUP_ROUNDS == 0:
                     self._remove_orphaned_logs()
             except (OSError, cgroups.CgroupError) as error:
                 log.info("pod cleanup will be retried: %s", error)
@@ -251,7 +254,7 @@ class PodManager:
     def _update_gauges(self) -> None:
         """Updates the pod, container and volume gauges."""
         pods = self._pod_services.runtime_cache.all()
-        metrics.RUNNING_PODS.set(sum(any(box.ready for box in pod.sandboxes) for pod in pods))
+        metrics.RUNNING_PODS.set(sum(any(sandbox.ready for sandbox in pod.sandboxes) for pod in pods))
         states = Counter(container.state for pod in pods for container in pod.containers)
         for container_state in state.State:
             metrics.RUNNING_CONTAINERS.labels(str(container_state)).set(states[container_state])

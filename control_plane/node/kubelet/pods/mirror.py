@@ -57,10 +57,10 @@ class MirrorClient:
         """Creates the mirror pod or replaces an outdated one. The next sync retries a failure."""
         if self._client is None or not self._node_uid or self.get_mirror(pod) is not None:
             return
-        stale = self._mirror_pods.get(pod_util.pod_full_name(pod))
+        stale_mirror = self._mirror_pods.get(pod_util.pod_full_name(pod))
         try:
-            if stale is not None:
-                await self.delete(stale)
+            if stale_mirror is not None:
+                await self.delete(stale_mirror)
             if meta.is_deleting(self._get_node() or {}):
                 return  # The Node would wait for its new dependent to be deleted.
             annotations = dict(meta.annotations_of(pod))

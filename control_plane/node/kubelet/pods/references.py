@@ -87,9 +87,9 @@ class References:
         """See ``Projections.texts``. Raises VolumeError."""
         if self._projections is not None:
             return await self._projections.projected_files(pod, volume, index, part)
-        for kind in _PROJECTED:
-            if part.get(kind):
-                raise payload.VolumeError(f"{kind} cannot be projected: {_NO_API}")
+        for source_type in _PROJECTED:
+            if part.get(source_type):
+                raise payload.VolumeError(f"{source_type} cannot be projected: {_NO_API}")
         return None
 
     async def claim(self, pod: v1.Pod, name: str) -> tuple[meta.Object, meta.Object]:
@@ -105,10 +105,10 @@ class References:
             if meta.is_deleting(claim) and _IN_USE not in (meta.metadata(claim).get("finalizers") or ()):
                 # Without the protection finalizer, the volume can be deleted at any time.
                 raise payload.VolumeError(f'persistentvolumeclaim "{name}" is being deleted')
-            bound = (claim.get("spec") or {}).get("volumeName") or ""
-            if not bound or (claim.get("status") or {}).get("phase") != "Bound":
+            bound_pv_name = (claim.get("spec") or {}).get("volumeName") or ""
+            if not bound_pv_name or (claim.get("status") or {}).get("phase") != "Bound":
                 raise payload.VolumeError(f'persistentvolumeclaim "{name}" is not bound')
-            volume = await self._client.get(resources.PERSISTENT_VOLUMES, bound)
+            volume = await self._client.get(resources.PERSISTENT_VOLUMES, bound_pv_name)
             _check_claim_reference(volume, claim)
         except errors.StatusError as error:
             raise payload.VolumeError(str(error)) from error

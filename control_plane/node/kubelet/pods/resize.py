@@ -67,9 +67,10 @@ def _resources_from_status(pod: v1.Pod) -> Resources:
         spec_resources, resources[POD] = resources[POD], {}
         for section in ("requests", "limits"):
             if section in spec_resources:
-                reported = pod_resources.get(section) or {}
+                reported_amounts = pod_resources.get(section) or {}
                 resources[POD][section] = {
-                    name: reported.get(name, amount) for name, amount in spec_resources[section].items()
+                    name: reported_amounts.get(name, amount)
+                    for name, amount in spec_resources[section].items()
                 }
     return resources
 
@@ -106,21 +107,23 @@ def needs_restart(
 ) -> bool:
     """Whether the resizePolicy requires a restart for a changed resource."""
     old, new = _parse_amounts(before), _parse_amounts(after)
-    changed = {
+    changed_resources = {
         name
         for section, name in old.keys() | new.keys()
         if old.get((section, name)) != new.get((section, name))
     }
     return any(
-        rule["resourceName"] in changed and rule["restartPolicy"] == "RestartContainer"
+        rule["resourceName"] in changed_resources and rule["restartPolicy"] == "RestartContainer"
         for rule in container.get("resizePolicy") or ()
     )
 
 
 def _effective_resources(
-    of_pod: v1.ResourceRequirements, container_resources: v1.ResourceRequirements
+    pod_resources: v1.ResourceRequirements, container_resources: v1.ResourceRequirements
 ) -> v1.ResourceRequirements:
-    return resource_conversion.effective_resources({"spec": {"resources": of_pod}}, container_resources)
+    return resource_conversion.effective_resources(
+        {"spec": {"resources": pod_resources}}, container_resources
+    )
 
 
 def resize_event_message(pod: v1.Pod, outcome: str, generation: int, error: str = "") -> str:
@@ -162,10 +165,10 @@ class Allocation:
         self.resize_error = ""
 
     def _has_new_desired_resources(self, pod: v1.Pod) -> bool:
-        desired = resources_of(pod)
+        desired_resources = resources_of(pod)
         return any(
-            not are_resources_equal(desired[name], self._checkpoint.allocated.get(name, {}))
-            for name in desired
+            not are_resources_equal(desired_resources[name], self._checkpoint.allocated.get(name, {}))
+            for name in desired_resources
         )
 
     def allocate_desired(self, pod: v1.Pod, fits: Fits) -> v1.Pod:
@@ -189,12 +192,13 @@ class Allocation:
 
     @property
     def is_in_progress(self) -> bool:
-        allocated, actuated = self._checkpoint.allocated, self._checkpoint.actuated
+        allocated_resources, actuated_resources = self._checkpoint.allocated, self._checkpoint.actuated
         # After an error, the pod's cgroup may still be waiting although all containers are resized.
-        differs = (
-            not are_resources_equal(desired, actuated.get(name, {})) for name, desired in allocated.items()
+        differences = (
+            not are_resources_equal(desired_resources, actuated_resources.get(name, {}))
+            for name, desired_resources in allocated_resources.items()
         )
-        return bool(self.resize_error) or any(differs)
+        return bool(self.resize_error) or any(differences)
 
     def pod_with_actuated_resources(self, pod: v1.Pod) -> v1.Pod | None:
         """Returns the pod with its actuated resources while a resize is in progress."""
@@ -211,38 +215,42 @@ class Allocation:
 
         Containers that shrink come first, so that they make room for those that grow.
         """
-        shrinking: dict[str, v1.Container] = {}
-        growing: dict[str, v1.Container] = {}
+        shrinking_containers: dict[str, v1.Container] = {}
+        growing_containers: dict[str, v1.Container] = {}
         restart = {}
         for container in (*pod_util.containers(pod), *pod_util.init_containers(pod)):
             name = container["name"]
-            after = _effective_resources(
+            new_resources = _effective_resources(
                 self._checkpoint.allocated[POD], self._checkpoint.allocated.get(name, {})
             )
-            bound = self._checkpoint.bounds.get(name, self._checkpoint.actuated[POD])
-            before = _effective_resources(bound, self._checkpoint.actuated.get(name, {}))
+            pod_bounds = self._checkpoint.bounds.get(name, self._checkpoint.actuated[POD])
+            old_resources = _effective_resources(pod_bounds, self._checkpoint.actuated.get(name, {}))
             status = runtime.find(name)
             if (
-                are_resources_equal(after, before)
+                are_resources_equal(new_resources, old_resources)
                 or status is None
                 or status.state is not state.State.RUNNING
             ):
                 continue
-            if needs_restart(container, before, after):
+            if needs_restart(container, old_resources, new_resources):
                 restart[status.id] = name
             else:
                 limits = [
                     (_limit_or_infinity(requirements, "memory"), _limit_or_infinity(requirements, "cpu"))
-                    for requirements in (after, before)
+                    for requirements in (new_resources, old_resources)
                 ]
-                (shrinking if limits[0] < limits[1] else growing)[status.id] = container
-        return shrinking | growing, restart
+                (shrinking_containers if limits[0] < limits[1] else growing_containers)[status.id] = container
+        return shrinking_containers | growing_containers, restart
 
     def mark_stopped_as_actuated(self, runtime: state.PodRuntimeStatus) -> None:
         """Marks stopped containers as resized, because their next instance gets the allocated resources."""
         statuses = {name: runtime.find(name) for name in self._checkpoint.allocated if name != POD}
         self.mark_actuated(
-            *(name for name, last in statuses.items() if not last or last.state is state.State.EXITED)
+            *(
+                name
+                for name, last_status in statuses.items()
+                if not last_status or last_status.state is state.State.EXITED
+            )
         )
 
     def mark_actuated(self, *names: str) -> None:
@@ -251,8 +259,10 @@ class Allocation:
             name: self._checkpoint.allocated[name] for name in names if name in self._checkpoint.allocated
         }
         bounds = {**self._checkpoint.bounds, **dict.fromkeys(updates, self._checkpoint.allocated[POD])}
-        actuated = {**self._checkpoint.actuated, **updates}
-        self._checkpoint = msgspec.structs.replace(self._checkpoint, actuated=actuated, bounds=bounds)
+        actuated_resources = {**self._checkpoint.actuated, **updates}
+        self._checkpoint = msgspec.structs.replace(
+            self._checkpoint, actuated=actuated_resources, bounds=bounds
+        )
 
     def mark_complete(self) -> None:
         """Marks the resize as complete. Containers that start later get the allocated resources."""

@@ -28,15 +28,17 @@ class Resizer:
 
     def allocate_desired(self, desired: v1.Pod) -> v1.Pod:
         """Takes the latest version of the pod, and allocates its resize if that fits."""
-        before = self._allocation.pending_rejection, self._allocation.allocated_generation
+        old_state = self._allocation.pending_rejection, self._allocation.allocated_generation
         pod = self._allocation.allocate_desired(desired, self._pod_services.check_resize_fits)
-        pending = self._allocation.pending_rejection
-        if pending is not None and pending != before[0]:
+        pending_rejection = self._allocation.pending_rejection
+        if pending_rejection is not None and pending_rejection != old_state[0]:
             generation = meta.metadata(pod).get("generation") or 0
-            text = resize.resize_event_message(desired, pending[0], generation, pending[1])
-            self._pod_services.record_event(pod, "Warning", f"Resize{pending[0]}", text, "")
+            text = resize.resize_event_message(
+                desired, pending_rejection[0], generation, pending_rejection[1]
+            )
+            self._pod_services.record_event(pod, "Warning", f"Resize{pending_rejection[0]}", text, "")
         if self._allocation.is_in_progress and (
-            not self._resizing or self._allocation.allocated_generation != before[1]
+            not self._resizing or self._allocation.allocated_generation != old_state[1]
         ):
             self._resizing = True
             text = resize.resize_event_message(pod, "started", self._allocation.allocated_generation)

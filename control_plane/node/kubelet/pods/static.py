@@ -145,9 +145,9 @@ def _referenced_api_resource(pod: v1.Pod) -> str:
         return "resourceclaims"
     for volume in spec.get("volumes") or ():
         parts = (volume.get("projected") or {}).get("sources") or ()
-        for kind in (*volume, *(kind for projection in parts for kind in projection)):
-            if kind in _FROM_API:
-                return _FROM_API[kind]
+        for source_type in (*volume, *(source_type for projection in parts for source_type in projection)):
+            if source_type in _FROM_API:
+                return _FROM_API[source_type]
     return ""
 
 
@@ -203,27 +203,30 @@ class DirectorySource:
         except OSError as error:
             log.error("cannot read static pod directory %s: %s", self._directory, error)
             return
-        current: dict[str, tuple[tuple[float, int], v1.Pod]] = {}
+        current_pods: dict[str, tuple[tuple[float, int], v1.Pod]] = {}
         for path in paths:
             if not os.path.isfile(path):
                 continue
-            cached = self._pods_by_file.get(path)
+            cached_entry = self._pods_by_file.get(path)
             try:
                 file_stat = os.stat(path)
-                stamp = (file_stat.st_mtime, file_stat.st_size)
-                if cached is not None and cached[0] == stamp:
-                    current[path] = cached
+                file_stamp = (file_stat.st_mtime, file_stat.st_size)
+                if cached_entry is not None and cached_entry[0] == file_stamp:
+                    current_pods[path] = cached_entry
                     continue
                 with open(path, "rb") as stream:
-                    current[path] = (stamp, build_static_pod(load(stream.read()), path, self._node_name))
+                    current_pods[path] = (
+                        file_stamp,
+                        build_static_pod(load(stream.read()), path, self._node_name),
+                    )
             except (OSError, ManifestError) as error:
                 log.error("cannot use static pod manifest %s: %s", path, error)
-                if cached is not None:
-                    current[path] = cached
-        by_name = {pod_util.pod_full_name(pod): (path, pod) for path, (_, pod) in current.items()}
-        for path, (_, pod) in current.items() if current != self._pods_by_file else ():
-            if (winner := by_name[pod_util.pod_full_name(pod)][0]) != path:
-                log.warning("ignoring static pod manifest %s: %s defines the same pod", path, winner)
-        self._pods_by_file = current
+                if cached_entry is not None:
+                    current_pods[path] = cached_entry
+        by_name = {pod_util.pod_full_name(pod): (path, pod) for path, (_, pod) in current_pods.items()}
+        for path, (_, pod) in current_pods.items() if current_pods != self._pods_by_file else ():
+            if (first_path := by_name[pod_util.pod_full_name(pod)][0]) != path:
+                log.warning("ignoring static pod manifest %s: %s defines the same pod", path, first_path)
+        self._pods_by_file = current_pods
         on_pods({meta.uid_of(pod): pod for _, pod in by_name.values()})
         self.has_synced = True

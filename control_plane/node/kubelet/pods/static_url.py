@@ -112,17 +112,17 @@ class UrlSource:
 
         Raises: OSError, ValueError.
         """
-        first = url = urlsplit(self._url)
-        headers = _build_headers(first, self._configured_headers)
+        first_url = url = urlsplit(self._url)
+        headers = _build_headers(first_url, self._configured_headers)
         for _ in range(_MAX_REQUESTS):
             if url.scheme not in ("http", "https") or not url.hostname:
                 raise ValueError(f"{_redact_url(url.geturl())!r} is not an http or https URL")
             tls = self._tls_context if url.scheme == "https" else None
             target = quote((url.path or "/") + (f"?{url.query}" if url.query else ""), safe=_TARGET)
-            trusted = url.hostname == first.hostname and url.scheme in (first.scheme, "https")
+            is_same_host = url.hostname == first_url.hostname and url.scheme in (first_url.scheme, "https")
             pool = client.Pool(url.hostname, url.port or (443 if tls else 80), tls)
             with contextlib.closing(pool):
-                async with pool.exchange("GET", target, headers if trusted else ()) as response:
+                async with pool.exchange("GET", target, headers if is_same_host else ()) as response:
                     location = response.headers.get("Location", "")
                     if response.status not in _REDIRECTED or not location:
                         return await _read_body(response)
@@ -130,9 +130,9 @@ class UrlSource:
         raise ValueError(f"stopped after {_MAX_REQUESTS} redirects")
 
 
-def _build_headers(url: SplitResult, configured: Mapping[str, Sequence[str]]) -> Headers:
+def _build_headers(url: SplitResult, configured_headers: Mapping[str, Sequence[str]]) -> Headers:
     """Builds the request headers as UTF-8 bytes in Latin-1 strings, which the client sends unchanged."""
-    pairs = [(name, value) for name, values in configured.items() for value in values]
+    pairs = [(name, value) for name, values in configured_headers.items() for value in values]
     if url.username is not None and not any(name.lower() == "authorization" for name, _ in pairs):
         userinfo = f"{unquote(url.username)}:{unquote(url.password or '')}"
         pairs.append(("Authorization", f"Basic {base64.b64encode(userinfo.encode()).decode()}"))

@@ -79,13 +79,15 @@ def _validate_container(
         if not mount.get("mountPath"):
             field_errors.append(errors.field_required(f"{field_path}.mountPath"))
     for index, port in enumerate(container.get("ports") or ()):
-        for field, number in (
+        for field, port_number in (
             ("containerPort", port.get("containerPort")),
             ("hostPort", port.get("hostPort")),
         ):
             field_path = f"{path}.ports[{index}].{field}"
-            if number:
-                problems = validation_names.is_port_number(number)
-                field_errors += [errors.field_invalid(field_path, number, problem) for problem in problems]
+            if port_number:
+                problems = validation_names.is_port_number(port_number)
+                field_errors += [
+                    errors.field_invalid(field_path, port_number, problem) for problem in problems
+                ]
             elif field == "containerPort":
                 field_errors.append(errors.field_required(field_path))

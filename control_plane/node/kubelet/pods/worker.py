@@ -106,10 +106,12 @@ class PodWorker:
     ) -> None:
         """Terminates the pod because it was deleted, ``removed`` from its source or failed by the node."""
         spec_grace = pod_util.spec_of(self.pod).get("terminationGracePeriodSeconds", 30)
-        current = self._grace_seconds or (None if self.state == PodWorkerState.SYNC_POD else spec_grace)
+        current_grace = self._grace_seconds or (None if self.state == PodWorkerState.SYNC_POD else spec_grace)
         # Even a forced deletion leaves a second for preStop hooks.
-        grace_seconds = max(int((spec_grace if current is None else current) if grace is None else grace), 1)
-        is_shorter = current is None or grace_seconds < current
+        grace_seconds = max(
+            int((spec_grace if current_grace is None else current_grace) if grace is None else grace), 1
+        )
+        is_shorter = current_grace is None or grace_seconds < current_grace
         if is_shorter:
             self._grace_seconds = grace_seconds
         self.removed = self.removed or removed
@@ -150,14 +152,14 @@ class PodWorker:
     # ---- lifecycle
     async def run(self) -> None:
         while not self._termination_requested:
-            pause = await self._run_cancellable_step(self._sync_pod())
+            pause_seconds = await self._run_cancellable_step(self._sync_pod())
             if self.state != PodWorkerState.SYNC_POD:
                 break
-            await self._sleep_until_woken(pause)
+            await self._sleep_until_woken(pause_seconds)
         self.state, self._failure_count = PodWorkerState.TERMINATING_POD, 0
-        while (pause := await self._run_cancellable_step(self._sync_terminating_pod())) is not None:
+        while (pause_seconds := await self._run_cancellable_step(self._sync_terminating_pod())) is not None:
             log.info("%s: still killing the pod", pod_util.format_pod(self.pod))
-            await self._sleep_until_woken(pause)
+            await self._sleep_until_woken(pause_seconds)
         self.state = PodWorkerState.TERMINATED_POD
         self.stopped_event.set()
         await self._retry_until_success(self._release_resources)
@@ -175,9 +177,9 @@ class PodWorker:
             await self._sleep_until_woken(None)
         self.state = PodWorkerState.FINISHED
 
-    async def _run_cancellable_step(self, work: Coroutine[Any, Any, float | None]) -> float | None:
+    async def _run_cancellable_step(self, operation: Coroutine[Any, Any, float | None]) -> float | None:
         """Runs a step that ``request_termination`` can cancel. Returns the seconds until the next step."""
-        task = asyncio.ensure_future(work)
+        task = asyncio.ensure_future(operation)
         self._wake_event.clear()
         self._step_task = task
         try:
@@ -211,12 +213,12 @@ class PodWorker:
             return
         self._wake_event.clear()
 
-    async def _retry_until_success(self, work: Callable[[], Awaitable[None]]) -> None:
+    async def _retry_until_success(self, operation: Callable[[], Awaitable[None]]) -> None:
         """Retries a cleanup step after any error, because giving up would leave the pod stuck."""
         delays = exponential_delays(_INITIAL_RETRY_SECONDS, _MAX_RETRY)
         while True:
             try:
-                await work()
+                await operation()
                 return
             except (client.RuntimeCallError, cgroups.CgroupError, VolumeError, ClaimError, OSError) as error:
                 log.warning("%s: cannot clean up: %s", pod_util.format_pod(self.pod), error)
@@ -258,12 +260,12 @@ class PodWorker:
             self._failure_count = 0
         if self.state == PodWorkerState.SYNC_POD:
             self._publish_status()
-        resync = services.sync_seconds * random.uniform(1.0, 1.5)
+        resync_seconds = services.sync_seconds * random.uniform(1.0, 1.5)
         deadline = self._seconds_to_deadline(services.status_manager.get(self.pod))
         # An expired deadline needs no timer: this sync could not enforce it, and the retry will.
         return min(
             seconds
-            for seconds in (resync, retry, deadline if deadline and deadline > 0 else None)
+            for seconds in (resync_seconds, retry, deadline if deadline and deadline > 0 else None)
             if seconds is not None
         )
 
@@ -311,9 +313,9 @@ class PodWorker:
         while not self._stop_if_finished():
             runtime = services.runtime_cache.get(self.uid)
             services.probe_manager.reconcile(pod, runtime)
-            resized = await self._resizer.actuate_resize(pod, runtime)
+            to_restart = await self._resizer.actuate_resize(pod, runtime)
             health = pod_actions.ProbeResults(
-                services.probe_manager.liveness_results, services.probe_manager.startup_results, resized
+                services.probe_manager.liveness_results, services.probe_manager.startup_results, to_restart
             )
             plan = pod_actions.compute_pod_actions(pod, runtime, health)
             if plan.is_empty:
@@ -326,7 +328,7 @@ class PodWorker:
             for name in (*plan.ephemeral_to_start, *plan.init_to_start, *plan.to_start):
                 self._waiting_reasons.pop(name, None)
             self._waiting_reasons |= outcome.waiting
-            self._allocation.mark_actuated(*resized.values())
+            self._allocation.mark_actuated(*to_restart.values())
             services.probe_manager.reconcile(pod, services.runtime_cache.get(self.uid))
             self._publish_status()
             if plan.kill_pod and not plan.create_sandbox:
@@ -410,30 +412,30 @@ class PodWorker:
         limit = pod_util.spec_of(self.pod).get("activeDeadlineSeconds")
         if limit is None or not status.get("startTime"):
             return None
-        started = meta.parse_time(status["startTime"])
-        return float(limit) - (self._pod_services.clock.now() - started).total_seconds()
+        started_at = meta.parse_time(status["startTime"])
+        return float(limit) - (self._pod_services.clock.now() - started_at).total_seconds()
 
     def _publish_status(self, *, terminal: bool = False) -> v1.PodStatus:
         """Computes the status and hands it to the status manager."""
         services = self._pod_services
         if self._rejected and self.failure is not None:
-            old = services.status_manager.get(self.pod)
-            status = generate.rejected_status(self.pod, *self.failure, old, services.clock.now())
+            old_status = services.status_manager.get(self.pod)
+            status = generate.rejected_status(self.pod, *self.failure, old_status, services.clock.now())
             services.status_manager.set_pod_status(self.pod, status)
             return status
-        runtime, old = services.runtime_cache.get(self.uid), services.status_manager.get(self.pod)
+        runtime, old_status = services.runtime_cache.get(self.uid), services.status_manager.get(self.pod)
         if services.runtime_cache.last_read_error(self.uid):
-            return old
+            return old_status
         if pod_util.is_static(self.pod):
             # A static pod runs again if its manifest returns, or if the runtime has lost it in a reboot.
             terminal = terminal and not self.removed
             if not runtime.containers and services.status_manager.local_status(self.pod) is None:
-                old = {**old, "containerStatuses": [], "initContainerStatuses": []}
+                old_status = {**old_status, "containerStatuses": [], "initContainerStatuses": []}
         status = generate.pod_status(
             facts.StatusInputs(
                 pod=self._effective_pod,
                 runtime=runtime,
-                old=old,
+                old=old_status,
                 probes=facts.Probes(
                     services.probe_manager.readiness_results, services.probe_manager.startup_results
                 ),
@@ -453,7 +455,7 @@ class PodWorker:
         )
         self._last_status_inputs = runtime, status["phase"] in phase.TERMINAL
         services.status_manager.set_pod_status(
-            self.pod, status if terminal else phase.without_terminal_phase(status, old)
+            self.pod, status if terminal else phase.without_terminal_phase(status, old_status)
         )
         if self._pending_since is not None and status["phase"] == "Running":
             metrics.POD_START.observe(services.clock.monotonic() - self._pending_since)
@@ -492,26 +494,26 @@ class PodWorker:
 
     async def _kill_pod(self, runtime: state.PodRuntimeStatus) -> None:
         """Kills the pod and keeps publishing its status, so that Services drop it once it is unready."""
-        killing = asyncio.ensure_future(
+        kill_task = asyncio.ensure_future(
             self._pod_services.runtime_manager.kill_pod(self.pod, runtime, self._grace_seconds)
         )
-        waking: asyncio.Task[bool] | None = None
+        wake_task: asyncio.Task[bool] | None = None
         try:
-            while not killing.done():
-                waking = asyncio.ensure_future(self._wake_event.wait())
-                await asyncio.wait([killing, waking], return_when=asyncio.FIRST_COMPLETED)
-                if waking.done():
+            while not kill_task.done():
+                wake_task = asyncio.ensure_future(self._wake_event.wait())
+                await asyncio.wait([kill_task, wake_task], return_when=asyncio.FIRST_COMPLETED)
+                if wake_task.done():
                     self._wake_event.clear()
                     self._publish_status()
-                waking.cancel()
-            killing.result()
+                wake_task.cancel()
+            kill_task.result()
         finally:
-            if waking is not None:
-                waking.cancel()
-            if not killing.done():
+            if wake_task is not None:
+                wake_task.cancel()
+            if not kill_task.done():
                 # The grace period was shortened. Wait for this attempt to stop before the next starts.
-                killing.cancel()
-                await asyncio.wait([killing])
+                kill_task.cancel()
+                await asyncio.wait([kill_task])
 
     async def _release_resources(self) -> None:
         """Releases the pod's node resources. Its dead containers and their termination messages are kept."""

@@ -164,14 +164,14 @@ class PodServices:
         )
         try:
             async with asyncio.TaskGroup() as group:
-                referenced = group.create_task(self.references.all(pod))
-                mounting = group.create_task(self.volumes.mount(pod, downward_api))
+                references_task = group.create_task(self.references.all(pod))
+                mount_task = group.create_task(self.volumes.mount(pod, downward_api))
                 group.create_task(self._wait_for_services_sync(pod))
         except BaseExceptionGroup as failures:
             raise failures.exceptions[0] from None
         for failure in self.volumes.refresh_failures(uid):
             self.record_event(pod, "Warning", "FailedMount", str(failure), "")
-        objects = referenced.result()
+        objects = references_task.result()
         resolver, warnings = dns.pod_dns_config_with_warnings(
             pod, self._host_resolver(), self._config.cluster_dns, self._node_info.cluster_domain
         )
@@ -180,8 +180,8 @@ class PodServices:
             for entry in pod_util.spec_of(pod).get("imagePullSecrets") or ()
             if entry.get("name")
         }
-        if missing := ", ".join(name for name, secret in pull_secrets.items() if secret is None):
-            text = f"Unable to retrieve some image pull secrets ({missing})"
+        if missing_secrets := ", ".join(name for name, secret in pull_secrets.items() if secret is None):
+            text = f"Unable to retrieve some image pull secrets ({missing_secrets})"
             text += "; attempting to pull the image may not succeed."
             warnings.append(("FailedToRetrieveImagePullSecret", text))
 
@@ -195,7 +195,7 @@ class PodServices:
             facts=downward_api,
             reread=reread_api_objects,
             pull_secrets=tuple(secret for secret in pull_secrets.values() if secret is not None),
-            volumes=mounting.result(),
+            volumes=mount_task.result(),
             volume_groups=self.references.volume_supplemental_groups(uid),
             resolver=resolver,
             warnings=tuple(warnings),
@@ -279,9 +279,11 @@ class PodServices:
         pids = self._config.pod_pids_limit
 
         def cgroup_limits_for(target: v1.Pod) -> node_resources.CgroupLimits:
-            enforce = self._node_info.enforce_cpu_limits and not self.placement.has_exclusive_cpus(target)
+            enforce_cpu_limits = self._node_info.enforce_cpu_limits and not self.placement.has_exclusive_cpus(
+                target
+            )
             return node_resources.pod_cgroup_limits(
-                target, enforce_cpu=enforce, pids=pids, period=self._node_info.cpu_period
+                target, enforce_cpu=enforce_cpu_limits, pids=pids, period=self._node_info.cpu_period
             )
 
         limits = cgroup_limits_for(pod)
@@ -290,8 +292,8 @@ class PodServices:
         if self._node_info.tiered_memory:
             from control_plane.node.kubelet import memory_qos
 
-            memory_min, low = memory_qos.pod_memory_protection(pod)
-            limits = msgspec.structs.replace(limits, memory_min=memory_min, memory_low=low)
+            memory_min, memory_low = memory_qos.pod_memory_protection(pod)
+            limits = msgspec.structs.replace(limits, memory_min=memory_min, memory_low=memory_low)
         name = cgroups.pod_cgroup_name(pod)
         if limits.memory and self.cgroup_manager.memory_usage_above_limit(name, limits.memory):
             # Keep the current limit. ``check_memory_limit`` reports this as a resize error.
@@ -319,10 +321,10 @@ class PodServices:
         if self._node_info.tiered_memory:
             from control_plane.node.kubelet import memory_qos
 
-            memory_min, low = memory_qos.total_memory_protection(pods)
-            protection = node_resources.CgroupLimits(memory_min=memory_min, memory_low=low)
-            await manager.update_qos_cgroup(("kubepods",), protection)
-            limits = msgspec.structs.replace(limits, memory_low=low)
+            memory_min, memory_low = memory_qos.total_memory_protection(pods)
+            protection_limits = node_resources.CgroupLimits(memory_min=memory_min, memory_low=memory_low)
+            await manager.update_qos_cgroup(("kubepods",), protection_limits)
+            limits = msgspec.structs.replace(limits, memory_low=memory_low)
         await manager.update_qos_cgroup(("kubepods", "burstable"), limits)
 
     def _runtime_handler(self, pod: v1.Pod) -> str:

@@ -57,11 +57,11 @@ class ConsecutiveResults(msgspec.Struct, frozen=True):
 
     def add(self, success: bool, probe: v1.Probe) -> tuple[ConsecutiveResults, bool]:
         """Returns the next tally and whether it has reached the threshold."""
-        run = self.run + 1 if self.last == success else 1
+        streak = self.run + 1 if self.last == success else 1
         threshold = int(
             (probe.get("successThreshold") or 1) if success else (probe.get("failureThreshold") or 3)
         )
-        return ConsecutiveResults(success, run), run >= threshold
+        return ConsecutiveResults(success, streak), streak >= threshold
 
 
 class ProbeManager:
@@ -93,12 +93,12 @@ class ProbeManager:
         self.readiness_results: dict[str, bool] = {}
         self.startup_results: dict[str, bool] = {}
 
-    def _results_for(self, kind: str) -> dict[str, bool]:
+    def _results_for(self, probe_type: str) -> dict[str, bool]:
         return {
             STARTUP: self.startup_results,
             LIVENESS: self.liveness_results,
             READINESS: self.readiness_results,
-        }[kind]
+        }[probe_type]
 
     def restore_results(self, uid: str, reported: v1.PodStatus) -> None:
         """Restores results from the reported status, so that a kubelet restart keeps containers ready."""
@@ -120,24 +120,26 @@ class ProbeManager:
     def reconcile(self, pod: v1.Pod, status: state.PodRuntimeStatus, *, ending: bool = False) -> None:
         """Starts and stops a pod's probes. With ``ending``, only readiness probes continue."""
         uid = meta.uid_of(pod)
-        desired: dict[Key, tuple[v1.Container, state.ContainerStatus]] = {}
+        desired_probes: dict[Key, tuple[v1.Container, state.ContainerStatus]] = {}
         for container in pod_util.long_running_containers(pod):
             container_status = status.find(container["name"])
             if container_status is None or container_status.state is not state.State.RUNNING:
                 continue
-            started = (
+            has_started = (
                 not container.get("startupProbe") or self.startup_results.get(container_status.id) is True
             )
-            for kind, field in _PROBE_FIELDS.items():
+            for probe_type, field in _PROBE_FIELDS.items():
                 should_run = (
-                    started if kind != STARTUP else self.startup_results.get(container_status.id) is None
+                    has_started
+                    if probe_type != STARTUP
+                    else self.startup_results.get(container_status.id) is None
                 )
-                if container.get(field) and should_run and (kind == READINESS or not ending):
-                    desired[kind, container_status.id] = (container, container_status)
+                if container.get(field) and should_run and (probe_type == READINESS or not ending):
+                    desired_probes[probe_type, container_status.id] = (container, container_status)
         tasks = self._tasks.setdefault(uid, {})
-        for key in [key for key in tasks if key not in desired]:
+        for key in [key for key in tasks if key not in desired_probes]:
             tasks.pop(key).cancel()
-        for key, (container, container_status) in desired.items():
+        for key, (container, container_status) in desired_probes.items():
             if key not in tasks:
                 name = f"probe-{key[0]}-{meta.name_of(pod)}-{container['name']}"
                 tasks[key] = self._task_group.create_task(
@@ -148,8 +150,8 @@ class ProbeManager:
             del self._tasks[uid]
 
     def _drop_results(self, uid: str, current_ids: set[str]) -> None:
-        tracked = self._container_ids.setdefault(uid, set())
-        for container_id in tracked - current_ids:
+        tracked_ids = self._container_ids.setdefault(uid, set())
+        for container_id in tracked_ids - current_ids:
             for results in (self.liveness_results, self.readiness_results, self.startup_results):
                 results.pop(container_id, None)
         if current_ids:
@@ -169,14 +171,14 @@ class ProbeManager:
         pod: v1.Pod,
         container: v1.Container,
         container_status: state.ContainerStatus,
-        kind: str,
+        probe_type: str,
         status: state.PodRuntimeStatus,
     ) -> None:
-        probe = container[_PROBE_FIELDS[kind]]
+        probe = container[_PROBE_FIELDS[probe_type]]
         period = float(probe.get("periodSeconds") or 10)
         age = self._clock.now().timestamp() - container_status.started_at / 1e9
         delay = float(probe.get("initialDelaySeconds") or 0) - age
-        if kind == LIVENESS and not (probe.get("initialDelaySeconds") or container.get("startupProbe")):
+        if probe_type == LIVENESS and not (probe.get("initialDelaySeconds") or container.get("startupProbe")):
             # Upstream's timer starts before the container, which therefore gets about a period to start.
             delay = period - age
         if age > period:
@@ -185,22 +187,22 @@ class ProbeManager:
         if delay > 0:
             await self._clock.sleep(delay)
         host = self._probe_address(pod, status)
-        tally = ConsecutiveResults()
+        probe_results = ConsecutiveResults()
         while True:
             next_run = self._clock.monotonic() + period
-            is_early = self._clock.now().timestamp() - container_status.started_at / 1e9 < _EARLY_SECONDS
-            success = await self._probe_once(pod, container, container_status, kind, probe, host)
-            if is_early and not success and container_status.id not in self._results_for(kind):
+            just_started = self._clock.now().timestamp() - container_status.started_at / 1e9 < _EARLY_SECONDS
+            success = await self._probe_once(pod, container, container_status, probe_type, probe, host)
+            if just_started and not success and container_status.id not in self._results_for(probe_type):
                 # Upstream does not probe this early, so such a failure must cost the container nothing.
                 success = None
-                if kind == READINESS:
+                if probe_type == READINESS:
                     next_run = min(next_run, self._clock.monotonic() + _EARLY_SECONDS)
             if success is not None:
-                tally, counts = tally.add(success, probe)
-                if counts and self._results_for(kind).get(container_status.id) is not success:
-                    self._results_for(kind)[container_status.id] = success
+                probe_results, counts = probe_results.add(success, probe)
+                if counts and self._results_for(probe_type).get(container_status.id) is not success:
+                    self._results_for(probe_type)[container_status.id] = success
                     self._on_result(meta.uid_of(pod))
-                    if kind == STARTUP or (kind == LIVENESS and not success):
+                    if probe_type == STARTUP or (probe_type == LIVENESS and not success):
                         # A startup result or a liveness failure is final for this container.
                         return
             # The period includes the time that the probe took.
@@ -242,7 +244,7 @@ class ProbeManager:
         pod: v1.Pod,
         container: v1.Container,
         container_status: state.ContainerStatus,
-        kind: str,
+        probe_type: str,
         probe: v1.Probe,
         host: str,
     ) -> bool | None:
@@ -262,10 +264,10 @@ class ProbeManager:
         if event is not None:
             reason, text = event
             path = pod_util.container_field_path(pod, container["name"])
-            self._record_event(pod, "Warning", reason, f"{_TITLES[kind]} {text}", path)
+            self._record_event(pod, "Warning", reason, f"{_TITLES[probe_type]} {text}", path)
         uid = meta.uid_of(pod)
         sample = (
-            kind.capitalize(),
+            probe_type.capitalize(),
             result,
             container["name"],
             meta.name_of(pod),

@@ -75,7 +75,7 @@ class Driver:
     async def _call_driver(
         self, method: str, request: Message, response_type: type[_ResponseT]
     ) -> _ResponseT:
-        started, code = time.perf_counter(), Code.OK
+        start_time, code = time.perf_counter(), Code.OK
         try:
             data = await self._channel.unary(
                 self._grpc_service + method, request.SerializeToString(), _TIMEOUT
@@ -85,7 +85,7 @@ class Driver:
             code = error.code
             raise ClaimError(f"{method}: {error.go_message}") from error
         finally:
-            seconds = time.perf_counter() - started
+            seconds = time.perf_counter() - start_time
             metrics.CLAIM_CALLS.labels(self.name, self._grpc_service + method, code.name).observe(seconds)
 
 

@@ -61,12 +61,12 @@ class Health:
         finally:
             stream.cancel()
             await channel.close()
-            dropped, self._reports_by_device = set(self._reports_by_device), {}
-            self._on_health_change(dropped)
+            dropped_devices, self._reports_by_device = set(self._reports_by_device), {}
+            self._on_health_change(dropped_devices)
 
     def apply_report(self, response: dra.NodeWatchResourcesResponse) -> None:
         """Applies a report. Devices that it omits keep their health until that expires."""
-        now, different = self._clock.monotonic(), set()
+        now, changed_devices = self._clock.monotonic(), set()
         for device in response.devices:
             key = (device.device.pool_name, device.device.device_name)
             seconds = device.health_check_timeout_seconds
@@ -76,20 +76,20 @@ class Health:
                 _truncate_message(device.message),
                 now + (seconds if seconds > 0 else _DEFAULT_HEALTH_TIMEOUT_SECONDS),
             )
-            before, self._reports_by_device[key] = self._reports_by_device.get(key), report
-            if before is None or (before.state, before.message) != (report.state, report.message):
-                different.add(key)
-        if different:
-            self._on_health_change(different)
+            old_report, self._reports_by_device[key] = self._reports_by_device.get(key), report
+            if old_report is None or (old_report.state, old_report.message) != (report.state, report.message):
+                changed_devices.add(key)
+        if changed_devices:
+            self._on_health_change(changed_devices)
 
     def expire_reports(self) -> None:
         """Drops expired reports."""
         now = self._clock.monotonic()
-        old = {key for key, report in self._reports_by_device.items() if report.until < now}
-        for key in old:
+        expired_keys = {key for key, report in self._reports_by_device.items() if report.until < now}
+        for key in expired_keys:
             del self._reports_by_device[key]
-        if old:
-            self._on_health_change(old)
+        if expired_keys:
+            self._on_health_change(expired_keys)
 
 
 def _truncate_message(message: str) -> str:

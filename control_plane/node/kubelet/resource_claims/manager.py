@@ -117,9 +117,9 @@ class ClaimManager:
         """
         version = next((version for version in VERSIONS if version in versions), "")
         if not version:
-            supported = " and ".join(VERSIONS)
+            supported_versions = " and ".join(VERSIONS)
             raise RegistrationFailed(
-                f"none of the versions {list(versions)} is supported, only {supported} are"
+                f"none of the versions {list(versions)} is supported, only {supported_versions} are"
             )
         instances = self._drivers.setdefault(name, [])
         if all(instance.socket != endpoint for instance in instances):
@@ -141,12 +141,12 @@ class ClaimManager:
     async def forget(self, name: str, endpoint: str = "") -> None:
         """Drops the driver's instance at ``endpoint``, or all of them."""
         instances = self._drivers.pop(name, [])
-        removed = [instance for instance in instances if endpoint in ("", instance.socket)]
-        if remaining := [instance for instance in instances if instance not in removed]:
-            self._drivers[name] = remaining
-        elif removed:
+        removed_instances = [instance for instance in instances if endpoint in ("", instance.socket)]
+        if remaining_instances := [instance for instance in instances if instance not in removed_instances]:
+            self._drivers[name] = remaining_instances
+        elif removed_instances:
             self._absent_since[name] = self._clock.monotonic()
-        for instance in removed:
+        for instance in removed_instances:
             await instance.close()
 
     async def _reachable_instance(self, name: str) -> Driver | None:
@@ -199,7 +199,9 @@ class ClaimManager:
                 else:
                     self._absent_since.setdefault(name, now)
             for name in [
-                name for name, since in self._absent_since.items() if now - since >= _DRIVER_ABSENT_SECONDS
+                name
+                for name, absent_since in self._absent_since.items()
+                if now - absent_since >= _DRIVER_ABSENT_SECONDS
             ]:
                 assert self._api is not None
                 node_selector = f"spec.nodeName={self._node_name}"
@@ -225,15 +227,17 @@ class ClaimManager:
             await self._prepare_claims(pod)
 
     async def _prepare_claims(self, pod: v1.Pod) -> None:
-        extended = resource_claims.extended_claim_name(pod)
+        extended_claim = resource_claims.extended_claim_name(pod)
         extended_entries: list[v1.PodResourceClaim] = (
-            [{"name": _EXTENDED_RESOURCE_ENTRY, "resourceClaimName": extended}] if extended else []
+            [{"name": _EXTENDED_RESOURCE_ENTRY, "resourceClaimName": extended_claim}]
+            if extended_claim
+            else []
         )
         for entry in (*(pod_util.spec_of(pod).get("resourceClaims") or ()), *extended_entries):
-            prepared = (
+            prepared_entries = (
                 self._claims[uid].entries.get(meta.uid_of(pod), ()) for uid in self._confirmed_claim_uids
             )
-            if not any(entry["name"] in names for names in prepared):
+            if not any(entry["name"] in names for names in prepared_entries):
                 await self._prepare_entry(pod, entry)
 
     def _prepared_claims(self) -> Iterator[Claim]:
@@ -265,16 +269,18 @@ class ClaimManager:
             if uid in self._confirmed_claim_uids:
                 self._save_checkpoint()
             else:
-                prepared: list[Device] = []
+                prepared_devices: list[Device] = []
                 for driver in drivers:
                     instance = await self._require_driver(driver)
                     if claim_state.asked is not None and driver not in claim_state.asked:
                         claim_state.asked = (*claim_state.asked, driver)
                     self._save_checkpoint()  # whatever happens now, the driver is asked to unprepare it
                     for device in await instance.prepare(claim_state.namespace, name, uid):
-                        names_of, ids = tuple(device.request_names), tuple(device.cdi_device_ids)
-                        prepared.append(Device(driver, device.pool_name, device.device_name, names_of, ids))
-                claim_state.devices = tuple(prepared)
+                        request_names, ids = tuple(device.request_names), tuple(device.cdi_device_ids)
+                        prepared_devices.append(
+                            Device(driver, device.pool_name, device.device_name, request_names, ids)
+                        )
+                claim_state.devices = tuple(prepared_devices)
                 self._save_checkpoint()
                 self._confirmed_claim_uids.add(uid)
 
@@ -372,12 +378,12 @@ class ClaimManager:
                     for device in request_devices
                 }
                 if devices:
-                    healths: list[v1.ResourceHealth] = [
+                    resource_healths: list[v1.ResourceHealth] = [
                         {"resourceID": id_, **state} for id_, state in devices.items()
                     ]
                     entry: v1.ResourceStatus = {
                         "name": f"claim:{name}{request and '/'}{request}",
-                        "resources": healths,
+                        "resources": resource_healths,
                     }
                     by_container.setdefault(container["name"], []).append(entry)
         return by_container

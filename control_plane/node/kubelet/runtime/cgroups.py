@@ -104,15 +104,15 @@ class Memory(msgspec.Struct, frozen=True):
 def read_memory_usage(read_file: Callable[[str, str], str], v2: bool) -> Memory:
     """Reads a cgroup's memory usage. ``read_file`` takes a controller and a file name."""
     names = ("memory.usage_in_bytes", "memory.limit_in_bytes", "total_inactive_file", "total_rss")
-    current, limit_file, inactive, anonymous = (
+    usage_file, limit_file, inactive_key, anonymous_key = (
         ("memory.current", "memory.max", "inactive_file", "anon") if v2 else names
     )
-    usage, limit = int(read_file("memory", current) or 0), read_file("memory", limit_file).strip()
+    usage, limit = int(read_file("memory", usage_file) or 0), read_file("memory", limit_file).strip()
     fields = dict(line.split(" ", 1) for line in read_file("memory", "memory.stat").splitlines())
     return Memory(
         usage=usage,
-        working_set=max(0, usage - int(fields.get(inactive, 0))),
-        rss=int(fields.get(anonymous, 0)),
+        working_set=max(0, usage - int(fields.get(inactive_key, 0))),
+        rss=int(fields.get(anonymous_key, 0)),
         limit=int(limit) if limit.isdigit() and int(limit) < _NO_LIMIT else None,
     )
 
@@ -137,8 +137,12 @@ class CgroupManager:
 
     def cgroup_parent(self, name: CgroupName) -> str:
         """Returns the ``cgroup_parent`` value for the runtime."""
-        full = (*self._parent, *name)
-        return cgroup_names.systemd_path(full) if self._uses_systemd else cgroup_names.cgroupfs_path(full)
+        full_name = (*self._parent, *name)
+        return (
+            cgroup_names.systemd_path(full_name)
+            if self._uses_systemd
+            else cgroup_names.cgroupfs_path(full_name)
+        )
 
     def name_from_absolute_path(self, path: str) -> CgroupName:
         """Converts an absolute cgroup path to a name for ``root_manager``.
@@ -157,21 +161,21 @@ class CgroupManager:
 
     def exists(self, name: CgroupName) -> bool:
         """Whether the cgroup exists for all required controllers."""
-        relative = self.cgroup_parent(name).lstrip("/")
+        relative_path = self.cgroup_parent(name).lstrip("/")
         controllers = [os.path.join(self._cgroupfs_root, v1_controller) for v1_controller in _V1_CONTROLLERS]
         roots = [self._cgroupfs_root] if self._is_v2 else filter(os.path.isdir, controllers)
-        return all(os.path.isdir(os.path.join(root, relative)) for root in roots)
+        return all(os.path.isdir(os.path.join(root, relative_path)) for root in roots)
 
     def _slice_name(self, name: CgroupName) -> str:
         return cgroup_names.systemd_slice((*self._parent, *name))
 
     def cgroup_directories(self, name: CgroupName) -> list[str]:
         """Returns the cgroup's directories: one per controller in v1, and one in v2."""
-        relative = self.cgroup_parent(name).lstrip("/")
+        relative_path = self.cgroup_parent(name).lstrip("/")
         if self._is_v2:
-            return [os.path.join(self._cgroupfs_root, relative)]
+            return [os.path.join(self._cgroupfs_root, relative_path)]
         return [
-            os.path.join(self._cgroupfs_root, controller, relative)
+            os.path.join(self._cgroupfs_root, controller, relative_path)
             for controller in os.listdir(self._cgroupfs_root)
             if os.path.isdir(os.path.join(self._cgroupfs_root, controller))
         ]
@@ -203,8 +207,8 @@ class CgroupManager:
             properties[key] = value
         if limits.cpu_quota:
             # Round up, or the pod's quota could end up below that of its containers.
-            per_second = limits.cpu_quota * 1_000_000 // limits.cpu_period
-            properties["CPUQuotaPerSecUSec"] = per_second + -per_second % _SYSTEMD_QUOTA_STEP
+            quota_per_second = limits.cpu_quota * 1_000_000 // limits.cpu_period
+            properties["CPUQuotaPerSecUSec"] = quota_per_second + -quota_per_second % _SYSTEMD_QUOTA_STEP
             if limits.cpu_period != resource_conversion.QUOTA_PERIOD:
                 properties["CPUQuotaPeriodUSec"] = limits.cpu_period
         if limits.memory:
@@ -220,12 +224,14 @@ class CgroupManager:
         await self._systemd_client.start_slice(self._slice_name(name), properties)
 
     def _ensure_v1_cgroup(self, name: CgroupName, limits: resource_conversion.CgroupLimits) -> None:
-        relative = self.cgroup_parent(name).lstrip("/")
+        relative_path = self.cgroup_parent(name).lstrip("/")
         for controller in _V1_CONTROLLERS:
             if os.path.isdir(os.path.join(self._cgroupfs_root, controller)):
-                os.makedirs(os.path.join(self._cgroupfs_root, controller, relative), exist_ok=True)
+                os.makedirs(os.path.join(self._cgroupfs_root, controller, relative_path), exist_ok=True)
         for controller, file, value in _v1_control_values(limits):
-            _write_control_file(os.path.join(self._cgroupfs_root, controller, relative, file), str(value))
+            _write_control_file(
+                os.path.join(self._cgroupfs_root, controller, relative_path, file), str(value)
+            )
 
     def _ensure_v2_cgroup(self, name: CgroupName, limits: resource_conversion.CgroupLimits) -> None:
         path = self._create_v2_cgroup(name, _V2_CONTROLLERS)
@@ -236,12 +242,17 @@ class CgroupManager:
         """Creates the cgroup with those of ``controllers`` that are available, and returns its directory."""
         path = self._cgroupfs_root
         for segment in cgroup_name_from_path(self.cgroup_parent(name)):
-            available = _read_words(os.path.join(path, "cgroup.controllers"))
-            enabled = _read_words(os.path.join(path, "cgroup.subtree_control"))
-            missing = [item for item in controllers if item in available and item not in enabled]
-            if missing:
+            available_controllers = _read_words(os.path.join(path, "cgroup.controllers"))
+            enabled_controllers = _read_words(os.path.join(path, "cgroup.subtree_control"))
+            missing_controllers = [
+                item
+                for item in controllers
+                if item in available_controllers and item not in enabled_controllers
+            ]
+            if missing_controllers:
                 _write_control_file(
-                    os.path.join(path, "cgroup.subtree_control"), " ".join(f"+{item}" for item in missing)
+                    os.path.join(path, "cgroup.subtree_control"),
+                    " ".join(f"+{item}" for item in missing_controllers),
                 )
             path = os.path.join(path, segment)
             os.makedirs(path, exist_ok=True)
@@ -266,8 +277,8 @@ class CgroupManager:
     async def ensure_qos_cgroups(self) -> None:
         """Creates kubepods and its burstable and besteffort children."""
         for name in (("kubepods",), ("kubepods", "burstable"), ("kubepods", "besteffort")):
-            shares = resource_conversion.MIN_SHARES if name[-1] == "besteffort" else None
-            await self.ensure(name, resource_conversion.CgroupLimits(cpu_shares=shares))
+            cpu_shares = resource_conversion.MIN_SHARES if name[-1] == "besteffort" else None
+            await self.ensure(name, resource_conversion.CgroupLimits(cpu_shares=cpu_shares))
 
     async def update_qos_cgroup(self, name: CgroupName, limits: resource_conversion.CgroupLimits) -> None:
         """Updates a QoS cgroup if its limits have changed."""
@@ -301,8 +312,8 @@ class CgroupManager:
             if self._is_v2
             else ("memory.limit_in_bytes", "memory.usage_in_bytes")
         )
-        current = self.file(name, "memory", files[0]).strip()
-        if current.isdigit() and int(current) <= limit:
+        current_usage = self.file(name, "memory", files[0]).strip()
+        if current_usage.isdigit() and int(current_usage) <= limit:
             return 0
         usage = int(self.file(name, "memory", files[1]) or 0)
         return usage if usage >= limit else 0
@@ -353,8 +364,8 @@ class CgroupManager:
 
     def at(self, controller: str, path: str, file: str) -> str:
         """Like ``file``, but for any cgroup path."""
-        base = self._cgroupfs_root if self._is_v2 else os.path.join(self._cgroupfs_root, controller)
-        return _read_text_or_empty(os.path.join(base, path.lstrip("/"), file))
+        base_dir = self._cgroupfs_root if self._is_v2 else os.path.join(self._cgroupfs_root, controller)
+        return _read_text_or_empty(os.path.join(base_dir, path.lstrip("/"), file))
 
     def container_path(self, pod: CgroupName, container_id: str) -> str:
         """Where containerd puts a container or sandbox of the pod."""
@@ -400,19 +411,19 @@ def _read_words(path: str) -> list[str]:
 def _remove_tree(path: str) -> None:
     if not os.path.isdir(path):
         return
-    for base, directories, _ in os.walk(path, topdown=False):
+    for base_dir, directories, _ in os.walk(path, topdown=False):
         for directory in directories:
-            _remove_cgroup_directory(os.path.join(base, directory))
+            _remove_cgroup_directory(os.path.join(base_dir, directory))
     _remove_cgroup_directory(path)
 
 
 def _kill_processes(path: str) -> None:
-    for base, _, _ in os.walk(path):
-        for word in _read_text_or_empty(os.path.join(base, "cgroup.procs")).split():
+    for base_dir, _, _ in os.walk(path):
+        for pid_text in _read_text_or_empty(os.path.join(base_dir, "cgroup.procs")).split():
             # PID 0 is a process in another PID namespace. Killing it would signal our process group.
-            if word != "0":
+            if pid_text != "0":
                 with contextlib.suppress(ProcessLookupError):
-                    os.kill(int(word), signal.SIGKILL)
+                    os.kill(int(pid_text), signal.SIGKILL)
 
 
 def _remove_cgroup_directory(path: str) -> None:

@@ -21,16 +21,16 @@ DIRECTORY: Final = "/var/lib/cni/results"
 
 def remove_damaged_cache_files(sandbox_id: str) -> bool:
     """Removes the sandbox's cache files that are not valid JSON. Returns whether there were any."""
-    removed = False
+    has_removed = False
     for path in glob.glob(os.path.join(glob.escape(DIRECTORY), f"*-{glob.escape(sandbox_id)}-*")):
         try:
             if not _is_json(path):
                 os.unlink(path)
                 log.warning("removed the damaged CNI cache file %s", path)
-                removed = True
+                has_removed = True
         except OSError as error:
             log.warning("cannot check the CNI cache file %s: %s", path, error)
-    return removed
+    return has_removed
 
 
 def _is_json(path: str) -> bool:

@@ -20,9 +20,9 @@ def find_obsolete_containers(
     """
     containers: list[ContainerStatus] = []
     for name in dict.fromkeys(container.name for container in status.containers):
-        replaced = status.all_of(name)[1:]
-        containers += [item for item in replaced if item.state is State.EXITED][keep:]
-        containers += [item for item in replaced if item.state in (State.CREATED, State.UNKNOWN)]
+        replaced_containers = status.all_of(name)[1:]
+        containers += [item for item in replaced_containers if item.state is State.EXITED][keep:]
+        containers += [item for item in replaced_containers if item.state in (State.CREATED, State.UNKNOWN)]
     in_use = {container.sandbox_id for container in status.containers if container not in containers}
     return containers, [sandbox for sandbox in status.sandboxes[1:] if sandbox.id not in in_use]
 

@@ -86,8 +86,8 @@ class PodContext(msgspec.Struct, frozen=True, kw_only=True):
 
     def add_volume_groups(self, groups: MutableSequence[int]) -> None:
         """Adds the GIDs from the annotations of the pod's PVs to a list of supplemental groups."""
-        extra = {volume.group for volume in self.volumes.values() if volume.group is not None}
-        groups.extend(sorted(extra.difference(groups)))
+        extra_groups = {volume.group for volume in self.volumes.values() if volume.group is not None}
+        groups.extend(sorted(extra_groups.difference(groups)))
 
 
 class ContainerRunner:
@@ -145,45 +145,51 @@ class ContainerRunner:
         if spec is None:
             return
         uid = meta.uid_of(pod)
-        before = self._runtime_cache.get(uid).find(name)
+        previous_status = self._runtime_cache.get(uid).find(name)
         path = pod_util.container_field_path(pod, name)
-        if postponed := self._postponed_starts.get((uid, name)):
-            failure, retry_at = postponed
-            if (remaining := retry_at - self._clock.monotonic()) > 0:
-                raise ContainerStartError(failure.reason, str(failure), remaining)
+        if postponed_start := self._postponed_starts.get((uid, name)):
+            failure, retry_at = postponed_start
+            if (remaining_seconds := retry_at - self._clock.monotonic()) > 0:
+                raise ContainerStartError(failure.reason, str(failure), remaining_seconds)
             del self._postponed_starts[uid, name]
         instances = (planned_from or self._runtime_cache.get(uid)).all_of(name)
         self._check_backoff(
             pod, spec, next((item for item in instances if item.state is state.State.EXITED), None), path
         )
 
-        def record(kind: str, reason: str, message: str) -> None:
-            self._record_event(pod, kind, reason, message, path)
+        def record(event_type: str, reason: str, message: str) -> None:
+            self._record_event(pod, event_type, reason, message, path)
 
-        pulls = context.pull_secrets
+        pull_secrets = context.pull_secrets
         try:
-            mounted = await image_volumes.pull_image_volumes(
+            mounted_images = await image_volumes.pull_image_volumes(
                 self._image_manager,
                 pod,
                 spec,
                 context.volumes,
-                pulls,
+                pull_secrets,
                 sandbox,
                 context.runtime_handler,
                 record,
             )
-            image = await self._image_manager.ensure(pod, spec, pulls, sandbox, record)
+            image = await self._image_manager.ensure(pod, spec, pull_secrets, sandbox, record)
         except image_pulls.ImageError as error:
             record("Warning", "Failed", f"Error: {error.reason}")
             raise ContainerStartError(
                 error.reason, str(error), error.retry_after or _RETRY_SECONDS
             ) from error
-        logs = os.path.join(cri_translation.pod_log_directory(pod, self._node_info.log_root), name)
-        attempt = log_files.next_attempt_number(logs) if before is None else before.restart_count + 1
+        log_dir = os.path.join(cri_translation.pod_log_directory(pod, self._node_info.log_root), name)
+        attempt = (
+            log_files.next_attempt_number(log_dir)
+            if previous_status is None
+            else previous_status.restart_count + 1
+        )
         try:
-            os.makedirs(logs, mode=0o755, exist_ok=True)  # containerd would, CRI-O does not
-            access = await self._device_manager.access(pod, name)
-            config = await self._container_config(pod, spec, image, mounted, attempt, context, access)
+            os.makedirs(log_dir, mode=0o755, exist_ok=True)  # containerd would, CRI-O does not
+            device_options = await self._device_manager.access(pod, name)
+            config = await self._container_config(
+                pod, spec, image, mounted_images, attempt, context, device_options
+            )
             context.add_volume_groups(config.linux.security_context.supplemental_groups)
         except (
             environment.ContainerEnvError,
@@ -226,9 +232,11 @@ class ContainerRunner:
             record("Warning", "Failed", f"Error: {error.details}")
             await self._runtime_cache.container_changed(uid, container_id, sandbox_id)
             # An exited container gets the crash loop backoff. One that is stuck in "created" would get none.
-            failed = self._runtime_cache.get(uid).find(config.metadata.name)
+            failed_status = self._runtime_cache.get(uid).find(config.metadata.name)
             has_exited = (
-                failed is not None and failed.id == container_id and failed.state is state.State.EXITED
+                failed_status is not None
+                and failed_status.id == container_id
+                and failed_status.state is state.State.EXITED
             )
             raise ContainerStartError(
                 "RunContainerError", error.details, 0.0 if has_exited else _RETRY_SECONDS
@@ -238,14 +246,16 @@ class ContainerRunner:
         return container_id
 
     def _check_backoff(
-        self, pod: v1.Pod, spec: v1.Container, before: state.ContainerStatus | None, path: str
+        self, pod: v1.Pod, spec: v1.Container, previous_status: state.ContainerStatus | None, path: str
     ) -> None:
         """Blocks the start of a container that is in CrashLoopBackOff.
 
         Raises: ContainerStartError.
         """
         name = spec["name"]
-        if wait := self._backoff.check(meta.uid_of(pod), before, self._clock.now().timestamp(), spec):
+        if wait_seconds := self._backoff.check(
+            meta.uid_of(pod), previous_status, self._clock.now().timestamp(), spec
+        ):
             self._record_event(
                 pod,
                 "Warning",
@@ -253,18 +263,18 @@ class ContainerRunner:
                 f"Back-off restarting failed container {name} in pod {pod_util.format_pod(pod)}",
                 path,
             )
-            text = pod_util.back_off_message(pod, name, wait.delay)
-            raise ContainerStartError("CrashLoopBackOff", text, wait.remaining)
+            text = pod_util.back_off_message(pod, name, wait_seconds.delay)
+            raise ContainerStartError("CrashLoopBackOff", text, wait_seconds.remaining)
 
     async def _container_config(
         self,
         pod: v1.Pod,
         spec: v1.Container,
         image: cri.Image,
-        mounted: Mapping[str, cri.ImageSpec],
+        mounted_images: Mapping[str, cri.ImageSpec],
         attempt: int,
         context: PodContext,
-        access: devices.DeviceRunOptions,
+        device_options: devices.DeviceRunOptions,
     ) -> cri.ContainerConfig:
         services, objects = await context.reread() if context.reread else (context.services, context.lookup)
 
@@ -297,11 +307,14 @@ class ContainerRunner:
         inputs = cri_translation.Inputs(
             volume_groups=context.volume_groups,
             image=image,
-            environment={**access.environment, **env.values},
-            mounts=(*await self._build_mounts(spec, env.values, mounted, context), *access.mounts),
-            devices=(*_block_devices(spec, context), *access.devices),
-            cdi_devices=(*access.cdi_devices, *self._claim_manager.cdi_devices(pod, spec["name"])),
-            annotations=access.annotations,
+            environment={**device_options.environment, **env.values},
+            mounts=(
+                *await self._build_mounts(spec, env.values, mounted_images, context),
+                *device_options.mounts,
+            ),
+            devices=(*_block_devices(spec, context), *device_options.devices),
+            cdi_devices=(*device_options.cdi_devices, *self._claim_manager.cdi_devices(pod, spec["name"])),
+            annotations=device_options.annotations,
             restart_count=attempt,
             target_id=target_status.id if target_status is not None else "",
             users=context.users,
@@ -314,7 +327,7 @@ class ContainerRunner:
         self,
         spec: v1.Container,
         values: dict[str, str],
-        mounted: Mapping[str, cri.ImageSpec],
+        mounted_images: Mapping[str, cri.ImageSpec],
         context: PodContext,
     ) -> list[cri.Mount]:
         mounts: list[cri.Mount] = []
@@ -325,8 +338,8 @@ class ContainerRunner:
             volume = context.volumes[mount["name"]]
             host = volume.path
             requested_path = sub_path.expanded_sub_path(mount, values)
-            if mount["name"] in mounted:
-                image = mounted[mount["name"]]
+            if mount["name"] in mounted_images:
+                image = mounted_images[mount["name"]]
                 mounts.append(
                     image_volumes.build_mount(mount, image, requested_path, self._node_info.runtime())
                 )
@@ -336,11 +349,13 @@ class ContainerRunner:
                     context.pod_dir, "volume-subpaths", mount["name"], spec["name"], str(index)
                 )
                 user = f'volumeMount "{mount["name"]}" of container "{spec["name"]}"'
-                bind = functools.partial(sub_path.bind_mount, host, requested_path, target, user)
+                bind_mount = functools.partial(sub_path.bind_mount, host, requested_path, target, user)
                 # An unreachable storage server must not block the kubelet.
                 is_remote = volume.plugin in remote.PLUGINS or volume.csi is not None
                 host = (
-                    await remote_host.BLOCKING_CALLS.run_with_timeout(target, bind) if is_remote else bind()
+                    await remote_host.BLOCKING_CALLS.run_with_timeout(target, bind_mount)
+                    if is_remote
+                    else bind_mount()
                 )
             mounts.append(
                 cri_translation.build_cri_mount(
@@ -427,9 +442,9 @@ class ContainerRunner:
 
     def grace_period(self, pod: v1.Pod, spec: v1.Container | None, probe: str = "") -> int:
         """Returns the grace period in seconds from the deletion, else the failed probe, else the pod."""
-        deletion = meta.metadata(pod).get("deletionGracePeriodSeconds")
-        if deletion is not None:
-            return int(deletion)
+        deletion_grace = meta.metadata(pod).get("deletionGracePeriodSeconds")
+        if deletion_grace is not None:
+            return int(deletion_grace)
         probes = cast("Mapping[str, v1.Probe]", spec or {})
         probe_grace = (probes.get(probe) or {}).get("terminationGracePeriodSeconds")
         if probe_grace is not None:
@@ -469,13 +484,13 @@ class ContainerRunner:
 
     async def _wait_for_stop_order(self, may_stop: asyncio.Event, timeout: int) -> int:
         """Waits up to ``timeout`` seconds for ``may_stop``, and returns the whole seconds elapsed."""
-        started = self._clock.monotonic()
+        start_time = self._clock.monotonic()
         try:
             async with asyncio.timeout(timeout):
                 await may_stop.wait()
         except TimeoutError:
             return timeout
-        return int(self._clock.monotonic() - started)
+        return int(self._clock.monotonic() - start_time)
 
     async def _run_pre_stop_hook(
         self,
@@ -486,7 +501,7 @@ class ContainerRunner:
         grace: int,
     ) -> int:
         """Runs the hook for at most the grace period, and returns the seconds elapsed."""
-        started, path = self._clock.monotonic(), pod_util.container_field_path(pod, status.name)
+        start_time, path = self._clock.monotonic(), pod_util.container_field_path(pod, status.name)
         ips = (
             self._host_ips if pod_util.is_host_network(pod) else self._runtime_cache.get(meta.uid_of(pod)).ips
         )
@@ -500,7 +515,7 @@ class ContainerRunner:
             self._record_event(pod, "Warning", "FailedPreStopHook", "PreStopHook failed", path)
         except TimeoutError:
             log.info("preStop hook of %s in %s did not finish in time", status.name, pod_util.format_pod(pod))
-        return int(self._clock.monotonic() - started)
+        return int(self._clock.monotonic() - start_time)
 
     async def remove(self, status: state.ContainerStatus, *, keep_log: bool = False) -> None:
         """Removes a container. ``keep_log`` keeps the log, from which the next restart count is derived."""

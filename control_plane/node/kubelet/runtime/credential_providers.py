@@ -215,7 +215,9 @@ class _Plugin:
         if seconds > 0:
             now = self._clock.monotonic()
             self._credentials_cache = {
-                key: cached for key, cached in self._credentials_cache.items() if cached[0] > now
+                key: cached_entry
+                for key, cached_entry in self._credentials_cache.items()
+                if cached_entry[0] > now
             }
             self._credentials_cache[_image_cache_key(response.cache_key_type, image), identity.key] = (
                 now + seconds,
@@ -224,18 +226,18 @@ class _Plugin:
         return auth
 
     def _cached_credentials(self, image: str, identity: _Identity) -> Mapping[str, Auth] | None:
-        for kind in ("Image", "Registry", "Global"):
+        for key_type in ("Image", "Registry", "Global"):
             expires, auth = self._credentials_cache.get(
-                (_image_cache_key(kind, image), identity.key), (0.0, None)
+                (_image_cache_key(key_type, image), identity.key), (0.0, None)
             )
             if auth is not None and expires > self._clock.monotonic():
                 return auth
         return None
 
 
-def _image_cache_key(kind: str, image: str) -> tuple[str, str]:
+def _image_cache_key(key_type: str, image: str) -> tuple[str, str]:
     """Returns an image's cache key for a cacheKeyType."""
-    return kind, {"Image": image, "Registry": image.partition("/")[0]}.get(kind, "")
+    return key_type, {"Image": image, "Registry": image.partition("/")[0]}.get(key_type, "")
 
 
 def _requested_annotations(account: meta.Object, token_attributes: TokenAttributes) -> dict[str, str]:

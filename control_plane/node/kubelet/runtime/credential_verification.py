@@ -20,11 +20,11 @@ def build_verifier(policy: PullPolicy, allowed: Sequence[str]) -> Verify:
     """
     directories = tuple(pattern.removesuffix("*") for pattern in allowed if pattern.endswith("/*"))
 
-    def needs_verification(image: str, pulled: bool) -> bool:
+    def needs_verification(image: str, was_pulled: bool) -> bool:
         if policy == "NeverVerifyAllowlistedImages":
             name = registry_credentials.image_repository(image)
             return name not in allowed and not name.startswith(directories)
-        return policy == "AlwaysVerify" or (policy == "NeverVerifyPreloadedImages" and pulled)
+        return policy == "AlwaysVerify" or (policy == "NeverVerifyPreloadedImages" and was_pulled)
 
     return needs_verification
 

@@ -91,9 +91,13 @@ def require_runtime_version(runtime: str, since: Mapping[str, tuple[int, int]], 
     Raises: ContainerConfigError if ``runtime`` is older than its entry in ``since``.
     """
     name, _, version = runtime.partition("://")
-    numbers = re.match(r"v?(\d+)\.(\d+)", version)
+    version_match = re.match(r"v?(\d+)\.(\d+)", version)
     minimum = since.get(name)
-    if minimum is not None and numbers is not None and (int(numbers[1]), int(numbers[2])) < minimum:
+    if (
+        minimum is not None
+        and version_match is not None
+        and (int(version_match[1]), int(version_match[2])) < minimum
+    ):
         raise ContainerConfigError(
             f"{feature} not supported by the container runtime {name} {version}, "
             f"{minimum[0]}.{minimum[1]} or newer is needed"
@@ -139,25 +143,25 @@ def build_sandbox_config(
         annotations=dict(meta.annotations_of(pod)),
         port_mappings=_port_mappings(pod),
     )
-    linux = config.linux
-    linux.cgroup_parent = cgroup_parent
+    linux_config = config.linux
+    linux_config.cgroup_parent = cgroup_parent
     context = spec.get("securityContext") or {}
     for sysctl in context.get("sysctls") or ():
-        linux.sysctls[_normalize_sysctl_name(sysctl["name"])] = sysctl["value"]
-    security = linux.security_context
-    security.privileged = pod_util.has_privileged_container(pod)
-    security.namespace_options.CopyFrom(_namespace_options(pod, "", users))
-    security.supplemental_groups.extend(_supplemental_groups(context, volume_groups))
+        linux_config.sysctls[_normalize_sysctl_name(sysctl["name"])] = sysctl["value"]
+    security_context = linux_config.security_context
+    security_context.privileged = pod_util.has_privileged_container(pod)
+    security_context.namespace_options.CopyFrom(_namespace_options(pod, "", users))
+    security_context.supplemental_groups.extend(_supplemental_groups(context, volume_groups))
     if context.get("runAsUser") is not None:
-        security.run_as_user.value = int(context["runAsUser"])
+        security_context.run_as_user.value = int(context["runAsUser"])
     if context.get("runAsGroup") is not None and context.get("runAsUser") is not None:
-        security.run_as_group.value = int(context["runAsGroup"])
+        security_context.run_as_group.value = int(context["runAsGroup"])
     if context.get("seLinuxOptions"):
-        security.selinux_options.CopyFrom(_selinux_option(context["seLinuxOptions"]))
-    security.supplemental_groups_policy = _supplemental_groups_policy(context)
-    set_sandbox_resources(linux, pod, node)
+        security_context.selinux_options.CopyFrom(_selinux_option(context["seLinuxOptions"]))
+    security_context.supplemental_groups_policy = _supplemental_groups_policy(context)
+    set_sandbox_resources(linux_config, pod, node)
     # The pause process needs nothing that the default profile forbids.
-    security.seccomp.profile_type = cri.SecurityProfile.RuntimeDefault
+    security_context.seccomp.profile_type = cri.SecurityProfile.RuntimeDefault
     return config
 
 
@@ -252,7 +256,7 @@ def _selinux_option(options: v1.SELinuxOptions) -> cri.SELinuxOption:
 
 def effective_security_context(pod: v1.Pod, container: v1.Container) -> v1.SecurityContext:
     """Merges the pod's security context with the container's, which takes precedence."""
-    base = pod_util.spec_of(pod).get("securityContext") or {}
+    pod_context = pod_util.spec_of(pod).get("securityContext") or {}
     inherited_fields = (
         "runAsUser",
         "runAsGroup",
@@ -261,12 +265,14 @@ def effective_security_context(pod: v1.Pod, container: v1.Container) -> v1.Secur
         "seccompProfile",
         "appArmorProfile",
     )
-    merged = {key: value for key, value in base.items() if key in inherited_fields and value is not None}
-    if annotated := _apparmor_from_annotation(pod, container):
-        merged["appArmorProfile"] = annotated
+    merged_context = {
+        key: value for key, value in pod_context.items() if key in inherited_fields and value is not None
+    }
+    if annotated_profile := _apparmor_from_annotation(pod, container):
+        merged_context["appArmorProfile"] = annotated_profile
     container_context = container.get("securityContext") or {}
-    merged.update({key: value for key, value in container_context.items() if value is not None})
-    return cast("v1.SecurityContext", merged)
+    merged_context.update({key: value for key, value in container_context.items() if value is not None})
+    return cast("v1.SecurityContext", merged_context)
 
 
 def _apparmor_from_annotation(pod: v1.Pod, container: v1.Container) -> v1.AppArmorProfile | None:
@@ -274,8 +280,8 @@ def _apparmor_from_annotation(pod: v1.Pod, container: v1.Container) -> v1.AppArm
     value = meta.annotations_of(pod).get(_APPARMOR_ANNOTATION + container.get("name", ""), "")
     if value.startswith("localhost/"):
         return {"type": "Localhost", "localhostProfile": value.removeprefix("localhost/")}
-    kind = {"runtime/default": "RuntimeDefault", "unconfined": "Unconfined"}.get(value)
-    return {"type": kind} if kind else None
+    profile_type = {"runtime/default": "RuntimeDefault", "unconfined": "Unconfined"}.get(value)
+    return {"type": profile_type} if profile_type else None
 
 
 def verify_run_as_non_root(context: v1.SecurityContext, image: cri.Image) -> None:
@@ -379,14 +385,14 @@ def _expand_variables(texts: Sequence[str], values: dict[str, str]) -> list[str]
 
 
 def linux_resources(pod: v1.Pod, spec: v1.Container, node: Node) -> cri.LinuxContainerResources:
-    limited: v1.Container = {
+    effective_container: v1.Container = {
         **spec,
         "resources": resource_conversion.effective_resources(pod, spec.get("resources") or {}),
     }
     zero = Fraction(0)
     requests, limits = (
-        resource_conversion.container_requests(limited),
-        resource_conversion.container_limits(limited),
+        resource_conversion.container_requests(effective_container),
+        resource_conversion.container_limits(effective_container),
     )
     result = cri.LinuxContainerResources(
         cpu_shares=resource_conversion.cpu_shares(resource_conversion.milli_value(requests.get("cpu", zero))),
@@ -397,7 +403,7 @@ def linux_resources(pod: v1.Pod, spec: v1.Container, node: Node) -> cri.LinuxCon
         # This and the next import are lazy because few machines use these features.
         from control_plane.node.kubelet import huge_pages
 
-        result.hugepage_limits.extend(huge_pages.huge_page_limits(limited, node.huge_pages))
+        result.hugepage_limits.extend(huge_pages.huge_page_limits(effective_container, node.huge_pages))
     if node.enforce_cpu_limits:
         quota = resource_conversion.cpu_quota(
             resource_conversion.milli_value(limits.get("cpu", zero)), node.cpu_period
@@ -418,12 +424,12 @@ def linux_resources(pod: v1.Pod, spec: v1.Container, node: Node) -> cri.LinuxCon
             )
             result.unified.update(qos)
     if node.swap_counted and node.cgroup_v2:
-        share = (
+        swap_limit = (
             swap.container_swap_limit(pod, spec, node.memory_capacity, node.swap_for_pods)
             if node.swap_for_pods
             else 0
         )
-        result.unified["memory.swap.max"] = str(share)
+        result.unified["memory.swap.max"] = str(swap_limit)
     elif node.swap_counted:
         # This limit covers memory plus swap, so an equal value disables swap.
         result.memory_swap_limit_in_bytes = result.memory_limit_in_bytes
@@ -500,10 +506,10 @@ def _apparmor_profile(profile: v1.AppArmorProfile | None) -> cri.SecurityProfile
         return cri.SecurityProfile(
             profile_type=cri.SecurityProfile.Localhost, localhost_ref=profile.get("localhostProfile") or ""
         )
-    kind = cri.SecurityProfile.RuntimeDefault
+    profile_type = cri.SecurityProfile.RuntimeDefault
     if profile.get("type") == "Unconfined":
-        kind = cri.SecurityProfile.Unconfined
-    return cri.SecurityProfile(profile_type=kind)
+        profile_type = cri.SecurityProfile.Unconfined
+    return cri.SecurityProfile(profile_type=profile_type)
 
 
 def build_cri_mount(

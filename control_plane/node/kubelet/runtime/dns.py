@@ -62,14 +62,14 @@ def pod_dns_config_with_warnings(
     spec = pod_util.spec_of(pod)
     policy = spec.get("dnsPolicy") or "ClusterFirst"
     warnings = []
-    base = Resolver() if policy == "None" else host
+    base_resolver = Resolver() if policy == "None" else host
     if policy == "ClusterFirstWithHostNet" or (policy == "ClusterFirst" and not spec.get("hostNetwork")):
         if cluster_dns:
             cluster_searches = (
                 (f"{meta.namespace_of(pod)}.svc.{domain}", f"svc.{domain}", domain) if domain else ()
             )
             # The root domain stands for an empty list.
-            base = Resolver(
+            base_resolver = Resolver(
                 cluster_dns,
                 (*cluster_searches, *(name for name in host.searches if name != ".")),
                 ("ndots:5",),
@@ -78,21 +78,23 @@ def pod_dns_config_with_warnings(
             warnings.append(
                 ("MissingClusterDNS", f'pod: "{pod_util.format_pod(pod)}". {MISSING_CLUSTER_DNS}')
             )
-    desired = spec.get("dnsConfig") or {}
-    options = {option.partition(":")[0]: option for option in base.options}
-    for option in desired.get("options") or ():
+    dns_config = spec.get("dnsConfig") or {}
+    options = {option.partition(":")[0]: option for option in base_resolver.options}
+    for option in dns_config.get("options") or ():
         value = option.get("value")
         options[option["name"]] = f"{option['name']}:{value}" if value else option["name"]
-    all_servers = _deduplicate((*base.servers, *(desired.get("nameservers") or ())))
-    all_searches = _deduplicate((*base.searches, *(desired.get("searches") or ())))
+    all_servers = _deduplicate((*base_resolver.servers, *(dns_config.get("nameservers") or ())))
+    all_searches = _deduplicate((*base_resolver.searches, *(dns_config.get("searches") or ())))
     servers, searches = all_servers[:_MAX_SERVERS], _truncate_searches(all_searches)
-    for limit, entries, line, applied, all_entries in (
+    for limit, entries, line, applied_entries, all_entries in (
         ("Nameserver", "nameservers", "nameserver", servers, all_servers),
         ("Search Line", "search paths", "search", searches, all_searches),
     ):
-        if applied != all_entries:
+        if applied_entries != all_entries:
             text = f"{limit} limits were exceeded, some {entries} have been omitted"
-            warnings.append(("DNSConfigForming", f"{text}, the applied {line} line is: {' '.join(applied)}"))
+            warnings.append(
+                ("DNSConfigForming", f"{text}, the applied {line} line is: {' '.join(applied_entries)}")
+            )
     return Resolver(servers, searches, tuple(options.values())), warnings
 
 
@@ -115,11 +117,11 @@ def host_search_warning(path: str, domain: str) -> str:
         return f"open {path}: {(error.strerror or '').lower()}"
     if len(searches) > (limit := _MAX_SEARCHES - (3 if domain else 0)):
         return f"Resolv.conf file '{path}' contains search line consisting of more than {limit} domains!"
-    too_long = "which length is more than allowed"
+    too_long_text = "which length is more than allowed"
     if any(len(name) > _MAX_DOMAIN_CHARS for name in searches):
-        return f'Resolv.conf file "{path}" contains a search path {too_long} {_MAX_DOMAIN_CHARS} chars!'
+        return f'Resolv.conf file "{path}" contains a search path {too_long_text} {_MAX_DOMAIN_CHARS} chars!'
     if len(" ".join(searches)) > _MAX_SEARCH_CHARS:
-        return f"Resolv.conf file '{path}' contains search line {too_long} {_MAX_SEARCH_CHARS} chars!"
+        return f"Resolv.conf file '{path}' contains search line {too_long_text} {_MAX_SEARCH_CHARS} chars!"
     return ""
 
 

@@ -63,7 +63,7 @@ class RuntimeHealth:
 
     async def check(self) -> bool:
         """Polls the runtime and returns whether its readiness or version has changed."""
-        before = self._last_reported_health
+        old_health = self._last_reported_health
         try:
             await self._poll_runtime_status()
         except client.RuntimeCallError as error:
@@ -73,7 +73,7 @@ class RuntimeHealth:
         else:
             self._call_error = ""
         self._last_reported_health = self.runtime_version, self.problems
-        return self._last_reported_health != before
+        return self._last_reported_health != old_health
 
     async def _poll_runtime_status(self) -> None:
         reply, version = await self._runtime.status(), await self._runtime.version()

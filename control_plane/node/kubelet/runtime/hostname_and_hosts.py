@@ -15,9 +15,9 @@ def render_hosts_file(pod: v1.Pod, ips: tuple[str, ...], hostname: str, domain: 
         f"{alias['ip']}\t" + "\t".join(alias.get("hostnames") or ())
         for alias in pod_util.spec_of(pod).get("hostAliases") or ()
     ]
-    tail = "\n# Entries added by HostAliases.\n" + "\n".join(aliases) + "\n" if aliases else ""
+    aliases_text = "\n# Entries added by HostAliases.\n" + "\n".join(aliases) + "\n" if aliases else ""
     if pod_util.is_host_network(pod):
-        return f"# Kubernetes-managed hosts file (host network).\n{node_hosts}{tail}"
+        return f"# Kubernetes-managed hosts file (host network).\n{node_hosts}{aliases_text}"
     lines = [
         "# Kubernetes-managed hosts file.",
         "127.0.0.1\tlocalhost",
@@ -30,7 +30,7 @@ def render_hosts_file(pod: v1.Pod, ips: tuple[str, ...], hostname: str, domain: 
     for address in ips:
         names = f"{hostname}.{domain}\t{hostname}" if domain else hostname
         lines.append(f"{address}\t{names}")
-    return "\n".join(lines) + "\n" + tail
+    return "\n".join(lines) + "\n" + aliases_text
 
 
 def hostname_and_domain(pod: v1.Pod, node_name: str, cluster_domain: str) -> tuple[str, str]:

@@ -55,16 +55,19 @@ def with_default_tag(image: str) -> str:
             f'Failed to apply default image tag "{image}": couldn\'t parse image name "{image}": '
             f"invalid reference format{_lowercase_name_hint(image)}",
         )
-    last = image.rpartition("/")[2]
-    return image if ":" in last or "@" in last else f"{image}:latest"
+    last_segment = image.rpartition("/")[2]
+    return image if ":" in last_segment or "@" in last_segment else f"{image}:latest"
 
 
 def _lowercase_name_hint(image: str) -> str:
-    first, slash, rest = image.partition("/")
+    first_segment, slash, image_path = image.partition("/")
     has_domain = bool(slash) and (
-        first == "localhost" or "." in first or ":" in first or first != first.lower()
+        first_segment == "localhost"
+        or "." in first_segment
+        or ":" in first_segment
+        or first_segment != first_segment.lower()
     )
-    repository = (rest if has_domain else image if slash else f"library/{image}").partition(":")[0]
+    repository = (image_path if has_domain else image if slash else f"library/{image}").partition(":")[0]
     return f": repository name ({repository}) must be lowercase" if repository != repository.lower() else ""
 
 
@@ -136,32 +139,34 @@ class ImageManager:
             record("Warning", "InspectFailed", str(error))
             raise
         policy = effective_pull_policy(container)
-        cached: list[Sequence[registry_credentials.RegistryCredentials]] = []
+        cached_credentials: list[Sequence[registry_credentials.RegistryCredentials]] = []
 
         async def get_credentials() -> Sequence[registry_credentials.RegistryCredentials]:
-            if not cached:
-                cached.append(await self._keyring.lookup_credentials(pod, image, secrets))
-            return cached[0]
+            if not cached_credentials:
+                cached_credentials.append(await self._keyring.lookup_credentials(pod, image, secrets))
+            return cached_credentials[0]
 
-        existing = None if policy == "Always" else await self._inspect_image(image, record)
-        if existing is not None and await self._pull_records.can_use_image(
-            spec_image, existing.id, get_credentials
+        existing_image = None if policy == "Always" else await self._inspect_image(image, record)
+        if existing_image is not None and await self._pull_records.can_use_image(
+            spec_image, existing_image.id, get_credentials
         ):
             text = f'Container image "{spec_image}" already present on machine and can be accessed by the pod'
             record("Normal", "Pulled", text)
-            return existing
+            return existing_image
         if policy == "Never":
             # An unauthorized pod gets the same message, so that it cannot discover the node's images.
             message = f'Container image "{spec_image}" is not present with pull policy of Never'
             record("Warning", "ErrImageNeverPull", message)
             raise ImageError("ErrImageNeverPull", message)
         key = f"{meta.uid_of(pod)}_{image}"
-        wait = self._remaining_backoff(key)
-        if wait > 0:
+        wait_seconds = self._remaining_backoff(key)
+        if wait_seconds > 0:
             record("Normal", "BackOff", f'Back-off pulling image "{spec_image}"')
-            previous = self._last_pull_errors.get(key, "")
-            detail = f": {previous}" if previous else ""
-            raise ImageError("ImagePullBackOff", f'Back-off pulling image "{spec_image}"{detail}', wait)
+            previous_error = self._last_pull_errors.get(key, "")
+            detail = f": {previous_error}" if previous_error else ""
+            raise ImageError(
+                "ImagePullBackOff", f'Back-off pulling image "{spec_image}"{detail}', wait_seconds
+            )
         return await self._pull_image(spec_image, image, key, await get_credentials(), sandbox, record)
 
     async def _inspect_image(self, image: str, record: Record) -> cri.Image | None:
@@ -173,9 +178,11 @@ class ImageManager:
             raise ImageError("ImageInspectError", message) from error
 
     def _remaining_backoff(self, key: str) -> float:
-        failed = self._pull_failure_times.get(key)
+        failed_at = self._pull_failure_times.get(key)
         return (
-            0.0 if failed is None else self._backoff.remaining_seconds(key, failed, self._clock.monotonic())
+            0.0
+            if failed_at is None
+            else self._backoff.remaining_seconds(key, failed_at, self._clock.monotonic())
         )
 
     async def _pull_image(
@@ -188,10 +195,10 @@ class ImageManager:
         record: Record,
     ) -> cri.Image:
         record("Normal", "Pulling", f'Pulling image "{spec_image}"')
-        started = self._clock.monotonic()
+        start_time = self._clock.monotonic()
         try:
             async with self._pull_semaphore:
-                pulling = self._clock.monotonic()
+                pull_start_time = self._clock.monotonic()
                 pulled_image = await self._pull_and_record(spec_image, image, credentials, sandbox)
         except (client.RuntimeCallError, OSError) as error:
             now = self._clock.monotonic()
@@ -204,7 +211,9 @@ class ImageManager:
         self._pull_failure_times.pop(key, None)
         self._last_pull_errors.pop(key, None)
         now = self._clock.monotonic()
-        pull_time, total = (format_duration(round(now - since, 3)) for since in (pulling, started))
+        pull_time, total = (
+            format_duration(round(now - phase_start, 3)) for phase_start in (pull_start_time, start_time)
+        )
         record(
             "Normal",
             "Pulled",

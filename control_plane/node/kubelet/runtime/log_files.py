@@ -32,11 +32,11 @@ def next_attempt_number(directory: str) -> int:
     except FileNotFoundError:
         return 0
     numbers = {name: int(stem) for name in names if (stem := name.partition(".")[0]).isdigit()}
-    newest = max(numbers.values(), default=-1)
-    for name, number in numbers.items():
-        if number < newest:
+    newest_attempt = max(numbers.values(), default=-1)
+    for name, attempt in numbers.items():
+        if attempt < newest_attempt:
             _unlink(os.path.join(directory, name))
-    return newest + 1
+    return newest_attempt + 1
 
 
 def remove(path: str) -> None:

@@ -72,33 +72,33 @@ class LogRotation:
         path = container.log_path
         # This comes first, because reopening the log needs space on a disk that may be full.
         await asyncio.to_thread(_prune_rotated_logs, path, self._max_files - 2)
-        rotated = f"{path}.{self._clock.now().strftime(_TIMESTAMP_FORMAT)}"
-        os.rename(path, rotated)
+        rotated_path = f"{path}.{self._clock.now().strftime(_TIMESTAMP_FORMAT)}"
+        os.rename(path, rotated_path)
         try:
             await self._runtime.reopen_container_log(container.id)
         except client.RuntimeCallError:
             # Restore the old name so that no output is lost. The next check retries.
             with contextlib.suppress(OSError):
-                os.rename(rotated, path)
+                os.rename(rotated_path, path)
             raise
 
 
-def _prune_rotated_logs(path: str, keep: int) -> None:
+def _prune_rotated_logs(path: str, keep_count: int) -> None:
     """Keeps the newest rotated logs, compressed, and removes what an interrupted compression has left."""
     names = set(glob.glob(glob.escape(path) + ".*"))
-    complete = sorted(name for name in names if not name.endswith(".tmp") and f"{name}.gz" not in names)
-    retained = complete[max(0, len(complete) - keep) :]
-    for name in names.difference(retained):
+    complete_logs = sorted(name for name in names if not name.endswith(".tmp") and f"{name}.gz" not in names)
+    retained_logs = complete_logs[max(0, len(complete_logs) - keep_count) :]
+    for name in names.difference(retained_logs):
         os.unlink(name)
-    for name in retained:
+    for name in retained_logs:
         if not name.endswith(".gz"):
             _compress(name)
 
 
 def _compress(path: str) -> None:
-    temporary = path + ".tmp"
-    with open(path, "rb") as source, gzip.open(temporary, "wb") as target:
-        shutil.copymode(path, temporary)
+    temp_path = path + ".tmp"
+    with open(path, "rb") as source, gzip.open(temp_path, "wb") as target:
+        shutil.copymode(path, temp_path)
         shutil.copyfileobj(source, target)
-    atomic_write.replace(temporary, path + ".gz")
+    atomic_write.replace(temp_path, path + ".gz")
     os.unlink(path)

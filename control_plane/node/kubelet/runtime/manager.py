@@ -106,7 +106,7 @@ class RuntimeManager:
                 return outcome
         elif plan.to_kill:
             await _gather_then_raise(
-                self._container_runner.execute_planned_kill(pod, kill) for kill in plan.to_kill
+                self._container_runner.execute_planned_kill(pod, kill_action) for kill_action in plan.to_kill
             )
         if not plan.has_pending_starts or context is None:
             return outcome
@@ -142,13 +142,15 @@ class RuntimeManager:
             name, _live_runtime_ids(self._pod_status_cache.get(uid))
         ):
             return
-        untracked = self._cgroup_manager.untracked_container_cgroups(
+        untracked_cgroups = self._cgroup_manager.untracked_container_cgroups(
             name, _live_runtime_ids(await self._pod_status_cache.refresh_pod_status(uid))
         )
-        for directory in untracked:
+        for directory in untracked_cgroups:
             self._cgroup_manager.kill_processes(directory)
-        if untracked:
-            raise SandboxError(f"first stopping what the runtime has lost track of: {', '.join(untracked)}")
+        if untracked_cgroups:
+            raise SandboxError(
+                f"first stopping what the runtime has lost track of: {', '.join(untracked_cgroups)}"
+            )
 
     def _sandbox_config(
         self, pod: v1.Pod, attempt: int, context: containers.PodContext
@@ -175,9 +177,9 @@ class RuntimeManager:
         self, pod: v1.Pod, config: cri.PodSandboxConfig, context: containers.PodContext
     ) -> str:
         os.makedirs(config.log_directory, mode=0o755, exist_ok=True)
-        work = self._runtime.run_pod_sandbox(config, context.runtime_handler)
+        run_call = self._runtime.run_pod_sandbox(config, context.runtime_handler)
         try:
-            sandbox_id = await tasks.run_with_cancel_grace(work, containers.STARTING_SECONDS)
+            sandbox_id = await tasks.run_with_cancel_grace(run_call, containers.STARTING_SECONDS)
         except client.RuntimeCallError as error:
             self._record_sandbox_failure(pod, error)
             raise SandboxError(str(error)) from error
@@ -223,9 +225,9 @@ class RuntimeManager:
                 memory, name = stats.memory, container["name"]
                 used_bytes = max(memory.usage_bytes.value, memory.working_set_bytes.value)
                 # Page cache can fill an unchanged limit, which must not block a CPU resize.
-                available = memory.available_bytes.value
-                unchanged = available and available + memory.working_set_bytes.value <= limit
-                if stats.attributes.id == container_id and used_bytes >= limit and not unchanged:
+                available_bytes = memory.available_bytes.value
+                is_unchanged = available_bytes and available_bytes + memory.working_set_bytes.value <= limit
+                if stats.attributes.id == container_id and used_bytes >= limit and not is_unchanged:
                     text = f'container "{name}" memory limit ({limit}) below current usage ({used_bytes})'
                     raise ResizeRejected(f"cannot decrease memory limits: attempting to set {text}")
         await self._runtime.update_container_resources(container_id, resources)
@@ -235,12 +237,12 @@ class RuntimeManager:
 
         Raises: RuntimeCallError, unless the runtime does not implement the call.
         """
-        linux = cri.LinuxPodSandboxConfig()
-        cri_translation.set_sandbox_resources(linux, pod, self._node_settings)
+        linux_config = cri.LinuxPodSandboxConfig()
+        cri_translation.set_sandbox_resources(linux_config, pod, self._node_settings)
         for sandbox in self._pod_status_cache.get(meta.uid_of(pod)).sandboxes:
             try:
                 if sandbox.ready:
-                    await self._runtime.update_pod_sandbox_resources(sandbox.id, linux)
+                    await self._runtime.update_pod_sandbox_resources(sandbox.id, linux_config)
             except client.RuntimeCallError as error:
                 # Some runtimes report this with the code Unknown.
                 if not error.is_unimplemented and "not implemented" not in str(error):
@@ -253,15 +255,18 @@ class RuntimeManager:
         """
         uid = meta.uid_of(pod)
         status = self._pod_status_cache.get(uid)
-        askers = pod_actions.restart_all_triggers(pod, status)
-        ephemeral = {container["name"] for container in pod_util.ephemeral_containers(pod)}
-        to_remove = [container for container in status.containers if container.name not in ephemeral]
-        running = (container for container in status.running_containers if container.name not in ephemeral)
-        await _gather_then_raise(
-            self._container_runner.kill(pod, container, "killing", grace_override=0) for container in running
+        trigger_names = pod_actions.restart_all_triggers(pod, status)
+        ephemeral_names = {container["name"] for container in pod_util.ephemeral_containers(pod)}
+        to_remove = [container for container in status.containers if container.name not in ephemeral_names]
+        running_containers = (
+            container for container in status.running_containers if container.name not in ephemeral_names
         )
-        for last in (False, True):
-            group = [container for container in to_remove if (container.name in askers) is last]
+        await _gather_then_raise(
+            self._container_runner.kill(pod, container, "killing", grace_override=0)
+            for container in running_containers
+        )
+        for is_trigger in (False, True):
+            group = [container for container in to_remove if (container.name in trigger_names) is is_trigger]
             await asyncio.gather(
                 *(self._container_runner.remove(container, keep_log=True) for container in group)
             )
@@ -286,21 +291,21 @@ class RuntimeManager:
                 groups[ranks.get(container.name, 0)].append(container)
 
         async def stop(
-            group: list[state.ContainerStatus], may_stop: asyncio.Event, after: asyncio.Event
+            group: list[state.ContainerStatus], may_stop: asyncio.Event, done_event: asyncio.Event
         ) -> None:
-            kill, grace = self._container_runner.kill, grace_override
+            kill_container, grace = self._container_runner.kill, grace_override
             try:
                 await _gather_then_raise(
-                    kill(pod, container, grace_override=grace, turn=may_stop) for container in group
+                    kill_container(pod, container, grace_override=grace, turn=may_stop) for container in group
                 )
                 await may_stop.wait()
             finally:
-                after.set()
+                done_event.set()
 
-        turns = [asyncio.Event() for _ in range(len(groups) + 1)]
-        turns[0].set()
+        group_events = [asyncio.Event() for _ in range(len(groups) + 1)]
+        group_events[0].set()
         try:
-            await _gather_then_raise(map(stop, groups, turns, turns[1:]))
+            await _gather_then_raise(map(stop, groups, group_events, group_events[1:]))
         except client.RuntimeCallError:
             await self.stop_sandboxes(status)
             await self._pod_status_cache.refresh_pod_status(status.uid)  # The next attempt has less to stop.
@@ -335,11 +340,13 @@ class RuntimeManager:
         A failure is only logged, because it does not affect the pod. The next sync tries again.
         """
         uid = meta.uid_of(pod)
-        obsolete, sandboxes = container_gc.find_obsolete_containers(self._pod_status_cache.get(uid), keep)
-        if not obsolete and not sandboxes:
+        obsolete_containers, sandboxes = container_gc.find_obsolete_containers(
+            self._pod_status_cache.get(uid), keep
+        )
+        if not obsolete_containers and not sandboxes:
             return
         try:
-            for container in obsolete:
+            for container in obsolete_containers:
                 if container.state is state.State.UNKNOWN:
                     text = "Container is in unknown state, try killing it before removal"
                     await self._container_runner.kill(pod, container, text, grace_override=0)

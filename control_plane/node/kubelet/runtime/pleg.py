@@ -99,12 +99,12 @@ class RuntimeCache:
         """Rereads a pod and reports new states, which the PLEG would no longer detect."""
         selector = {labels.POD_UID: uid}
         async with self._lock_pod(uid):
-            before = _state_fingerprint(self.get(uid))
+            old_fingerprint = _state_fingerprint(self.get(uid))
             sandboxes, containers = await asyncio.gather(
                 self._runtime.list_pod_sandboxes(selector), self._runtime.list_containers(selector)
             )
             pod = await self._read_pod_status(uid, sandboxes, containers)
-        if self._read_errors_by_uid.pop(uid, "") or _state_fingerprint(pod) - before:
+        if self._read_errors_by_uid.pop(uid, "") or _state_fingerprint(pod) - old_fingerprint:
             self._on_change(uid)
         return pod
 
@@ -112,31 +112,33 @@ class RuntimeCache:
         """Rereads a sandbox that the kubelet has just created or stopped."""
         async with self._lock_pod(uid):
             reply = await self._runtime.pod_sandbox_status(sandbox_id)
-        updated = replies.sandbox_status(reply.status, ipv6_first=self._ipv6_first)
+        updated_sandbox = replies.sandbox_status(reply.status, ipv6_first=self._ipv6_first)
         pod = self.get(uid)
         other_sandboxes = tuple(sandbox for sandbox in pod.sandboxes if sandbox.id != sandbox_id)
-        merged = sorted((updated, *other_sandboxes), key=lambda sandbox: sandbox.created_at, reverse=True)
+        merged_sandboxes = sorted(
+            (updated_sandbox, *other_sandboxes), key=lambda sandbox: sandbox.created_at, reverse=True
+        )
         self._statuses_by_uid[uid] = msgspec.structs.replace(
             pod,
-            sandboxes=tuple(merged),
+            sandboxes=tuple(merged_sandboxes),
             name=reply.status.metadata.name,
             namespace=reply.status.metadata.namespace,
         )
-        return updated
+        return updated_sandbox
 
     async def container_changed(self, uid: str, container_id: str, sandbox_id: str) -> None:
         """Rereads a container that the kubelet has just created, started or stopped."""
         try:
             async with self._lock_pod(uid):
-                updated = [await self._read_container_status(container_id, sandbox_id)]
+                updated_statuses = [await self._read_container_status(container_id, sandbox_id)]
         except client.RuntimeCallError as error:
             if not error.is_not_found:
                 raise
-            updated = []
+            updated_statuses = []
         pod = self.get(uid)
         other_containers = [status for status in pod.containers if status.id != container_id]
         self._statuses_by_uid[uid] = msgspec.structs.replace(
-            pod, containers=state.sort_newest_first(other_containers + updated)
+            pod, containers=state.sort_newest_first(other_containers + updated_statuses)
         )
 
     def forget(self, uid: str) -> None:
@@ -154,8 +156,8 @@ class RuntimeCache:
             except TimeoutError:
                 continue
             self._relist_event.clear()
-            for pause in _AFTER_EVENT_SECONDS:
-                await self._clock.sleep(pause)
+            for pause_seconds in _AFTER_EVENT_SECONDS:
+                await self._clock.sleep(pause_seconds)
                 if await self._relist_logging_errors():
                     break
 
@@ -203,25 +205,25 @@ class RuntimeCache:
             uid = container.labels.get(labels.POD_UID, "")
             by_pod.setdefault(uid, ([], []))[1].append(container)
         # The list may be older than the cache, so it only selects the pods to reread.
-        suspects = [uid for uid in self._statuses_by_uid if uid not in by_pod]
-        suspects += [
+        vanished_uids = [uid for uid in self._statuses_by_uid if uid not in by_pod]
+        vanished_uids += [
             uid
             for uid, runtime_items in by_pod.items()
             if uid and self._differs_from_cache(uid, *runtime_items)
         ]
         errors = []
-        for uid in dict.fromkeys((*suspects, *self._read_errors_by_uid)):
-            before = _state_fingerprint(self.get(uid))
+        for uid in dict.fromkeys((*vanished_uids, *self._read_errors_by_uid)):
+            old_fingerprint = _state_fingerprint(self.get(uid))
             try:
-                now_there = _state_fingerprint(await self.refresh_pod_status(uid))
+                new_fingerprint = _state_fingerprint(await self.refresh_pod_status(uid))
             except client.RuntimeCallError as error:
                 errors.append(error)
                 continue
-            if now_there < before:
+            if new_fingerprint < old_fingerprint:
                 self._on_change(uid)
         if errors:
             raise errors[0]
-        return bool(suspects)
+        return bool(vanished_uids)
 
     def _differs_from_cache(
         self, uid: str, sandboxes: Sequence[cri.PodSandbox], containers: Sequence[cri.Container]
@@ -239,11 +241,11 @@ class RuntimeCache:
             self._statuses_by_uid.pop(uid, None)
             return state.PodRuntimeStatus(uid=uid)
         results = await asyncio.gather(*(self._read_sandbox_status(sandbox.id) for sandbox in sandboxes))
-        exited = {
+        exited_statuses = {
             status.id: status for status in self.get(uid).containers if status.state is state.State.EXITED
         }
         statuses = await asyncio.gather(
-            *(self._cached_or_read_container(exited, container) for container in containers),
+            *(self._cached_or_read_container(exited_statuses, container) for container in containers),
             return_exceptions=True,
         )
         container_statuses: list[state.ContainerStatus] = []
@@ -275,10 +277,10 @@ class RuntimeCache:
             raise
 
     async def _cached_or_read_container(
-        self, exited: dict[str, state.ContainerStatus], container: cri.Container
+        self, exited_statuses: dict[str, state.ContainerStatus], container: cri.Container
     ) -> state.ContainerStatus:
         # The status of an exited container is final.
-        return exited.get(container.id) or await self._read_container_status(
+        return exited_statuses.get(container.id) or await self._read_container_status(
             container.id, container.pod_sandbox_id
         )
 

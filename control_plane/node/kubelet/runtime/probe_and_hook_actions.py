@@ -84,8 +84,8 @@ def insecure_tls_context() -> ssl.SSLContext:
     return context
 
 
-def _is_same_host(first: str, second: str) -> bool:
-    return urlsplit(first).hostname == urlsplit(second).hostname
+def _is_same_host(first_url: str, second_url: str) -> bool:
+    return urlsplit(first_url).hostname == urlsplit(second_url).hostname
 
 
 def _join_host_port(address: str, port: int) -> str:
@@ -190,13 +190,13 @@ class ActionRunner:
         address = (action.get("host") or host).strip("[]")
         path = str(action.get("path") or "/")
         url = f"{scheme}://{_join_host_port(address, port)}{path if path.startswith('/') else '/' + path}"
-        custom = [
+        custom_headers = [
             (header["name"].lower(), header.get("value") or "") for header in action.get("httpHeaders") or ()
         ]
         defaults = {"user-agent": agent, "accept": "*/*", "connection": "close"}
-        for name in dict(custom):
+        for name in dict(custom_headers):
             defaults.pop(name, None)
-        headers = [*defaults.items(), *(header for header in custom if header != ("accept", ""))]
+        headers = [*defaults.items(), *(header for header in custom_headers if header != ("accept", ""))]
         deadline = None if timeout is None else asyncio.get_running_loop().time() + timeout
         try:
             return await self._get(url, headers, deadline)
@@ -228,10 +228,10 @@ class ActionRunner:
                 async with asyncio.timeout_at(deadline):
                     response = await stack.enter_async_context(pool.exchange("GET", path, headers))
                 location = response.headers.get("Location", "")
-                onward = urljoin(url, location)
-                if not (response.status in _REDIRECT_CODES and location and _is_same_host(url, onward)):
+                redirect_url = urljoin(url, location)
+                if not (response.status in _REDIRECT_CODES and location and _is_same_host(url, redirect_url)):
                     return response.status, await _read_body_prefix(response, deadline)
-                url = onward
+                url = redirect_url
         raise ValueError(f"stopped after {limits.PROBE_REDIRECTS} redirects")
 
     async def tcp_connect(
@@ -317,12 +317,12 @@ class ActionRunner:
 
 
 def _encode_varint(number: int) -> bytes:
-    out = bytearray()
+    output = bytearray()
     while number > 0x7F:
-        out.append(number & 0x7F | 0x80)
+        output.append(number & 0x7F | 0x80)
         number >>= 7
-    out.append(number)
-    return bytes(out)
+    output.append(number)
+    return bytes(output)
 
 
 def _grpc_status_name(status: int) -> str:

@@ -111,14 +111,14 @@ def _validate_token_attributes(provider: Provider, attributes: TokenAttributes) 
         yield f"{field}.serviceAccountTokenAudience: Required value"
     if provider.api_version != _PROTOCOLS[0]:
         yield f"{field}: tokenAttributes is only supported for {_PROTOCOLS[0]} API version"
-    required, optional = (
+    required_keys, optional_keys = (
         attributes.required_service_account_annotation_keys,
         attributes.optional_service_account_annotation_keys,
     )
-    if required and not attributes.require_service_account:
+    if required_keys and not attributes.require_service_account:
         text = "cannot be false when requiredServiceAccountAnnotationKeys is set"
         yield f"{field}.requireServiceAccount: {text}"
-    keys = (*required, *optional)
+    keys = (*required_keys, *optional_keys)
     for key in keys:
         if keys.count(key) > 1:
             yield f"{field}: the annotation {key} is listed twice"

@@ -113,10 +113,10 @@ def merge_access(existing: Access, new: Access) -> Access:
     )
 
 
-def _is_equivalent(secret: Secret, recorded: Secret) -> bool:
+def _is_equivalent(secret: Secret, recorded_secret: Secret) -> bool:
     """Whether these are the same credentials, or the same Secret after a rotation."""
-    same_hash = recorded.credential_hash and recorded.credential_hash == secret.credential_hash
-    return bool(same_hash) or secret.identity == recorded.identity
+    same_hash = recorded_secret.credential_hash and recorded_secret.credential_hash == secret.credential_hash
+    return bool(same_hash) or secret.identity == recorded_secret.identity
 
 
 class PullRecords:
@@ -163,36 +163,38 @@ class PullRecords:
 
     async def recover_intents(self, list_images: Callable[[], Awaitable[Sequence[cri.Image]]]) -> None:
         """Converts leftover intents of successful pulls into records without credentials."""
-        pending = {
+        pending_images = {
             registry_credentials.qualified_image_name(intent.image): intent.image
             for intent in _read_all_records(self._intents_directory, ImagePullIntent)
         }
-        if not pending:
+        if not pending_images:
             return
         try:
             for image in await list_images():
-                for name in pending.keys() & {*image.repo_tags, *image.repo_digests}:
-                    self._update_record(pending[name], image.id, None)
-                    _remove_record(_record_path(self._intents_directory, pending[name]))
+                for name in pending_images.keys() & {*image.repo_tags, *image.repo_digests}:
+                    self._update_record(pending_images[name], image.id, None)
+                    _remove_record(_record_path(self._intents_directory, pending_images[name]))
         except (client.RuntimeCallError, OSError) as error:
             # The intents remain, and still mark these images as pulled by the kubelet.
             log.warning("earlier pulls of images are not recorded: %s", error)
 
-    def _update_record(self, image: str, reference: str, access: Access | None) -> None:
-        """Updates a record. Without ``access``, it only marks the image as pulled by the kubelet.
+    def _update_record(self, image: str, reference: str, image_access: Access | None) -> None:
+        """Updates a record. Without ``image_access``, it only marks the image as pulled by the kubelet.
 
         Raises: OSError.
         """
         try:
-            existing = _read_record(_record_path(self._records_directory, reference), ImagePulledRecord)
+            existing_record = _read_record(
+                _record_path(self._records_directory, reference), ImagePulledRecord
+            )
         except msgspec.DecodeError as error:
             log.warning("rewriting the pull record of %s: %s", image, error)
-            existing = None
-        mapping = dict(existing.credential_mapping) if existing is not None else {}
-        if access is not None:
+            existing_record = None
+        mapping = dict(existing_record.credential_mapping) if existing_record is not None else {}
+        if image_access is not None:
             repository = registry_credentials.image_repository(image)
-            mapping[repository] = merge_access(mapping.get(repository, Access()), access)
-        if existing is None or mapping != existing.credential_mapping:
+            mapping[repository] = merge_access(mapping.get(repository, Access()), image_access)
+        if existing_record is None or mapping != existing_record.credential_mapping:
             now = self._clock.now().replace(microsecond=0)
             record = ImagePulledRecord("ImagePulledRecord", _VERSION, now, reference, mapping)
             _write_record(_record_path(self._records_directory, reference), record)
@@ -217,27 +219,30 @@ class PullRecords:
             return False
         if not self._needs_verification(image, pulled_by_kubelet):
             return True
-        recorded = (
+        recorded_credentials = (
             record.credential_mapping.get(registry_credentials.image_repository(image))
             if record is not None
             else None
         )
-        if recorded is None or recorded == Access():
+        if recorded_credentials is None or recorded_credentials == Access():
             return False
-        if recorded.node_pods_accessible:
+        if recorded_credentials.node_pods_accessible:
             return True
         for pod_access in [
             access_from_credentials(credential)
             for credential in await get_credentials()
             if credential.origin is not None
         ]:
-            if set(pod_access.kubernetes_service_accounts) & set(recorded.kubernetes_service_accounts):
+            if set(pod_access.kubernetes_service_accounts) & set(
+                recorded_credentials.kubernetes_service_accounts
+            ):
                 return True
             for secret in pod_access.kubernetes_secrets:
                 if any(
-                    _is_equivalent(secret, recorded_secret) for recorded_secret in recorded.kubernetes_secrets
+                    _is_equivalent(secret, recorded_secret)
+                    for recorded_secret in recorded_credentials.kubernetes_secrets
                 ):
-                    if len(recorded.kubernetes_secrets) < _MAX_SECRETS_PER_RECORD:
+                    if len(recorded_credentials.kubernetes_secrets) < _MAX_SECRETS_PER_RECORD:
                         with contextlib.suppress(OSError):
                             self._update_record(image, reference, pod_access)
                     return True
@@ -269,24 +274,24 @@ def _remove_record(path: str) -> None:
         log.warning("cannot delete an image pull record: %s", error)
 
 
-def _read_record(path: str, kind: type[_Record]) -> _Record | None:
+def _read_record(path: str, record_type: type[_Record]) -> _Record | None:
     """Reads a record, or returns None if it does not exist.
 
     Raises: OSError, DecodeError.
     """
     try:
         with open(path, "rb") as stream:
-            return msgspec.json.decode(stream.read(), type=kind)
+            return msgspec.json.decode(stream.read(), type=record_type)
     except FileNotFoundError:
         return None
 
 
-def _read_all_records(directory: str, kind: type[_Record]) -> Iterator[_Record]:
+def _read_all_records(directory: str, record_type: type[_Record]) -> Iterator[_Record]:
     """Yields the readable records in a directory."""
     for name in sorted(os.listdir(directory)) if os.path.isdir(directory) else ():
         if name.startswith(_PREFIX) and not name.endswith(".tmp"):
             try:
-                record = _read_record(os.path.join(directory, name), kind)
+                record = _read_record(os.path.join(directory, name), record_type)
             except (OSError, msgspec.DecodeError) as error:
                 log.warning("ignoring an image pull record: %s", error)
                 continue

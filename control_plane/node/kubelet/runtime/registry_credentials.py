@@ -61,8 +61,8 @@ class RegistryCredentials(msgspec.Struct, frozen=True, kw_only=True):
 def image_repository(image: str) -> str:
     """An image's full name without tag and digest: ``busybox:1`` is ``docker.io/library/busybox``."""
     name = image.partition("@")[0]
-    directory, slash, last = name.rpartition("/")
-    name = directory + slash + last.partition(":")[0]
+    directory, slash, last_segment = name.rpartition("/")
+    name = directory + slash + last_segment.partition(":")[0]
     host, slash, path = name.partition("/")
     if not slash or not (re.search("[.:]", host) or host == "localhost" or host != host.lower()):
         host, path = _HUB, name
@@ -123,8 +123,8 @@ def _decode_auth_field(auth: str) -> tuple[str, str]:
     Raises: ValueError.
     """
     text = auth.strip()
-    decoded = base64.b64decode(text + "=" * (-len(text) % 4), validate=True).decode("utf-8", "replace")
-    username, colon, password = decoded.partition(":")
+    decoded_text = base64.b64decode(text + "=" * (-len(text) % 4), validate=True).decode("utf-8", "replace")
+    username, colon, password = decoded_text.partition(":")
     if not colon:
         raise ValueError("unable to parse auth field")
     return username, password
@@ -150,10 +150,10 @@ def credentials_from_secrets(secrets: Iterable[meta.Object]) -> list[RegistryCre
 
 
 def _parse_docker_config(
-    content: bytes, in_auths: bool, origin: Origin | None = None
+    content: bytes, has_auths_key: bool, origin: Origin | None = None
 ) -> list[RegistryCredentials]:
     document = json.loads(content)
-    entries = document.get("auths") or {} if in_auths and isinstance(document, dict) else document
+    entries = document.get("auths") or {} if has_auths_key and isinstance(document, dict) else document
     if not isinstance(entries, dict):
         raise ValueError("expected an object")
     return read(entries, origin)
@@ -164,11 +164,11 @@ def node_credentials(root: str) -> list[RegistryCredentials]:
 
     Nothing is cached, so a changed file applies to the next pull.
     """
-    home = os.path.expanduser("~")
+    home_dir = os.path.expanduser("~")
     locations = [
-        (directory, "config.json") for directory in (root, "", os.path.join(home, ".docker"), "/.docker")
+        (directory, "config.json") for directory in (root, "", os.path.join(home_dir, ".docker"), "/.docker")
     ]
-    locations += [(directory, ".dockercfg") for directory in (root, "", home, "/")]
+    locations += [(directory, ".dockercfg") for directory in (root, "", home_dir, "/")]
     for directory, name in locations:
         path = os.path.join(directory, name)
         try:
@@ -196,27 +196,31 @@ def pattern_matches_image(registry_pattern: str, name: str) -> bool:
     return len(globs) == len(labels) and all(map(_matches_glob, globs, labels))
 
 
-def _matches_glob(glob: str, label: str) -> bool:
+def _matches_glob(glob: str, host_label: str) -> bool:
     """Whether a DNS label matches a glob with `*`. A regular expression would backtrack on many stars."""
-    first, *parts = glob.split("*")
+    first_part, *parts = glob.split("*")
     if not parts:
-        return glob == label
-    position = len(first)
+        return glob == host_label
+    position = len(first_part)
     for literal in parts[:-1]:
-        position = label.find(literal, position)
+        position = host_label.find(literal, position)
         if position < 0:
             return False
         position += len(literal)
-    return label.startswith(first) and label.endswith(parts[-1], position)
+    return host_label.startswith(first_part) and host_label.endswith(parts[-1], position)
 
 
 def matching_credentials(candidates: Iterable[RegistryCredentials], name: str) -> list[RegistryCredentials]:
     """Returns the credentials that match an image, in the order to try them."""
-    ordered = sorted(candidates, key=lambda credential: credential.place, reverse=True)
-    matches = [credential for credential in ordered if pattern_matches_image(credential.place, name)]
+    sorted_credentials = sorted(candidates, key=lambda credential: credential.place, reverse=True)
+    matches = [
+        credential for credential in sorted_credentials if pattern_matches_image(credential.place, name)
+    ]
     if matches or not name.startswith(f"{_HUB}/"):
         return matches
-    return [credential for alias in _HUB_ALIASES for credential in ordered if credential.place == alias]
+    return [
+        credential for alias in _HUB_ALIASES for credential in sorted_credentials if credential.place == alias
+    ]
 
 
 class Keyring:

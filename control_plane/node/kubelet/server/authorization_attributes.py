@@ -55,9 +55,9 @@ def request_attributes(method: str, path: str, node_name: str) -> list[meta.Obje
     for prefix, subresource in _SUBRESOURCES:
         if _is_under_path(path, prefix):
             return [subresource_attributes(subresource)]
-    fine_grained = [
+    fine_grained_attributes = [
         subresource_attributes(subresource)
         for prefix, subresource in _FINE_GRAINED_SUBRESOURCES
         if _is_under_path(path, prefix)
     ]
-    return [*fine_grained, subresource_attributes("proxy")]
+    return [*fine_grained_attributes, subresource_attributes("proxy")]

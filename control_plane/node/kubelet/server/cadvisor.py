@@ -58,13 +58,13 @@ class Cadvisor:
         by_pod: dict[str, list[Usage]] = defaultdict(list)
         for usage in usages:
             by_pod[usage.pod_uid].append(usage)
-        mounted = filesystem_stats.read_mounts()
-        layers = _LayerFilesystem(filesystem_stats.device_for_path(self._container_fs_path, mounted))
+        host_mounts = filesystem_stats.read_mounts()
+        layers = _LayerFilesystem(filesystem_stats.device_for_path(self._container_fs_path, host_mounts))
         with contextlib.suppress(OSError):  # The runtime may create the directory with its first image.
             layers = layers._replace(capacity=machine.disk(self._container_fs_path).capacity)
         for pod in pods:
             self._add_pod_samples(pod, by_pod.get(meta.uid_of(pod), ()), layers, families)
-        self._add_node_samples(node_cpu, mounted, families)
+        self._add_node_samples(node_cpu, host_mounts, families)
         text = []
         for name, lines in sorted(families.items()):
             is_counter = name.endswith("_total") and name != _INODES
@@ -94,8 +94,10 @@ class Cadvisor:
             if container is not None:
                 _add_samples(families, labels, _limit_samples(container))
             if self._cgroup_manager is not None:
-                read = self._cgroup_manager.container_file_reader(name, usage.id)
-                _add_samples(families, labels, kernel_stats.cgroup_samples(read, self._cgroup_manager.v2))
+                read_file = self._cgroup_manager.container_file_reader(name, usage.id)
+                _add_samples(
+                    families, labels, kernel_stats.cgroup_samples(read_file, self._cgroup_manager.v2)
+                )
         if self._cgroup_manager is None:
             return
         labels = {
@@ -116,7 +118,7 @@ class Cadvisor:
             _add_samples(families, labels, kernel_stats.network_samples(net_dev))
 
     def _add_node_samples(
-        self, cpu: int, mounted: Sequence[filesystem_stats.Mount], families: Families
+        self, cpu: int, host_mounts: Sequence[filesystem_stats.Mount], families: Families
     ) -> None:
         labels = {"container": "", "id": "/", "image": "", "name": "", "namespace": "", "pod": ""}
         memory = machine.memory_stats()
@@ -128,7 +130,9 @@ class Cadvisor:
         )
         _add_samples(families, labels, node_samples)
         _add_samples(
-            families, labels, filesystem_stats.node_samples(mounted, kernel_stats.read_proc_file("diskstats"))
+            families,
+            labels,
+            filesystem_stats.node_samples(host_mounts, kernel_stats.read_proc_file("diskstats")),
         )
         labels = {
             "machine_id": self._machine_info.machine_id,
@@ -147,8 +151,8 @@ def _add_samples(
     families: Families, labels: Mapping[str, str], samples: Iterable[kernel_stats.Sample]
 ) -> None:
     for name, extra_labels, value in samples:
-        full = f"container_{name}"
-        families[full].append(format_sample(full, {**labels, **extra_labels}, value))
+        full_name = f"container_{name}"
+        families[full_name].append(format_sample(full_name, {**labels, **extra_labels}, value))
 
 
 def _runtime_samples(usage: Usage) -> Iterator[kernel_stats.Sample]:

@@ -43,8 +43,8 @@ async def create_checkpoint(
     """
     directory = os.path.join(root_dir, "checkpoints")
     os.makedirs(directory, mode=0o700, exist_ok=True)
-    stamp = meta.format_time(now)
-    path = os.path.join(directory, f"checkpoint-{pod_util.pod_full_name(pod)}-{name}-{stamp}.tar")
+    timestamp = meta.format_time(now)
+    path = os.path.join(directory, f"checkpoint-{pod_util.pod_full_name(pod)}-{name}-{timestamp}.tar")
     try:
         await runtime.checkpoint_container(container_id, path, timeout)
     except client.RuntimeCallError as error:

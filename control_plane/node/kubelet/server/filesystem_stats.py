@@ -48,12 +48,12 @@ class Mount(msgspec.Struct, frozen=True):
 
 def parse_mountinfo(mountinfo: str) -> list[Mount]:
     """Parses /proc/self/mountinfo."""
-    parsed = []
+    parsed_mounts = []
     for line in filter(None, mountinfo.split("\n")):
         mount, _, filesystem = line.partition(" - ")
-        fields, (kind, source, *_) = mount.split(" "), filesystem.split(" ")
-        parsed.append(Mount(_unescape(source), fields[2], _unescape(fields[4]), kind))
-    return parsed
+        fields, (fs_type, source, *_) = mount.split(" "), filesystem.split(" ")
+        parsed_mounts.append(Mount(_unescape(source), fields[2], _unescape(fields[4]), fs_type))
+    return parsed_mounts
 
 
 def read_mounts() -> list[Mount]:
@@ -67,19 +67,19 @@ def _unescape(text: str) -> str:
 
 def device_for_path(path: str, mounted: Sequence[Mount]) -> str:
     """The device that holds ``path``. Of several mounts on one directory, the last is visible."""
-    resolved = PurePath(os.path.realpath(path))
-    parents = [mount for mount in reversed(mounted) if resolved.is_relative_to(mount.path)]
+    resolved_path = PurePath(os.path.realpath(path))
+    parents = [mount for mount in reversed(mounted) if resolved_path.is_relative_to(mount.path)]
     return max(parents, key=lambda mount: len(mount.path)).device if parents else ""
 
 
 def node_samples(mounted: Sequence[Mount], diskstats: str) -> Iterator[Sample]:
     """Yields the metrics of each local filesystem once, however often it is mounted."""
     counters = {f"{row[0]}:{row[1]}": row[3:] for row in map(str.split, diskstats.splitlines())}
-    reported: set[str] = set()
+    reported_devices: set[str] = set()
     for mount in mounted:
         if (
             mount.type not in _LOCAL_TYPES
-            or mount.device in reported
+            or mount.device in reported_devices
             or _VOLUME_DIRECTORIES.search(mount.path)
         ):
             continue
@@ -87,7 +87,7 @@ def node_samples(mounted: Sequence[Mount], diskstats: str) -> Iterator[Sample]:
             disk = machine.disk(mount.path)
         except OSError:  # It has been unmounted since.
             continue
-        reported.add(mount.device)
+        reported_devices.add(mount.device)
         labels: Mapping[str, str] = {"device": mount.device}
         yield "fs_limit_bytes", labels, disk.capacity
         yield "fs_usage_bytes", labels, disk.used

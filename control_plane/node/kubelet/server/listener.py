@@ -340,11 +340,11 @@ class Listener:
         return pod, container
 
     def _require_running_container(
-        self, pod: v1.Pod, container: str, kind: str = "exec"
+        self, pod: v1.Pod, container: str, stream_type: str = "exec"
     ) -> state.ContainerStatus:
         status = self._deps.cache.get(meta.uid_of(pod)).find(container)
         if status is None or status.state is not state.State.RUNNING:
-            if kind == "attach":
+            if stream_type == "attach":
                 pod_ref = f"{meta.name_of(pod)}_{meta.namespace_of(pod)}"
                 raise StatusError(500, "InternalError", f"container {container} not found in pod {pod_ref}")
             raise StatusError(500, "InternalError", f'container not found ("{container}")')
@@ -376,12 +376,14 @@ class Listener:
             raise internal_error(f"failed to open log file {path!r}: no such file or directory")
         return http.Response(logs.read(path, options, running), content_type="text/plain")
 
-    def _select_log_container(self, pod: v1.Pod, name: str, previous: bool) -> state.ContainerStatus:
+    def _select_log_container(self, pod: v1.Pod, name: str, want_previous: bool) -> state.ContainerStatus:
         instances = self._deps.cache.get(meta.uid_of(pod)).all_of(name)
-        selected = logs.select_log_container(name, self._deps.with_status(pod), instances, previous=previous)
-        if isinstance(selected, str):
-            raise bad_request(selected)
-        return selected
+        selected_container = logs.select_log_container(
+            name, self._deps.with_status(pod), instances, previous=want_previous
+        )
+        if isinstance(selected_container, str):
+            raise bad_request(selected_container)
+        return selected_container
 
     async def _handle_run(self, request: http.Request) -> http.Response:
         parts = request.path.strip("/").split("/")[1:]
@@ -396,54 +398,54 @@ class Listener:
 
     # ---- streams
     async def _handle_stream_upgrade(self, request: http.Request) -> http.Response:
-        head = tunnel.Head.from_request(request)
+        request_head = tunnel.Head.from_request(request)
         try:
             await self._authorize_request(request.method, request.path, request.peer, request.headers)
-            url = await self._streaming_url(head)
+            url = await self._streaming_url(request_head)
         except StatusError as error:
             # Clients print this text after "unable to upgrade connection: ".
             return http.text_response(str(error), error.code)
         idle_seconds = self._config.streaming_connection_idle_timeout
-        return http.Upgrade(lambda client: tunnel.proxy_stream(client, head, url, idle_seconds))
+        return http.Upgrade(lambda client: tunnel.proxy_stream(client, request_head, url, idle_seconds))
 
-    async def _streaming_url(self, head: tunnel.Head) -> str:
+    async def _streaming_url(self, request_head: tunnel.Head) -> str:
         """The runtime's URL for an exec, attach or port-forward request."""
         if not self._config.enable_debugging_handlers:
             raise StatusError(405, "MethodNotAllowed", "Debug endpoints are disabled.")
-        kind, *parts = head.path.strip("/").split("/")
+        stream_type, *parts = request_head.path.strip("/").split("/")
         try:
-            if kind == "portForward" and len(parts) in (2, 3):
-                return await self._port_forward_url(parts, head)
-            if kind in ("exec", "attach") and len(parts) in (3, 4):
-                return await self._exec_or_attach_url(kind, parts, head)
+            if stream_type == "portForward" and len(parts) in (2, 3):
+                return await self._port_forward_url(parts, request_head)
+            if stream_type in ("exec", "attach") and len(parts) in (3, 4):
+                return await self._exec_or_attach_url(stream_type, parts, request_head)
         except client.RuntimeCallError as error:
             raise StatusError(500, "InternalError", str(error)) from error
-        raise StatusError(404, "NotFound", f"no stream at {head.path}")
+        raise StatusError(404, "NotFound", f"no stream at {request_head.path}")
 
-    async def _port_forward_url(self, parts: list[str], head: tunnel.Head) -> str:
+    async def _port_forward_url(self, parts: list[str], request_head: tunnel.Head) -> str:
         pod, _ = self._find_pod_and_container(parts[0], parts[1], "", parts[2] if len(parts) == 3 else "")
         sandboxes = self._deps.cache.get(meta.uid_of(pod)).sandboxes
         if not sandboxes or not sandboxes[0].ready:
             raise StatusError(404, "NotFound", f"pod not found: {parts[1]}_{parts[0]}")
         try:
-            ports = [int(port) for text in head.query.get("port", ()) for port in text.split(",")]
+            ports = [int(port) for text in request_head.query.get("port", ()) for port in text.split(",")]
         except ValueError as error:
             raise bad_request(f"invalid port: {error}") from error
         return await self._deps.runtime.port_forward(sandboxes[0].id, ports)
 
-    async def _exec_or_attach_url(self, kind: str, parts: list[str], head: tunnel.Head) -> str:
+    async def _exec_or_attach_url(self, stream_type: str, parts: list[str], request_head: tunnel.Head) -> str:
         pod, name = self._find_pod_and_container(
             parts[0], parts[1], parts[-1], parts[2] if len(parts) == 4 else ""
         )
-        container_id = self._require_running_container(pod, name, kind).id
-        options = tunnel.parse_exec_options(head.query)
-        if kind == "attach":
+        container_id = self._require_running_container(pod, name, stream_type).id
+        options = tunnel.parse_exec_options(request_head.query)
+        if stream_type == "attach":
             # Attach uses the container's TTY setting, regardless of the request.
             options["tty"] = bool((pod_util.find_container(pod, name) or {}).get("tty"))
             if options["tty"]:
                 options["stderr"] = False
             return await self._deps.runtime.attach(cri.AttachRequest(container_id=container_id, **options))
-        command = head.query.get("command", [])
+        command = request_head.query.get("command", [])
         if not command:
             raise bad_request("you must specify at least 1 command")
         return await self._deps.runtime.exec(

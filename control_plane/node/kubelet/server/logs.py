@@ -63,17 +63,17 @@ def parse_options(query: Mapping[str, str], now: datetime) -> LogOptions:
             f'unable to return the given log stream: "{stream}". '
             "Please enable PodLogsQuerySplitStreams feature gate in kubelet"
         )
-    since = None
+    since_time = None
     if query.get("sinceTime"):
-        since = meta.parse_time(query["sinceTime"])
+        since_time = meta.parse_time(query["sinceTime"])
     elif query.get("sinceSeconds"):
-        since = now - timedelta(seconds=int(query["sinceSeconds"]))
+        since_time = now - timedelta(seconds=int(query["sinceSeconds"]))
     return LogOptions(
         follow=bool_parameter("follow"),
         previous=bool_parameter("previous"),
         timestamps=bool_parameter("timestamps"),
         tail=int_parameter("tail" if query.get("tail") else "tailLines"),
-        since=since,
+        since=since_time,
         limit=int_parameter("limitBytes"),
     )
 
@@ -96,23 +96,23 @@ def select_log_container(
     if instances and instances[0].state is state.State.RUNNING and not previous:
         return instances[0]
     subject = f'container "{name}" in pod "{meta.name_of(pod)}"'
-    reported = pod_util.find_container_status(pod.get("status") or {}, name)
-    if reported is None:
+    reported_status = pod_util.find_container_status(pod.get("status") or {}, name)
+    if reported_status is None:
         return f"{subject} is not available"
-    last = (reported.get("lastState") or {}).get("terminated")
-    now = {} if previous else reported.get("state") or {}
-    terminated = now.get("terminated")
-    container_id = (terminated or {}).get("containerID") or (last or {}).get("containerID")
-    if "running" in now:
-        container_id = reported.get("containerID")
+    last_termination = (reported_status.get("lastState") or {}).get("terminated")
+    current_state = {} if previous else reported_status.get("state") or {}
+    terminated_state = current_state.get("terminated")
+    container_id = (terminated_state or {}).get("containerID") or (last_termination or {}).get("containerID")
+    if "running" in current_state:
+        container_id = reported_status.get("containerID")
     if container_id:
         log = next((instance for instance in instances if instance.container_id == container_id), None)
         return log or f"unable to retrieve container logs for {container_id}"
     if previous:
         return f"previous terminated {subject} not found"
-    if terminated or last:
+    if terminated_state or last_termination:
         return f"{subject} is terminated"
-    reason = (now.get("waiting") or {}).get("reason")
+    reason = (current_state.get("waiting") or {}).get("reason")
     return f"{subject} is waiting to start" + (
         f": {_IMAGE_PULL_MESSAGES.get(reason, reason)}" if reason else " - no logs yet"
     )
@@ -143,34 +143,34 @@ def render(line: bytes, options: LogOptions, *, continued: bool = False) -> byte
     parts = line.split(b" ", 3)
     if len(parts) < 3 or parts[1] not in (b"stdout", b"stderr"):
         return None
-    stamp, _, tag = parts[:3]
+    timestamp, _, tag = parts[:3]
     text = parts[3] if len(parts) > 3 else b"\n"
-    if options.since is not None and _parse_timestamp(stamp) < options.since:
+    if options.since is not None and _parse_timestamp(timestamp) < options.since:
         return None
     if tag.startswith(b"P"):
         text = text.removesuffix(b"\n")
-    return _pad_timestamp(stamp) + b" " + text if options.timestamps and not continued else text
+    return _pad_timestamp(timestamp) + b" " + text if options.timestamps and not continued else text
 
 
-def _pad_timestamp(stamp: bytes) -> bytes:
+def _pad_timestamp(timestamp: bytes) -> bytes:
     """Pads a timestamp to nanoseconds. Runtimes omit trailing zeros, which would break sorting."""
-    match = _TIMESTAMP.fullmatch(stamp)
+    match = _TIMESTAMP.fullmatch(timestamp)
     if match is None:
-        return stamp
+        return timestamp
     return match[1] + b"." + (match[2] or b"")[:9].ljust(9, b"0") + match[3].replace(b"+00:00", b"Z")
 
 
-def _parse_timestamp(stamp: bytes) -> datetime:
-    text = stamp.decode("ascii", "replace")
-    head, dot, rest = text.partition(".")
+def _parse_timestamp(timestamp: bytes) -> datetime:
+    text = timestamp.decode("ascii", "replace")
+    seconds_text, dot, fraction_text = text.partition(".")
     if dot:
-        digits = len(rest) - len(rest.lstrip("0123456789"))
-        text = f"{head}.{rest[: min(digits, 6)]}{rest[digits:]}"
+        digits = len(fraction_text) - len(fraction_text.lstrip("0123456789"))
+        text = f"{seconds_text}.{fraction_text[: min(digits, 6)]}{fraction_text[digits:]}"
     try:
-        parsed = datetime.fromisoformat(text)
+        parsed_time = datetime.fromisoformat(text)
     except ValueError:
         return datetime.min.replace(tzinfo=UTC)
-    return parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)
+    return parsed_time if parsed_time.tzinfo else parsed_time.replace(tzinfo=UTC)
 
 
 class _Formatter:
@@ -219,15 +219,15 @@ async def read(path: str, options: LogOptions, running: Callable[[], bool]) -> A
         FileNotFoundError: there is no such log.
     """
     # Not closed by `with`: it is replaced by its successor when the log is rotated.
-    stream, successor = _open_log_file(path), None
-    formatter, poll = _Formatter(options), _FIRST_POLL
+    stream, next_file = _open_log_file(path), None
+    formatter, poll_seconds = _Formatter(options), _FIRST_POLL
     try:
         if options.tail is not None:
             stream.seek(tail_offset(stream, os.fstat(stream.fileno()).st_size, options.tail))
         while not formatter.is_done:
-            alive = running()
+            is_running = running()
             if data := stream.read(_BLOCK):
-                poll = _FIRST_POLL
+                poll_seconds = _FIRST_POLL
                 if chunk := formatter.feed(data):
                     yield chunk
                 else:
@@ -236,20 +236,20 @@ async def read(path: str, options: LogOptions, running: Callable[[], bool]) -> A
                 if chunk := formatter.flush_incomplete_line():
                     yield chunk
                 return
-            elif successor is not None:
+            elif next_file is not None:
                 stream.close()
-                stream, successor, formatter.incomplete_line = successor, None, b""
-            elif (successor := _reopen_if_rotated(path, stream.fileno())) is not None:
+                stream, next_file, formatter.incomplete_line = next_file, None, b""
+            elif (next_file := _reopen_if_rotated(path, stream.fileno())) is not None:
                 continue  # The old file may have grown since it was last read.
-            elif alive:
-                await asyncio.sleep(poll)
-                poll = min(poll * 1.5, _MAX_POLL)
+            elif is_running:
+                await asyncio.sleep(poll_seconds)
+                poll_seconds = min(poll_seconds * 1.5, _MAX_POLL)
             else:
                 return
     finally:
         stream.close()
-        if successor is not None:
-            successor.close()
+        if next_file is not None:
+            next_file.close()
 
 
 def _open_log_file(path: str) -> BinaryIO:

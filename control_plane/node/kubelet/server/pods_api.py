@@ -62,9 +62,9 @@ class PodsApi:
     # ---- status manager callbacks
     def on_pod_updated(self, pod: v1.Pod) -> None:
         uid = meta.uid_of(pod)
-        kind = _MODIFIED if uid in self._known_uids else _ADDED
+        event_type = _MODIFIED if uid in self._known_uids else _ADDED
         self._known_uids.add(uid)
-        self._broadcast_event(kind, pod)
+        self._broadcast_event(event_type, pod)
 
     def on_pod_terminated(self, pod: v1.Pod) -> None:
         self._known_uids.discard(meta.uid_of(pod))
@@ -75,10 +75,10 @@ class PodsApi:
         }
         self._broadcast_event(_DELETED, {"metadata": names})
 
-    def _broadcast_event(self, kind: int, pod: v1.Pod) -> None:
+    def _broadcast_event(self, event_type: int, pod: v1.Pod) -> None:
         if not self._watchers:
             return
-        event = _encode_watch_event(kind, pod)
+        event = _encode_watch_event(event_type, pod)
         for events in tuple(self._watchers):
             if events.qsize() < _MAX_QUEUED_EVENTS:
                 events.put_nowait(event)
@@ -141,10 +141,10 @@ class PodsApi:
                     yield event
 
     async def _stream_events(self) -> AsyncGenerator[bytes]:
-        initial, events = self._pods_with_status(), _Events()
+        initial_pods, events = self._pods_with_status(), _Events()
         self._watchers.add(events)
         try:
-            for pod in initial:
+            for pod in initial_pods:
                 yield _encode_watch_event(_ADDED, pod)
             yield _encode_watch_event(_INITIAL_SYNC_COMPLETE)
             while (event := await events.get()) is not None:
@@ -156,13 +156,13 @@ class PodsApi:
 
 def _mark_not_ready(api_status: v1.PodStatus) -> v1.PodStatus:
     """Marks the API's status as not ready, for a pod that this kubelet has not synced yet."""
-    unready: v1.PodCondition = {
+    unready_condition: v1.PodCondition = {
         "status": "False",
         "reason": "ContainersNotReady",
         "message": "Kubelet is initializing pod containers",
     }
     conditions: list[v1.PodCondition] = [
-        {**condition, **unready}
+        {**condition, **unready_condition}
         if (condition["type"], condition["status"]) == ("Ready", "True")
         else condition
         for condition in api_status.get("conditions") or ()
@@ -176,12 +176,12 @@ def _encode_pod(pod: v1.Pod) -> bytes:
     return protobuf.message(dict(pod), _POD)
 
 
-def _encode_field(number: int, data: bytes) -> bytes:
+def _encode_field(field_number: int, data: bytes) -> bytes:
     from control_plane.api import protobuf_encoder
 
-    return protobuf_encoder.encode_tag(number) + protobuf_encoder.encode_length_delimited(data)
+    return protobuf_encoder.encode_tag(field_number) + protobuf_encoder.encode_length_delimited(data)
 
 
-def _encode_watch_event(kind: int, pod: v1.Pod | None = None) -> bytes:
+def _encode_watch_event(event_type: int, pod: v1.Pod | None = None) -> bytes:
     """A WatchPodsEvent: the type's number is field 1, the pod field 2."""
-    return bytes((1 << 3, kind)) + (b"" if pod is None else _encode_field(2, _encode_pod(pod)))
+    return bytes((1 << 3, event_type)) + (b"" if pod is None else _encode_field(2, _encode_pod(pod)))

@@ -94,8 +94,8 @@ class StatsProvider:
         all_stats = await self._runtime.list_container_stats()
         pods = {meta.uid_of(pod): pod for pod in self._list_pods()}
         live_keys = {stats.attributes.id for stats in all_stats} | pods.keys() | _NOT_CONTAINERS
-        for stale in self._previous_cpu_samples.keys() - live_keys:
-            del self._previous_cpu_samples[stale]
+        for stale_key in self._previous_cpu_samples.keys() - live_keys:
+            del self._previous_cpu_samples[stale_key]
         usages = [
             usage for usage in (self._usage_from_cri_stats(stats) for stats in all_stats) if usage.started_at
         ]
@@ -110,9 +110,9 @@ class StatsProvider:
         machine_swap = swap.of_machine() if manager.v2 else None
         totals = {}
         for uid, pod in pods.items():
-            read = functools.partial(manager.file, cgroups.pod_cgroup_name(pod))
-            if cpu_time := system_containers.cgroup_cpu_nanoseconds(read, manager.v2):
-                totals[uid] = cpu_time, cgroups.read_memory_usage(read, manager.v2).working_set
+            read_file = functools.partial(manager.file, cgroups.pod_cgroup_name(pod))
+            if cpu_time := system_containers.cgroup_cpu_nanoseconds(read_file, manager.v2):
+                totals[uid] = cpu_time, cgroups.read_memory_usage(read_file, manager.v2).working_set
         result = []
         for usage in usages:
             container_swap = None
@@ -129,10 +129,10 @@ class StatsProvider:
         attributes, cpu, memory = stats.attributes, stats.cpu, stats.memory
         total, timestamp = cpu.usage_core_nano_seconds.value, cpu.timestamp
         rate = cpu.usage_nano_cores.value
-        before = self._previous_cpu_samples.get(attributes.id)
-        if not rate and before is not None and timestamp > before[1]:
-            rate = (total - before[0]) * 1_000_000_000 // (timestamp - before[1])
-        if before is None or timestamp > before[1]:
+        previous_sample = self._previous_cpu_samples.get(attributes.id)
+        if not rate and previous_sample is not None and timestamp > previous_sample[1]:
+            rate = (total - previous_sample[0]) * 1_000_000_000 // (timestamp - previous_sample[1])
+        if previous_sample is None or timestamp > previous_sample[1]:
             self._previous_cpu_samples[attributes.id] = (total, timestamp)
         uid, name = attributes.labels.get(labels.POD_UID, ""), attributes.metadata.name
         return Usage(
@@ -158,18 +158,22 @@ class StatsProvider:
         """Returns the node's CPU time since boot in nanoseconds, and its current usage in nanocores."""
         with open("/proc/stat", encoding="ascii") as stream:
             fields = [int(field) for field in stream.readline().split()[1:]]
-        busy = sum(fields[:3]) + sum(fields[5:8])
-        total = busy * 1_000_000_000 // os.sysconf("SC_CLK_TCK")
+        busy_ticks = sum(fields[:3]) + sum(fields[5:8])
+        total = busy_ticks * 1_000_000_000 // os.sysconf("SC_CLK_TCK")
         return total, self._cpu_usage_rate("/", total)
 
     def _cpu_usage_rate(self, name: str, total: int) -> int:
         """Returns the CPU usage in nanocores since the stored sample, which is replaced at most once a
         second.
         """
-        now, before, rate = int(self._clock.monotonic() * 1e9), self._previous_cpu_samples.get(name), 0
-        if before is not None and now > before[1]:
-            rate = (total - before[0]) * 1_000_000_000 // (now - before[1])
-        if before is None or now - before[1] > 1_000_000_000:
+        now, previous_sample, rate = (
+            int(self._clock.monotonic() * 1e9),
+            self._previous_cpu_samples.get(name),
+            0,
+        )
+        if previous_sample is not None and now > previous_sample[1]:
+            rate = (total - previous_sample[0]) * 1_000_000_000 // (now - previous_sample[1])
+        if previous_sample is None or now - previous_sample[1] > 1_000_000_000:
             self._previous_cpu_samples[name] = (total, now)
         return max(0, rate)
 
@@ -183,11 +187,11 @@ class StatsProvider:
         layer_fs = _fs_summary(machine.disk(self._container_fs_path), now)
         memory = machine.memory_stats()
         total, rate = self.node_cpu_usage()
-        max_pids, running = machine.pid_stats()
-        booted = meta.format_time(_utc_datetime(_boot_time()))
+        max_pids, process_count = machine.pid_stats()
+        boot_time = meta.format_time(_utc_datetime(_boot_time()))
         node = {
             "nodeName": self._node_name,
-            "startTime": booted,
+            "startTime": boot_time,
             "cpu": {
                 "time": now,
                 "usageNanoCores": rate,
@@ -211,7 +215,7 @@ class StatsProvider:
                 "imageFs": _fs_summary(machine.disk(self._image_fs_path), now) | images,
                 "containerFs": layer_fs | (images if self._container_fs_path == self._image_fs_path else {}),
             },
-            "rlimit": {"time": now, "maxpid": max_pids, "curproc": running},
+            "rlimit": {"time": now, "maxpid": max_pids, "curproc": process_count},
         }
         if self._cgroup_manager is not None:
             node["systemContainers"] = [
@@ -220,7 +224,7 @@ class StatsProvider:
                     self._cpu_usage_rate,
                     now,
                     started=self._start_time,
-                    booted=booted,
+                    booted=boot_time,
                     system=self._system_cgroup,
                 )
             ]
@@ -250,8 +254,8 @@ class StatsProvider:
         storage = self._local_storage.pod_usage(pod)
         volumes: list[Mapping[str, Any]] = [*self._pvc_volume_stats(uid)]
         for key, disk_usage in storage.items():
-            kind, _, name = key.partition("/")
-            if kind == "volume":
+            key_prefix, _, name = key.partition("/")
+            if key_prefix == "volume":
                 volumes.append({**node_fs, **_disk_usage_fields(disk_usage), "time": now, "name": name})
         result: dict[str, Any] = {
             "podRef": {"name": meta.name_of(pod), "namespace": meta.namespace_of(pod), "uid": uid},
@@ -292,9 +296,9 @@ class StatsProvider:
             },
         }
         if self._cgroup_manager is not None and any(usage.of_pod for usage in pod_usages):
-            read = functools.partial(self._cgroup_manager.file, cgroups.pod_cgroup_name(pod))
+            read_file = functools.partial(self._cgroup_manager.file, cgroups.pod_cgroup_name(pod))
             result |= system_containers.cgroup_stats(
-                uid, read, self._cgroup_manager.v2, self._cpu_usage_rate, now
+                uid, read_file, self._cgroup_manager.v2, self._cpu_usage_rate, now
             )
         if volumes:
             result["volume"] = volumes
@@ -319,7 +323,7 @@ def _container_start_time(pod: state.PodRuntimeStatus, container_id: str) -> flo
 
 
 def _container_summary(
-    usage: Usage, layer_fs: Mapping[str, Any], now: str, read: kernel_stats.Read
+    usage: Usage, layer_fs: Mapping[str, Any], now: str, read_file: kernel_stats.Read
 ) -> dict[str, Any]:
     return {
         "name": usage.name,
@@ -328,12 +332,12 @@ def _container_summary(
             "time": now,
             "usageNanoCores": usage.cpu_rate,
             "usageCoreNanoSeconds": usage.cpu_total,
-            **psi_stats(read, "cpu"),
+            **psi_stats(read_file, "cpu"),
         },
-        "io": {"time": now, **psi_stats(read, "io")},
+        "io": {"time": now, **psi_stats(read_file, "io")},
         "memory": {
             "time": now,
-            **psi_stats(read, "memory"),
+            **psi_stats(read_file, "memory"),
             "usageBytes": usage.usage,
             "workingSetBytes": usage.working_set,
             "rssBytes": usage.rss,
@@ -346,12 +350,15 @@ def _container_summary(
     }
 
 
-def _swap_summary(swaps: Sequence[swap.SwapUsage | None], now: str) -> dict[str, Any]:
-    reported = [item for item in swaps if item is not None]
-    if not reported:
+def _swap_summary(swap_usages: Sequence[swap.SwapUsage | None], now: str) -> dict[str, Any]:
+    reported_swaps = [item for item in swap_usages if item is not None]
+    if not reported_swaps:
         return {}
-    used_bytes, available = sum(item.used for item in reported), sum(item.available for item in reported)
-    return {"swap": {"time": now, "swapAvailableBytes": available, "swapUsageBytes": used_bytes}}
+    used_bytes, available_bytes = (
+        sum(item.used for item in reported_swaps),
+        sum(item.available for item in reported_swaps),
+    )
+    return {"swap": {"time": now, "swapAvailableBytes": available_bytes, "swapUsageBytes": used_bytes}}
 
 
 def _utc_datetime(seconds: float) -> datetime:
@@ -370,19 +377,19 @@ def _fs_summary(disk: machine.Disk, now: str) -> dict[str, Any]:
     }
 
 
-def _disk_usage_fields(used: local_storage.DiskUsage) -> dict[str, int]:
-    return {"usedBytes": used.size, "inodesUsed": used.inodes}
+def _disk_usage_fields(disk_usage: local_storage.DiskUsage) -> dict[str, int]:
+    return {"usedBytes": disk_usage.size, "inodesUsed": disk_usage.inodes}
 
 
 def _network_summary(text: str, default: str, now: str) -> dict[str, Any]:
     """Builds network statistics, with the ``default`` interface's counters at the top level."""
     interfaces = kernel_stats.parse_interfaces(text)
-    first: dict[str, Any] = next((item for item in interfaces if item["name"] == default), {})
-    return {"time": now, **first, "interfaces": interfaces}
+    default_interface: dict[str, Any] = next((item for item in interfaces if item["name"] == default), {})
+    return {"time": now, **default_interface, "interfaces": interfaces}
 
 
-def _read_node_pressure(kind: str, _: str) -> str:
-    return kernel_stats.read_proc_file(f"pressure/{kind}")
+def _read_node_pressure(resource: str, _: str) -> str:
+    return kernel_stats.read_proc_file(f"pressure/{resource}")
 
 
 def _default_interface() -> str:
@@ -411,23 +418,23 @@ def format_sample(name: str, labels_: Mapping[str, str], value: float | int, sta
 
 def _format_metric_family(
     name: str,
-    kind: str,
+    metric_type: str,
     text: str,
     samples: Sequence[tuple[Mapping[str, str], float | int]],
     stamp: str = "",
     stability: str = "STABLE",
 ) -> list[str]:
-    head = [f"# HELP {name} [{stability}] {text}", f"# TYPE {name} {kind}"]
-    return [*head, *(format_sample(name, labels_, value, stamp) for labels_, value in samples)]
+    header_lines = [f"# HELP {name} [{stability}] {text}", f"# TYPE {name} {metric_type}"]
+    return [*header_lines, *(format_sample(name, labels_, value, stamp) for labels_, value in samples)]
 
 
 def _swap_metrics(
     node_swap: swap.SwapUsage,
     containers: Sequence[tuple[Mapping[str, str], swap.SwapUsage | None]],
     pods: Sequence[tuple[Mapping[str, str], Sequence[Usage]]],
-    measured: Callable[..., list[str]],
+    format_family: Callable[..., list[str]],
 ) -> list[str]:
-    reported = [(labels_, item) for labels_, item in containers if item is not None]
+    reported_swaps = [(labels_, item) for labels_, item in containers if item is not None]
     by_pod = [
         (labels_, sum(item.swap.used for item in pod_usages if item.swap is not None))
         for labels_, pod_usages in pods
@@ -435,20 +442,20 @@ def _swap_metrics(
     ]
     lines: list[str] = []
     for owner, metric, samples in (
-        ("container", "usage", [(labels_, item.used) for labels_, item in reported]),
-        ("container", "limit", [(labels_, item.used + item.available) for labels_, item in reported]),
+        ("container", "usage", [(labels_, item.used) for labels_, item in reported_swaps]),
+        ("container", "limit", [(labels_, item.used + item.available) for labels_, item in reported_swaps]),
         ("node", "usage", [({}, node_swap.used)]),
         ("pod", "usage", by_pod),
     ):
         text = f"Current amount of the {owner} swap {metric} in bytes. Reported only on non-windows systems"
-        lines += measured(f"{owner}_swap_{metric}_bytes", "gauge", text, samples, stability="ALPHA")
+        lines += format_family(f"{owner}_swap_{metric}_bytes", "gauge", text, samples, stability="ALPHA")
     return lines
 
 
 def pod_cpu_and_memory_totals(containers: Sequence[Usage]) -> tuple[int, int]:
     """Returns a pod's CPU time and working set. Unlike the sums, its cgroup's survive a container restart."""
-    sums = sum(usage.cpu_total for usage in containers), sum(usage.working_set for usage in containers)
-    return containers[0].of_pod or sums
+    totals = sum(usage.cpu_total for usage in containers), sum(usage.working_set for usage in containers)
+    return containers[0].of_pod or totals
 
 
 def render_resource_metrics(usages: Sequence[Usage], node_cpu: int, node_memory: int, now: datetime) -> str:
@@ -456,7 +463,7 @@ def render_resource_metrics(usages: Sequence[Usage], node_cpu: int, node_memory:
 
     Source: pkg/kubelet/metrics/collectors/resource_metrics.go.
     """
-    measured = functools.partial(_format_metric_family, stamp=f" {int(now.timestamp() * 1000)}")
+    format_family = functools.partial(_format_metric_family, stamp=f" {int(now.timestamp() * 1000)}")
 
     def container_labels(usage: Usage) -> dict[str, str]:
         return {"container": usage.name, "namespace": usage.namespace, "pod": usage.pod}
@@ -467,13 +474,13 @@ def render_resource_metrics(usages: Sequence[Usage], node_cpu: int, node_memory:
     pods = [
         ({"namespace": namespace, "pod": pod}, pod_usages) for (namespace, pod), pod_usages in by_pod.items()
     ]
-    lines = measured(
+    lines = format_family(
         "container_cpu_usage_seconds_total",
         "counter",
         "Cumulative cpu time consumed by the container in core-seconds",
         [(container_labels(usage), usage.cpu_total / 1e9) for usage in usages],
     )
-    lines += measured(
+    lines += format_family(
         "container_memory_working_set_bytes",
         "gauge",
         "Current working set of the container in bytes",
@@ -485,25 +492,25 @@ def render_resource_metrics(usages: Sequence[Usage], node_cpu: int, node_memory:
         "Start time of the container since unix epoch in seconds",
         [(container_labels(usage), usage.started_at) for usage in usages],
     )
-    lines += measured(
+    lines += format_family(
         "node_cpu_usage_seconds_total",
         "counter",
         "Cumulative cpu time consumed by the node in core-seconds",
         [({}, node_cpu / 1e9)],
     )
-    lines += measured(
+    lines += format_family(
         "node_memory_working_set_bytes",
         "gauge",
         "Current working set of the node in bytes",
         [({}, node_memory)],
     )
-    lines += measured(
+    lines += format_family(
         "pod_cpu_usage_seconds_total",
         "counter",
         "Cumulative cpu time consumed by the pod in core-seconds",
         [(labels_, pod_cpu_and_memory_totals(pod_usages)[0] / 1e9) for labels_, pod_usages in pods],
     )
-    lines += measured(
+    lines += format_family(
         "pod_memory_working_set_bytes",
         "gauge",
         "Current working set of the pod in bytes",
@@ -512,7 +519,7 @@ def render_resource_metrics(usages: Sequence[Usage], node_cpu: int, node_memory:
     node_swap = swap.of_machine()
     if node_swap is not None:
         lines += _swap_metrics(
-            node_swap, [(container_labels(usage), usage.swap) for usage in usages], pods, measured
+            node_swap, [(container_labels(usage), usage.swap) for usage in usages], pods, format_family
         )
     lines += _format_metric_family(
         "resource_scrape_error",

@@ -42,8 +42,8 @@ def system_container_stats(
     ]
     if system:
         sources.append(("misc", booted, lambda controller, file: manager.at(controller, system, file)))
-    for name, since, read in sources:
-        yield {"name": name, "startTime": since, **cgroup_stats(name, read, manager.v2, rate, now)}
+    for name, start_time, read_file in sources:
+        yield {"name": name, "startTime": start_time, **cgroup_stats(name, read_file, manager.v2, rate, now)}
 
 
 def cgroup_cpu_nanoseconds(read: kernel_stats.Read, v2: bool) -> int:
@@ -70,7 +70,9 @@ def page_faults(read: kernel_stats.Read, v2: bool) -> dict[str, int]:
 def cgroup_stats(name: str, read: kernel_stats.Read, v2: bool, rate: Rate, now: str) -> dict[str, Any]:
     """Returns the CPU, memory and I/O statistics of a cgroup. ``name`` identifies it to ``rate``."""
     total, memory = cgroup_cpu_nanoseconds(read, v2), cgroups.read_memory_usage(read, v2)
-    available = {} if memory.limit is None else {"availableBytes": max(0, memory.limit - memory.working_set)}
+    available_field = (
+        {} if memory.limit is None else {"availableBytes": max(0, memory.limit - memory.working_set)}
+    )
     return {
         "cpu": {
             "time": now,
@@ -80,7 +82,7 @@ def cgroup_stats(name: str, read: kernel_stats.Read, v2: bool, rate: Rate, now: 
         },
         "memory": {
             "time": now,
-            **available,
+            **available_field,
             "usageBytes": memory.usage,
             "workingSetBytes": memory.working_set,
             "rssBytes": memory.rss,

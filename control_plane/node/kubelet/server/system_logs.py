@@ -189,8 +189,8 @@ class SystemLogs:
             return http.Response(
                 f"<pre>\n{''.join(links)}</pre>\n".encode(), content_type="text/html; charset=utf-8"
             )
-        kind, packed = mimetypes.guess_type(real_path)
-        content_type = "application/octet-stream" if packed else kind or "text/plain; charset=utf-8"
+        media_type, encoding = mimetypes.guess_type(real_path)
+        content_type = "application/octet-stream" if encoding else media_type or "text/plain; charset=utf-8"
         return http.Response(_stream_file(real_path), content_type=content_type)
 
     async def _stream_service_logs(self, log_query: Query) -> AsyncGenerator[bytes, None]:
@@ -203,10 +203,12 @@ class SystemLogs:
             ).decode()
         except subprocesses.CommandError:
             units = ""
-        native = [name for name in log_query.services if f"{name}.service" in units]
-        file_services = [name for name in log_query.services if name not in native]
-        if native:
-            async for data in _stream_command_output("journalctl", *journal_arguments(log_query, native)):
+        journal_services = [name for name in log_query.services if f"{name}.service" in units]
+        file_services = [name for name in log_query.services if name not in journal_services]
+        if journal_services:
+            async for data in _stream_command_output(
+                "journalctl", *journal_arguments(log_query, journal_services)
+            ):
                 yield data
         if file_services and log_query.has_options:
             text = f"options present and query resolved to log files for {file_services}"
@@ -214,8 +216,8 @@ class SystemLogs:
             return
         for name in file_services:
             candidates = (
-                self._resolve_inside_root(relative)
-                for relative in (name, f"{name}.log", f"{name}/{name}.log")
+                self._resolve_inside_root(relative_path)
+                for relative_path in (name, f"{name}.log", f"{name}/{name}.log")
             )
             real_path = next(
                 (candidate for candidate in candidates if candidate and os.path.isfile(candidate)), ""

@@ -48,13 +48,13 @@ class ServingFiles:
 
         Raises: UsageError if a file is unusable.
         """
-        config, stamps = self._options.config, self._file_mtimes()
+        config, file_stamps = self._options.config, self._file_mtimes()
         certificate, key = await self._certificate_and_key_paths()
         context = serving.tls_context(certificate, key, config.authentication.x509.client_ca_file)
         context.minimum_version = serving.TLS_VERSIONS[config.tls_min_version]
         if config.tls_cipher_suites:
             context.set_ciphers(openssl_ciphers(config.tls_cipher_suites))
-        self._tls_context, self._loaded_mtimes = context, stamps
+        self._tls_context, self._loaded_mtimes = context, file_stamps
         return context
 
     async def _certificate_and_key_paths(self) -> tuple[str, str]:
@@ -63,10 +63,10 @@ class ServingFiles:
             return config.tls_cert_file, config.tls_private_key_file
         if self._issued_pair_path:
             return self._issued_pair_path, self._issued_pair_path
-        interim = certificates.client_cert_store(directory).current_path
-        if config.server_tls_bootstrap and os.path.exists(interim):
+        client_cert_path = certificates.client_cert_store(directory).current_path
+        if config.server_tls_bootstrap and os.path.exists(client_cert_path):
             # Used until the serving certificate is issued. Like a self-signed one, clients cannot verify it.
-            return interim, interim
+            return client_cert_path, client_cert_path
         certificate, key = (os.path.join(directory, f"kubelet.{end}") for end in ("crt", "key"))
         # Earlier releases could leave an empty file after a power failure.
         if not all(os.path.exists(path) and os.path.getsize(path) for path in (certificate, key)):

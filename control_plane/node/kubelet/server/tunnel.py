@@ -122,11 +122,11 @@ async def _relay_error_response(
     """Passes on the body of a response other than 101. Nothing goes in the other direction."""
     if upstream.can_write_eof():
         upstream.write_eof()  # so that the runtime closes the connection after its response
-    remaining = limits.STREAM_RESPONSE_BYTES
+    remaining_bytes = limits.STREAM_RESPONSE_BYTES
     async with asyncio.timeout(_CONNECT_SECONDS):
-        while data := await responses.read(remaining):
+        while data := await responses.read(remaining_bytes):
             await client.write(data)
-            remaining -= len(data)
+            remaining_bytes -= len(data)
 
 
 def build_runtime_request(head: Head, url: str) -> bytes:
@@ -151,11 +151,11 @@ def _insecure_tls_context() -> ssl.SSLContext:
 def error_response_bytes(error: StatusError) -> bytes:
     # Clients print this text after "unable to upgrade connection: ".
     body = str(error).encode()
-    head = (
+    response_head = (
         f"HTTP/1.1 {error.code} Error\r\nContent-Type: text/plain; charset=utf-8\r\n"
         f"Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"
     )
-    return head.encode() + body
+    return response_head.encode() + body
 
 
 async def _copy_bidirectionally(
@@ -183,12 +183,12 @@ async def _copy_bidirectionally(
                 raise
 
     async def idle() -> None:
-        remaining = idle_seconds
-        while remaining > 0:
-            await asyncio.sleep(max(1.0, remaining))
-            remaining = idle_seconds - (now() - last_activity)
+        remaining_seconds = idle_seconds
+        while remaining_seconds > 0:
+            await asyncio.sleep(max(1.0, remaining_seconds))
+            remaining_seconds = idle_seconds - (now() - last_activity)
 
-    tasks = [asyncio.ensure_future(work) for work in (copy_input(), copy_output(), idle())]
+    tasks = [asyncio.ensure_future(copy_loop) for copy_loop in (copy_input(), copy_output(), idle())]
     try:
         # Neither protocol half-closes, so the first EOF closes the tunnel.
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

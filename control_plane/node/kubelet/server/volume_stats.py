@@ -76,15 +76,15 @@ class VolumeStats:
         by_pod: dict[str, list[dict[str, Any]]] = {}
         for pod in self._list_pods():
             uid, namespace = meta.uid_of(pod), meta.namespace_of(pod)
-            for name, mounted in self._volume_manager.mounted(uid).items():
+            for name, mounted_volume in self._volume_manager.mounted(uid).items():
                 try:
-                    usage = await self._volume_manager.usage(mounted)
+                    usage = await self._volume_manager.usage(mounted_volume)
                 except VolumeError as error:
-                    log.info("cannot get the statistics of volume %s: %s", mounted.path, error)
+                    log.info("cannot get the statistics of volume %s: %s", mounted_volume.path, error)
                     continue
                 if usage:
                     by_pod.setdefault(uid, []).append(
-                        volume_summary(name, mounted.claim, namespace, usage, now)
+                        volume_summary(name, mounted_volume.claim, namespace, usage, now)
                     )
         self._stats_by_pod_uid = by_pod
         for gauge in _GAUGES.values():

@@ -30,46 +30,49 @@ def pod_conditions(
 ) -> list[v1.PodCondition]:
     """Returns all of the pod's conditions, including those set by other components."""
     pod = inputs.pod
-    unready = [
+    unready_names = [
         status["name"]
         for container, status in zip(pod_util.init_containers(pod), inits, strict=True)
         if pod_util.is_sidecar(container) and not status["ready"]
     ]
-    unready += [status["name"] for status in containers if not status["ready"]]
+    unready_names += [status["name"] for status in containers if not status["ready"]]
     needs_sandbox, _, _ = pod_actions.pod_sandbox_changed(pod, inputs.runtime)
     if phase == "Succeeded":
-        completed: v1.PodCondition = {"status": "False", "reason": "PodCompleted"}
-        ready = containers_ready = completed
-        initialized: v1.PodCondition = {"status": "True", "reason": "PodCompleted"}
+        completed_condition: v1.PodCondition = {"status": "False", "reason": "PodCompleted"}
+        ready_condition = containers_ready = completed_condition
+        initialized_condition: v1.PodCondition = {"status": "True", "reason": "PodCompleted"}
     elif phase == "Failed":
-        ready = containers_ready = {"status": "False", "reason": "PodFailed"}
-        initialized = _initialized_condition(inputs, containers, inits)
+        ready_condition = containers_ready = {"status": "False", "reason": "PodFailed"}
+        initialized_condition = _initialized_condition(inputs, containers, inits)
     else:
-        message = f"containers with unready status: [{' '.join(unready)}]"
+        message = f"containers with unready status: [{' '.join(unready_names)}]"
         containers_ready = (
             {"status": "False", "reason": "ContainersNotReady", "message": message}
-            if unready
+            if unready_names
             else {"status": "True"}
         )
-        ready = containers_ready if unready else _readiness_gates_condition(pod)
-        initialized = _initialized_condition(inputs, containers, inits)
-    desired: list[v1.PodCondition] = [
+        ready_condition = containers_ready if unready_names else _readiness_gates_condition(pod)
+        initialized_condition = _initialized_condition(inputs, containers, inits)
+    desired_conditions: list[v1.PodCondition] = [
         {"type": "PodReadyToStartContainers", "status": "False" if needs_sandbox else "True"},
-        {"type": "Initialized", **initialized},
-        {"type": "Ready", **ready},
+        {"type": "Initialized", **initialized_condition},
+        {"type": "Ready", **ready_condition},
         {"type": "ContainersReady", **containers_ready},
         {"type": "PodScheduled", "status": "True"},
     ]
     if restart_rules.can_restart_all_containers(pod):
-        desired.append(
+        desired_conditions.append(
             {"type": "AllContainersRestarting", **_all_containers_restarting_condition(inputs, phase)}
         )
-    desired += inputs.resize
+    desired_conditions += inputs.resize
     if inputs.disruption:
         details: v1.PodCondition = {"reason": TERMINATION_BY_KUBELET, "message": inputs.disruption}
-        desired.append({"type": "DisruptionTarget", "status": "True", **details})
+        desired_conditions.append({"type": "DisruptionTarget", "status": "True", **details})
     return merge_conditions(
-        inputs.old.get("conditions") or [], desired, inputs.now, meta.metadata(pod).get("generation")
+        inputs.old.get("conditions") or [],
+        desired_conditions,
+        inputs.now,
+        meta.metadata(pod).get("generation"),
     )
 
 
@@ -93,29 +96,29 @@ def _initialized_condition(
     inputs: StatusInputs, containers: list[v1.ContainerStatus], inits: list[v1.ContainerStatus]
 ) -> v1.PodCondition:
     """Returns the Initialized condition. It stays true even if the init containers run again."""
-    incomplete = [
+    incomplete_names = [
         status["name"]
         for container, status in zip(pod_util.init_containers(inputs.pod), inits, strict=True)
         if not status["started" if pod_util.is_sidecar(container) else "ready"]
     ]
     if (
-        not incomplete
+        not incomplete_names
         or any("waiting" not in status["state"] for status in containers)
         or is_condition_true(inputs.old, "Initialized")
     ):
         return {"status": "True"}
-    message = f"containers with incomplete status: [{' '.join(incomplete)}]"
+    message = f"containers with incomplete status: [{' '.join(incomplete_names)}]"
     return {"status": "False", "reason": "ContainersNotInitialized", "message": message}
 
 
 def with_ready_to_start_containers(status: v1.PodStatus, now: datetime) -> v1.PodStatus:
     """Returns the status with PodReadyToStartContainers set to true, and nothing else changed."""
     change: v1.PodCondition = {"status": "True", "lastTransitionTime": meta.format_time(now)}
-    updated = [
+    updated_conditions = [
         item | change if item["type"] == "PodReadyToStartContainers" else item
         for item in status.get("conditions") or ()
     ]
-    return {**status, "conditions": updated}
+    return {**status, "conditions": updated_conditions}
 
 
 def is_condition_true(status: v1.PodStatus, kind: str) -> bool:
@@ -126,11 +129,13 @@ def _readiness_gates_condition(pod: v1.Pod) -> v1.PodCondition:
     conditions = {entry["type"]: entry for entry in (pod.get("status") or {}).get("conditions") or ()}
     messages = []
     for gate in pod_util.spec_of(pod).get("readinessGates") or ():
-        kind = gate["conditionType"]
-        if kind not in conditions:
-            messages.append(f'corresponding condition of pod readiness gate "{kind}" does not exist.')
-        elif (value := conditions[kind].get("status")) != "True":
-            messages.append(f'the status of pod readiness gate "{kind}" is not "True", but {value}')
+        condition_type = gate["conditionType"]
+        if condition_type not in conditions:
+            messages.append(
+                f'corresponding condition of pod readiness gate "{condition_type}" does not exist.'
+            )
+        elif (value := conditions[condition_type].get("status")) != "True":
+            messages.append(f'the status of pod readiness gate "{condition_type}" is not "True", but {value}')
     if messages:
         return {"status": "False", "reason": "ReadinessGatesNotReady", "message": ", ".join(messages)}
     return {"status": "True"}
@@ -146,19 +151,23 @@ def merge_conditions(
     by_type = {condition["type"]: condition for condition in old}
     result = []
     for condition in wanted:
-        before = by_type.pop(condition["type"], None)
-        unchanged = before is not None and before.get("status") == condition["status"]
-        since = before.get("lastTransitionTime") if unchanged and before is not None else None
-        updated = cast(
+        old_condition = by_type.pop(condition["type"], None)
+        is_unchanged = old_condition is not None and old_condition.get("status") == condition["status"]
+        transition_time = (
+            old_condition.get("lastTransitionTime") if is_unchanged and old_condition is not None else None
+        )
+        updated_condition = cast(
             "v1.PodCondition",
             {"type": condition["type"], "status": condition["status"], "lastProbeTime": None},
         )
-        updated["lastTransitionTime"] = since or meta.format_time(now)
+        updated_condition["lastTransitionTime"] = transition_time or meta.format_time(now)
         for key in ("reason", "message"):
             if condition.get(key):
-                updated[key] = condition[key]
+                updated_condition[key] = condition[key]
         if generation:
-            updated["observedGeneration"] = condition.get("observedGeneration") or generation
-        result.append(updated)
-    result += [condition for kind, condition in by_type.items() if kind not in KUBELET_CONDITIONS]
+            updated_condition["observedGeneration"] = condition.get("observedGeneration") or generation
+        result.append(updated_condition)
+    result += [
+        condition for condition_type, condition in by_type.items() if condition_type not in KUBELET_CONDITIONS
+    ]
     return result

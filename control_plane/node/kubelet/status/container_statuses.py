@@ -47,14 +47,14 @@ def _is_ready(inputs: StatusInputs, container: v1.Container, status: ContainerSt
 
 def container_status(inputs: StatusInputs, container: v1.Container, *, main: bool) -> v1.ContainerStatus:
     name = container["name"]
-    old = previous_status(inputs, name) or {}
+    old_status = previous_status(inputs, name) or {}
     instances = inputs.runtime.all_of(name)
     result: v1.ContainerStatus = {
         "name": name,
         "state": {},
-        "lastState": old.get("lastState") or {},
+        "lastState": old_status.get("lastState") or {},
         "ready": False,
-        "restartCount": old.get("restartCount", 0),
+        "restartCount": old_status.get("restartCount", 0),
         "image": container.get("image", ""),
         "imageID": "",
         "started": False,
@@ -64,17 +64,17 @@ def container_status(inputs: StatusInputs, container: v1.Container, *, main: boo
     is_init = not main and any(init["name"] == name for init in pod_util.init_containers(inputs.pod))
     runs_once = is_init and not pod_util.is_sidecar(container)
     if instances:
-        _fill_from_runtime_containers(inputs, container, instances, old, result)
+        _fill_from_runtime_containers(inputs, container, instances, old_status, result)
     else:
-        _fill_for_missing_container(inputs, old, result, runs_once=runs_once)
+        _fill_for_missing_container(inputs, old_status, result, runs_once=runs_once)
     if name in inputs.waiting and _will_be_started(inputs, container, is_init=is_init):
         if "terminated" in result["state"]:
             result["lastState"] = result["state"]
         result["state"] = {"waiting": _waiting_state(*inputs.waiting[name])}
     if runs_once:
-        terminated = result["state"].get("terminated")
-        result["ready"] = terminated is not None and not restart_rules.init_exit_code(
-            terminated["exitCode"], terminated.get("reason", "")
+        terminated_state = result["state"].get("terminated")
+        result["ready"] = terminated_state is not None and not restart_rules.init_exit_code(
+            terminated_state["exitCode"], terminated_state.get("reason", "")
         )
     elif main or is_init:
         result["ready"] = bool(instances) and _is_ready(inputs, container, instances[0])
@@ -91,36 +91,36 @@ def _fill_from_runtime_containers(
     result: v1.ContainerStatus,
 ) -> None:
     """Fills in the status from the runtime's containers of this name, which are ordered newest first."""
-    current, old_state = instances[0], old.get("state") or {}
-    is_same = old.get("containerID") == current.container_id
+    current_status, old_state = instances[0], old.get("state") or {}
+    is_same = old.get("containerID") == current_status.container_id
     result |= {
-        "containerID": current.container_id,
-        "image": current.image or container.get("image", ""),
-        "imageID": current.image_ref,
-        "restartCount": max(current.restart_count, result["restartCount"]),
-        "state": _to_api_container_state(current, old),
-        "started": _is_started(inputs, container, current),
+        "containerID": current_status.container_id,
+        "image": current_status.image or container.get("image", ""),
+        "imageID": current_status.image_ref,
+        "restartCount": max(current_status.restart_count, result["restartCount"]),
+        "state": _to_api_container_state(current_status, old),
+        "started": _is_started(inputs, container, current_status),
     }
-    if current.state is State.UNKNOWN and "running" in old_state:
+    if current_status.state is State.UNKNOWN and "running" in old_state:
         reason = RESTARTING if is_restarting_all_containers(inputs) else UNKNOWN_TERMINATION["reason"]
         result["state"] = {
             "terminated": {**UNKNOWN_TERMINATION, "reason": reason, "message": LOST_ON_TERMINATION_MESSAGE}
         }
         result["restartCount"] = old.get("restartCount", 0) + 1
-    elif current.state is State.UNKNOWN and is_same and "terminated" in old_state:
+    elif current_status.state is State.UNKNOWN and is_same and "terminated" in old_state:
         result["state"] = old_state
     elif not is_same and "terminated" in old_state:
         result["lastState"] = old_state
         if "containerID" in old_state["terminated"]:
             # The runtime's count starts again if the old container and its log are both gone.
-            result["restartCount"] = max(current.restart_count, old.get("restartCount", 0) + 1)
+            result["restartCount"] = max(current_status.restart_count, old.get("restartCount", 0) + 1)
     if len(instances) > 1 and instances[1].state is State.EXITED:
         result["lastState"] = _to_api_container_state(instances[1], old)
-    _add_resource_status(container, current, inputs.actuated, result)
-    if current.name in inputs.devices:
-        result["allocatedResourcesStatus"] = inputs.devices[current.name]
-    if current.user is not None:
-        uid, gid, groups = current.user
+    _add_resource_status(container, current_status, inputs.actuated, result)
+    if current_status.name in inputs.devices:
+        result["allocatedResourcesStatus"] = inputs.devices[current_status.name]
+    if current_status.user is not None:
+        uid, gid, groups = current_status.user
         result["user"] = {"linux": {"uid": uid, "gid": gid, "supplementalGroups": list(groups)}}
 
 
@@ -143,8 +143,8 @@ def _fill_for_missing_container(
         result["lastState"] = {"terminated": {**UNKNOWN_TERMINATION, "message": _LOST_ON_DELETE_MESSAGE}}
         result["restartCount"] += not meta.is_deleting(inputs.pod)
     if runs_once and pod_actions.is_initialized(inputs.pod, inputs.runtime):
-        completed = {**_NO_TIMES, "exitCode": 0, "reason": "Completed", "message": _ASSUMED_COMPLETE}
-        result["state"] = {"terminated": cast("v1.ContainerStateTerminated", completed)}
+        completed_state = {**_NO_TIMES, "exitCode": 0, "reason": "Completed", "message": _ASSUMED_COMPLETE}
+        result["state"] = {"terminated": cast("v1.ContainerStateTerminated", completed_state)}
     else:
         has_init = bool(pod_util.init_containers(inputs.pod))
         result["state"] = {"waiting": {"reason": "PodInitializing" if has_init else "ContainerCreating"}}
@@ -154,13 +154,13 @@ def _will_be_started(inputs: StatusInputs, container: v1.Container, *, is_init: 
     """Whether the kubelet will try to start the container. Only then does a failed start show as waiting."""
     if inputs.terminal:
         return False
-    current = inputs.runtime.find(container["name"])
-    if is_init and current is not None and current.state is State.EXITED:
-        if inputs.runtime.sandboxes and current.sandbox_id != inputs.runtime.sandboxes[0].id:
-            current = None  # A new sandbox runs all init containers again.
-        elif current.exit_code == 0 and current.reason != "OOMKilled":
+    current_status = inputs.runtime.find(container["name"])
+    if is_init and current_status is not None and current_status.state is State.EXITED:
+        if inputs.runtime.sandboxes and current_status.sandbox_id != inputs.runtime.sandboxes[0].id:
+            current_status = None  # A new sandbox runs all init containers again.
+        elif current_status.exit_code == 0 and current_status.reason != "OOMKilled":
             return False
-    return pod_actions.should_restart(inputs.pod, container, current)
+    return pod_actions.should_restart(inputs.pod, container, current_status)
 
 
 def _waiting_state(reason: str, message: str) -> v1.ContainerStateWaiting:
@@ -175,7 +175,7 @@ def _to_api_container_state(status: ContainerStatus, old: v1.ContainerStatus) ->
     if status.state is State.RUNNING:
         return {"running": {"startedAt": format_nano_timestamp(status.started_at)}}
     if status.state is State.EXITED:
-        terminated: v1.ContainerStateTerminated = {
+        terminated_state: v1.ContainerStateTerminated = {
             "exitCode": status.exit_code,
             "reason": status.reason or ("Completed" if status.exit_code == 0 else "Error"),
             "startedAt": format_nano_timestamp(status.started_at),
@@ -183,17 +183,17 @@ def _to_api_container_state(status: ContainerStatus, old: v1.ContainerStatus) ->
             "containerID": status.container_id,
         }
         if message := _reported_termination_message(old, status.container_id) or status.message:
-            terminated["message"] = message
-        return {"terminated": terminated}
+            terminated_state["message"] = message
+        return {"terminated": terminated_state}
     return {"waiting": {}}
 
 
 def _reported_termination_message(old: v1.ContainerStatus, container_id: str) -> str:
     """Returns the termination message that was already reported, because its file may be gone by now."""
     for state in (old.get("state"), old.get("lastState")):
-        terminated = (state or {}).get("terminated") or {}
-        if terminated.get("containerID") == container_id:
-            return terminated.get("message", "")
+        terminated_state = (state or {}).get("terminated") or {}
+        if terminated_state.get("containerID") == container_id:
+            return terminated_state.get("message", "")
     return ""
 
 
@@ -204,18 +204,22 @@ def format_nano_timestamp(nanoseconds: int) -> str:
 
 def _add_resource_status(
     container: v1.Container,
-    current: ContainerStatus,
-    actuated: Mapping[str, v1.ResourceRequirements],
+    current_status: ContainerStatus,
+    actuated_resources: Mapping[str, v1.ResourceRequirements],
     result: v1.ContainerStatus,
 ) -> None:
-    allocated = container.get("resources") or {}
-    if allocated.get("requests"):
-        result["allocatedResources"] = allocated["requests"]
-    effective = actuated.get(container["name"], allocated) if current.state is State.RUNNING else allocated
+    allocated_resources = container.get("resources") or {}
+    if allocated_resources.get("requests"):
+        result["allocatedResources"] = allocated_resources["requests"]
+    effective_resources = (
+        actuated_resources.get(container["name"], allocated_resources)
+        if current_status.state is State.RUNNING
+        else allocated_resources
+    )
     result["resources"] = {}
     for section in ("limits", "requests"):
-        if effective.get(section):
-            result["resources"][section] = effective[section]
+        if effective_resources.get(section):
+            result["resources"][section] = effective_resources[section]
 
 
 def _mount_status(inputs: StatusInputs, mount: v1.VolumeMount) -> v1.VolumeMountStatus:

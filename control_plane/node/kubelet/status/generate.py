@@ -50,10 +50,10 @@ def rejected_status(pod: v1.Pod, reason: str, message: str, old: v1.PodStatus, n
 
 def pod_status(inputs: StatusInputs) -> v1.PodStatus:
     """Computes the full pod status. ``given.old`` is the previous one."""
-    pod, old = inputs.pod, inputs.old
+    pod, old_status = inputs.pod, inputs.old
     containers = [container_status(inputs, container, main=True) for container in pod_util.containers(pod)]
     inits = [container_status(inputs, container, main=False) for container in pod_util.init_containers(pod)]
-    ephemeral = [
+    ephemeral_statuses = [
         container_status(inputs, container, main=False) for container in pod_util.ephemeral_containers(pod)
     ]
     phase = observed_phase(inputs, containers, inits)
@@ -61,15 +61,15 @@ def pod_status(inputs: StatusInputs) -> v1.PodStatus:
     if inputs.terminal:
         phase = pod_phase(inputs, containers, inits)
         _mark_unfinished_containers_failed(inputs, containers, inits)
-    _truncate_termination_messages([*containers, *inits, *ephemeral])
+    _truncate_termination_messages([*containers, *inits, *ephemeral_statuses])
     status: v1.PodStatus = {"phase": phase}
     if inputs.failure is not None:
         status["phase"], (status["reason"], status["message"]) = "Failed", inputs.failure
-    elif phase == old.get("phase") and old.get("reason"):
+    elif phase == old_status.get("phase") and old_status.get("reason"):
         for key in ("reason", "message"):
-            if key in old:
-                status[key] = old[key]
-    status["startTime"] = old.get("startTime") or meta.format_time(inputs.now)
+            if key in old_status:
+                status[key] = old_status[key]
+    status["startTime"] = old_status.get("startTime") or meta.format_time(inputs.now)
     status["qosClass"] = pod_util.qos_class(pod)
     if inputs.host_ips:
         status["hostIP"] = inputs.host_ips[0]
@@ -88,11 +88,11 @@ def pod_status(inputs: StatusInputs) -> v1.PodStatus:
     if inits:
         status["initContainerStatuses"] = inits
     status["containerStatuses"] = sorted(containers, key=itemgetter("name"))
-    if ephemeral:
-        status["ephemeralContainerStatuses"] = sorted(ephemeral, key=itemgetter("name"))
+    if ephemeral_statuses:
+        status["ephemeralContainerStatuses"] = sorted(ephemeral_statuses, key=itemgetter("name"))
     for field_name in ("nominatedNodeName", "resourceClaimStatuses", "extendedResourceClaimStatus", "resize"):
-        if field_name in old:
-            status[field_name] = old[field_name]
+        if field_name in old_status:
+            status[field_name] = old_status[field_name]
     return status
 
 
@@ -103,12 +103,14 @@ def _truncate_termination_messages(statuses: list[v1.ContainerStatus]) -> None:
     """
     for status in statuses:
         for field in _STATES:
-            terminated = (status.get(field) or {}).get("terminated")
-            if terminated and "message" in terminated:
-                truncated = terminated["message"].encode()[
+            terminated_state = (status.get(field) or {}).get("terminated")
+            if terminated_state and "message" in terminated_state:
+                truncated_message = terminated_state["message"].encode()[
                     : limits.POD_TERMINATION_MESSAGE_BYTES // len(statuses)
                 ]
-                status[field] = {"terminated": terminated | {"message": truncated.decode(errors="ignore")}}
+                status[field] = {
+                    "terminated": terminated_state | {"message": truncated_message.decode(errors="ignore")}
+                }
 
 
 def _pod_ips(inputs: StatusInputs, *, is_finished: bool) -> tuple[str, ...]:
@@ -131,11 +133,11 @@ def _mark_unfinished_containers_failed(
 
     Source: kubernetes pkg/kubelet/status/status_manager.go (TerminatePod).
     """
-    started = [index for index, item in enumerate(inits) if _has_ever_started(item)]
-    affected = inits[: started[-1] + 1 if started else 1]
+    started_indexes = [index for index, item in enumerate(inits) if _has_ever_started(item)]
+    affected_statuses = inits[: started_indexes[-1] + 1 if started_indexes else 1]
     if _was_initialized(inputs, containers, inits):
-        affected += containers
-    for status in affected:
+        affected_statuses += containers
+    for status in affected_statuses:
         if "terminated" not in status["state"]:
             status["state"] = {"terminated": {**UNKNOWN_TERMINATION, "message": LOST_ON_TERMINATION_MESSAGE}}
 
@@ -151,7 +153,7 @@ def _was_initialized(
     if not inits or any(map(_has_ever_started, containers)):
         return True
     if pod_util.is_sidecar(pod_util.init_containers(inputs.pod)[-1]):
-        previous = previous_status(inputs, inits[-1]["name"]) or {}
-        return bool(previous.get("started"))
-    exits = [inits[-1][field].get("terminated") for field in ("state", "lastState")]
-    return any(end is not None and end["exitCode"] == 0 for end in exits)
+        last_status = previous_status(inputs, inits[-1]["name"]) or {}
+        return bool(last_status.get("started"))
+    terminations = [inits[-1][field].get("terminated") for field in ("state", "lastState")]
+    return any(end is not None and end["exitCode"] == 0 for end in terminations)

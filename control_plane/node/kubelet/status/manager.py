@@ -60,41 +60,41 @@ def build_status_patch(old: v1.PodStatus, new: v1.PodStatus) -> dict[str, Any]:
     patch: dict[str, Any] = {}
     is_finishing = new.get("phase") in TERMINAL and old.get("phase") not in TERMINAL
     for field in _OWN_FIELDS:
-        before: Any = old.get(field)
-        after: Any = new.get(field)
+        old_value: Any = old.get(field)
+        new_value: Any = new.get(field)
         if field == "conditions" and is_finishing:
             # ``old`` may be an earlier status of ours, from which this condition was held back.
-            before = [
-                condition for condition in before or () if not _is_kubelet_disruption_condition(condition)
+            old_value = [
+                condition for condition in old_value or () if not _is_kubelet_disruption_condition(condition)
             ]
-        if meta.is_equivalent(before, after) or (not before and not after):
+        if meta.is_equivalent(old_value, new_value) or (not old_value and not new_value):
             continue
-        if after is None:
+        if new_value is None:
             patch[field] = None
         elif field == "conditions":
-            by_type = {condition["type"]: condition for condition in before or ()}
+            by_type = {condition["type"]: condition for condition in old_value or ()}
             # Conditions are merged key by key, so removed keys must be set to null.
-            changed = [
+            changed_conditions = [
                 {**dict.fromkeys(by_type.get(condition["type"], ())), **condition}
-                for condition in after
+                for condition in new_value
                 if not meta.is_equivalent(by_type.get(condition["type"]), condition)
                 and (
                     condition["type"] in conditions.KUBELET_CONDITIONS
                     or (is_finishing and _is_kubelet_disruption_condition(condition))
                 )
             ]
-            current_types = {condition["type"] for condition in after}
-            changed += [
-                {"type": kind, "$patch": "delete"}
-                for kind in by_type
-                if kind in conditions.KUBELET_CONDITIONS and kind not in current_types
+            current_types = {condition["type"] for condition in new_value}
+            changed_conditions += [
+                {"type": condition_type, "$patch": "delete"}
+                for condition_type in by_type
+                if condition_type in conditions.KUBELET_CONDITIONS and condition_type not in current_types
             ]
-            if changed:
-                patch[field] = changed
-        elif field in _REPLACED_LISTS and before:
-            patch[field] = [*after, {"$patch": "replace"}]
+            if changed_conditions:
+                patch[field] = changed_conditions
+        elif field in _REPLACED_LISTS and old_value:
+            patch[field] = [*new_value, {"$patch": "replace"}]
         else:
-            patch[field] = _patch_with_nulls(before, after)
+            patch[field] = _patch_with_nulls(old_value, new_value)
     return patch
 
 
@@ -105,24 +105,24 @@ def _is_kubelet_disruption_condition(condition: v1.PodCondition) -> bool:
     )
 
 
-def _patch_with_nulls(before: Any, after: Any) -> Any:
+def _patch_with_nulls(old_value: Any, new_value: Any) -> Any:
     """Maps are merged key by key, so keys that are gone must be set to null."""
-    if not isinstance(before, dict) or not isinstance(after, dict):
-        return after
-    return dict.fromkeys(before) | {
-        key: _patch_with_nulls(before.get(key), value) for key, value in after.items()
+    if not isinstance(old_value, dict) or not isinstance(new_value, dict):
+        return new_value
+    return dict.fromkeys(old_value) | {
+        key: _patch_with_nulls(old_value.get(key), value) for key, value in new_value.items()
     }
 
 
 def _count_terminations(old: v1.PodStatus, new: v1.PodStatus) -> None:
     """Counts newly terminated containers in the metrics."""
-    for kind, field in _CONTAINERS.items():
-        before = {item["name"]: item.get("state") or {} for item in old.get(field) or ()}
+    for container_type, field in _CONTAINERS.items():
+        old_states = {item["name"]: item.get("state") or {} for item in old.get(field) or ()}
         for item in new.get(field) or ():
-            terminated = item["state"].get("terminated")
-            if terminated and "terminated" not in before.get(item["name"], {}):
-                code, reason = str(terminated["exitCode"]), terminated.get("reason") or ""
-                metrics.TERMINATED_CONTAINERS.labels(kind, code, reason).inc()
+            terminated_state = item["state"].get("terminated")
+            if terminated_state and "terminated" not in old_states.get(item["name"], {}):
+                code, reason = str(terminated_state["exitCode"]), terminated_state.get("reason") or ""
+                metrics.TERMINATED_CONTAINERS.labels(container_type, code, reason).inc()
 
 
 class _Entry:
@@ -245,9 +245,9 @@ class StatusManager:
 
     def _resend_if_different(self, entry: _Entry) -> None:
         """Resends the status if the API's differs, as after an external write or a lost response."""
-        news, entry.unchecked_api_status = entry.unchecked_api_status, None
-        if news is not None and build_status_patch(news, entry.status):
-            entry.api_status = news
+        api_status, entry.unchecked_api_status = entry.unchecked_api_status, None
+        if api_status is not None and build_status_patch(api_status, entry.status):
+            entry.api_status = api_status
             self._schedule_sync(entry)
 
     def on_mirror_pod_created(self, pod: v1.Pod) -> None:

@@ -34,28 +34,30 @@ def observed_phase(
     pod = inputs.pod
     is_pending = is_running = False
     for container, status in zip(pod_util.init_containers(pod), inits, strict=True):
-        terminated = _last_termination(status)
+        terminated_state = _last_termination(status)
         if pod_util.is_sidecar(container):
             if "running" in status["state"]:
                 is_running = True
                 is_pending |= not status["started"] and not pod_actions.is_initialized(pod, inputs.runtime)
             else:
-                is_pending |= terminated is None
-        elif terminated is None:
+                is_pending |= terminated_state is None
+        elif terminated_state is None:
             is_pending = True
         else:
-            exit_code = restart_rules.init_exit_code(terminated["exitCode"], terminated.get("reason", ""))
-            if exit_code and not _will_restart(pod, container, {**terminated, "exitCode": exit_code}):
+            exit_code = restart_rules.init_exit_code(
+                terminated_state["exitCode"], terminated_state.get("reason", "")
+            )
+            if exit_code and not _will_restart(pod, container, {**terminated_state, "exitCode": exit_code}):
                 return "Failed"
     will_restart, all_succeeded = False, True
     for container, status in zip(pod_util.containers(pod), containers, strict=True):
         if "running" in status["state"]:
             is_running = True
-        elif (terminated := _last_termination(status)) is None:
+        elif (terminated_state := _last_termination(status)) is None:
             is_pending = True
         else:
-            will_restart |= _will_restart(pod, container, terminated)
-            all_succeeded &= "terminated" in status["state"] and terminated["exitCode"] == 0
+            will_restart |= _will_restart(pod, container, terminated_state)
+            all_succeeded &= "terminated" in status["state"] and terminated_state["exitCode"] == 0
     if is_pending:
         return "Pending"
     if is_running or (will_restart and not inputs.terminal):
@@ -70,13 +72,13 @@ def without_terminal_phase(status: v1.PodStatus, old: v1.PodStatus) -> v1.PodSta
     """
     if status["phase"] not in TERMINAL:
         return status
-    reported: v1.PodStatus = {**status, "phase": old.get("phase") or "Pending"}
+    reported_status: v1.PodStatus = {**status, "phase": old.get("phase") or "Pending"}
     for key in ("reason", "message"):
         if old.get(key):
-            reported[key] = old[key]
-        elif key in reported:
-            del reported[key]
-    return reported
+            reported_status[key] = old[key]
+        elif key in reported_status:
+            del reported_status[key]
+    return reported_status
 
 
 def _last_termination(status: v1.ContainerStatus) -> v1.ContainerStateTerminated | None:
@@ -86,7 +88,9 @@ def _last_termination(status: v1.ContainerStatus) -> v1.ContainerStateTerminated
     return status["state"].get("terminated") or (status.get("lastState") or {}).get("terminated")
 
 
-def _will_restart(pod: v1.Pod, container: v1.Container, terminated: v1.ContainerStateTerminated) -> bool:
-    return terminated.get("reason") == RESTARTING or restart_rules.should_restart(
-        pod, container, terminated["exitCode"]
+def _will_restart(
+    pod: v1.Pod, container: v1.Container, terminated_state: v1.ContainerStateTerminated
+) -> bool:
+    return terminated_state.get("reason") == RESTARTING or restart_rules.should_restart(
+        pod, container, terminated_state["exitCode"]
     )

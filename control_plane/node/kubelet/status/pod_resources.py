@@ -15,20 +15,20 @@ def pod_resource_status(pod: v1.Pod, before: v1.Pod | None, *, running: bool) ->
     """Returns both fields. ``pod`` has the allocated resources, and ``before`` the actuated ones in
     a resize.
     """
-    allocated = _format_amounts(pod, resource_conversion.pod_requests(pod))
-    effective = before if running and before is not None else pod
+    allocated_resources = _format_amounts(pod, resource_conversion.pod_requests(pod))
+    effective_pod = before if running and before is not None else pod
     requests = (
-        allocated
-        if effective is pod
-        else _format_amounts(effective, resource_conversion.pod_requests(effective))
+        allocated_resources
+        if effective_pod is pod
+        else _format_amounts(effective_pod, resource_conversion.pod_requests(effective_pod))
     )
-    limits = _format_amounts(effective, resource_conversion.pod_limits(effective))
+    limits = _format_amounts(effective_pod, resource_conversion.pod_limits(effective_pod))
     if running:
         # What the pod's cgroup enforces.
-        pod_level = (pod_util.spec_of(effective).get("resources") or {}).get("requests") or {}
+        pod_level = (pod_util.spec_of(effective_pod).get("resources") or {}).get("requests") or {}
         requests = {name: text for name, text in requests.items() if name in ("cpu", "memory", *pod_level)}
-        limits = {name: text for name, text in limits.items() if _is_limit_enforced(effective, name)}
-    status: v1.PodStatus = {"allocatedResources": allocated} if allocated else {}
+        limits = {name: text for name, text in limits.items() if _is_limit_enforced(effective_pod, name)}
+    status: v1.PodStatus = {"allocatedResources": allocated_resources} if allocated_resources else {}
     if limits:
         status["resources"] = {"limits": limits}
     if requests:
@@ -39,9 +39,9 @@ def pod_resource_status(pod: v1.Pod, before: v1.Pod | None, *, running: bool) ->
 def _is_limit_enforced(pod: v1.Pod, name: str) -> bool:
     if name in resource_conversion.pod_level_limits(pod):
         return True
-    everyone = (*pod_util.containers(pod), *pod_util.init_containers(pod))
+    all_containers = (*pod_util.containers(pod), *pod_util.init_containers(pod))
     return name in ("cpu", "memory") and all(
-        name in resource_conversion.container_limits(container) for container in everyone
+        name in resource_conversion.container_limits(container) for container in all_containers
     )
 
 
@@ -51,16 +51,16 @@ def _format_amounts(pod: v1.Pod, amounts: resource_conversion.Amounts) -> dict[s
         return {}
     spec = pod_util.spec_of(pod)
     containers = (*pod_util.containers(pod), *pod_util.init_containers(pod))
-    declared: list[Mapping[str, str]] = [
+    declared_sections: list[Mapping[str, str]] = [
         section or {}
         for resources in (spec.get("resources"), *(container.get("resources") for container in containers))
         if resources
         for section in (resources.get("requests"), resources.get("limits"))
     ]
-    declared.append(spec.get("overhead") or {})
+    declared_sections.append(spec.get("overhead") or {})
     return {
         name: quantity.render(
-            amount, quantity.format_of(next(item[name] for item in declared if name in item))
+            amount, quantity.format_of(next(item[name] for item in declared_sections if name in item))
         )
         for name, amount in amounts.items()
     }

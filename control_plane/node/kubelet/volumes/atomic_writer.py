@@ -53,37 +53,37 @@ def write(target: str, payload: Mapping[str, File], group: int | None = None) ->
         check_path(path)
     payload = {os.path.normpath(path): file for path, file in payload.items()}
     link = os.path.join(target, _DATA)
-    old = os.readlink(link) if os.path.islink(link) else ""
-    if "/" in old or old == ".." or not old.startswith(".."):
-        old = ""  # not a directory that was created here
-    if old and _matches_payload(os.path.join(target, old), payload):
+    old_data_dir = os.readlink(link) if os.path.islink(link) else ""
+    if "/" in old_data_dir or old_data_dir == ".." or not old_data_dir.startswith(".."):
+        old_data_dir = ""  # not a directory that was created here
+    if old_data_dir and _matches_payload(os.path.join(target, old_data_dir), payload):
         _sync_user_visible_symlinks(target, payload)
         return False
-    stamp = datetime.now(UTC).strftime("..%Y_%m_%d_%H_%M_%S.")
-    new_directory = tempfile.mkdtemp(prefix=stamp, dir=target)
+    timestamp = datetime.now(UTC).strftime("..%Y_%m_%d_%H_%M_%S.")
+    new_directory = tempfile.mkdtemp(prefix=timestamp, dir=target)
     try:
         _write_files(new_directory, payload, group)
     except OSError:
         safe_remove.remove_tree(new_directory)
         raise
-    temporary = os.path.join(target, _NEW_DATA)
+    temp_path = os.path.join(target, _NEW_DATA)
     with contextlib.suppress(FileNotFoundError):
-        os.unlink(temporary)
-    os.symlink(os.path.basename(new_directory), temporary)
-    os.rename(temporary, link)
+        os.unlink(temp_path)
+    os.symlink(os.path.basename(new_directory), temp_path)
+    os.rename(temp_path, link)
     _sync_user_visible_symlinks(target, payload)
-    if old:
-        safe_remove.remove_tree(os.path.join(target, old))
+    if old_data_dir:
+        safe_remove.remove_tree(os.path.join(target, old_data_dir))
     return True
 
 
 def _write_files(directory: str, payload: Mapping[str, File], group: int | None) -> None:
     for path, file in payload.items():
         _write_file(directory, path, file, group)
-    for base, _, _ in os.walk(directory):
+    for base_dir, _, _ in os.walk(directory):
         if group is not None:
-            os.chown(base, -1, group)
-        os.chmod(base, 0o755 if group is None else 0o2775)
+            os.chown(base_dir, -1, group)
+        os.chmod(base_dir, 0o755 if group is None else 0o2775)
 
 
 def is_populated(target: str) -> bool:
@@ -91,10 +91,10 @@ def is_populated(target: str) -> bool:
     return os.path.isdir(os.path.join(target, _DATA))
 
 
-def _write_file(base: str, path: str, file: File, group: int | None) -> None:
-    full = os.path.join(base, path)
-    os.makedirs(os.path.dirname(full), mode=0o755, exist_ok=True)
-    descriptor = os.open(full, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+def _write_file(base_dir: str, path: str, file: File, group: int | None) -> None:
+    full_path = os.path.join(base_dir, path)
+    os.makedirs(os.path.dirname(full_path), mode=0o755, exist_ok=True)
+    descriptor = os.open(full_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with os.fdopen(descriptor, "wb") as stream:
         stream.write(file.content)
         mode = file.mode
@@ -105,16 +105,16 @@ def _write_file(base: str, path: str, file: File, group: int | None) -> None:
         os.fchmod(descriptor, mode)
 
 
-def _matches_payload(base: str, payload: Mapping[str, File]) -> bool:
-    existing = {
-        os.path.relpath(os.path.join(directory, name), base)
-        for directory, _, names in os.walk(base)
+def _matches_payload(base_dir: str, payload: Mapping[str, File]) -> bool:
+    existing_paths = {
+        os.path.relpath(os.path.join(directory, name), base_dir)
+        for directory, _, names in os.walk(base_dir)
         for name in names
     }
-    if existing != set(payload):
+    if existing_paths != set(payload):
         return False
     for path, file in payload.items():
-        with open(os.path.join(base, path), "rb") as stream:
+        with open(os.path.join(base_dir, path), "rb") as stream:
             if stream.read() != file.content:
                 return False
     return True
@@ -122,11 +122,15 @@ def _matches_payload(base: str, payload: Mapping[str, File]) -> bool:
 
 def _sync_user_visible_symlinks(target: str, payload: Mapping[str, File]) -> None:
     """Creates a symlink for each top-level name, and removes stale ones. Directories are mount points."""
-    desired = {path.split("/")[0] for path in payload}
+    desired_names = {path.split("/")[0] for path in payload}
     for name in os.listdir(target):
-        if not name.startswith("..") and name not in desired and os.path.islink(os.path.join(target, name)):
+        if (
+            not name.startswith("..")
+            and name not in desired_names
+            and os.path.islink(os.path.join(target, name))
+        ):
             os.unlink(os.path.join(target, name))
-    for name in desired:
-        visible = os.path.join(target, name)
-        if not os.path.lexists(visible):
-            os.symlink(os.path.join(_DATA, name), visible)
+    for name in desired_names:
+        visible_path = os.path.join(target, name)
+        if not os.path.lexists(visible_path):
+            os.symlink(os.path.join(_DATA, name), visible_path)

@@ -22,29 +22,29 @@ def parse(text: str, key: str) -> str:
     Raises: ValueError if the file is malformed.
     """
     lines = iter(enumerate(text.split("\n"), 1))
-    for number, line in lines:
+    for line_number, line in lines:
         line = line.lstrip(_BLANK)
         if not line or line.startswith("#"):
             continue
         name, equals, value = line.partition("=")
         if not equals or not name or name != name.rstrip(_BLANK):
-            raise ValueError(f"line {number}: expected NAME='value'")
+            raise ValueError(f"line {line_number}: expected NAME='value'")
         if value.startswith((" ", "\t")):
             # As in a shell: the variable is empty, and what follows is another word.
             if name == key:
                 return ""
             continue
         if not value.startswith("'"):
-            raise ValueError(f"line {number}: the value must be in single quotes")
-        value_text, quote, rest = value[1:].partition("'")
+            raise ValueError(f"line {line_number}: the value must be in single quotes")
+        value_text, quote, trailing_text = value[1:].partition("'")
         while not quote:
-            following = next(lines, None)
-            if following is None:
-                raise ValueError(f"line {number}: the single quote is not closed")
-            continuation, quote, rest = following[1].partition("'")
+            next_line = next(lines, None)
+            if next_line is None:
+                raise ValueError(f"line {line_number}: the single quote is not closed")
+            continuation, quote, trailing_text = next_line[1].partition("'")
             value_text += f"\n{continuation}"
-        if rest.strip(_BLANK) and not rest.lstrip(_BLANK).startswith("#"):
-            raise ValueError(f"line {number}: unexpected text after the value")
+        if trailing_text.strip(_BLANK) and not trailing_text.lstrip(_BLANK).startswith("#"):
+            raise ValueError(f"line {line_number}: unexpected text after the value")
         if name == key:
             return value_text
     return ""

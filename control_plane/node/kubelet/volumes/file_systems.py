@@ -58,9 +58,9 @@ async def mount_device(
     await run("mount", "-t", kind, "-o", option_text, device, target)
 
 
-async def _run_fsck(device: str, run: Run) -> None:
+async def _run_fsck(device: str, run_command: Run) -> None:
     try:
-        await run("fsck", "-a", device, timeout=_COMMAND_TIMEOUT_SECONDS)
+        await run_command("fsck", "-a", device, timeout=_COMMAND_TIMEOUT_SECONDS)
     except subprocesses.CommandError as error:
         if error.code == _FSCK_UNCORRECTED_EXIT_CODE:
             raise VolumeError(
@@ -84,13 +84,15 @@ async def expand_filesystem(device: str, target: str, run: Run) -> None:
     """
     if (await run("blockdev", "--getro", device)).strip() == b"1":
         return
-    kind = await detect_filesystem(device, run)
-    tools = {
+    fs_type = await detect_filesystem(device, run)
+    resize_commands = {
         "ext3": ("resize2fs", device),
         "ext4": ("resize2fs", device),
         "xfs": ("xfs_growfs", "-d", target),
         "btrfs": ("btrfs", "filesystem", "resize", "max", target),
     }
-    if kind not in tools:
-        raise VolumeError(f"resize of format {kind} is not supported for device {device} mounted at {target}")
-    await run(*tools[kind], timeout=_COMMAND_TIMEOUT_SECONDS)
+    if fs_type not in resize_commands:
+        raise VolumeError(
+            f"resize of format {fs_type} is not supported for device {device} mounted at {target}"
+        )
+    await run(*resize_commands[fs_type], timeout=_COMMAND_TIMEOUT_SECONDS)

@@ -46,10 +46,10 @@ def ensure_path_type(path: str, kind: str) -> None:
                 os.close(os.open(path, os.O_CREAT | os.O_WRONLY, 0o644))
             except OSError as error:
                 raise VolumeError(f"hostPath type check failed: {error}") from error
-    is_right, noun = _CHECKS[kind]
+    has_type, type_description = _CHECKS[kind]
     try:
         mode = os.stat(path).st_mode
     except OSError:
         mode = 0
-    if not is_right(mode):
-        raise VolumeError(f"hostPath type check failed: {path} is not a {noun}")
+    if not has_type(mode):
+        raise VolumeError(f"hostPath type check failed: {path} is not a {type_description}")

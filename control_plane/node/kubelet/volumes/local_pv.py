@@ -82,9 +82,9 @@ class LocalVolumes:
             source = self._staging_path(name)
             os.makedirs(source, mode=0o750, exist_ok=True)
             if source not in mounts.mount_points_below(source):
-                kind = spec["local"].get("fsType") or "ext4"
+                fs_type = spec["local"].get("fsType") or "ext4"
                 await file_systems.mount_device(
-                    path, source, kind, options, self._run_command, read_only=read_only
+                    path, source, fs_type, options, self._run_command, read_only=read_only
                 )
         if not read_only:
             await self._apply_fs_group(pod, name, source)
@@ -144,18 +144,18 @@ class LocalVolumes:
             target = self._pod_mount_path(uid, name)
             async with self._volume_lock(name):
                 self._mounted_targets.discard(target)
-                for point in mounts.mount_points_below(target):
-                    mounts.unmount(point, lazy=True)
+                for mount_point in mounts.mount_points_below(target):
+                    mounts.unmount(mount_point, lazy=True)
                 if not self._pods_using_volume(name) - {uid}:
                     self._unstage_volume(name)
                 os.rmdir(target)
 
     def _unstage_volume(self, name: str) -> None:
-        staged = self._staging_path(name)
-        for point in mounts.mount_points_below(staged):
-            mounts.unmount(point)
+        staged_path = self._staging_path(name)
+        for mount_point in mounts.mount_points_below(staged_path):
+            mounts.unmount(mount_point)
         with contextlib.suppress(FileNotFoundError):
-            os.rmdir(staged)
+            os.rmdir(staged_path)
 
 
 def is_block_device(path: str) -> bool:
@@ -183,8 +183,8 @@ def volume_usage(path: str) -> Sequence[VolumeUsage]:
 
 
 def usage_from_statvfs(facts: os.statvfs_result) -> Sequence[VolumeUsage]:
-    size, free, available = (
-        number * facts.f_frsize for number in (facts.f_blocks, facts.f_bfree, facts.f_bavail)
+    size, free_bytes, available_bytes = (
+        block_count * facts.f_frsize for block_count in (facts.f_blocks, facts.f_bfree, facts.f_bavail)
     )
     inodes = VolumeUsage(
         unit=VolumeUsage.INODES,
@@ -192,4 +192,6 @@ def usage_from_statvfs(facts: os.statvfs_result) -> Sequence[VolumeUsage]:
         used=facts.f_files - facts.f_ffree,
         available=facts.f_ffree,
     )
-    return VolumeUsage(unit=VolumeUsage.BYTES, total=size, used=size - free, available=available), inodes
+    return VolumeUsage(
+        unit=VolumeUsage.BYTES, total=size, used=size - free_bytes, available=available_bytes
+    ), inodes

@@ -194,13 +194,13 @@ class VolumeManager:
         for volume, outcome in zip(used_volumes, results, strict=True):
             name = volume["name"]
             if isinstance(outcome, MountFailed):
-                before = self._mounted_volumes_by_pod.get(uid, {}).get(name) or self._recover_from_disk(
-                    uid, volume
-                )
-                if before is None:
+                previous_mount = self._mounted_volumes_by_pod.get(uid, {}).get(
+                    name
+                ) or self._recover_from_disk(uid, volume)
+                if previous_mount is None:
                     raise outcome
                 failures.append(outcome)
-                by_name[name] = before
+                by_name[name] = previous_mount
             elif isinstance(outcome, BaseException):
                 raise outcome
             else:
@@ -215,9 +215,9 @@ class VolumeManager:
 
     def _recover_from_disk(self, uid: str, volume: v1.Volume) -> MountedVolume | None:
         """Returns a file-based volume that was populated before the kubelet restarted, or None."""
-        kind = next((key for key in volume if key != "name"), "emptyDir")
+        volume_type = next((key for key in volume if key != "name"), "emptyDir")
         directory = os.path.join(
-            self.pod_dir(uid), "volumes", f"kubernetes.io~{_PLUGINS.get(kind, '')}", volume["name"]
+            self.pod_dir(uid), "volumes", f"kubernetes.io~{_PLUGINS.get(volume_type, '')}", volume["name"]
         )
         if not atomic_writer.is_populated(directory):
             return None
@@ -232,16 +232,20 @@ class VolumeManager:
     async def _mount_volume(
         self, pod: v1.Pod, volume: v1.Volume, facts: environment.DownwardApiValues, *, device: bool
     ) -> MountedVolume:
-        kind = next((key for key in volume if key != "name"), "emptyDir")
-        plugin = f"kubernetes.io/{_PLUGINS.get(kind) or _OTHER_PLUGINS.get(kind, kind)}"
+        volume_type = next((key for key in volume if key != "name"), "emptyDir")
+        plugin = f"kubernetes.io/{_PLUGINS.get(volume_type) or _OTHER_PLUGINS.get(volume_type, volume_type)}"
         with metrics.measure_storage_operation("volume_mount", plugin):
-            mounted = await self._mount_by_type(pod, volume, kind, facts, device=device)
+            mounted_volume = await self._mount_by_type(pod, volume, volume_type, facts, device=device)
         if self._selinux_file_context is not None:
             from control_plane.node.kubelet.volumes import selinux
 
-            relabel = selinux.is_labelled_by_runtime(kind, mounted)
-            mounted = msgspec.structs.replace(mounted, relabel=relabel)
-        return mounted if mounted.plugin else msgspec.structs.replace(mounted, plugin=plugin)
+            needs_relabel = selinux.is_labelled_by_runtime(volume_type, mounted_volume)
+            mounted_volume = msgspec.structs.replace(mounted_volume, relabel=needs_relabel)
+        return (
+            mounted_volume
+            if mounted_volume.plugin
+            else msgspec.structs.replace(mounted_volume, plugin=plugin)
+        )
 
     def _selinux_labels(self, pod: v1.Pod, volume: str) -> tuple[str, ...] | None:
         """Returns the containers' SELinux labels for a volume, or None without SELinux."""
@@ -252,39 +256,45 @@ class VolumeManager:
         return selinux.container_labels(self._selinux_file_context, pod, volume)
 
     async def _mount_by_type(
-        self, pod: v1.Pod, volume: v1.Volume, kind: str, facts: environment.DownwardApiValues, *, device: bool
+        self,
+        pod: v1.Pod,
+        volume: v1.Volume,
+        volume_type: str,
+        facts: environment.DownwardApiValues,
+        *,
+        device: bool,
     ) -> MountedVolume:
         name = volume["name"]
         try:
-            if kind in ("persistentVolumeClaim", "ephemeral"):
+            if volume_type in ("persistentVolumeClaim", "ephemeral"):
                 return await self._mount_pvc(pod, volume, device=device)
             by_kind: Mapping[str, Any] = volume
-            if kind in remote.KINDS:
+            if volume_type in remote.KINDS:
                 path = await self._remote_volumes.mount(pod, name, volume, device=device)
-                return MountedVolume(path=path, read_only=bool(by_kind[kind].get("readOnly")))
+                return MountedVolume(path=path, read_only=bool(by_kind[volume_type].get("readOnly")))
             if device:
                 raise payload.VolumeError(
                     f"volume {name} has volumeMode Filesystem, but is specified in volumeDevices"
                 )
-            if kind == "csi":
+            if volume_type == "csi":
                 return await self._mount_inline_csi(pod, name, volume["csi"])
-            if kind == "hostPath":
+            if volume_type == "hostPath":
                 source = volume["hostPath"]
                 if name not in self.mounted(meta.uid_of(pod)):
                     host_path.ensure_path_type(source["path"], source.get("type") or "")
                 return MountedVolume(path=str(source["path"]))
-            if kind == "image":
+            if volume_type == "image":
                 return MountedVolume(path="", read_only=True, image=volume["image"])
-            if kind not in _PLUGINS:
-                raise MountFailed(name, f"volume plugin {kind!r} is not supported by this kubelet")
+            if volume_type not in _PLUGINS:
+                raise MountFailed(name, f"volume plugin {volume_type!r} is not supported by this kubelet")
             directory = os.path.join(
-                self.pod_dir(meta.uid_of(pod)), "volumes", f"kubernetes.io~{_PLUGINS[kind]}", name
+                self.pod_dir(meta.uid_of(pod)), "volumes", f"kubernetes.io~{_PLUGINS[volume_type]}", name
             )
-            if kind == "emptyDir":
+            if volume_type == "emptyDir":
                 self._set_up_empty_dir(pod, directory, volume.get("emptyDir") or {}, facts)
                 return MountedVolume(path=directory)
-            files = await self._build_payload(pod, name, kind, by_kind[kind], facts)
-            self._write_payload(pod, directory, files, facts, in_memory=kind != "configMap")
+            files = await self._build_payload(pod, name, volume_type, by_kind[volume_type], facts)
+            self._write_payload(pod, directory, files, facts, in_memory=volume_type != "configMap")
             nested_mounts.create_mount_points(pod, name, directory)
             return MountedVolume(path=directory, read_only=True)
         except (payload.VolumeError, atomic_writer.PathError, OSError) as error:
@@ -318,10 +328,10 @@ class VolumeManager:
                 self._read_write_once_pod_guard.acquire(pv, meta.uid_of(pod))
             except payload.VolumeError as error:
                 raise MountFailed(meta.name_of(pv), error) from error
-        mounted = await self._mount_pv(
+        mounted_volume = await self._mount_pv(
             pod, volume, claim, pv_checks.with_annotated_mount_options(pv), device=device
         )
-        return msgspec.structs.replace(mounted, claim=name, group=pv_checks.supplemental_group(pv))
+        return msgspec.structs.replace(mounted_volume, claim=name, group=pv_checks.supplemental_group(pv))
 
     async def _mount_pv(
         self, pod: v1.Pod, volume: v1.Volume, claim: meta.Object, pv: meta.Object, *, device: bool
@@ -372,11 +382,13 @@ class VolumeManager:
         return path
 
     async def _build_payload(
-        self, pod: v1.Pod, volume: str, kind: str, source: Any, facts: environment.DownwardApiValues
+        self, pod: v1.Pod, volume: str, volume_type: str, source: Any, facts: environment.DownwardApiValues
     ) -> payload.Payload:
         objects: dict[tuple[str, str], meta.Object | None] = {}
         credential_files: dict[int, Mapping[str, str]] = {}
-        parts: Sequence[Any] = source.get("sources") or () if kind == "projected" else ({kind: source},)
+        parts: Sequence[Any] = (
+            source.get("sources") or () if volume_type == "projected" else ({volume_type: source},)
+        )
         for index, projection in enumerate(parts):
             for key, object_kind in (("configMap", "ConfigMap"), ("secret", "Secret")):
                 if projection.get(key):
@@ -390,11 +402,11 @@ class VolumeManager:
             return objects[object_kind, name]
 
         namespace, mode = meta.namespace_of(pod), int(source.get("defaultMode", 0o644))
-        if kind == "configMap":
+        if volume_type == "configMap":
             return payload.config_map_payload(source, lookup_object, namespace, mode)
-        if kind == "secret":
+        if volume_type == "secret":
             return payload.secret_payload(source, lookup_object, namespace, mode)
-        if kind == "downwardAPI":
+        if volume_type == "downwardAPI":
             return payload.downward_api_payload(source, pod, facts, mode)
         return payload.projected_payload(source, pod, facts, lookup_object, credential_files)
 
@@ -437,10 +449,10 @@ class VolumeManager:
             from control_plane.node.kubelet import huge_pages
 
             try:
-                pages = huge_pages.huge_page_size_bytes(pod, medium)
+                page_size = huge_pages.huge_page_size_bytes(pod, medium)
             except ValueError as error:
                 raise payload.VolumeError(str(error)) from error
-            mounts.mount("nodev", directory, "hugetlbfs", 0, f"pagesize={pages}")
+            mounts.mount("nodev", directory, "hugetlbfs", 0, f"pagesize={page_size}")
         elif exists:
             return
         group = (pod_util.spec_of(pod).get("securityContext") or {}).get("fsGroup")
@@ -453,19 +465,19 @@ class VolumeManager:
         """
         directory = self.pod_dir(uid)
         # subPath mounts keep their volumes busy, so they are unmounted first.
-        for point in mounts.mount_points_below(os.path.join(directory, "volume-subpaths")):
-            mounts.unmount(point, lazy=True)
+        for mount_point in mounts.mount_points_below(os.path.join(directory, "volume-subpaths")):
+            mounts.unmount(mount_point, lazy=True)
         if self._expander is not None:
             self._expander.forget(uid)
         if self._csi_plugin is not None:
             await self._csi_plugin.unmount_pod(uid)
         await self._local_volumes.unmount_pod(uid)
         await self._remote_volumes.unmount_pod(uid)
-        for point in mounts.mount_points_below(directory):
-            mounts.unmount(point, lazy=True)
-        remaining = mounts.mount_points_below(directory)
-        if remaining:
-            raise payload.VolumeError(f"{remaining[0]} is still mounted")
+        for mount_point in mounts.mount_points_below(directory):
+            mounts.unmount(mount_point, lazy=True)
+        remaining_mounts = mounts.mount_points_below(directory)
+        if remaining_mounts:
+            raise payload.VolumeError(f"{remaining_mounts[0]} is still mounted")
         if os.path.isdir(directory):
             # Millions of files take minutes, during which the other pods need the event loop.
             entries = [os.path.join(directory, name) for name in os.listdir(directory) if name != keep]
@@ -494,13 +506,13 @@ def _prepare_host_path(spec: Mapping[str, Any]) -> str:
     if spec.get("hostPath"):
         host_path.ensure_path_type(spec["hostPath"]["path"], spec["hostPath"].get("type") or "")
         return str(spec["hostPath"]["path"])
-    kinds = [
+    source_types = [
         key
         for key in spec
         if isinstance(spec[key], dict) and key not in ("capacity", "claimRef", "nodeAffinity")
     ]
     raise payload.VolumeError(
-        f"persistent volume of kind {', '.join(kinds)} is not supported by this kubelet"
+        f"persistent volume of kind {', '.join(source_types)} is not supported by this kubelet"
     )
 
 

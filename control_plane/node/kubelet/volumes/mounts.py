@@ -33,8 +33,8 @@ def mount(source: str, target: str, kind: str, flags: int = 0, data: str = "") -
         os.fsencode(source), os.fsencode(target), kind.encode(), ctypes.c_ulong(flags), data.encode() or None
     )
     if result != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, f"mount {kind or 'bind'}: {os.strerror(number)}", target)
+        errno_value = ctypes.get_errno()
+        raise OSError(errno_value, f"mount {kind or 'bind'}: {os.strerror(errno_value)}", target)
 
 
 def mount_tmpfs(target: str, size: int) -> None:
@@ -58,8 +58,8 @@ def unmount(target: str, *, lazy: bool = False) -> None:
     """
     flags = UMOUNT_NOFOLLOW | (MNT_DETACH if lazy else 0)
     if _libc.umount2(os.fsencode(target), flags) != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, f"umount: {os.strerror(number)}", target)
+        errno_value = ctypes.get_errno()
+        raise OSError(errno_value, f"umount: {os.strerror(errno_value)}", target)
 
 
 def make_shared(path: str) -> None:
@@ -76,11 +76,16 @@ def make_shared(path: str) -> None:
 
 def _is_shared_mount(path: str) -> bool:
     """Whether the mount that holds ``path`` has peers."""
-    holder, is_shared = "", False
+    best_mount_point, is_shared = "", False
     for fields in _table():
-        point = _mount_point_of(fields)
-        if (path == point or path.startswith(point.rstrip("/") + "/")) and len(point) >= len(holder):
-            holder, is_shared = point, any(field.startswith("shared:") for field in fields[6:])
+        mount_point = _mount_point_of(fields)
+        if (path == mount_point or path.startswith(mount_point.rstrip("/") + "/")) and len(
+            mount_point
+        ) >= len(best_mount_point):
+            best_mount_point, is_shared = (
+                mount_point,
+                any(field.startswith("shared:") for field in fields[6:]),
+            )
     return is_shared
 
 
@@ -116,12 +121,12 @@ def mount_points_below(path: str) -> list[str]:
     """Mount points at or below ``path``, the deepest first. Each begins with ``path`` as it was given."""
     real_path = _resolve_for_mount_table(path)
     prefix = real_path.rstrip("/") + "/"
-    points = [
-        path if point == real_path else os.path.join(path, point.removeprefix(prefix))
-        for point in map(_mount_point_of, _table())
-        if point == real_path or point.startswith(prefix)
+    mount_points = [
+        path if mount_point == real_path else os.path.join(path, mount_point.removeprefix(prefix))
+        for mount_point in map(_mount_point_of, _table())
+        if mount_point == real_path or mount_point.startswith(prefix)
     ]
-    return sorted(points, key=len, reverse=True)
+    return sorted(mount_points, key=len, reverse=True)
 
 
 def options_at(path: str) -> frozenset[str]:

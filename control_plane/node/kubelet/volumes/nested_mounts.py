@@ -32,9 +32,9 @@ def create_mount_points(pod: v1.Pod, volume: str, directory: str) -> None:
             parent = _normalize_path(volume_mount["mountPath"])
             for path in (_normalize_path(mount["mountPath"]) for mount in mounts):
                 if path.startswith(parent + "/"):
-                    relative = PurePosixPath(path.removeprefix(parent + "/"))
-                    if not os.path.islink(os.path.join(directory, relative.parts[0])):
-                        os.makedirs(os.path.join(directory, relative), mode=0o755, exist_ok=True)
+                    relative_path = PurePosixPath(path.removeprefix(parent + "/"))
+                    if not os.path.islink(os.path.join(directory, relative_path.parts[0])):
+                        os.makedirs(os.path.join(directory, relative_path), mode=0o755, exist_ok=True)
 
 
 def _normalize_path(path: str) -> str:

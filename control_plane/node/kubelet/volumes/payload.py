@@ -60,20 +60,20 @@ def secret_payload(
 def _select_items(
     source: v1.ConfigMapProjection | v1.SecretProjection | v1.SecretVolumeSource,
     data: Mapping[str, bytes],
-    missing: str,
+    missing_message: str,
     default_mode: int,
 ) -> Payload:
     items = source.get("items")
     if not items:
         return {key: File(content, default_mode) for key, content in data.items()}
-    selected: Payload = {}
+    selected_files: Payload = {}
     for item in items:
         if item["key"] not in data:
             if source.get("optional"):
                 continue
-            raise VolumeError(missing.format(key=item["key"]))
-        selected[item["path"]] = File(data[item["key"]], _file_mode(item, default_mode))
-    return selected
+            raise VolumeError(missing_message.format(key=item["key"]))
+        selected_files[item["path"]] = File(data[item["key"]], _file_mode(item, default_mode))
+    return selected_files
 
 
 def _file_mode(item: v1.KeyToPath | v1.DownwardAPIVolumeFile, default: int) -> int:
@@ -174,15 +174,15 @@ def referenced_objects(pod: v1.Pod) -> set[tuple[str, str]]:
         _add_references(refs, volume.get("configMap"), volume.get("secret"))
         for projection in (volume.get("projected") or {}).get("sources") or ():
             _add_references(refs, projection.get("configMap"), projection.get("secret"))
-    for pull in spec.get("imagePullSecrets") or ():
-        _add_references(refs, None, pull)
+    for pull_secret in spec.get("imagePullSecrets") or ():
+        _add_references(refs, None, pull_secret)
     return refs
 
 
 def _add_references(
-    refs: set[tuple[str, str]], config: Mapping[str, Any] | None, hidden: Mapping[str, Any] | None
+    refs: set[tuple[str, str]], config: Mapping[str, Any] | None, secret_ref: Mapping[str, Any] | None
 ) -> None:
     if config and config.get("name"):
         refs.add(("ConfigMap", config["name"]))
-    if hidden and (hidden.get("secretName") or hidden.get("name")):
-        refs.add(("Secret", hidden.get("secretName") or hidden["name"]))
+    if secret_ref and (secret_ref.get("secretName") or secret_ref.get("name")):
+        refs.add(("Secret", secret_ref.get("secretName") or secret_ref["name"]))

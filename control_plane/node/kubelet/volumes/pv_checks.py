@@ -28,8 +28,10 @@ class NodeAffinityMismatch(VolumeError):
 
 def check_node_affinity(volume: meta.Object, node: v1.Node) -> None:
     """Raises WrongNode unless the node's labels match. Otherwise a local PV would show another disk."""
-    required = (volume["spec"].get("nodeAffinity") or {}).get("required")
-    if required and not any(node_affinity.matches_term(term, node) for term in required["nodeSelectorTerms"]):
+    required_affinity = (volume["spec"].get("nodeAffinity") or {}).get("required")
+    if required_affinity and not any(
+        node_affinity.matches_term(term, node) for term in required_affinity["nodeSelectorTerms"]
+    ):
         raise NodeAffinityMismatch("no matching NodeSelectorTerms")
 
 
@@ -63,8 +65,8 @@ class ExclusiveVolumes:
             # Only directory listings are read, because a mount's server may not respond.
             users = [
                 directory.parts[-3]
-                for kind in ("volumes", "volumeDevices")
-                for directory in self._pods_dir.glob(f"*/{kind}/*")
+                for subdirectory in ("volumes", "volumeDevices")
+                for directory in self._pods_dir.glob(f"*/{subdirectory}/*")
                 if directory.name in _PV_PLUGINS and _has_entry(directory, name)
             ]
             self._pod_uid_by_pv[name] = users[0] if users and uid not in users else uid
@@ -74,7 +76,9 @@ class ExclusiveVolumes:
             )
 
     def release(self, uid: str) -> None:
-        self._pod_uid_by_pv = {name: holder for name, holder in self._pod_uid_by_pv.items() if holder != uid}
+        self._pod_uid_by_pv = {
+            name: pod_uid for name, pod_uid in self._pod_uid_by_pv.items() if pod_uid != uid
+        }
 
 
 def _has_entry(directory: Path, name: str) -> bool:

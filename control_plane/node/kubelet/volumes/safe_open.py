@@ -47,17 +47,17 @@ def open_beneath(root: str, path: str, *, create: bool = False) -> Iterator[int]
         raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path) from error
     if os.path.commonpath((root, real_path)) != root:
         raise OSError(errno.EXDEV, "the path leads out of the volume", path)
-    current = os.open(root, _HANDLE)
+    current_fd = os.open(root, _HANDLE)
     try:
-        mode = stat.S_IMODE(os.fstat(current).st_mode) | stat.S_IXUSR if create else None
+        mode = stat.S_IMODE(os.fstat(current_fd).st_mode) | stat.S_IXUSR if create else None
         for component in filter(None, real_path.removeprefix(root).split("/")):
-            parent, current = current, _open_component(current, component, mode)
+            parent, current_fd = current_fd, _open_component(current_fd, component, mode)
             os.close(parent)
-            if stat.S_ISLNK(os.fstat(current).st_mode):
+            if stat.S_ISLNK(os.fstat(current_fd).st_mode):
                 raise OSError(errno.ELOOP, "the path changed into a symlink", path)
-        yield current
+        yield current_fd
     finally:
-        os.close(current)
+        os.close(current_fd)
 
 
 def _open_component(parent: int, name: str, mode: int | None) -> int:
@@ -70,13 +70,13 @@ def _open_component(parent: int, name: str, mode: int | None) -> int:
         os.mkdir(name, 0o750, dir_fd=parent)
     except FileExistsError:
         return os.open(name, _HANDLE, dir_fd=parent)
-    created = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
+    created_fd = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
     try:
-        os.fchmod(created, mode)
+        os.fchmod(created_fd, mode)
     except OSError:
-        os.close(created)
+        os.close(created_fd)
         raise
-    return created
+    return created_fd
 
 
 def open_regular_file(handle: int, *, write: bool = False) -> BinaryIO:

@@ -106,7 +106,7 @@ def container_labels(context: str, pod: v1.Pod, volume: str) -> tuple[str, ...]:
     pod_context = pod_util.spec_of(pod).get("securityContext") or {}
     if pod_context.get("seLinuxChangePolicy") == "Recursive":
         return ()
-    distinct = {
+    distinct_labels = {
         file_label(context, options)
         for container in pod_util.all_containers(pod)
         if any(mount["name"] == volume for mount in container.get("volumeMounts") or ())
@@ -115,7 +115,7 @@ def container_labels(context: str, pod: v1.Pod, volume: str) -> tuple[str, ...]:
             or pod_context.get("seLinuxOptions")
         )
     }
-    return () if distinct == {""} else tuple(sorted(distinct))
+    return () if distinct_labels == {""} else tuple(sorted(distinct_labels))
 
 
 def mount_label(

@@ -28,16 +28,16 @@ def expanded_sub_path(mount: v1.VolumeMount, values: dict[str, str]) -> str:
     """
     path = str(mount.get("subPath") or "")
     if mount.get("subPathExpr"):
-        referenced: set[str] = set()
+        referenced_names: set[str] = set()
 
         def value_of(name: str) -> str:
-            referenced.add(name)
+            referenced_names.add(name)
             return values.get(name, "")
 
         path = variable_expansion.expand_with_lookup(mount["subPathExpr"], value_of)
-        missing = sorted(name for name in referenced if not values.get(name))
-        if missing:
-            raise VolumeError(f"missing value for {', '.join(missing)}")
+        missing_names = sorted(name for name in referenced_names if not values.get(name))
+        if missing_names:
+            raise VolumeError(f"missing value for {', '.join(missing_names)}")
     if path.startswith("/"):
         raise VolumeError(f"error SubPath `{path}` must not be an absolute path")
     if host_path.has_backsteps(path):
@@ -59,8 +59,8 @@ def bind_mount(volume: str, sub_path: str, target: str, user: str) -> str:
 
 def _open_and_bind_mount(volume: str, sub_path: str, target: str) -> str:
     with safe_open.open_beneath(volume, sub_path, create=True) as handle:
-        for point in mounts.mount_points_below(target):
-            mounts.unmount(point, lazy=True)
+        for mount_point in mounts.mount_points_below(target):
+            mounts.unmount(mount_point, lazy=True)
         os.makedirs(os.path.dirname(target), mode=0o750, exist_ok=True)
         # Recreate the mount point, because the pod may have swapped a file for a directory.
         safe_remove.remove_tree(target)

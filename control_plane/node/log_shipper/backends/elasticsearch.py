@@ -26,8 +26,8 @@ class _Item(msgspec.Struct):
     @property
     def is_retryable(self) -> bool:
         """Whether the cause is the index or the cluster, and not this line."""
-        closed = isinstance(self.error, dict) and self.error.get("type") == "index_closed_exception"
-        return closed or self.status >= 500 or self.status in _RETRYABLE_STATUSES
+        is_index_closed = isinstance(self.error, dict) and self.error.get("type") == "index_closed_exception"
+        return is_index_closed or self.status >= 500 or self.status in _RETRYABLE_STATUSES
 
 
 class _BulkResponse(msgspec.Struct):
@@ -74,9 +74,9 @@ class Elasticsearch:
 
         Raises: the errors of ``interface.Backend``.
         """
-        pending = [record for record in batch if record.key not in self._indexed_keys]
+        pending_records = [record for record in batch if record.key not in self._indexed_keys]
         parts: list[bytes] = []
-        for record in pending:
+        for record in pending_records:
             name = hashlib.blake2b(f"{self._node_name}/{record.key}".encode(), digest_size=15).hexdigest()
             parts += [
                 b'{"create":{"_id":"',
@@ -89,19 +89,19 @@ class Elasticsearch:
             f"/{self._index_name}/_bulk", "application/x-ndjson", b"".join(parts)
         )
         if status >= 400:
-            raise interface.Rejected(len(pending), web.response_excerpt(response))
-        self._check_bulk_response(pending, response)
+            raise interface.Rejected(len(pending_records), web.response_excerpt(response))
+        self._check_bulk_response(pending_records, response)
 
     def _check_bulk_response(self, sent_records: Sequence[records.Record], response: bytes) -> None:
         """Checks a bulk response, and remembers the accepted lines until the batch is complete."""
         try:
-            bulk = msgspec.json.decode(response, type=_BulkResponse)
+            bulk_response = msgspec.json.decode(response, type=_BulkResponse)
         except msgspec.DecodeError as error:
             raise interface.Unavailable(
                 f"its response is not a bulk response: {web.response_excerpt(response)}"
             ) from error
-        results = [next(iter(item.values())) for item in bulk.items]
-        rejected: list[_Item] = []
+        results = [next(iter(item.values())) for item in bulk_response.items]
+        rejected_items: list[_Item] = []
         to_retry: list[_Item] = []
         for record, result in zip(sent_records, results, strict=False):
             if result.is_retryable:
@@ -109,7 +109,7 @@ class Elasticsearch:
                 continue
             self._indexed_keys.add(record.key)
             if result.status >= 400 and result.status != _CONFLICT:
-                rejected.append(result)
+                rejected_items.append(result)
         if to_retry or len(results) < len(sent_records):
             reason = (
                 web.response_excerpt(msgspec.json.encode(to_retry[0].error))
@@ -120,9 +120,9 @@ class Elasticsearch:
                 f"{len(to_retry)} of {len(sent_records)} lines must be retried: {reason}"
             )
         self._indexed_keys.clear()
-        if rejected:
+        if rejected_items:
             raise interface.Rejected(
-                len(rejected), web.response_excerpt(msgspec.json.encode(rejected[0].error))
+                len(rejected_items), web.response_excerpt(msgspec.json.encode(rejected_items[0].error))
             )
 
     async def close(self) -> None:

@@ -19,8 +19,8 @@ _INVALID_LABEL_CHARS: Final = re.compile(r"[^a-zA-Z0-9_]")
 
 def sanitize_label_name(name: str) -> str:
     """Sanitizes a label name: ``app.kubernetes.io/name`` becomes ``app_kubernetes_io_name``."""
-    sanitized = _INVALID_LABEL_CHARS.sub("_", name)
-    return f"_{sanitized}" if sanitized[:1].isdigit() else sanitized
+    sanitized_name = _INVALID_LABEL_CHARS.sub("_", name)
+    return f"_{sanitized_name}" if sanitized_name[:1].isdigit() else sanitized_name
 
 
 class Loki:

@@ -65,13 +65,13 @@ class Syslog:
             f'{_INVALID_NAME_CHARS.sub("_", name)[:32]}="{_escape_param_value(value)}"'
             for name, value in fields.items()
         )
-        head = (
+        header = (
             f"<{priority}>1 {records.format_rfc3339(record.time)} "
             f"{_sanitize_header_field(self._node_name, 255)} "
             f"{_sanitize_header_field(source.container or source.unit, 48)} "
             f"- - [kubernetes@{_ENTERPRISE} {data}] "
         )
-        text = head.encode() + record.text.encode()
+        text = header.encode() + record.text.encode()
         return b"%d %s" % (len(text), text)
 
     async def send(self, batch: Sequence[records.Record]) -> None:

@@ -42,14 +42,14 @@ class HttpClient:
 
         Raises: interface.Unavailable, interface.TooLarge.
         """
-        packed = await asyncio.to_thread(gzip.compress, body, 5)
+        gzip_body = await asyncio.to_thread(gzip.compress, body, 5)
         headers = [*self._headers, ("Content-Type", kind)]
         try:
             async with (
                 asyncio.timeout(_TIMEOUT),
-                self._pool.exchange("POST", f"{self._path}{path}", headers, packed) as exchange,
+                self._pool.exchange("POST", f"{self._path}{path}", headers, gzip_body) as exchange,
             ):
-                status, after = exchange.status, exchange.headers.get("Retry-After", "")
+                status, retry_after = exchange.status, exchange.headers.get("Retry-After", "")
                 response = bytearray()
                 async for chunk in exchange.chunks():
                     response += chunk
@@ -63,7 +63,7 @@ class HttpClient:
             raise interface.TooLarge
         # Retry proxy and credential errors, which can be fixed and are not caused by the lines.
         if status >= 500 or status in (401, 403, 404, 405, 407, 408, 425, 429) or 300 <= status < 400:
-            seconds = float(after) if after.isascii() and after.isdigit() else 0.0
+            seconds = float(retry_after) if retry_after.isascii() and retry_after.isdigit() else 0.0
             raise interface.Unavailable(f"it responded with {status}: {response_excerpt(response)}", seconds)
         return status, bytes(response)
 

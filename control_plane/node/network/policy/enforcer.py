@@ -154,7 +154,7 @@ class Enforcer:
         """Marks the pod's old and new addresses as dirty."""
         key = meta.key_of(pod)
         cached_pod = self._pod_lister.get_by_key(key)
-        before = self._addresses_by_pod.pop(key, frozenset())
+        old_addresses = self._addresses_by_pod.pop(key, frozenset())
         if cached_pod is not None:
             self._addresses_by_pod[key] = frozenset(members.addresses_of(cached_pod))
         sandbox_ips = {
@@ -162,7 +162,7 @@ class Enforcer:
             for address, sandbox in self._sandbox_tracker.sandbox_by_address.items()
             if sandbox.pod == key
         }
-        self._mark_dirty({*before, *self._addresses_by_pod.get(key, ()), *sandbox_ips})
+        self._mark_dirty({*old_addresses, *self._addresses_by_pod.get(key, ()), *sandbox_ips})
 
     def _on_pod_update(self, old: Object, new: Object) -> None:
         if _policy_relevant_fields(old) != _policy_relevant_fields(new):
@@ -259,44 +259,47 @@ class Enforcer:
             self._compiled_policies = compile_policies(self._policy_informer.lister.list(), self._ip_families)
             self._report_rejected_policies(self._compiled_policies.rejected)
             self._mark_all_dirty()
-        applied = self._applied_rulesets
-        if applied is None:
-            script, applied = members.render_base_table(self._ip_families), {}
+        applied_rulesets = self._applied_rulesets
+        if applied_rulesets is None:
+            script, applied_rulesets = members.render_base_table(self._ip_families), {}
             self._is_table_removed = False
             self._mark_all_dirty()
             log.info("writing the table %s", members.TABLE)
-        dirty, self._dirty_addresses = self._dirty_addresses, set()
+        dirty_addresses, self._dirty_addresses = self._dirty_addresses, set()
         fragments = {
-            address: self._compile_address_rules(address, self._compiled_policies) for address in dirty
+            address: self._compile_address_rules(address, self._compiled_policies)
+            for address in dirty_addresses
         }
-        old = nftables.merge_rulesets(applied[address] for address in dirty if address in applied)
+        old_ruleset = nftables.merge_rulesets(
+            applied_rulesets[address] for address in dirty_addresses if address in applied_rulesets
+        )
         script += nftables.render_transaction(
-            f"{members.FAMILY} {members.TABLE}", old, nftables.merge_rulesets(fragments.values())
+            f"{members.FAMILY} {members.TABLE}", old_ruleset, nftables.merge_rulesets(fragments.values())
         )
         if script:
             await self._nft_table_watch.apply(script)
         for address, fragment in fragments.items():
             if fragment == nftables.EMPTY:
-                applied.pop(address, None)
+                applied_rulesets.pop(address, None)
             else:
-                applied[address] = fragment
-        self._applied_rulesets = applied
+                applied_rulesets[address] = fragment
+        self._applied_rulesets = applied_rulesets
 
-    def _report_rejected_policies(self, rejected: Sequence[tuple[Object, str]]) -> None:
+    def _report_rejected_policies(self, rejected_policies: Sequence[tuple[Object, str]]) -> None:
         """Logs each rejected policy and records an Event, once for as long as the reason stays the same."""
-        for policy, reason in rejected:
+        for policy, reason in rejected_policies:
             if (meta.uid_of(policy), reason) in self._reported_rejections:
                 continue
             message = f"the policy isolates its pods but allows no traffic: {reason}"
             log.warning("NetworkPolicy %s: %s", meta.key_of(policy), message)
             if self._recorder is not None:
-                involved = {
+                involved_object = {
                     **policy,
                     "apiVersion": NETWORK_POLICIES.api_version,
                     "kind": NETWORK_POLICIES.kind,
                 }
-                self._recorder.event(involved, "Warning", "Refused", message)
-        self._reported_rejections = {(meta.uid_of(policy), reason) for policy, reason in rejected}
+                self._recorder.event(involved_object, "Warning", "Refused", message)
+        self._reported_rejections = {(meta.uid_of(policy), reason) for policy, reason in rejected_policies}
 
     def _mark_all_dirty(self) -> None:
         self._dirty_addresses |= {

@@ -56,51 +56,53 @@ def render_base_table(cluster: Sequence[Family]) -> str:
     policies.
     """
     has_ipv6 = families.IPV6 in cluster
-    sets: list[str] = []
+    set_declarations: list[str] = []
     egress: list[str] = []
     ingress: list[str] = []
     for ip_family in cluster:
         ip, end = ip_family.name, ip_family.suffix
-        sets += [
+        set_declarations += [
             f"set node-range{end} {{ type {ip_family.address}; flags interval; }}",
             f"set node-pods{end} {{ type {ip_family.address}; }}",
             f"set itself{end} {{ type {ip_family.address} . {ip_family.address}; }}",
             f"map egress-pods{end} {{ type {ip_family.address} : verdict; }}",
             f"map ingress-pods{end} {{ type {ip_family.address} : verdict; }}",
         ]
-        to_itself = f"{ip} saddr . {ip} daddr @itself{end} accept"
+        hairpin_rule = f"{ip} saddr . {ip} daddr @itself{end} accept"
         for rules, addr_field in ((egress, "saddr"), (ingress, "daddr")):
             pods = "egress-pods" if addr_field == "saddr" else "ingress-pods"
             rules += [
-                to_itself,
+                hairpin_rule,
                 f"{ip} {addr_field} vmap @{pods}{end}",
                 f"{ip} {addr_field} @node-range{end} {ip} {addr_field} != @node-pods{end} drop",
             ]
-    established = "ct state established,related accept"
-    from_node = "fib saddr type local accept"
+    established_rule = "ct state established,related accept"
+    from_node_rule = "fib saddr type local accept"
     bridge_rules = (_NEIGHBOURS, *_LINK_LOCAL) if has_ipv6 else (_WITHOUT_IPV6,)
     chains = "\n".join(
         (
-            _render_base_chain("egress", "forward priority filter", *bridge_rules, established, *egress),
+            _render_base_chain("egress", "forward priority filter", *bridge_rules, established_rule, *egress),
             _render_base_chain(
                 "ingress",
                 "forward priority filter + 1",
                 *bridge_rules[: int(has_ipv6)],
-                established,
+                established_rule,
                 *ingress,
             ),
-            _render_base_chain("egress-served", "output priority filter", established, from_node, *egress),
             _render_base_chain(
-                "ingress-served", "output priority filter + 1", established, from_node, *ingress
+                "egress-served", "output priority filter", established_rule, from_node_rule, *egress
+            ),
+            _render_base_chain(
+                "ingress-served", "output priority filter + 1", established_rule, from_node_rule, *ingress
             ),
         )
     )
-    declared = "\n  ".join(sets)
+    sets_text = "\n  ".join(set_declarations)
     return f"""table {FAMILY} {TABLE}
 delete table {FAMILY} {TABLE}
 table {FAMILY} {TABLE} {{
   comment "network policies, by kube-network"
-  {declared}
+  {sets_text}
 {chains}
 }}
 """
@@ -144,22 +146,24 @@ def dns_server_ruleset(
 ) -> Ruleset:
     """Adds the machines that serve cluster DNS to the sets of the policies that select DNS pods."""
     elements: dict[str, dict[str, str]] = {}
-    selecting = [
+    selecting_policies = [
         selection
         for selection in policies.selections
         if selection.can_select_dns_pods and selection.matches(DNS_NAMESPACE, namespace_labels, DNS_LABELS)
     ]
     for address, port in _non_pod_endpoints(slices):
-        protocol, number = (port.get("protocol") or "TCP").lower(), port["port"]
+        protocol, port_number = (port.get("protocol") or "TCP").lower(), port["port"]
         family = families.family_of(address)
         if family not in cluster:
             continue
-        for selection in selecting:
+        for selection in selecting_policies:
             name = selection.dns_set_name + family.suffix
-            elements.setdefault(name, {})[f"{address} . {protocol} . {number}"] = ""
+            elements.setdefault(name, {})[f"{address} . {protocol} . {port_number}"] = ""
         named_port = NamedPort(protocol, port.get("name") or "")
         if named_port in policies.named_ports:
-            elements.setdefault(named_port.nft_set_name + family.suffix, {})[f"{address} . {number}"] = ""
+            elements.setdefault(named_port.nft_set_name + family.suffix, {})[f"{address} . {port_number}"] = (
+                ""
+            )
     return Ruleset(elements=elements)
 
 
@@ -190,23 +194,24 @@ def compile_pod_ruleset(
         if selection.matches(namespace, namespace_labels, labels)
     }
     for port in policies.named_ports & _named_ports(pod):
-        numbers = {
-            f"{address} . {number}": "" for number in resolve_named_port(pod, port.protocol, port.name)
+        port_elements = {
+            f"{address} . {port_number}": ""
+            for port_number in resolve_named_port(pod, port.protocol, port.name)
         }
-        if numbers:
-            elements[port.nft_set_name + end] = numbers
+        if port_elements:
+            elements[port.nft_set_name + end] = port_elements
     if not is_local:
         return Ruleset(elements=elements)
     elements[f"node-pods{end}"] = {address: ""}
     chains: dict[str, tuple[str, ...]] = {}
-    selecting = [
+    selecting_policies = [
         candidate for candidate in policies.by_namespace.get(namespace, ()) if candidate.pods.matches(labels)
     ]
     for direction in DIRECTIONS:
-        jumps = _jump_rules(selecting, direction)
-        if jumps:
+        jump_rules = _jump_rules(selecting_policies, direction)
+        if jump_rules:
             chain = f"{direction}-{address.replace(':', '.')}"
-            chains[chain] = (*jumps, "drop")
+            chains[chain] = (*jump_rules, "drop")
             elements[f"{direction}-pods{end}"] = {address: f"goto {chain}"}
             elements[f"itself{end}"] = {f"{address} . {address}": ""}
     return Ruleset(chains, elements=elements)

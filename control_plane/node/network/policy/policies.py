@@ -117,14 +117,14 @@ class _ResourceUsage:
         if self.rule_count > limits.POLICY_RULES:
             raise ValueError(f"its peers times its ports exceed {limits.POLICY_RULES} rules")
         selections, ports = self.pod_selections - used.pod_selections, self.named_ports - used.named_ports
-        sets = len(used.pod_selections) + len(used.named_ports) + len(selections) + len(ports)
+        set_count = len(used.pod_selections) + len(used.named_ports) + len(selections) + len(ports)
         cluster_peers = 0
         if any(selection.namespaces is not None for selection in selections):
             cluster_peers = sum(item.namespaces is not None for item in (*used.pod_selections, *selections))
         for count, limit, noun in (
             (used.rule_count + self.rule_count, limits.NAMESPACE_POLICY_RULES, "rules"),
             (used.rule_bytes + self.rule_bytes, limits.NAMESPACE_POLICY_BYTES, "bytes of rules"),
-            (sets, limits.NAMESPACE_POLICY_SETS, "distinct peer selectors and named ports"),
+            (set_count, limits.NAMESPACE_POLICY_SETS, "distinct peer selectors and named ports"),
             (cluster_peers, limits.NAMESPACE_CLUSTER_PEERS, "distinct peers with a namespaceSelector"),
         ):
             if count > limit:
@@ -139,7 +139,7 @@ def compile_policies(objects: Iterable[Object], cluster: Sequence[Family] = (fam
     usage_by_namespace: dict[str, _ResourceUsage] = {}
     by_namespace: dict[str, list[Policy]] = {}
     chains: dict[str, tuple[str, ...]] = {}
-    rejected: list[tuple[Object, str]] = []
+    rejected_policies: list[tuple[Object, str]] = []
     for obj in sorted(
         objects, key=lambda item: (str(item["metadata"].get("creationTimestamp")), name_of(item))
     ):
@@ -156,7 +156,7 @@ def compile_policies(objects: Iterable[Object], cluster: Sequence[Family] = (fam
             )
         except ValueError as error:
             chains |= dict.fromkeys(chain_names.values(), ())
-            rejected.append((obj, str(error)))
+            rejected_policies.append((obj, str(error)))
         by_namespace.setdefault(namespace, []).append(Policy(pods, chain_names))
     usage = _ResourceUsage(cluster)
     for namespace_usage in usage_by_namespace.values():
@@ -164,21 +164,23 @@ def compile_policies(objects: Iterable[Object], cluster: Sequence[Family] = (fam
     peers: dict[str, list[PodSelection]] = {}
     for selection in usage.pod_selections:
         peers.setdefault(selection.namespace, []).append(selection)
-    sets: dict[str, str] = {}
+    set_declarations: dict[str, str] = {}
     for ip_family in cluster:
         for selection in usage.pod_selections:
-            sets[selection.nft_set_name + ip_family.suffix] = f"type {ip_family.address};"
+            set_declarations[selection.nft_set_name + ip_family.suffix] = f"type {ip_family.address};"
             if selection.can_select_dns_pods:
-                kind = f"type {ip_family.address} . inet_proto . inet_service;"
-                sets[selection.dns_set_name + ip_family.suffix] = kind
+                set_type = f"type {ip_family.address} . inet_proto . inet_service;"
+                set_declarations[selection.dns_set_name + ip_family.suffix] = set_type
         for port in usage.named_ports:
-            sets[port.nft_set_name + ip_family.suffix] = f"type {ip_family.address} . inet_service;"
+            set_declarations[port.nft_set_name + ip_family.suffix] = (
+                f"type {ip_family.address} . inet_service;"
+            )
     return Policies(
         by_namespace,
         frozenset(usage.pod_selections),
         frozenset(usage.named_ports),
-        Ruleset(chains, sets),
-        rejected,
+        Ruleset(chains, set_declarations),
+        rejected_policies,
         peers,
     )
 
@@ -190,17 +192,17 @@ def isolated_directions(spec: Mapping[str, Any]) -> tuple[str, ...]:
 
 
 def _build_policy_chains(
-    names: Mapping[str, str], spec: Mapping[str, Any], namespace: str, used: _ResourceUsage
+    names: Mapping[str, str], spec: Mapping[str, Any], namespace: str, total_usage: _ResourceUsage
 ) -> dict[str, tuple[str, ...]]:
     """A policy's chains, by ``names`` for each direction. They are counted before they are expanded, and
-    added to what the namespace has ``used``. Raises: ValueError."""
-    usage = _ResourceUsage(used.families)
-    products = {
+    added to what the namespace has in ``total_usage``. Raises: ValueError."""
+    usage = _ResourceUsage(total_usage.families)
+    matches_by_direction = {
         name: list(_peer_and_port_matches(direction, spec, namespace, usage))
         for direction, name in names.items()
     }
-    usage.check(used)
-    used.add(usage)
+    usage.check(total_usage)
+    total_usage.add(usage)
     return {
         name: tuple(
             " ".join(filter(None, (peer, port, "accept")))
@@ -209,7 +211,7 @@ def _build_policy_chains(
             for port_family, port in ports
             if None in (peer_family, port_family) or peer_family == port_family
         )
-        for name, rule_matches in products.items()
+        for name, rule_matches in matches_by_direction.items()
     }
 
 
@@ -274,12 +276,12 @@ def _peer_matches(
 def _ip_block_match(block: Mapping[str, Any], addr_field: str) -> str:
     match = f"{addr_field} {_parse_network(block['cidr'])}"
     # An exception of the other family excludes nothing, and nft would reject it.
-    excepted = [
+    except_cidrs = [
         cidr
         for cidr in block.get("except") or ()
         if families.family_of(cidr) == families.family_of(block["cidr"])
     ]
-    return f"{match} {addr_field} != {_network_set(excepted)}" if excepted else match
+    return f"{match} {addr_field} != {_network_set(except_cidrs)}" if except_cidrs else match
 
 
 def _network_set(cidrs: Iterable[str]) -> str:
@@ -316,8 +318,8 @@ def _port_matches(ports: Sequence[Mapping[str, Any]], usage: _ResourceUsage) -> 
         else:
             ranges.setdefault(protocol, []).append((port, item.get("endPort") or port))
     matches.extend(
-        (None, f"{protocol} dport {{ {', '.join(_merge_port_ranges(numbers))} }}")
-        for protocol, numbers in ranges.items()
+        (None, f"{protocol} dport {{ {', '.join(_merge_port_ranges(port_ranges))} }}")
+        for protocol, port_ranges in ranges.items()
     )
     matches.extend((None, f"meta l4proto {protocol}") for protocol in sorted(all_port_protocols))
     return matches
@@ -325,13 +327,16 @@ def _port_matches(ports: Sequence[Mapping[str, Any]], usage: _ResourceUsage) -> 
 
 def _merge_port_ranges(ranges: Iterable[tuple[int, int]]) -> Iterable[str]:
     """Merges port ranges, because the ranges in a set must not overlap."""
-    joined: list[tuple[int, int]] = []
-    for first, last in sorted(ranges):
-        if joined and first <= joined[-1][1] + 1:
-            joined[-1] = (joined[-1][0], max(last, joined[-1][1]))
+    merged_ranges: list[tuple[int, int]] = []
+    for first_port, last_port in sorted(ranges):
+        if merged_ranges and first_port <= merged_ranges[-1][1] + 1:
+            merged_ranges[-1] = (merged_ranges[-1][0], max(last_port, merged_ranges[-1][1]))
         else:
-            joined.append((first, last))
-    return (str(first) if first == last else f"{first}-{last}" for first, last in joined)
+            merged_ranges.append((first_port, last_port))
+    return (
+        str(first_port) if first_port == last_port else f"{first_port}-{last_port}"
+        for first_port, last_port in merged_ranges
+    )
 
 
 def _chain_name(direction: str, obj: Object) -> str:

@@ -107,27 +107,27 @@ class Sandboxes:
 
     def read(self) -> None:
         """Rescans the cache. Files are never rewritten, so only new ones are parsed."""
-        current: dict[str, Sandbox | None] = {}
+        current_sandboxes: dict[str, Sandbox | None] = {}
         for entry in os.scandir(self._cni_cache_dir):
             if entry.name in self._sandbox_by_file:
-                current[entry.name] = self._sandbox_by_file[entry.name]
+                current_sandboxes[entry.name] = self._sandbox_by_file[entry.name]
                 continue
             try:
-                current[entry.name] = parse(Path(entry.path).read_bytes(), entry.stat().st_mtime)
+                current_sandboxes[entry.name] = parse(Path(entry.path).read_bytes(), entry.stat().st_mtime)
             except FileNotFoundError:
                 continue
             except msgspec.MsgspecError as error:
                 # The file is incomplete. Another event follows when it is written.
                 log.debug("%s: %s", entry.path, error)
-        self._sandbox_by_file = current
+        self._sandbox_by_file = current_sandboxes
         old, self.sandbox_by_address = (
             self.sandbox_by_address,
-            newest_sandbox_by_address(filter(None, current.values())),
+            newest_sandbox_by_address(filter(None, current_sandboxes.values())),
         )
-        changed = {
+        changed_addresses = {
             address
             for address in {*old, *self.sandbox_by_address}
             if old.get(address) != self.sandbox_by_address.get(address)
         }
-        if changed:
-            self._on_change(changed)
+        if changed_addresses:
+            self._on_change(changed_addresses)

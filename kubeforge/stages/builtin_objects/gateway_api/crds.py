@@ -37,12 +37,12 @@ _NOTICE = (
 _AGE_COLUMN = {"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"}
 
 
-def _printer_column(name: str, path: str, **extra: Any) -> Object:
-    return {"name": name, "type": "string", "jsonPath": path, **extra}
+def _printer_column(name: str, path: str, **extra_fields: Any) -> Object:
+    return {"name": name, "type": "string", "jsonPath": path, **extra_fields}
 
 
-def _condition_column(kind: str) -> Object:
-    return _printer_column(kind, f'.status.conditions[?(@.type=="{kind}")].status')
+def _condition_column(condition_type: str) -> Object:
+    return _printer_column(condition_type, f'.status.conditions[?(@.type=="{condition_type}")].status')
 
 
 _HOSTNAME_COLUMNS = (_printer_column("Hostnames", ".spec.hostnames"), _AGE_COLUMN)
@@ -105,7 +105,7 @@ def build_crds() -> list[Object]:
         _AGE_COLUMN,
     )
     set_columns = _condition_column("Accepted"), _condition_column("Programmed"), _AGE_COLUMN
-    tls, tcp = routes.stream_route_schema(has_hosts=True), routes.stream_route_schema(has_hosts=False)
+    tls, tcp_schema = routes.stream_route_schema(has_hosts=True), routes.stream_route_schema(has_hosts=False)
     versions = ("v1", "v1beta1")
     return [
         _build_crd(
@@ -121,7 +121,7 @@ def build_crds() -> list[Object]:
         _build_crd("HTTPRoute", routes.http_route_schema(), status, _HOSTNAME_COLUMNS, versions),
         _build_crd("GRPCRoute", routes.grpc_route_schema(), status, _HOSTNAME_COLUMNS),
         _build_crd("TLSRoute", tls, status),
-        _build_crd("TCPRoute", tcp, status),
+        _build_crd("TCPRoute", tcp_schema, status),
         _build_crd(
             "ReferenceGrant",
             gateways.reference_grant_schema(),

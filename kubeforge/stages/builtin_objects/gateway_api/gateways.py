@@ -43,15 +43,15 @@ def pending_conditions(*kinds: str) -> list[Schema]:
 
 
 def _label_selector_schema() -> Schema:
-    atomic = {"type": "array", "x-kubernetes-list-type": "atomic"}
+    atomic_list = {"type": "array", "x-kubernetes-list-type": "atomic"}
     expression = object_schema(
         "key operator",
         key=string_schema(),
         operator=string_schema(),
-        values={**atomic, "items": {"type": "string"}},
+        values={**atomic_list, "items": {"type": "string"}},
     )
     schema = object_schema(
-        matchExpressions={**atomic, "items": expression},
+        matchExpressions={**atomic_list, "items": expression},
         matchLabels={"type": "object", "additionalProperties": {"type": "string"}},
     )
     return {**schema, "x-kubernetes-map-type": "atomic"}
@@ -59,10 +59,10 @@ def _label_selector_schema() -> Schema:
 
 def gateway_class_schemas() -> tuple[Schema, Schema]:
     """Return the spec and status schemas of GatewayClass."""
-    fixed = ("self == oldSelf", "the value is immutable")
+    immutable_rule = ("self == oldSelf", "the value is immutable")
     spec = object_schema(
         "controllerName",
-        controllerName=with_validation_rules({**CONTROLLER}, (fixed,)),
+        controllerName=with_validation_rules({**CONTROLLER}, (immutable_rule,)),
         description=string_schema(64),
         parametersRef=local_reference_schema(namespace=NAMESPACE),
     )
@@ -85,10 +85,10 @@ def _address_schema(*, has_value: bool) -> Schema:
         value=string_schema(253, int(has_value)),
     )
     addresses = {"anyOf": [{"format": "ipv4"}, {"format": "ipv6"}]}
-    kind = {"enum": ["IPAddress"]}
+    type_schema = {"enum": ["IPAddress"]}
     schema["oneOf"] = [
-        {"properties": {"type": kind, "value": addresses}},
-        {"properties": {"type": {"not": kind}}},
+        {"properties": {"type": type_schema, "value": addresses}},
+        {"properties": {"type": {"not": type_schema}}},
     ]
     return schema
 
@@ -156,12 +156,12 @@ _LISTENER_RULES: tuple[Rule, ...] = (
 )
 
 
-def _unique_address_rule(kind: str) -> Rule:
+def _unique_address_rule(address_type: str) -> Rule:
     rule = (
-        f"self.all(a, a.type == '{kind}' && has(a.value) ? "
+        f"self.all(a, a.type == '{address_type}' && has(a.value) ? "
         "self.exists_one(b, b.type == a.type && has(b.value) && b.value == a.value) : true)"
     )
-    return rule, f"values of type {kind} must be unique"
+    return rule, f"values of type {address_type} must be unique"
 
 
 def _infrastructure_schema() -> Schema:
@@ -180,17 +180,17 @@ def _infrastructure_schema() -> Schema:
 def gateway_schemas() -> tuple[Schema, Schema]:
     ca_refs = array_schema(local_reference_schema(namespace=NAMESPACE), 16, least=1)
     mode = enum_schema("AllowValidOnly", "AllowInsecureFallback", default="AllowValidOnly")
-    validated = object_schema(
+    validation_schema = object_schema(
         validation=object_schema("caCertificateRefs", caCertificateRefs=ca_refs, mode=mode)
     )
     unique_ports = ("self.all(a, self.exists_one(b, a.port == b.port))", "ports must be unique")
     frontend = object_schema(
         "default",
         perPort=array_schema(
-            object_schema("port tls", port=PORT, tls=validated), 64, unique_ports, key="port"
+            object_schema("port tls", port=PORT, tls=validation_schema), 64, unique_ports, key="port"
         ),
     )
-    frontend["properties"]["default"] = validated
+    frontend["properties"]["default"] = validation_schema
     spec = object_schema(
         "gatewayClassName listeners",
         addresses=array_schema(
@@ -224,7 +224,7 @@ def listener_set_schemas() -> tuple[Schema, Schema]:
     return object_schema("listeners parentRef", listeners=listeners, parentRef=parent), _status_schema()
 
 
-def _status_schema(**extra: Schema) -> Schema:
+def _status_schema(**extra_fields: Schema) -> Schema:
     """Return the status schema of a kind that has listeners."""
     start = pending_conditions("Accepted", "Programmed")
     listener = object_schema(
@@ -241,7 +241,7 @@ def _status_schema(**extra: Schema) -> Schema:
         conditions=conditions_schema(default=start),
         listeners=array_schema(listener, 64, key="name"),
     )
-    schema["properties"] |= extra
+    schema["properties"] |= extra_fields
     return schema
 
 

@@ -74,15 +74,16 @@ def section_name_rules(noun: str, extra_condition: str = "") -> tuple[Rule, Rule
 
     `extra_condition` is a CEL condition for sameness, besides group, kind and name.
     """
-    same_target = f"a.group == b.group && a.kind == b.kind && a.name == b.name{extra_condition}"
-    first, second = (cel_optional_string("sectionName", variable) for variable in "ab")
+    same_target_rule = f"a.group == b.group && a.kind == b.kind && a.name == b.name{extra_condition}"
+    first_section, second_section = (cel_optional_string("sectionName", variable) for variable in "ab")
     return (
         (
-            f"self.all(a, self.all(b, {same_target} ? ({first} == '') == ({second} == '') : true))",
+            f"self.all(a, self.all(b, {same_target_rule} ? "
+            f"({first_section} == '') == ({second_section} == '') : true))",
             f"two references to the same {noun} require sectionName",
         ),
         (
-            f"self.all(a, self.exists_one(b, {same_target} && {first} == {second}))",
+            f"self.all(a, self.exists_one(b, {same_target_rule} && {first_section} == {second_section}))",
             f"two references name the same section of the same {noun}",
         ),
     )

@@ -32,15 +32,15 @@ _TARGET_RULES = section_name_rules("target")
 
 def _validation_schema() -> Schema:
     fields = {"Hostname": "hostname", "URI": "uri"}
-    union = [
+    union_rules = [
         (
-            f"(self.type == '{kind}') == has(self.{field})",
-            f"type {kind} and {field} must be set together",
+            f"(self.type == '{san_type}') == has(self.{field})",
+            f"type {san_type} and {field} must be set together",
         )
-        for kind, field in fields.items()
+        for san_type, field in fields.items()
     ]
     name = object_schema(
-        "type", *union, type=enum_schema(*fields), hostname=HOST, uri=string_schema(253, 1, _URI)
+        "type", *union_rules, type=enum_schema(*fields), hostname=HOST, uri=string_schema(253, 1, _URI)
     )
     has_ca_refs = "(has(self.caCertificateRefs) && size(self.caCertificateRefs) > 0)"
     has_well_known = "(has(self.wellKnownCACertificates) && self.wellKnownCACertificates != '')"

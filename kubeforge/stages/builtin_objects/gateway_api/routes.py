@@ -60,7 +60,7 @@ def route_status_schema() -> Schema:
     return object_schema("parents", parents=array_schema(parent_status, 32))
 
 
-def _backend_ref_schema(**extra: Schema) -> Schema:
+def _backend_ref_schema(**extra_fields: Schema) -> Schema:
     rule = (
         "(size(self.group) == 0 && self.kind == 'Service') ? has(self.port) : true",
         "a Service reference requires port",
@@ -73,7 +73,7 @@ def _backend_ref_schema(**extra: Schema) -> Schema:
         name=NAME,
         namespace=NAMESPACE,
         port=PORT,
-        **extra,
+        **extra_fields,
     )
 
 
@@ -95,10 +95,13 @@ def _request_mirror_schema() -> Schema:
         denominator=integer_schema(1, default=100),
         numerator=integer_schema(0),
     )
-    exclusive = ("!(has(self.percent) && has(self.fraction))", "percent and fraction are mutually exclusive")
+    exclusive_rule = (
+        "!(has(self.percent) && has(self.fraction))",
+        "percent and fraction are mutually exclusive",
+    )
     return object_schema(
         "backendRef",
-        exclusive,
+        exclusive_rule,
         backendRef=_backend_ref_schema(),
         fraction=fraction,
         percent=integer_schema(0, 100),
@@ -108,8 +111,11 @@ def _request_mirror_schema() -> Schema:
 def _path_modifier_schema() -> Schema:
     fields = {"ReplaceFullPath": "replaceFullPath", "ReplacePrefixMatch": "replacePrefixMatch"}
     rules = [
-        (f"(self.type == '{kind}') == has(self.{field})", f"type {kind} and {field} must be set together")
-        for kind, field in fields.items()
+        (
+            f"(self.type == '{modifier_type}') == has(self.{field})",
+            f"type {modifier_type} and {field} must be set together",
+        )
+        for modifier_type, field in fields.items()
     ]
     return object_schema(
         "type", *rules, type=enum_schema(*fields), **{field: string_schema(1024) for field in fields.values()}
@@ -135,40 +141,49 @@ def _cors_schema() -> Schema:
 
 
 def _filters_schema(*, is_http: bool) -> Schema:
-    kinds = {
+    filter_schemas = {
         "RequestHeaderModifier": _header_modifier_schema(),
         "ResponseHeaderModifier": _header_modifier_schema(),
         "RequestMirror": _request_mirror_schema(),
     }
     if is_http:
-        redirect = object_schema(
+        redirect_schema = object_schema(
             hostname=EXACT_HOST,
             path=_path_modifier_schema(),
             port=PORT,
             scheme=enum_schema("http", "https"),
             statusCode={"type": "integer", "default": 302, "enum": [301, 302, 303, 307, 308]},
         )
-        rewrite = object_schema(hostname=EXACT_HOST, path=_path_modifier_schema())
-        kinds |= {"RequestRedirect": redirect, "URLRewrite": rewrite}
-    kinds["ExtensionRef"] = local_reference_schema()
+        rewrite_schema = object_schema(hostname=EXACT_HOST, path=_path_modifier_schema())
+        filter_schemas |= {"RequestRedirect": redirect_schema, "URLRewrite": rewrite_schema}
+    filter_schemas["ExtensionRef"] = local_reference_schema()
     if is_http:
-        kinds["CORS"] = _cors_schema()
+        filter_schemas["CORS"] = _cors_schema()
     fields = {"URLRewrite": "urlRewrite", "CORS": "cors"}
-    field_names = {kind: fields.get(kind, kind[0].lower() + kind[1:]) for kind in kinds}
-    union = [
-        (f"has(self.{field}) == (self.type == '{kind}')", f"type {kind} and {field} must be set together")
-        for kind, field in field_names.items()
+    field_names = {
+        filter_type: fields.get(filter_type, filter_type[0].lower() + filter_type[1:])
+        for filter_type in filter_schemas
+    }
+    union_rules = [
+        (
+            f"has(self.{field}) == (self.type == '{filter_type}')",
+            f"type {filter_type} and {field} must be set together",
+        )
+        for filter_type, field in field_names.items()
     ]
     item = object_schema(
         "type",
-        *union,
-        type=enum_schema(*kinds),
-        **{field_names[filter_type]: kinds[filter_type] for filter_type in kinds},
+        *union_rules,
+        type=enum_schema(*filter_schemas),
+        **{field_names[filter_type]: filter_schemas[filter_type] for filter_type in filter_schemas},
     )
     rules = [
-        (f"self.filter(f, f.type == '{kind}').size() <= 1", f"the filter {kind} can only be used once")
-        for kind in kinds
-        if kind not in ("RequestMirror", "ExtensionRef")
+        (
+            f"self.filter(f, f.type == '{filter_type}').size() <= 1",
+            f"the filter {filter_type} can only be used once",
+        )
+        for filter_type in filter_schemas
+        if filter_type not in ("RequestMirror", "ExtensionRef")
     ]
     if is_http:
         conflict = "self.exists(f, f.type == 'RequestRedirect') && self.exists(f, f.type == 'URLRewrite')"
@@ -207,13 +222,13 @@ _PATH_RULES: tuple[Rule, ...] = (
 _MATCH_ALL = {"path": {"type": "PathPrefix", "value": "/"}}
 
 
-def _cel_has_prefix_replacement(holder: str, field: str) -> str:
+def _cel_has_prefix_replacement(parent: str, field: str) -> str:
     path = f"f.{field}.path"
     change = (
         f"has(f.{field}) && has({path}) && {path}.type == 'ReplacePrefixMatch' && "
         f"has({path}.replacePrefixMatch)"
     )
-    return f"has({holder}.filters) && {holder}.filters.exists_one(f, {change})"
+    return f"has({parent}.filters) && {parent}.filters.exists_one(f, {change})"
 
 
 _HTTP_RULE_VALIDATIONS: tuple[Rule, ...] = (
@@ -245,10 +260,13 @@ def _total_matches_rule(size: str) -> Rule:
     return f"self.map(r, {size}).sum() <= 128", "a route has more than 128 matches"
 
 
-def _route_spec_schema(required: str, rules: Schema, hostnames: Schema | None = None) -> Schema:
+def _route_spec_schema(required_fields: str, rules: Schema, hostnames: Schema | None = None) -> Schema:
     hosts = {"hostnames": hostnames} if hostnames else {}
     return object_schema(
-        required, **hosts, parentRefs=array_schema(parent_ref_schema(), 32, *_PARENT_RULES), rules=rules
+        required_fields,
+        **hosts,
+        parentRefs=array_schema(parent_ref_schema(), 32, *_PARENT_RULES),
+        rules=rules,
     )
 
 
@@ -289,14 +307,14 @@ def http_route_schema() -> Schema:
 
 
 def grpc_route_schema() -> Schema:
-    exact = "(has(self.type) && self.type != 'Exact') || "
+    unless_exact = "(has(self.type) && self.type != 'Exact') || "
     service = r'self.service.matches(r"""^(?i)\.?[a-z_][a-z_0-9]*(\.[a-z_][a-z_0-9]*)*$""")'
     method = object_schema(
         "",
         ("has(self.type) ? has(self.service) || has(self.method) : true", "service or method is required"),
-        (f"{exact}!has(self.service) || {service}", "service is not a valid service name"),
+        (f"{unless_exact}!has(self.service) || {service}", "service is not a valid service name"),
         (
-            f'{exact}!has(self.method) || self.method.matches(r"""^[A-Za-z_][A-Za-z_0-9]*$""")',
+            f'{unless_exact}!has(self.method) || self.method.matches(r"""^[A-Za-z_][A-Za-z_0-9]*$""")',
             "method is not a valid method name",
         ),
         method=string_schema(1024),

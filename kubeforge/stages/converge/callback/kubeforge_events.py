@@ -84,13 +84,13 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
 
     def _send_result(self, result: Any, status: str) -> None:
         host, task, values = result.host.get_name(), result.task, result.result
-        started = self._start_times.pop((host, task._uuid), None)
+        start_time = self._start_times.pop((host, task._uuid), None)
         fields: dict[str, Any] = {
             "host": host,
             "task": task.get_name().strip(),
             "action": str(task.action),
             "status": status,
-            "seconds": round(time.monotonic() - started, 3) if started is not None else 0.0,
+            "seconds": round(time.monotonic() - start_time, 3) if start_time is not None else 0.0,
             "tags": list(task.tags),
             "handler": bool(
                 getattr(task, "listen", None) is not None and task.__class__.__name__ == "Handler"
@@ -128,21 +128,23 @@ def _task_target_names(task: Any, values: dict[str, Any]) -> list[str]:
     args = task.args if isinstance(task.args, dict) else {}
     target = args.get("name") or args.get("pkg") or args.get("dest") or args.get("path") or ""
     names = target if isinstance(target, list) else [target]
-    loops = [
+    loop_items = [
         result.get("item")
         for result in values.get("results") or []
         if isinstance(result, dict) and result.get("changed")
     ]
-    return [str(name) for name in [*names, *loops] if isinstance(name, str) and name and "{{" not in name]
+    return [
+        str(name) for name in [*names, *loop_items] if isinstance(name, str) and name and "{{" not in name
+    ]
 
 
 def _failure_output(values: dict[str, Any], status: str) -> dict[str, Any]:
     if status not in ("failed", "unreachable", "ignored"):
         return {}
-    failed = [
+    failed_results = [
         result for result in values.get("results") or [] if isinstance(result, dict) and result.get("failed")
     ]
-    source = failed[0] if failed else values
+    source = failed_results[0] if failed_results else values
     keys = (
         "msg",
         "stderr",

@@ -35,8 +35,8 @@ def check_capabilities(hypervisor: Hypervisor, vms: Sequence[model.Vm]) -> bool:
 
 
 def check_names_available(hypervisor: Hypervisor, vms: Sequence[model.Vm]) -> None:
-    desired = {hypervisor.owner.domain_name(vm.name) for vm in vms}
-    if names_in_use := desired.intersection(hypervisor.virsh.output_lines("list", "--all", "--name")):
+    desired_names = {hypervisor.owner.domain_name(vm.name) for vm in vms}
+    if names_in_use := desired_names.intersection(hypervisor.virsh.output_lines("list", "--all", "--name")):
         raise interface.ProvisionError(
             f"these VMs exist already and do not belong to this cluster: {', '.join(sorted(names_in_use))}",
             hint="rename this cluster, or use the inventory and state directory that created them",
@@ -73,14 +73,14 @@ def check_image_fits_disks(size: int, vms: Sequence[model.Vm]) -> None:
 def check_bridge_exists(hypervisor: Hypervisor, bridge: str, *, is_remote: bool) -> None:
     if is_remote:
         try:
-            exists = bridge in [
+            bridge_exists = bridge in [
                 line.split()[0] for line in hypervisor.virsh.output_lines("iface-list", "--all")
             ]
         except interface.ProvisionError:
             return  # libvirt's interface driver is optional; starting the VM reports a missing bridge
     else:
-        exists = Path("/sys/class/net", bridge, "bridge").exists()
-    if not exists:
+        bridge_exists = Path("/sys/class/net", bridge, "bridge").exists()
+    if not bridge_exists:
         raise interface.ProvisionError(
             f"the hypervisor has no bridge {bridge}",
             hint="set libvirt.bridge to one of those that `ip link show type bridge` lists there",

@@ -85,13 +85,13 @@ def console_log_path(owner: model.Owner, machine: str) -> str:
 
 
 def domain_xml(owner: model.Owner, vm: model.Vm, *, disk: str, seed: str, bridge: str, kvm: bool) -> str:
-    extra = {
+    template_values = {
         "namespace": NAMESPACE,
         "record": msgspec.to_builtins(vm),
         "console": console_log_path(owner, vm.name),
     }
     return _render_template(
-        _DOMAIN_TEMPLATE, owner=owner, vm=vm, disk=disk, seed=seed, bridge=bridge, kvm=kvm, **extra
+        _DOMAIN_TEMPLATE, owner=owner, vm=vm, disk=disk, seed=seed, bridge=bridge, kvm=kvm, **template_values
     )
 
 

@@ -42,11 +42,16 @@ class Hypervisor:
         uuids = self._list_domain_uuids("--all") if self.owner.id else []
         if not uuids:
             return {}
-        active, paused = set(self._list_domain_uuids()), set(self._list_domain_uuids("--state-paused"))
-        described = self.virsh.output_xml_documents("; ".join(f"dumpxml --inactive {uuid}" for uuid in uuids))
+        active_uuids, paused_uuids = (
+            set(self._list_domain_uuids()),
+            set(self._list_domain_uuids("--state-paused")),
+        )
+        domain_documents = self.virsh.output_xml_documents(
+            "; ".join(f"dumpxml --inactive {uuid}" for uuid in uuids)
+        )
         records = {
             document.findtext("uuid"): document.find(f"metadata/{{{documents.NAMESPACE}}}machine")
-            for document in described
+            for document in domain_documents
         }
         by_name = {}
         for uuid in uuids:
@@ -58,7 +63,7 @@ class Hypervisor:
                     hint="if the domain was edited, restore its <metadata> element with virsh edit",
                 ) from error
             by_name[vm.name] = Domain(
-                vm, "paused" if uuid in paused else "running" if uuid in active else "off"
+                vm, "paused" if uuid in paused_uuids else "running" if uuid in active_uuids else "off"
             )
         return dict(sorted(by_name.items()))
 

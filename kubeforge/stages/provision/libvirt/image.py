@@ -65,24 +65,24 @@ def fetch_image(source: Source, cache: Path, progress: interface.Progress) -> Pa
 
     Raises: interface.ProvisionError.
     """
-    expected = _expected_checksum(source)
+    expected_checksum = _expected_checksum(source)
     with _translate_access_errors(source.location):
         if not source.is_url:
-            _verify_checksum(source, Path(source.location), expected)
+            _verify_checksum(source, Path(source.location), expected_checksum)
             return Path(source.location)
         cache.mkdir(parents=True, exist_ok=True)
-        target = cache / f"{expected[:32]}.qcow2"
+        target = cache / f"{expected_checksum[:32]}.qcow2"
         with target.with_suffix(".lock").open("w") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            if target.exists() and _file_digest(target, expected) == expected:
+            if target.exists() and _file_digest(target, expected_checksum) == expected_checksum:
                 return target
-            partial = target.with_suffix(".partial")
+            partial_path = target.with_suffix(".partial")
             try:
-                _download(source.location, partial, progress)
-                _verify_checksum(source, partial, expected)
-                return partial.replace(target)
+                _download(source.location, partial_path, progress)
+                _verify_checksum(source, partial_path, expected_checksum)
+                return partial_path.replace(target)
             finally:
-                partial.unlink(missing_ok=True)
+                partial_path.unlink(missing_ok=True)
 
 
 def virtual_size(path: Path) -> int:
@@ -93,8 +93,8 @@ def virtual_size(path: Path) -> int:
     """
     with _translate_access_errors(str(path)), path.open("rb") as file:
         header = file.read(_QCOW2.size).ljust(_QCOW2.size, b"\0")
-    magic, version, backing, size, features = _QCOW2.unpack(header)
-    if magic != b"QFI\xfb" or backing or (version > 2 and features & _EXTERNAL_DATA):
+    magic, version, backing_offset, size, features = _QCOW2.unpack(header)
+    if magic != b"QFI\xfb" or backing_offset or (version > 2 and features & _EXTERNAL_DATA):
         raise interface.ProvisionError(
             f"the image {path} is not a self-contained qcow2 file",
             hint="unpack it if it is an archive, or convert it: qemu-img convert -O qcow2 IMAGE NEW.qcow2",
@@ -134,15 +134,16 @@ def _download(url: str, target: Path, progress: interface.Progress) -> None:
             raise OSError("the connection closed before the end of the file")
 
 
-def _file_digest(path: Path, like: str) -> str:
+def _file_digest(path: Path, sample_digest: str) -> str:
     with path.open("rb") as file:
-        return hashlib.file_digest(file, _ALGORITHMS[len(like)]).hexdigest()
+        return hashlib.file_digest(file, _ALGORITHMS[len(sample_digest)]).hexdigest()
 
 
-def _verify_checksum(source: Source, path: Path, expected: str) -> None:
-    if expected and (actual := _file_digest(path, expected)) != expected:
+def _verify_checksum(source: Source, path: Path, expected_checksum: str) -> None:
+    if expected_checksum and (actual_checksum := _file_digest(path, expected_checksum)) != expected_checksum:
         raise interface.ProvisionError(
-            f"the image {_redact_location(source.location)} has the checksum {actual}, not {expected}",
+            f"the image {_redact_location(source.location)} has the "
+            f"checksum {actual_checksum}, not {expected_checksum}",
             hint="compare libvirt.image_checksum with the publisher's; nothing was created",
         )
 

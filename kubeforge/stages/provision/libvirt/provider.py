@@ -73,34 +73,42 @@ class LibvirtProvider:
         return keys.load_or_generate(self._machines_dir / "host_keys" / vm.name)
 
     def _compute_vm_changes(self, hypervisor: Hypervisor, vms: Sequence[model.Vm]) -> _VmChanges:
-        kvm = checks.check_capabilities(hypervisor, vms)
-        existing = hypervisor.domains()
-        usable = {name: domain for name, domain in existing.items() if not domain.is_first_boot_incomplete}
-        existing_vms, create = (
-            [vm for vm in vms if vm.name in usable],
-            [vm for vm in vms if vm.name not in usable],
+        has_kvm = checks.check_capabilities(hypervisor, vms)
+        existing_domains = hypervisor.domains()
+        usable_domains = {
+            name: domain for name, domain in existing_domains.items() if not domain.is_first_boot_incomplete
+        }
+        existing_vms, vms_to_create = (
+            [vm for vm in vms if vm.name in usable_domains],
+            [vm for vm in vms if vm.name not in usable_domains],
         )
         for vm in existing_vms:
-            checks.check_change_supported(existing[vm.name].vm, vm)
-        if create:
-            checks.check_names_available(hypervisor, [vm for vm in create if vm.name not in existing])
-            checks.check_addresses_unassigned([domain.vm for domain in usable.values()], create)
+            checks.check_change_supported(existing_domains[vm.name].vm, vm)
+        if vms_to_create:
+            checks.check_names_available(
+                hypervisor, [vm for vm in vms_to_create if vm.name not in existing_domains]
+            )
+            checks.check_addresses_unassigned(
+                [domain.vm for domain in usable_domains.values()], vms_to_create
+            )
             if self._network.bridge:
                 checks.check_bridge_exists(
                     hypervisor, self._network.bridge, is_remote=self._settings.is_remote
                 )
-                for vm in create:
+                for vm in vms_to_create:
                     checks.check_address_available(vm)
-            elif not usable:
+            elif not usable_domains:
                 checks.check_subnets_available(hypervisor, self._network)
             if not self._image_source.is_url:
-                checks.check_image_fits_disks(image.virtual_size(Path(self._image_source.location)), create)
+                checks.check_image_fits_disks(
+                    image.virtual_size(Path(self._image_source.location)), vms_to_create
+                )
         return _VmChanges(
-            present=existing,
-            create=create,
-            resize=[vm for vm in existing_vms if existing[vm.name].vm.size_spec != vm.size_spec],
-            start=[vm for vm in existing_vms if existing[vm.name].state != "running"],
-            kvm=kvm,
+            present=existing_domains,
+            create=vms_to_create,
+            resize=[vm for vm in existing_vms if existing_domains[vm.name].vm.size_spec != vm.size_spec],
+            start=[vm for vm in existing_vms if existing_domains[vm.name].state != "running"],
+            kvm=has_kvm,
         )
 
     def ensure(
@@ -108,41 +116,49 @@ class LibvirtProvider:
     ) -> tuple[interface.Machine, ...]:
         """Make `specs` exist, run and accept SSH connections. Other VMs are left alone."""
         vms = [self._vm_from_spec(spec) for spec in specs]
-        work = self._compute_vm_changes(self._hypervisor(), vms)
-        image_key = self._ensure_image(work.create, progress) if work.create else ""
+        vm_changes = self._compute_vm_changes(self._hypervisor(), vms)
+        image_key = self._ensure_image(vm_changes.create, progress) if vm_changes.create else ""
         hypervisor = self._hypervisor()
         hypervisor.storage_pool.ensure(self._settings.storage_directory)
-        if all(domain.is_first_boot_incomplete for domain in work.present.values()):
+        if all(domain.is_first_boot_incomplete for domain in vm_changes.present.values()):
             hypervisor.remove_network()  # a failed run may have had other settings
         hypervisor.ensure_network(self._network)
         known_hosts = keys.render_known_hosts({vm.address: self._host_key(vm).public for vm in vms})
         states.write_atomic(self._machines_dir / "known_hosts", known_hosts)
-        for vm in work.resize:
-            hypervisor.resize(work.present[vm.name], vm)
+        for vm in vm_changes.resize:
+            hypervisor.resize(vm_changes.present[vm.name], vm)
             progress(vm.name, f"has the size {vm.size_spec} from its next start")
-        for vm in work.start:
+        for vm in vm_changes.start:
             progress(vm.name, "starting")
-            hypervisor.start(work.present[vm.name])
-        new = {vm.name for vm in vms if vm.name in work.present and work.present[vm.name].vm.new}
-        for vm in work.create:
-            if vm.name in work.present:
-                self._remove_vm(hypervisor, vm.name, work.present[vm.name])
+            hypervisor.start(vm_changes.present[vm.name])
+        new_names = {
+            vm.name for vm in vms if vm.name in vm_changes.present and vm_changes.present[vm.name].vm.new
+        }
+        for vm in vm_changes.create:
+            if vm.name in vm_changes.present:
+                self._remove_vm(hypervisor, vm.name, vm_changes.present[vm.name])
             if size := hypervisor.storage_pool.used_disk_size(vm.name):
                 progress(vm.name, "defining the VM again with its existing disk")
-                self._create_vm(hypervisor, msgspec.structs.replace(vm, disk=size), image_key, kvm=work.kvm)
+                self._create_vm(
+                    hypervisor, msgspec.structs.replace(vm, disk=size), image_key, kvm=vm_changes.kvm
+                )
                 hypervisor.run_domain_command("autostart", vm.name)
             else:
                 progress(vm.name, "creating the VM")
-                self._create_vm(hypervisor, msgspec.structs.replace(vm, new=True), image_key, kvm=work.kvm)
-                new.add(vm.name)
+                self._create_vm(
+                    hypervisor, msgspec.structs.replace(vm, new=True), image_key, kvm=vm_changes.kvm
+                )
+                new_names.add(vm.name)
         # They all boot at once, so waiting for them in turn takes no longer.
         for vm in vms:
-            first = vm.name in new
-            if first or vm in work.start or vm in work.create:
-                progress(vm.name, "booting" if work.kvm else "booting slowly: the hypervisor has no KVM")
-                boot.wait(hypervisor, self._machine_from_vm(vm), first=first, kvm=work.kvm)
+            is_new = vm.name in new_names
+            if is_new or vm in vm_changes.start or vm in vm_changes.create:
+                progress(
+                    vm.name, "booting" if vm_changes.kvm else "booting slowly: the hypervisor has no KVM"
+                )
+                boot.wait(hypervisor, self._machine_from_vm(vm), first=is_new, kvm=vm_changes.kvm)
                 progress(vm.name, "running")
-            if first:
+            if is_new:
                 hypervisor.run_domain_command("autostart", vm.name)
                 hypervisor.save_vm_metadata(vm)
         return tuple(map(self._machine_from_vm, vms))
@@ -187,30 +203,32 @@ class LibvirtProvider:
     ) -> tuple[interface.Change, ...]:
         """Return what `ensure` would do, after all of its checks that need no download."""
         hypervisor = self._hypervisor()
-        work = self._compute_vm_changes(hypervisor, [self._vm_from_spec(spec) for spec in specs])
+        vm_changes = self._compute_vm_changes(hypervisor, [self._vm_from_spec(spec) for spec in specs])
         changes = []
         if not hypervisor.storage_pool.exists():
             location = f"in {self._settings.storage_directory}"
             changes.append(interface.Change(action="create", kind="storage pool", name=location))
         if not self._network.bridge and not hypervisor.has_network(active=False):
             changes.append(interface.Change(action="create", kind="network", name=str(self._network)))
-        mode = "KVM" if work.kvm else "emulated, because the hypervisor has no KVM"
-        for vm in work.create:
-            if vm.name not in work.present and hypervisor.storage_pool.used_disk_size(vm.name):
+        mode = "KVM" if vm_changes.kvm else "emulated, because the hypervisor has no KVM"
+        for vm in vm_changes.create:
+            if vm.name not in vm_changes.present and hypervisor.storage_pool.used_disk_size(vm.name):
                 changes.append(_vm_change("update", vm, "define it again with its existing disk"))
             else:
                 changes.append(_vm_change("create", vm, f"{vm.address}; {vm.size_spec}; {mode}"))
-        changes += [_vm_change("update", vm, f"{vm.size_spec} from its next start") for vm in work.resize]
-        changes += [_vm_change("update", vm, "start it") for vm in work.start]
+        changes += [
+            _vm_change("update", vm, f"{vm.size_spec} from its next start") for vm in vm_changes.resize
+        ]
+        changes += [_vm_change("update", vm, "start it") for vm in vm_changes.start]
         return tuple(changes)
 
     def delete_machines(self, progress: interface.Progress, names: Sequence[str] = ()) -> None:
         """Delete the VMs `names` and their disks."""
         hypervisor = self._hypervisor()
-        existing = hypervisor.domains()
+        existing_domains = hypervisor.domains()
         for name in names:
             progress(name, "removing")
-            self._remove_vm(hypervisor, name, existing.get(name))
+            self._remove_vm(hypervisor, name, existing_domains.get(name))
 
     def _remove_vm(self, hypervisor: Hypervisor, name: str, domain: Domain | None) -> None:
         """Remove a VM and its disks. The domain goes last, because a disk without one would be used again."""

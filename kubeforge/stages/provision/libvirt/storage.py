@@ -54,8 +54,10 @@ class Pool:
     def _volume_path(self, name: str) -> str:
         return self._run_volume_command("vol-path", name).strip()
 
-    def _create_volume(self, name: str, size: int, base: str = "") -> None:
-        self._virsh.send("vol-create", "--pool", self._uuid, document=documents.volume_xml(name, size, base))
+    def _create_volume(self, name: str, size: int, base_volume: str = "") -> None:
+        self._virsh.send(
+            "vol-create", "--pool", self._uuid, document=documents.volume_xml(name, size, base_volume)
+        )
 
     def _upload_volume(self, name: str, file: Path) -> None:
         self._create_volume(name, file.stat().st_size)
@@ -128,8 +130,8 @@ class Pool:
                 self._virsh.run("pool-undefine", self._uuid)
                 return []
         self._virsh.run("pool-refresh", self._uuid)
-        endings = tuple(self._volume_name("", extension) for extension in ("qcow2", "iso", "complete"))
-        self._delete_volumes(*(name for name in self._list_volumes() if name.endswith(endings)))
+        suffixes = tuple(self._volume_name("", extension) for extension in ("qcow2", "iso", "complete"))
+        self._delete_volumes(*(name for name in self._list_volumes() if name.endswith(suffixes)))
         if foreign_volumes := self._list_volumes():
             return foreign_volumes
         for command in ("pool-destroy", "pool-delete", "pool-undefine"):

@@ -62,8 +62,8 @@ class Virsh:
         reason = "; ".join(
             line.removeprefix("error: ") for line in result.stderr.splitlines() if line.strip()
         )
-        _, unconnected, cause = reason.partition("failed to connect to the hypervisor; ")
-        if unconnected:
+        _, connect_marker, cause = reason.partition("failed to connect to the hypervisor; ")
+        if connect_marker:
             hint = next(hint for text, hint in _CONNECTION_HINTS if text in cause)
             raise interface.ProvisionError(f"cannot connect to libvirt at {self.uri}: {cause}", hint=hint)
         raise interface.ProvisionError(

@@ -94,11 +94,11 @@ def public_sources(release: str, machine: str) -> tuple[Source, ...]:
     """Return the release's suites in its distribution's public archive for a type of machine (uname -m)."""
     distribution = RELEASES[release].distribution
     ports = distribution.ports if machine != "x86_64" else ""
-    archive, security = ports or distribution.archive, ports or distribution.security
+    archive, security_uri = ports or distribution.archive, ports or distribution.security
     return (
         Source(archive, release),
         Source(archive, f"{release}-updates"),
-        Source(security, f"{release}-security"),
+        Source(security_uri, f"{release}-security"),
     )
 
 

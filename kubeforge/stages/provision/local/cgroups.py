@@ -20,8 +20,8 @@ def cgroup_parent(container: str) -> str:
 
 def remove(container: str, root: Path = ROOT) -> None:
     """Remove the machine's cgroup from the unified hierarchy, or from each hierarchy of cgroup v1."""
-    for top in (root / container, *root.glob(f"*/{container}")):
-        for directory, _, _ in os.walk(top, topdown=False):
+    for cgroup_dir in (root / container, *root.glob(f"*/{container}")):
+        for directory, _, _ in os.walk(cgroup_dir, topdown=False):
             # podman's monitor can outlive its container for a moment. An empty cgroup that stays is reused.
             with contextlib.suppress(OSError):
                 os.rmdir(directory)

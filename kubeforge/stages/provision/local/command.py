@@ -35,9 +35,9 @@ def run(
         ) from error
     if result.returncode:
         output = result.stderr.decode(errors="replace").strip()
-        last = output.splitlines()[-1] if output else f"exit code {result.returncode}"
+        last_line = output.splitlines()[-1] if output else f"exit code {result.returncode}"
         raise interface.ProvisionError(
-            f"{command_label(arguments)}: {last}", machine=machine, hint=hint, output=output
+            f"{command_label(arguments)}: {last_line}", machine=machine, hint=hint, output=output
         )
     return result.stdout.decode(errors="replace")
 

@@ -31,8 +31,8 @@ KEYRING_RELEASE = "trixie"
 
 def missing_packages(installed: frozenset[str], *, keyring: bool) -> tuple[str, ...]:
     """Return the packages to install, given the programs that are `installed`."""
-    missing = [package for program, package in PACKAGES.items() if program not in installed]
-    return (*missing, *(() if keyring else (apt_sources.DEBIAN.keyring_package,)))
+    missing_packages = [package for program, package in PACKAGES.items() if program not in installed]
+    return (*missing_packages, *(() if keyring else (apt_sources.DEBIAN.keyring_package,)))
 
 
 def prepare(progress: interface.Progress, release: str) -> None:
@@ -41,8 +41,8 @@ def prepare(progress: interface.Progress, release: str) -> None:
     Raises: interface.ProvisionError on a system that cannot run local machines.
     """
     require_linux_root()
-    installed = frozenset(program for program in PACKAGES if shutil.which(program))
-    packages = missing_packages(installed, keyring=apt_sources.DEBIAN.keyring_path.exists())
+    installed_programs = frozenset(program for program in PACKAGES if shutil.which(program))
+    packages = missing_packages(installed_programs, keyring=apt_sources.DEBIAN.keyring_path.exists())
     if packages:
         progress("", f"installing {' '.join(packages)}")
         install_packages(packages)

@@ -49,17 +49,17 @@ def configure(modules: Sequence[str], progress: interface.Progress, root: Path =
             )
             changes.loaded_bridge_filter = True
             # The module would also send the traffic of the host's own bridges through the host's firewall.
-            for setting in bridge_settings.glob("bridge-nf-call-*"):
-                setting.write_text("0\n")
+            for setting_file in bridge_settings.glob("bridge-nf-call-*"):
+                setting_file.write_text("0\n")
         for name in modules:
             # A built-in feature may have no entry there. If one is really missing, the machine reports it.
             if not (root / "sys/module" / name).exists() and command.succeeds(["modprobe", name]):
                 progress("", f"loaded the kernel module {name}")
         for name, minimum in SYSCTL_MINIMUMS.items():
             path = root / "proc/sys" / name
-            if (original := int(path.read_text())) < minimum:
+            if (original_value := int(path.read_text())) < minimum:
                 raise_sysctl(path, minimum)
-                changes.sysctls[name] = original
+                changes.sysctls[name] = original_value
 
 
 def revert_kernel_changes(root: Path = Path("/")) -> None:
@@ -77,9 +77,9 @@ def revert_kernel_changes(root: Path = Path("/")) -> None:
         for name in list(changes.sysctls):
             if bridges and name.startswith("net/"):
                 continue
-            path, original = root / "proc/sys" / name, changes.sysctls.pop(name)
+            path, original_value = root / "proc/sys" / name, changes.sysctls.pop(name)
             if int(path.read_text()) == SYSCTL_MINIMUMS.get(name):
-                path.write_text(f"{original}\n")
+                path.write_text(f"{original_value}\n")
         if changes.loaded_bridge_filter and not bridges:
             changes.loaded_bridge_filter = not command.succeeds(["modprobe", "--remove", _BRIDGE_FILTER])
 

@@ -120,11 +120,11 @@ def ensure_image(spec: ImageSpec, progress: interface.Progress, log: Path) -> st
     progress("", f"building the machine image ({spec.kind}, {system}; only once on this computer)")
     script = importlib.resources.files(__package__).joinpath("image", "customize.sh")
     log.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    partial = f"{spec.name}-partial"
+    partial_name = f"{spec.name}-partial"
     with importlib.resources.as_file(script) as path, log.open("wb") as output:
         builder = subprocess.Popen(build_command(spec, path), stdout=subprocess.PIPE, stderr=output)
         importer = subprocess.Popen(
-            ["podman", "import", "--quiet", "--change", 'CMD ["/sbin/init"]', "-", partial],
+            ["podman", "import", "--quiet", "--change", 'CMD ["/sbin/init"]', "-", partial_name],
             stdin=builder.stdout,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
@@ -133,7 +133,7 @@ def ensure_image(spec: ImageSpec, progress: interface.Progress, log: Path) -> st
             builder.stdout.close()
         try:
             _, stderr = importer.communicate(timeout=BUILD_TIMEOUT)
-            built = builder.wait(timeout=10)
+            build_exit_code = builder.wait(timeout=10)
         except subprocess.TimeoutExpired as error:
             raise interface.ProvisionError(
                 f"building the machine image took over {BUILD_TIMEOUT:.0f} s"
@@ -141,15 +141,15 @@ def ensure_image(spec: ImageSpec, progress: interface.Progress, log: Path) -> st
         finally:
             stop(builder)
             stop(importer)
-    if built or importer.returncode:
-        command.succeeds(["podman", "rmi", "--force", partial])
+    if build_exit_code or importer.returncode:
+        command.succeeds(["podman", "rmi", "--force", partial_name])
         raise interface.ProvisionError(
             "the machine image could not be built",
             hint=f"read {log}, and check that this computer can reach {spec.sources[0].uri}",
             output=log.read_text(errors="replace")[-2000:] + stderr.decode(errors="replace"),
         )
-    command.run(["podman", "tag", partial, spec.name])
-    command.run(["podman", "untag", partial, partial])
+    command.run(["podman", "tag", partial_name, spec.name])
+    command.run(["podman", "untag", partial_name, partial_name])
     remove_outdated_images(spec)
     return spec.name
 

@@ -24,36 +24,38 @@ class KeyPair(msgspec.Struct, frozen=True, kw_only=True):
 def generate_key_pair() -> KeyPair:
     """Generate an ed25519 key pair."""
     key = ed25519.Ed25519PrivateKey.generate()
-    private = key.private_bytes(
+    private_key = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.OpenSSH, serialization.NoEncryption()
     )
-    public = key.public_key().public_bytes(serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH)
-    return KeyPair(private=private, public=public.decode())
+    public_key = key.public_key().public_bytes(
+        serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH
+    )
+    return KeyPair(private=private_key, public=public_key.decode())
 
 
 def load_or_generate(path: Path) -> KeyPair:
     """Return the key pair at `path` and `path.pub`, generating it if it is missing."""
     try:
-        private = path.read_bytes()
+        private_key = path.read_bytes()
     except FileNotFoundError:
         pair = generate_key_pair()
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_private_file(path, pair.private)
         path.with_suffix(".pub").write_text(pair.public + "\n")
         return pair
-    public = serialization.load_ssh_private_key(private, password=None).public_key()
-    text = public.public_bytes(serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH)
-    return KeyPair(private=private, public=text.decode())
+    public_key = serialization.load_ssh_private_key(private_key, password=None).public_key()
+    text = public_key.public_bytes(serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH)
+    return KeyPair(private=private_key, public=text.decode())
 
 
 def write_private_file(path: Path, content: bytes) -> None:
     """Atomically write a file that only its owner can read."""
-    partial = path.with_name(path.name + ".partial")
-    with os.fdopen(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+    partial_path = path.with_name(path.name + ".partial")
+    with os.fdopen(os.open(partial_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
         file.write(content)
-    partial.replace(path)
+    partial_path.replace(path)
 
 
 def render_known_hosts(keys: dict[str, str]) -> str:
     """Return the text of a known_hosts file; `keys` maps addresses to public host keys."""
-    return "".join(f"{address} {public}\n" for address, public in sorted(keys.items()))
+    return "".join(f"{address} {public_key}\n" for address, public_key in sorted(keys.items()))

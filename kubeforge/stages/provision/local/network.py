@@ -112,17 +112,17 @@ def assign_addresses(
         requested_ips[spec.address] = spec.name
     used_ips = set(requested_ips) | {network.gateway}
     addresses = {name: address for address, name in requested_ips.items()}
-    free = (str(host) for index, host in enumerate(subnet.hosts(), 1) if index >= FIRST_HOST)
+    free_addresses = (str(host) for index, host in enumerate(subnet.hosts(), 1) if index >= FIRST_HOST)
     for spec in specs:
-        current = assigned.get(spec.name)
-        if spec.name not in addresses and current and current not in used_ips:
-            addresses[spec.name] = current
-            used_ips.add(current)
+        current_address = assigned.get(spec.name)
+        if spec.name not in addresses and current_address and current_address not in used_ips:
+            addresses[spec.name] = current_address
+            used_ips.add(current_address)
     used_ips |= set(assigned.values())
     for spec in specs:
         if spec.name in addresses:
             continue
-        address = next((candidate for candidate in free if candidate not in used_ips), None)
+        address = next((candidate for candidate in free_addresses if candidate not in used_ips), None)
         if address is None:
             raise interface.ProvisionError(f"no address is left in {subnet}", machine=spec.name)
         addresses[spec.name] = address
@@ -139,8 +139,8 @@ def route_overlaps_subnet(
     """
     if route.get("dst", "default") == "default":
         return False
-    routed = ipaddress.ip_network(str(route["dst"]), strict=False)
-    return routed.prefixlen >= _MIN_PREFIX_LENGTH and routed.overlaps(subnet)
+    routed_network = ipaddress.ip_network(str(route["dst"]), strict=False)
+    return routed_network.prefixlen >= _MIN_PREFIX_LENGTH and routed_network.overlaps(subnet)
 
 
 def conflicting_route(network: Network, routes: Iterable[dict[str, object]]) -> str:
@@ -191,13 +191,13 @@ def namespace_commands(network: Network, port: Port) -> list[str]:
 
 def secondary_address_commands(network: Network, port: Port) -> list[str]:
     """Return the `ip` commands, run in the machine's namespace, that give it its second address."""
-    secondary = network.secondary_address(port.address)
-    if not secondary:
+    secondary_address = network.secondary_address(port.address)
+    if not secondary_address:
         return []
     # Without a default route, the kernel would not send packets to a Service's address.
     gateway = network.secondary_address(network.gateway).partition("/")[0]
     return [
-        f"address replace {secondary} dev eth0{' nodad' if ':' in secondary else ''}",
+        f"address replace {secondary_address} dev eth0{' nodad' if ':' in secondary_address else ''}",
         f"route replace default via {gateway} dev eth0",
     ]
 
@@ -206,15 +206,15 @@ def firewall_rules(network: Network, *, ipv6: bool = False) -> list[tuple[str, s
     """Return (table, chain, rule) for iptables, or ip6tables; each rule carries the cluster's name as a
     comment."""
     comment = ["-m", "comment", "--comment", f"kubeforge {network.cluster}"]
-    accepted = [
+    accept_rules = [
         ("filter", "FORWARD", [direction, network.bridge_name, *comment, "-j", "ACCEPT"])
         for direction in ("-i", "-o")
     ]
     subnet = network.second if network.is_ipv6 else network.subnet
     if ipv6 or not subnet:
-        return accepted
-    masquerade = ["-s", subnet, "!", "-o", network.bridge_name, *comment, "-j", "MASQUERADE"]
-    return [*accepted, ("nat", "POSTROUTING", masquerade)]
+        return accept_rules
+    masquerade_rule = ["-s", subnet, "!", "-o", network.bridge_name, *comment, "-j", "MASQUERADE"]
+    return [*accept_rules, ("nat", "POSTROUTING", masquerade_rule)]
 
 
 def ensure_bridge(network: Network) -> None:
@@ -236,9 +236,9 @@ def ensure_bridge(network: Network) -> None:
         )
     if not bridge_exists(network):
         run_ip_batch(bridge_commands(network))
-    if secondary := network.secondary_address(network.gateway):
+    if second_ip := network.secondary_address(network.gateway):
         run_ip_batch(
-            [f"address replace {secondary} dev {network.bridge_name}{' nodad' if ':' in secondary else ''}"]
+            [f"address replace {second_ip} dev {network.bridge_name}{' nodad' if ':' in second_ip else ''}"]
         )
     for program in ("ip6tables" if is_ipv6 else "iptables" for is_ipv6 in versions):
         for table, chain, rule in firewall_rules(network, ipv6=program == "ip6tables"):

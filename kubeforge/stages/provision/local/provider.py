@@ -53,13 +53,13 @@ class LocalProvider:
         host.prepare(progress, self.settings.release)
         spec = image.image_spec(self.settings.image, self.settings.release)
         image_name = image.ensure_image(spec, progress, self.machines_dir / "image.log")
-        existing = {
+        existing_containers = {
             container.machine: container for container in podman_containers.list_containers(self.cluster_name)
         }
-        assigned = {name: container.address for name, container in existing.items()}
-        addresses = network.assign_addresses(specs, self.network, assigned)
+        assigned_addresses = {name: container.address for name, container in existing_containers.items()}
+        addresses = network.assign_addresses(specs, self.network, assigned_addresses)
         self._prepare_host(progress)
-        operator = keys.load_or_generate(self.machines_dir / "id_ed25519")
+        admin_key = keys.load_or_generate(self.machines_dir / "id_ed25519")
         host_keys = {
             name: keys.load_or_generate(self.machines_dir / "host_keys" / name) for name in addresses
         }
@@ -68,7 +68,7 @@ class LocalProvider:
 
         def ensure_machine(spec: interface.MachineSpec) -> None:
             port = self.network.machine_port(spec.name, addresses[spec.name])
-            container = existing.get(spec.name)
+            container = existing_containers.get(spec.name)
             if container and container.address != port.address:
                 raise interface.ProvisionError(
                     f"exists with address {container.address}, not {port.address}",
@@ -84,14 +84,14 @@ class LocalProvider:
             # An existing container is never recreated. If its creation was interrupted, it only lacks files.
             files = dict(host_protection.FILES)
             if not (container and container.begun):
-                files |= machine_files(spec.name, port.address, operator, host_keys[spec.name])
+                files |= machine_files(spec.name, port.address, admin_key, host_keys[spec.name])
                 files |= resolver_files(
                     apt_sources.RELEASES[self.settings.release].distribution, read_host_resolv_conf()
                 )
             if container:
                 podman_containers.copy_files(self.cluster_name, spec.name, files)
             else:
-                owner = podman_containers.Owner(operator.public, str(self.machines_dir.parent))
+                owner = podman_containers.Owner(admin_key.public, str(self.machines_dir.parent))
                 podman_containers.create(self.cluster_name, spec, port, image_name, owner, files)
             podman_containers.start(self.cluster_name, spec.name)
             wait_for_ssh(spec.name, port.address)
@@ -157,16 +157,16 @@ class LocalProvider:
         self, specs: Sequence[interface.MachineSpec], progress: interface.Progress
     ) -> tuple[interface.Change, ...]:
         """Return the machines that would be made or started."""
-        running = {machine.name: machine.running for machine in self.describe()}
+        running_by_name = {machine.name: machine.running for machine in self.describe()}
         return tuple(
             interface.Change(
-                action="update" if spec.name in running else "create",
+                action="update" if spec.name in running_by_name else "create",
                 kind="machine",
                 name=spec.name,
                 machine=spec.name,
             )
             for spec in specs
-            if not running.get(spec.name)
+            if not running_by_name.get(spec.name)
         )
 
     def delete_machines(self, progress: interface.Progress, names: Sequence[str] = ()) -> None:

@@ -83,9 +83,9 @@ def find_engine() -> engine_process.Command:
     from kubeforge.stages.provision.stacks import engine_process
 
     version = str(_cmd.sdk_version)  # type: ignore[attr-defined]  # not exported, and used by nobody else
-    home = Path(os.environ.get("PULUMI_HOME") or Path.home() / ".pulumi")
-    old: Exception | None = None
-    for root in (None, home / "versions" / version, home):
+    pulumi_home = Path(os.environ.get("PULUMI_HOME") or Path.home() / ".pulumi")
+    previous_error: Exception | None = None
+    for root in (None, pulumi_home / "versions" / version, pulumi_home):
         if root is not None and not (root / "bin" / "pulumi").exists():
             continue
         try:
@@ -95,12 +95,12 @@ def find_engine() -> engine_process.Command:
         except FileNotFoundError:
             continue
         except (OSError, ValueError, errors.InvalidVersionError, RuntimeError) as error:
-            old = error
-    if old is not None:
+            previous_error = error
+    if previous_error is not None:
         raise interface.ProvisionError(
-            f"the Pulumi engine on this computer is incompatible: {old}",
+            f"the Pulumi engine on this computer is incompatible: {previous_error}",
             hint=f"install version {version}: https://www.pulumi.com/docs/install",
-        ) from old
+        ) from previous_error
     raise EngineMissing(version)
 
 
@@ -168,9 +168,9 @@ class Stack:
 
     def _ensure_passphrase_file(self) -> Path:
         path = self.directory / "passphrase"
-        configured = os.environ.get("PULUMI_CONFIG_PASSPHRASE_FILE")
-        if self._backend_url and configured:
-            return Path(configured)
+        configured_file = os.environ.get("PULUMI_CONFIG_PASSPHRASE_FILE")
+        if self._backend_url and configured_file:
+            return Path(configured_file)
         if not path.exists():
             if any((self.directory / "backend").glob(".pulumi/stacks/*/*.json")):
                 raise interface.ProvisionError(
@@ -196,7 +196,7 @@ class Stack:
 
         command = find_engine()
         command.told = watch.on_interrupt
-        work = states.make_dir(self.directory / "work")
+        work_dir = states.make_dir(self.directory / "work")
         backend = self._backend_url or self._ensure_local_backend()
         if backend.startswith("file://") and "?" not in backend:
             backend = f"{backend}?{_SKIP_METADATA_OPTION}"
@@ -212,7 +212,7 @@ class Stack:
                 pulumi.export(OUTPUT, self._pulumi_program().outputs)
 
         workspace = automation.LocalWorkspace(
-            work_dir=str(work),
+            work_dir=str(work_dir),
             program=pulumi_program,
             pulumi_command=command,
             secrets_provider="passphrase",
@@ -255,43 +255,43 @@ class Stack:
         """
         from pulumi import automation
 
-        exported = stack.export_encrypted()
-        if interrupted_runs.pending_creations(exported.deployment or {}):
-            exported = stack.export_stack()  # the lookup needs all inputs, including secret ones
-        before = deployment = exported.deployment or {}
-        if pending := interrupted_runs.pending_creations(deployment):
+        exported_state = stack.export_encrypted()
+        if interrupted_runs.pending_creations(exported_state.deployment or {}):
+            exported_state = stack.export_stack()  # the lookup needs all inputs, including secret ones
+        old_deployment = deployment = exported_state.deployment or {}
+        if pending_creations := interrupted_runs.pending_creations(deployment):
             deployment = interrupted_runs.resolve_pending(
-                deployment, self._find_pending_resource_ids(stack, pending)
+                deployment, self._find_pending_resource_ids(stack, pending_creations)
             )
         deployment = interrupted_runs.unprotect_resources(deployment, release)
         if retained_type:
             deployment = interrupted_runs.retain_on_delete(deployment, retained_type)
-        if deployment != before:
-            stack.import_stack(automation.Deployment(version=exported.version, deployment=deployment))
+        if deployment != old_deployment:
+            stack.import_stack(automation.Deployment(version=exported_state.version, deployment=deployment))
 
     def _find_pending_resource_ids(
-        self, stack: engine_process.Stack, pending: Sequence[interrupted_runs.PendingCreation]
+        self, stack: engine_process.Stack, pending_creations: Sequence[interrupted_runs.PendingCreation]
     ) -> dict[str, str]:
         """Return the IDs of the pending resources that exist in the cloud, by URN."""
         from pulumi.automation import errors
 
         cloud_ids: dict[str, str] = {}
-        completed = []
+        completed_flags = []
 
         def pulumi_program() -> None:
-            for creation in pending if self._find_resource_id else ():
+            for creation in pending_creations if self._find_resource_id else ():
                 if self._find_resource_id and (
                     identity := self._find_resource_id(creation.kind, creation.inputs)
                 ):
                     cloud_ids[creation.urn] = identity
-            completed.append(True)
+            completed_flags.append(True)
 
         try:
             stack.preview(program=pulumi_program, color="never")
         except errors.CommandError:
             # The empty program would delete protected resources, so the run may fail. Only its lookups
             # matter.
-            if not completed:
+            if not completed_flags:
                 raise
         return cloud_ids
 
@@ -331,13 +331,16 @@ class Stack:
             self._repair_state(stack, None, retained_type=stays)
             stack.destroy(on_event=watch.on_event, color="never", refresh=True, show_secrets=False)
             deployment = stack.export_encrypted().deployment or {}
-            remaining = [resource for resource in deployment.get("resources") or () if resource.get("custom")]
-            if remaining:
+            remaining_resources = [
+                resource for resource in deployment.get("resources") or () if resource.get("custom")
+            ]
+            if remaining_resources:
                 names = ", ".join(
-                    str(resource.get("id") or resource.get("urn")) for resource in remaining[:5]
+                    str(resource.get("id") or resource.get("urn")) for resource in remaining_resources[:5]
                 )
                 raise interface.ProvisionError(
-                    f"{len(remaining)} resources were not deleted: {names}", hint="run `kubeforge down` again"
+                    f"{len(remaining_resources)} resources were not deleted: {names}",
+                    hint="run `kubeforge down` again",
                 )
             stack.workspace.remove_stack(self.cluster_name)
 
@@ -347,7 +350,7 @@ class Stack:
         from pulumi.automation import errors
 
         # A passphrase in the user's environment would override the cluster's file.
-        foreign = os.environ.pop("PULUMI_CONFIG_PASSPHRASE", None)
+        user_passphrase = os.environ.pop("PULUMI_CONFIG_PASSPHRASE", None)
         try:
             stack = self._open_stack(watch)
             try:
@@ -363,8 +366,8 @@ class Stack:
             explanation = error_hints.explain_errors(watch.errors, str(error))
             raise interface.ProvisionError(explanation.line, hint=explanation.hint, output="") from error
         finally:
-            if foreign is not None:
-                os.environ["PULUMI_CONFIG_PASSPHRASE"] = foreign
+            if user_passphrase is not None:
+                os.environ["PULUMI_CONFIG_PASSPHRASE"] = user_passphrase
 
     def _remove_stale_locks(
         self, stack: engine_process.Stack, holders: Sequence[interrupted_runs.LockHolder]

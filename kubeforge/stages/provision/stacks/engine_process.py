@@ -113,18 +113,20 @@ class Stack(automation.Stack):
 
     def export_encrypted(self) -> automation.Deployment:
         """As `export_stack`, but secrets stay encrypted."""
-        exported = json.loads(self._run_pulumi_cmd_sync(["stack", "export"]).stdout)
-        return automation.Deployment(version=exported.get("version"), deployment=exported.get("deployment"))
+        exported_state = json.loads(self._run_pulumi_cmd_sync(["stack", "export"]).stdout)
+        return automation.Deployment(
+            version=exported_state.get("version"), deployment=exported_state.get("deployment")
+        )
 
     def configure(self, desired: Mapping[str, str]) -> None:
         """Set the configuration values that differ."""
         try:
-            current = self.workspace.stack_settings(self.name).config or {}
+            current_config = self.workspace.stack_settings(self.name).config or {}
         except FileNotFoundError:
-            current = {}
-        changed = {key: value for key, value in desired.items() if current.get(key) != value}
-        if changed:
-            self.set_all_config({key: automation.ConfigValue(value) for key, value in changed.items()})
+            current_config = {}
+        changed_config = {key: value for key, value in desired.items() if current_config.get(key) != value}
+        if changed_config:
+            self.set_all_config({key: automation.ConfigValue(value) for key, value in changed_config.items()})
 
 
 def _wait_for_exit(process: subprocess.Popen[bytes], unless: Callable[[], bool]) -> bool:
@@ -143,17 +145,19 @@ def _deferred_interrupts() -> Iterator[Sized]:
     """
     interrupts: list[KeyboardInterrupt] = []
 
-    def collect_interrupt(handler: Callable[..., Any], number: int, frame: FrameType | None) -> None:
+    def collect_interrupt(handler: Callable[..., Any], signal_number: int, frame: FrameType | None) -> None:
         try:
-            handler(number, frame)
+            handler(signal_number, frame)
         except KeyboardInterrupt as interrupt:
             interrupts.append(interrupt)
 
-    with contextlib.ExitStack() as restoring:
-        for number in _INTERRUPT_SIGNALS if threading.current_thread() is threading.main_thread() else ():
-            if callable(handler := signal.getsignal(number)):
-                restoring.callback(signal.signal, number, handler)
-                signal.signal(number, functools.partial(collect_interrupt, handler))
+    with contextlib.ExitStack() as exit_stack:
+        for signal_number in (
+            _INTERRUPT_SIGNALS if threading.current_thread() is threading.main_thread() else ()
+        ):
+            if callable(handler := signal.getsignal(signal_number)):
+                exit_stack.callback(signal.signal, signal_number, handler)
+                signal.signal(signal_number, functools.partial(collect_interrupt, handler))
         yield interrupts
     if interrupts:
         raise interrupts[0]

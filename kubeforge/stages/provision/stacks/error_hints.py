@@ -251,20 +251,20 @@ _MAX_MESSAGE_LENGTH = 300
 
 def explain_errors(messages: Sequence[str], output: str = "") -> Explanation:
     """Explain the engine's error messages, falling back to its raw `output`."""
-    cleaned = [line for line in map(_strip_decoration, messages) if line]
-    for text in (*cleaned, output):
+    cleaned_lines = [line for line in map(_strip_decoration, messages) if line]
+    for text in (*cleaned_lines, output):
         for pattern, line, hint in _KNOWN_ERRORS:
             match = re.search(pattern, text)
             if match is None:
                 continue
             message = line.format(*(group or "" for group in match.groups()))
             return Explanation(message or _truncate(_line_at_offset(text, match.start())), hint)
-    if cleaned:
-        return Explanation(_truncate(cleaned[0]), _DEFAULT_HINT)
+    if cleaned_lines:
+        return Explanation(_truncate(cleaned_lines[0]), _DEFAULT_HINT)
     lines = [
-        stripped
+        stripped_line
         for line in output.splitlines()
-        if not _IGNORED_LINE_PATTERN.search(line) and (stripped := _strip_decoration(line))
+        if not _IGNORED_LINE_PATTERN.search(line) and (stripped_line := _strip_decoration(line))
     ]
     return Explanation(
         _truncate(lines[-1]) if lines else "the Pulumi engine failed without a message", _DEFAULT_HINT
@@ -273,15 +273,15 @@ def explain_errors(messages: Sequence[str], output: str = "") -> Explanation:
 
 def _strip_decoration(message: str) -> str:
     """One line without the engine's decoration."""
-    joined = " ".join(line.strip() for line in message.strip().splitlines())
-    return _DECORATION_PATTERN.sub("", joined.partition(" Traceback (most recent call last)")[0]).strip()
+    joined_text = " ".join(line.strip() for line in message.strip().splitlines())
+    return _DECORATION_PATTERN.sub("", joined_text.partition(" Traceback (most recent call last)")[0]).strip()
 
 
 def _line_at_offset(text: str, offset: int) -> str:
     """Return the line of `text` that contains the offset `offset`."""
-    first = text.rfind("\n", 0, offset) + 1
-    last = text.find("\n", offset)
-    return _strip_decoration(text[first : last if last >= 0 else len(text)])
+    line_start = text.rfind("\n", 0, offset) + 1
+    line_end = text.find("\n", offset)
+    return _strip_decoration(text[line_start : line_end if line_end >= 0 else len(text)])
 
 
 def _truncate(text: str) -> str:

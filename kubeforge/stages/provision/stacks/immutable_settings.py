@@ -16,7 +16,7 @@ def forbidden_changes(
     """Yield a message and a hint for each change that would replace shared infrastructure."""
     groups = {machine.group for machine in before.machines}
     inferred_mode = "public" if any(machine.public_address for machine in before.machines) else "private"
-    for setting, now, previous, reason in (
+    for setting, new_value, previous_value, reason in (
         (
             "cloud.access.mode",
             settings.access.mode,
@@ -37,8 +37,8 @@ def forbidden_changes(
             "machines cannot be moved",
         ),
     ):
-        if now and previous and now != previous:
-            yield f"{setting} cannot change from {previous} to {now}: {reason}", _REVERT_HINT
+        if new_value and previous_value and new_value != previous_value:
+            yield f"{setting} cannot change from {previous_value} to {new_value}: {reason}", _REVERT_HINT
     if settings.dns.name != before.details.get("dns_name", ""):
         yield (
             (
@@ -61,16 +61,16 @@ def forbidden_changes(
             ),
             "revert cloud.region and cloud.zones; you can append zones after the existing ones",
         )
-    outside = [
+    outliers = [
         machine
         for machine in before.machines
         if ipaddress.ip_address(machine.address) not in settings.network
     ]
     # KubeForge does not manage an existing network's range.
-    if outside and not settings.existing.network_id:
+    if outliers and not settings.existing.network_id:
         yield (
             (
-                f"{outside[0].name} has the address {outside[0].address}, outside cloud.network "
+                f"{outliers[0].name} has the address {outliers[0].address}, outside cloud.network "
                 f"{settings.network}, and a network in use cannot be replaced"
             ),
             "revert cloud.network, or create another cluster",

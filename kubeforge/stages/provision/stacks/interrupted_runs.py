@@ -30,8 +30,8 @@ def parse_lock_holders(output: str) -> tuple[LockHolder, ...]:
     if "currently locked by" not in output:
         return ()
     return tuple(
-        LockHolder(lock, user, host, int(pid), since)
-        for lock, user, host, pid, since in _HOLDER_PATTERN.findall(output)
+        LockHolder(lock, user, host, int(pid), locked_at)
+        for lock, user, host, pid, locked_at in _HOLDER_PATTERN.findall(output)
     )
 
 
@@ -63,21 +63,23 @@ def resolve_pending(deployment: Mapping[str, Any], cloud_ids: Mapping[str, str])
 
     Found resources are added for the next refresh to read. The others are dropped, to be created again.
     """
-    pending = deployment.get("pending_operations") or ()
-    imported = [
+    pending_operations = deployment.get("pending_operations") or ()
+    imported_resources = [
         {**operation["resource"], "id": cloud_ids[operation["resource"]["urn"]]}
-        for operation in pending
+        for operation in pending_operations
         if operation["type"] == "creating" and operation["resource"]["urn"] in cloud_ids
     ]
     # Mark the resources that they replace for deletion.
-    old = [
+    old_resources = [
         {**resource, "delete": True} if resource["urn"] in cloud_ids else resource
         for resource in deployment.get("resources") or ()
     ]
     return {
         **deployment,
-        "resources": [*old, *imported],
-        "pending_operations": [operation for operation in pending if operation["type"] != "creating"],
+        "resources": [*old_resources, *imported_resources],
+        "pending_operations": [
+            operation for operation in pending_operations if operation["type"] != "creating"
+        ],
     }
 
 

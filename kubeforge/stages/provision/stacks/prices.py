@@ -22,8 +22,10 @@ def leftover_cost(provider: str, gibibytes: int = 0) -> str:
     prices = providers.CLOUDS[provider].prices
     if gibibytes:
         return f"about {gibibytes * prices.disk:.2f} US dollars a month"
-    balancer = prices.balancer * HOURS_PER_MONTH
-    return f"about {prices.disk:.2f} US dollars a month for each GiB, {balancer:.0f} for each load balancer"
+    balancer_cost = prices.balancer * HOURS_PER_MONTH
+    return (
+        f"about {prices.disk:.2f} US dollars a month for each GiB, {balancer_cost:.0f} for each load balancer"
+    )
 
 
 def describe_cost_estimate(
@@ -33,21 +35,30 @@ def describe_cost_estimate(
 
     Raises: ValueError, as `layout.machines` does.
     """
-    total, unknown = _hourly_cost(provider, settings, cloud_layout.plan_machines(provider, settings))
-    before = now = ""
+    total, unknown_sizes = _hourly_cost(provider, settings, cloud_layout.plan_machines(provider, settings))
+    old_cost_text = suffix = ""
     if existing:
-        cost, unpriced = _hourly_cost(provider, settings, existing)
-        besides = f" plus {_format_size_counts(unpriced)}" if unpriced and unpriced != unknown else ""
-        before, now = f"{cost:.2f} US dollars an hour now{besides}, ", " afterwards"
+        cost, unpriced_sizes = _hourly_cost(provider, settings, existing)
+        unpriced_text = (
+            f" plus {_format_size_counts(unpriced_sizes)}"
+            if unpriced_sizes and unpriced_sizes != unknown_sizes
+            else ""
+        )
+        old_cost_text, suffix = f"{cost:.2f} US dollars an hour now{unpriced_text}, ", " afterwards"
     line = (
-        f"estimated cost: {before}{total:.2f} US dollars an hour{now}, about {total * HOURS_PER_MONTH:.0f} a "
+        f"estimated cost: {old_cost_text}{total:.2f} US dollars "
+        f"an hour{suffix}, about {total * HOURS_PER_MONTH:.0f} a "
         "month (list prices; without traffic, taxes and discounts)"
     )
-    return f"{line}, plus {_format_size_counts(unknown)}, whose price is unknown" if unknown else line
+    return (
+        f"{line}, plus {_format_size_counts(unknown_sizes)}, whose price is unknown"
+        if unknown_sizes
+        else line
+    )
 
 
-def _format_size_counts(unknown: Counter[str]) -> str:
-    return ", ".join(f"{number} {size}" for size, number in sorted(unknown.items()))
+def _format_size_counts(unknown_sizes: Counter[str]) -> str:
+    return ", ".join(f"{count} {size}" for size, count in sorted(unknown_sizes.items()))
 
 
 def _hourly_cost(
@@ -58,11 +69,11 @@ def _hourly_cost(
     """Return the hourly US dollars for these machines and their network, and the sizes without a price."""
     prices = providers.CLOUDS[provider].prices
     total = 0.0
-    unknown: Counter[str] = Counter()
+    unknown_sizes: Counter[str] = Counter()
     for machine in machines:
         price = prices.sizes.get(machine.size)
         if price is None:
-            unknown[machine.size] += 1
+            unknown_sizes[machine.size] += 1
         else:
             total += price * (prices.spot if machine.spot else 1)
         total += machine.disk * prices.disk / HOURS_PER_MONTH
@@ -71,4 +82,4 @@ def _hourly_cost(
         total += len(cloud_layout.effective_zones(provider, settings)) * prices.nat_gateway
     if settings.api_load_balancer == "cloud":
         total += prices.balancer
-    return total, unknown
+    return total, unknown_sizes

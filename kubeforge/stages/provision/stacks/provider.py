@@ -103,20 +103,20 @@ class StackProvider:
         Raises: interface.ProvisionError: settings that a running cluster cannot change.
         """
         outputs = clouds.read_outputs(self.state)
-        existing = outputs.machines if outputs else ()
+        existing_machines = outputs.machines if outputs else ()
         settings = self._pinned_settings(outputs)
         if outputs is not None:
             for line, hint in immutable_settings.forbidden_changes(self._provider_name, settings, outputs):
                 raise interface.ProvisionError(line, hint=hint)
-        arguments = (self._provider_name, settings, existing)
+        arguments = (self._provider_name, settings, existing_machines)
         return cloud_layout.plan_machines(*arguments), cloud_layout.nodes_to_remove(*arguments)
 
     def _progress_callback(self, progress: interface.Progress) -> automation.OnResource:
         prefix = f"{self.cluster_name}-"
 
-        def report_progress(kind: str, name: str, action: str) -> None:
-            machine = name.removeprefix(prefix) if kind in self._machine_resource_types else ""
-            progress(machine, action if machine else f"{action} {kind.rpartition(':')[2]} {name}")
+        def report_progress(resource_type: str, name: str, action: str) -> None:
+            machine = name.removeprefix(prefix) if resource_type in self._machine_resource_types else ""
+            progress(machine, action if machine else f"{action} {resource_type.rpartition(':')[2]} {name}")
 
         return report_progress
 
@@ -132,10 +132,10 @@ class StackProvider:
                 ),
                 hint=f"install {program}, or choose another mode",
             )
-        desired, surplus = self._plan_machines()
-        outputs = self._update_stack((*desired, *surplus), progress)
+        desired_machines, surplus_machines = self._plan_machines()
+        outputs = self._update_stack((*desired_machines, *surplus_machines), progress)
         # Machines that are being removed may be unreachable.
-        desired_names = {planned.name for planned in desired}
+        desired_names = {planned_machine.name for planned_machine in desired_machines}
         self._wait_for_machines(
             outputs, [machine for machine in outputs.machines if machine.name in desired_names], progress
         )
@@ -152,16 +152,20 @@ class StackProvider:
 
     def delete_machines(self, progress: interface.Progress, names: Sequence[str] = ()) -> None:
         """Delete the `surplus` machines. Control-plane ones must be named, after their removal from etcd."""
-        desired, surplus = self._plan_machines()
+        desired_machines, surplus_machines = self._plan_machines()
         to_delete = [
-            planned
-            for planned in surplus
-            if (planned.name in names if names else planned.group != "control_plane")
+            planned_machine
+            for planned_machine in surplus_machines
+            if (planned_machine.name in names if names else planned_machine.group != "control_plane")
         ]
         if to_delete:
-            retained = [planned for planned in surplus if planned not in to_delete]
+            retained_machines = [
+                planned_machine for planned_machine in surplus_machines if planned_machine not in to_delete
+            ]
             self._update_stack(
-                (*desired, *retained), progress, release=[planned.name for planned in to_delete]
+                (*desired_machines, *retained_machines),
+                progress,
+                release=[planned_machine.name for planned_machine in to_delete],
             )
 
     def _update_stack(
@@ -171,10 +175,12 @@ class StackProvider:
         *,
         release: Sequence[str] = (),
     ) -> cloud.CloudOutputs:
-        before = clouds.read_outputs(self.state)
+        old_outputs = clouds.read_outputs(self.state)
         stack = self._stack(machines)
-        unprotected = [(self._stack_module.INSTANCE, f"{self.cluster_name}-{name}") for name in release]
-        result = stack.up(self._progress_callback(progress), release=unprotected)
+        unprotected_resources = [
+            (self._stack_module.INSTANCE, f"{self.cluster_name}-{name}") for name in release
+        ]
+        result = stack.up(self._progress_callback(progress), release=unprotected_resources)
         outputs = msgspec.convert(result.outputs, cloud.CloudOutputs)
         if any(
             machine.group in ("bastion", "load_balancer") and not machine.public_address
@@ -183,11 +189,15 @@ class StackProvider:
             # A stopped machine gets a new address when it is started.
             outputs = msgspec.convert(stack.up(self._progress_callback(progress)).outputs, cloud.CloudOutputs)
         outputs = msgspec.structs.replace(
-            outputs, debian_release=self._pinned_settings(before).effective_debian_release
+            outputs, debian_release=self._pinned_settings(old_outputs).effective_debian_release
         )
-        self._drop_stale_host_keys(before, outputs)
-        joined = {machine.provider_id for machine in before.machines if machine.joined} if before else set()
-        clouds.write_outputs(self.state, outputs, joined)
+        self._drop_stale_host_keys(old_outputs, outputs)
+        joined_ids = (
+            {machine.provider_id for machine in old_outputs.machines if machine.joined}
+            if old_outputs
+            else set()
+        )
+        clouds.write_outputs(self.state, outputs, joined_ids)
         return outputs
 
     def preview(
@@ -195,14 +205,26 @@ class StackProvider:
     ) -> tuple[interface.Change, ...]:
         """Return what the engine would change in the cloud, all steps together."""
         prefix = f"{self.cluster_name}-"
-        desired, surplus = self._plan_machines()
-        reasons = {planned.name: self._removal_reason(planned) for planned in surplus}
+        desired_machines, surplus_machines = self._plan_machines()
+        reasons = {
+            planned_machine.name: self._removal_reason(planned_machine)
+            for planned_machine in surplus_machines
+        }
         # These are protected until they are removed from etcd, so the engine would refuse to plan their
         # deletion.
-        retained = [planned for planned in surplus if planned.group == "control_plane"]
-        changes = self._stack((*desired, *retained)).preview(self._progress_callback(progress)).changes
+        retained_machines = [
+            planned_machine
+            for planned_machine in surplus_machines
+            if planned_machine.group == "control_plane"
+        ]
+        changes = (
+            self._stack((*desired_machines, *retained_machines))
+            .preview(self._progress_callback(progress))
+            .changes
+        )
         changes += tuple(
-            ("delete", self._stack_module.INSTANCE, f"{prefix}{planned.name}") for planned in retained
+            ("delete", self._stack_module.INSTANCE, f"{prefix}{planned_machine.name}")
+            for planned_machine in retained_machines
         )
         result = [
             interface.Change(
@@ -215,12 +237,12 @@ class StackProvider:
             for name, reason in self._replaced_machines().items()
             if name not in reasons
         ]
-        for action, kind, name in changes:
-            machine = name.removeprefix(prefix) if kind in self._machine_resource_types else ""
+        for action, resource_type, name in changes:
+            machine = name.removeprefix(prefix) if resource_type in self._machine_resource_types else ""
             result.append(
                 interface.Change(
                     action=action,  # type: ignore[arg-type]  # the engine's words are ours
-                    kind=kind,
+                    kind=resource_type,
                     name=name,
                     machine=machine,
                     why=reasons.get(machine, ""),
@@ -251,16 +273,18 @@ class StackProvider:
         if outputs is None:
             return ()
         settings = self._pinned_settings(outputs)
-        surplus = {
-            planned.name
-            for planned in cloud_layout.nodes_to_remove(self._provider_name, settings, outputs.machines)
+        surplus_machines = {
+            planned_machine.name
+            for planned_machine in cloud_layout.nodes_to_remove(
+                self._provider_name, settings, outputs.machines
+            )
         }
         return tuple(
             interface.MachineState(
                 name=machine.name,
                 address=machine.address,
                 running=True,
-                leaving=machine.name in surplus,
+                leaving=machine.name in surplus_machines,
                 identity=machine.provider_id,
             )
             for machine in sorted(outputs.machines, key=lambda machine: machine.name)
@@ -276,12 +300,12 @@ class StackProvider:
             # Record this, because a later run can no longer query the cluster.
             states.write_atomic(marker, "")
 
-        def report_progress(kind: str, name: str, action: str) -> None:
+        def report_progress(resource_type: str, name: str, action: str) -> None:
             if action == "deleting":
                 # The outputs are now stale. Write null, because a missing file falls back to the stack's
                 # state.
                 states.write_atomic(clouds.outputs_file(self.state), "null\n")
-            step(kind, name, action)
+            step(resource_type, name, action)
 
         if self.exists():
             retained_type = getattr(self._stack_module, "HOLDS_DISKS", "") if marker.exists() else ""
@@ -303,21 +327,24 @@ class StackProvider:
             hint="use the cloud's console or its own command line",
         )
 
-    def _drop_stale_host_keys(self, before: cloud.CloudOutputs | None, now: cloud.CloudOutputs) -> None:
+    def _drop_stale_host_keys(
+        self, old_outputs: cloud.CloudOutputs | None, new_outputs: cloud.CloudOutputs
+    ) -> None:
         """Drop the known host keys of addresses that no longer belong to the same machine."""
-        old = {machine.name: machine for machine in before.machines} if before else {}
-        unchanged = {
+        old_machines = {machine.name: machine for machine in old_outputs.machines} if old_outputs else {}
+        unchanged_addresses = {
             address
-            for machine in now.machines
-            if (previous := old.get(machine.name)) and previous.provider_id == machine.provider_id
+            for machine in new_outputs.machines
+            if (previous_machine := old_machines.get(machine.name))
+            and previous_machine.provider_id == machine.provider_id
             for address in (machine.address, machine.public_address)
         }
-        stale = {
+        stale_addresses = {
             address
-            for machine in (*old.values(), *now.machines)
+            for machine in (*old_machines.values(), *new_outputs.machines)
             for address in (machine.address, machine.public_address)
-        } - unchanged
-        host_keys.remove_hosts(self.state.known_hosts, {address for address in stale if address})
+        } - unchanged_addresses
+        host_keys.remove_hosts(self.state.known_hosts, {address for address in stale_addresses if address})
 
     def _wait_for_machines(
         self,
@@ -326,8 +353,8 @@ class StackProvider:
         progress: interface.Progress,
     ) -> None:
         bastion = next((machine for machine in machines if machine.group == "bastion"), None)
-        first = [machine for machine in machines if machine is bastion]
-        remaining = [machine for machine in machines if machine is not bastion]
+        first_machines = [machine for machine in machines if machine is bastion]
+        remaining_machines = [machine for machine in machines if machine is not bastion]
 
         def wait_for_machine(machine: cloud.CloudMachine) -> None:
             progress(machine.name, "waiting for SSH")
@@ -346,10 +373,10 @@ class StackProvider:
                 raise interface.ProvisionError(error.problem, machine=machine.name, hint=hint) from error
             progress(machine.name, "running")
 
-        for group in (first, remaining):
+        for group in (first_machines, remaining_machines):
             with futures.ThreadPoolExecutor(max_workers=16) as pool:
-                for waited in [pool.submit(wait_for_machine, machine) for machine in group]:
-                    waited.result()
+                for future in [pool.submit(wait_for_machine, machine) for machine in group]:
+                    future.result()
 
 
 def wait_for_login(arguments: Sequence[str], machine: str) -> None:
@@ -357,12 +384,20 @@ def wait_for_login(arguments: Sequence[str], machine: str) -> None:
 
     Raises: interface.ProvisionError after SSH_TIMEOUT, with ssh's error message.
     """
-    program = shutil.which("ssh")
-    if program is None:
+    ssh_path = shutil.which("ssh")
+    if ssh_path is None:
         raise interface.ProvisionError(
             "ssh is not installed on this computer", hint="install the package openssh-client"
         )
-    command = [program, "-o", "BatchMode=yes", "-o", "ConnectTimeout=10", *arguments, CLOUD_INIT_WAIT_COMMAND]
+    command = [
+        ssh_path,
+        "-o",
+        "BatchMode=yes",
+        "-o",
+        "ConnectTimeout=10",
+        *arguments,
+        CLOUD_INIT_WAIT_COMMAND,
+    ]
     deadline = time.monotonic() + SSH_TIMEOUT
     last_error = ""
     while time.monotonic() < deadline:

@@ -99,14 +99,14 @@ class Driver:
         self._capabilities = None
 
     async def _call(self, method: str, request: Message, response_type: type[_ResponseT]) -> _ResponseT:
-        path, started, code = f"/csi.v1.Node/{method}", time.perf_counter(), Code.OK
+        path, start_time, code = f"/csi.v1.Node/{method}", time.perf_counter(), Code.OK
         try:
             return await _unary_call(self._channel, path, request, response_type, TIMEOUT)
         except DriverError as error:
             code = error.code
             raise
         finally:
-            _OPERATIONS.labels(self.name, path, code.name).observe(time.perf_counter() - started)
+            _OPERATIONS.labels(self.name, path, code.name).observe(time.perf_counter() - start_time)
 
     async def can(self, capability: csi.NodeServiceCapability.RPC.Type) -> bool:
         if self._capabilities is None:

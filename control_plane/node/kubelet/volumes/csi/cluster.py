@@ -68,8 +68,10 @@ class Cluster:
         while self.cached_driver_policy(driver).attach_required:
             self._informer_changed_event.clear()
             status = (self._node_informer.lister.get(self._node_name) or {}).get("status") or {}
-            attached = {attached_volume["name"] for attached_volume in status.get("volumesAttached") or ()}
-            if name in attached and name in (status.get("volumesInUse") or ()):
+            attached_volumes = {
+                attached_volume["name"] for attached_volume in status.get("volumesAttached") or ()
+            }
+            if name in attached_volumes and name in (status.get("volumesInUse") or ()):
                 return True
             await self._informer_changed_event.wait()
         return False

@@ -68,8 +68,8 @@ def needs_node_expansion(claim: meta.Object, volume: meta.Object, expanded_size:
         return resize_status(claim) in _NODE_RESIZE_STATES
     is_rwx = "ReadWriteMany" in (claim["spec"].get("accessModes") or ())
     is_rwx = is_rwx and _NO_NODE_EXPANSION_ANNOTATION not in meta.annotations_of(claim)
-    unmarked = not (claim.get("status") or {}).get("allocatedResources")
-    return (is_rwx or unmarked) and quantity.compare(size, expanded_size) > 0
+    has_no_allocation = not (claim.get("status") or {}).get("allocatedResources")
+    return (is_rwx or has_no_allocation) and quantity.compare(size, expanded_size) > 0
 
 
 def status_with_resize_state(
@@ -87,9 +87,9 @@ def status_with_resize_state(
         status["allocatedResourceStatuses"] = states
     if condition is not None or not state:
         other_conditions = [
-            existing
-            for existing in status.get("conditions") or ()
-            if existing["type"] not in _RESIZE_CONDITION_TYPES
+            existing_condition
+            for existing_condition in status.get("conditions") or ()
+            if existing_condition["type"] not in _RESIZE_CONDITION_TYPES
         ]
         status["conditions"] = [*other_conditions, *([condition] if condition else [])]
     return status
@@ -136,9 +136,11 @@ class Expander:
                 )
                 if needs_node_expansion(claim, volume, self._expanded_sizes_by_path[target.path]):
                     # The PV was read earlier, and may not show the size that the PVC is now waiting for.
-                    allocated = ((claim.get("status") or {}).get("allocatedResources") or {}).get("storage")
-                    if resize_status(claim) and allocated and quantity.compare(allocated, size) > 0:
-                        size = allocated
+                    allocated_size = ((claim.get("status") or {}).get("allocatedResources") or {}).get(
+                        "storage"
+                    )
+                    if resize_status(claim) and allocated_size and quantity.compare(allocated_size, size) > 0:
+                        size = allocated_size
                     await self._expand_and_update_status(pod, claim, target, size)
             except (errors.StatusError, rest.Unavailable) as error:
                 # The volume can be used as it is; the next sync tries again.
@@ -153,7 +155,7 @@ class Expander:
                 claim, status_with_resize_state(claim, "NodeResizeInProgress")
             )
         try:
-            expanded = await target.grow(size)
+            was_expanded = await target.grow(size)
         except (client.DriverError, VolumeError) as error:
             text = f'NodeExpandVolume.NodeExpandVolume failed for volume "{target.name}" : {error}'
             self._record_event(
@@ -162,7 +164,7 @@ class Expander:
             if isinstance(error, client.DriverError) and error.is_final:
                 await self._record_expansion_failure(claim, target, size, error)
             return
-        if expanded:
+        if was_expanded:
             text = f'MountVolume.NodeExpandVolume succeeded for volume "{target.name}" {self._node_name}'
             self._record_pod_and_pvc_event(pod, claim, "Normal", "FileSystemResizeSuccessful", text)
         capacity = (claim.get("status") or {}).get("capacity") or {}
@@ -172,10 +174,12 @@ class Expander:
         self._expanded_sizes_by_path[target.path] = size
 
     def _record_pod_and_pvc_event(
-        self, pod: v1.Pod, claim: meta.Object, kind: str, reason: str, text: str
+        self, pod: v1.Pod, claim: meta.Object, event_type: str, reason: str, text: str
     ) -> None:
-        self._record_event({"apiVersion": "v1", "kind": "Pod", **pod}, kind, reason, text)
-        self._record_event({"apiVersion": "v1", "kind": "PersistentVolumeClaim", **claim}, kind, reason, text)
+        self._record_event({"apiVersion": "v1", "kind": "Pod", **pod}, event_type, reason, text)
+        self._record_event(
+            {"apiVersion": "v1", "kind": "PersistentVolumeClaim", **claim}, event_type, reason, text
+        )
 
     async def _record_expansion_failure(
         self, claim: meta.Object, target: Target, size: str, error: client.DriverError
@@ -188,10 +192,16 @@ class Expander:
         if error.code is Code.FAILED_PRECONDITION:
             self._not_in_use_paths.add(target.path)
         requested_size = _storage_quantity((claim["spec"].get("resources") or {}).get("requests"))
-        another = target.path in self._failed_volume_paths and quantity.compare(requested_size, size) != 0
+        failed_at_other_size = (
+            target.path in self._failed_volume_paths and quantity.compare(requested_size, size) != 0
+        )
         self._failed_volume_paths.add(target.path)
         if resize_status(claim):
-            state = "NodeResizeInfeasible" if error.is_infeasible or another else "NodeResizeInProgress"
+            state = (
+                "NodeResizeInfeasible"
+                if error.is_infeasible or failed_at_other_size
+                else "NodeResizeInProgress"
+            )
             await self._update_pvc_status(
                 claim, status_with_resize_state(claim, state, self._resize_error_condition(error))
             )

@@ -102,8 +102,8 @@ class Layout:
             block=source.block,
         )
 
-    def _pod_plugin_directory(self, uid: str, kind: str) -> str:
-        return os.path.join(self._kubelet_root_dir, "pods", uid, kind, _ESCAPED_PLUGIN_NAME)
+    def _pod_plugin_directory(self, uid: str, subdirectory: str) -> str:
+        return os.path.join(self._kubelet_root_dir, "pods", uid, subdirectory, _ESCAPED_PLUGIN_NAME)
 
     def write_state_file(self, place: VolumeLocation) -> None:
         """Writes the state file and creates the parent directories of the driver's path."""

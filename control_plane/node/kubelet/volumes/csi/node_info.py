@@ -25,10 +25,10 @@ def build_node_driver_patch(node: v1.Node, driver: str, info: csi.NodeGetInfoRes
     Raises: RegistrationFailed if a topology label already has a different value.
     """
     ids = json.loads(meta.annotations_of(node).get(_NODE_ID_ANNOTATION) or "{}")
-    desired = {name: value for name, value in ids.items() if name != driver}
+    desired_ids = {name: value for name, value in ids.items() if name != driver}
     labels: dict[str, str] = {}
     if info is not None:
-        desired[driver] = info.node_id
+        desired_ids[driver] = info.node_id
         current_labels = meta.labels_of(node)
         for key, value in info.accessible_topology.segments.items():
             if current_labels.get(key, value) != value:
@@ -39,8 +39,8 @@ def build_node_driver_patch(node: v1.Node, driver: str, info: csi.NodeGetInfoRes
             if key not in current_labels:
                 labels[key] = value
     patch: meta.Object = {}
-    if desired != ids:
-        text = json.dumps(desired, separators=(",", ":"), sort_keys=True) if desired else None
+    if desired_ids != ids:
+        text = json.dumps(desired_ids, separators=(",", ":"), sort_keys=True) if desired_ids else None
         patch["annotations"] = {_NODE_ID_ANNOTATION: text}
     if labels:
         patch["labels"] = labels
@@ -91,12 +91,12 @@ class NodeInfo:
             if patch:
                 await self._client.patch(resources.NODES, self._node_name, patch)
             for attempt in range(_TRIES):
-                existing = await self._get_or_create_csi_node(node)
-                desired = with_driver_entry(existing, driver, info)
-                if meta.is_equivalent(desired, existing):
+                existing_csi_node = await self._get_or_create_csi_node(node)
+                desired_csi_node = with_driver_entry(existing_csi_node, driver, info)
+                if meta.is_equivalent(desired_csi_node, existing_csi_node):
                     return
                 try:
-                    await self._client.update(resources.CSI_NODES, desired)
+                    await self._client.update(resources.CSI_NODES, desired_csi_node)
                     return
                 except errors.StatusError as error:
                     if not errors.is_conflict(error) or attempt == _TRIES - 1:
@@ -110,10 +110,14 @@ class NodeInfo:
     async def _get_or_create_csi_node(self, node: v1.Node) -> meta.Object:
         """Returns the CSINode, recreating one that belonged to an earlier Node of the same name."""
         try:
-            existing = await self._client.get(resources.CSI_NODES, self._node_name)
-            if any(owner.get("uid") == meta.uid_of(node) for owner in meta.owner_references(existing)):
-                return existing
-            await self._client.delete(resources.CSI_NODES, self._node_name, uid=meta.uid_of(existing))
+            existing_csi_node = await self._client.get(resources.CSI_NODES, self._node_name)
+            if any(
+                owner.get("uid") == meta.uid_of(node) for owner in meta.owner_references(existing_csi_node)
+            ):
+                return existing_csi_node
+            await self._client.delete(
+                resources.CSI_NODES, self._node_name, uid=meta.uid_of(existing_csi_node)
+            )
         except errors.StatusError as error:
             if not errors.is_not_found(error):
                 raise

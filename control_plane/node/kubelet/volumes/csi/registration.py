@@ -132,18 +132,19 @@ class Drivers:
 
     async def scan_sockets(self) -> None:
         """Scans the directory, and registers or deregisters plugins."""
-        current = _find_sockets(self._plugins_registry_dir)
-        for path, tracked in sorted(self._sockets.items(), key=lambda item: item[1].order):
-            if current.get(path) != tracked.made:
+        current_sockets = _find_sockets(self._plugins_registry_dir)
+        for path, tracked_socket in sorted(self._sockets.items(), key=lambda item: item[1].order):
+            if current_sockets.get(path) != tracked_socket.made:
                 del self._sockets[path]
                 # A restarted registrar recreates its socket, which is not a deregistration.
-                if tracked.driver and path not in current:
+                if tracked_socket.driver and path not in current_sockets:
                     await self._run_logging_errors(
-                        self._deregister_socket(tracked), f"cannot deregister {tracked.driver}"
+                        self._deregister_socket(tracked_socket), f"cannot deregister {tracked_socket.driver}"
                     )
         now = self._clock.monotonic()
         entries = [
-            (path, self._sockets.setdefault(path, _Socket(identity))) for path, identity in current.items()
+            (path, self._sockets.setdefault(path, _Socket(identity)))
+            for path, identity in current_sockets.items()
         ]
         to_register = [(path, entry) for path, entry in entries if not entry.driver and entry.next_try <= now]
         await asyncio.gather(*(self._try_register_plugin(path, entry) for path, entry in to_register))
@@ -193,41 +194,41 @@ class Drivers:
             raise RegistrationFailed(
                 f"none of the CSI versions reported by this driver are supported: [{versions}]"
             )
-        endpoint, previous = info.endpoint or path, self._drivers.get(info.name)
+        endpoint, previous_driver = info.endpoint or path, self._drivers.get(info.name)
         driver = (
-            previous
-            if previous is not None and previous.socket_path == endpoint
+            previous_driver
+            if previous_driver is not None and previous_driver.socket_path == endpoint
             else client.Driver(info.name, endpoint)
         )
         driver.clear_capability_cache()
         try:
             await self._driver_publisher.install(info.name, await driver.get_info())
         except BaseException:
-            if driver is not previous:
+            if driver is not previous_driver:
                 await driver.close()
             raise
         self._drivers[info.name] = driver
         self._last_refresh[info.name] = self._clock.monotonic()
         log.info("registered the CSI driver %s at %s", info.name, endpoint)
-        if previous is not None and driver is not previous:
-            await previous.close()
+        if previous_driver is not None and driver is not previous_driver:
+            await previous_driver.close()
 
-    async def _deregister_socket(self, removed: _Socket) -> None:
-        name = removed.driver
+    async def _deregister_socket(self, removed_socket: _Socket) -> None:
+        name = removed_socket.driver
         instances = [
             socket
             for socket in self._sockets.values()
-            if (socket.driver, socket.kind) == (name, removed.kind)
+            if (socket.driver, socket.kind) == (name, removed_socket.kind)
         ]
-        if any(instance.endpoint == removed.endpoint for instance in instances):
+        if any(instance.endpoint == removed_socket.endpoint for instance in instances):
             return
-        was_newest = all(instance.order < removed.order for instance in instances)
+        was_newest = all(instance.order < removed_socket.order for instance in instances)
         if was_newest:
             # A rolling update has failed: the instances that it was to replace register again.
             for instance in instances:
                 instance.driver = ""
-        if removed.kind in self._plugin_handlers:
-            await self._plugin_handlers[removed.kind].forget(name, removed.endpoint)
+        if removed_socket.kind in self._plugin_handlers:
+            await self._plugin_handlers[removed_socket.kind].forget(name, removed_socket.endpoint)
             return
         if not was_newest:
             return
@@ -240,9 +241,9 @@ class Drivers:
     async def _refresh_driver_info(self, name: str, driver: client.Driver) -> None:
         await self._driver_publisher.install(name, await driver.get_info())
 
-    async def _run_logging_errors(self, work: Awaitable[None], description: str) -> None:
+    async def _run_logging_errors(self, operation: Awaitable[None], description: str) -> None:
         try:
-            await work
+            await operation
         except (client.DriverError, errors.StatusError, rest.Unavailable, RegistrationFailed) as error:
             log.warning("%s: %s", description, error)
 
@@ -250,9 +251,9 @@ class Drivers:
 def _find_sockets(directory: str) -> dict[str, tuple[int, int]]:
     """Returns all sockets by path, each with an identity that changes when it is recreated."""
     by_path: dict[str, tuple[int, int]] = {}
-    for base, _, names in os.walk(directory):
+    for base_dir, _, names in os.walk(directory):
         for name in names:
-            path = os.path.join(base, name)
+            path = os.path.join(base_dir, name)
             try:
                 file_stat = os.lstat(path)
             except FileNotFoundError:

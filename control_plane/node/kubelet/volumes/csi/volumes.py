@@ -145,10 +145,10 @@ class CsiVolumes:
 
         Raises: VolumeError if it is not registered.
         """
-        registered = await self._driver_registry.get(name)
-        if registered is None:
+        registered_driver = await self._driver_registry.get(name)
+        if registered_driver is None:
             raise VolumeError(f"driver name {name} not found in the list of registered CSI drivers")
-        return registered
+        return registered_driver
 
     # ---- mounting
     async def mount(self, pod: v1.Pod, source: sources.Source, labels: Sequence[str] = ()) -> Mount:
@@ -159,9 +159,9 @@ class CsiVolumes:
         rules = await self._cluster_client.policy(source.driver)
         sources.check_lifecycle_mode(source, rules)
         target = self._layout.publish_location(source, meta.uid_of(pod))
-        existing = self._mounts.get(target.path)
-        if existing is not None and not rules.republish:
-            return existing
+        existing_mount = self._mounts.get(target.path)
+        if existing_mount is not None and not rules.republish:
+            return existing_mount
         volume = self._volume_state(source)
         if meta.uid_of(pod) not in volume.pod_uids:
             self._resolve_selinux_label(volume, source, labels if rules.selinux_mount else ())
@@ -171,7 +171,7 @@ class CsiVolumes:
         if source.lifecycle == sources.PERSISTENT and rules.attach_required:
             try:
                 async with asyncio.timeout(ATTACH_SECONDS):
-                    attached = await self._cluster_client.wait_for_attach(
+                    was_attached = await self._cluster_client.wait_for_attach(
                         source.unique_volume_name, source.driver
                     )
             except TimeoutError as error:
@@ -179,41 +179,41 @@ class CsiVolumes:
                     self._driver_registry.refresh_soon(source.driver)
                     raise AttachLimitExceeded("timed out waiting for the condition") from error
                 raise AttachTimeout("timed out waiting for the condition") from error
-            context = await self._cluster_client.publish_context(source) if attached else {}
+            context = await self._cluster_client.publish_context(source) if was_attached else {}
         driver = await self.require_driver(source.driver)
         group = (pod_util.spec_of(pod).get("securityContext") or {}).get("fsGroup")
-        delegated = (
+        delegated_group = (
             group if group is not None and await driver.can(NodeCapability.VOLUME_MOUNT_GROUP) else None
         )
         capability = sources.volume_capability(
             source,
             exact_modes=await driver.can(NodeCapability.SINGLE_NODE_MULTI_WRITER),
-            group=delegated,
+            group=delegated_group,
             label=volume.selinux_label,
         )
         async with volume.lock:
-            staging = ""
+            staging_path = ""
             if source.lifecycle == sources.PERSISTENT:
-                staging = await self._stage_volume(driver, source, volume, capability, context)
+                staging_path = await self._stage_volume(driver, source, volume, capability, context)
             request = csi.NodePublishVolumeRequest(
                 volume_id=source.handle,
                 publish_context=context,
-                staging_target_path=staging,
+                staging_target_path=staging_path,
                 target_path=target.path,
                 volume_capability=capability,
                 readonly=source.read_only,
             )
             await self._populate_request(request, pod, source, rules)
-            if existing is not None or target.path in self._reconstructed_paths:
+            if existing_mount is not None or target.path in self._reconstructed_paths:
                 await self._publish_volume(driver, request, target, is_republish=True)
             else:
                 await _run_to_completion(self._publish_volume(driver, request, target, is_republish=False))
-            if existing is not None:
-                return existing
-            if group is not None and delegated is None and sources.should_apply_fs_group(source, rules):
+            if existing_mount is not None:
+                return existing_mount
+            if group is not None and delegated_group is None and sources.should_apply_fs_group(source, rules):
                 await fs_group.apply_pod_fs_group(pod, target.path, int(group), self._record_event)
             path = self._layout.link_device(target) if target.block else target.path
-            new_mount = self._mounts[target.path] = Mount(source, target, path, staging)
+            new_mount = self._mounts[target.path] = Mount(source, target, path, staging_path)
         return new_mount
 
     def _resolve_selinux_label(self, volume: _Volume, source: sources.Source, labels: Sequence[str]) -> None:
@@ -329,13 +329,13 @@ class CsiVolumes:
         driver = await self.require_driver(mount.source.driver)
         if not await driver.can(NodeCapability.EXPAND_VOLUME):
             return False
-        exact = await driver.can(NodeCapability.SINGLE_NODE_MULTI_WRITER)
+        has_multi_writer = await driver.can(NodeCapability.SINGLE_NODE_MULTI_WRITER)
         request = csi.NodeExpandVolumeRequest(
             volume_id=mount.source.handle,
             volume_path=mount.place.path,
             staging_target_path=mount.staging,
             capacity_range=csi.CapacityRange(required_bytes=quantity.value(size)),
-            volume_capability=sources.volume_capability(mount.source, exact_modes=exact),
+            volume_capability=sources.volume_capability(mount.source, exact_modes=has_multi_writer),
             secrets=await self._cluster_client.secret(mount.source.expand_secret),
         )
         await driver.expand(request)

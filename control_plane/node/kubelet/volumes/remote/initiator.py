@@ -119,8 +119,8 @@ class Initiator:
             raise VolumeError(f"failed to get any path for iscsi disk, last err seen:\n{detail}")
         # Wait for multipathd only if there are several portals.
         for _ in range(_DEVICE_SECONDS if len(disk.portals) > 1 else 1):
-            if joined := self._find_multipath_device(devices):
-                return joined
+            if multipath_device := self._find_multipath_device(devices):
+                return multipath_device
             if len(devices) > 1:
                 await asyncio.sleep(self._poll_interval_seconds)
         return devices[0]
@@ -131,22 +131,22 @@ class Initiator:
         Raises: CommandError.
         """
         devices = self._find_devices(disk)
-        if joined := self._find_multipath_device(devices):
-            await self._run_logging_errors("multipath", "-f", joined)
+        if multipath_device := self._find_multipath_device(devices):
+            await self._run_logging_errors("multipath", "-f", multipath_device)
         for device in devices:
             self._write_sysfs(f"sys/block/{os.path.basename(os.path.realpath(device))}/device/delete", "1")
-        for portal, face in sessions.items():
-            await self._run_iscsiadm_node(disk.iqn, portal, face, "--logout", allowed=_NO_SESSIONS_EXIT_CODE)
+        for portal, iface in sessions.items():
+            await self._run_iscsiadm_node(disk.iqn, portal, iface, "--logout", allowed=_NO_SESSIONS_EXIT_CODE)
             await self._run_iscsiadm_node(
-                disk.iqn, portal, face, "-o", "delete", allowed=_NO_SESSIONS_EXIT_CODE
+                disk.iqn, portal, iface, "-o", "delete", allowed=_NO_SESSIONS_EXIT_CODE
             )
-        for face in {face for face in sessions.values() if face.startswith(_IFACE_PREFIX)}:
-            await self._run_logging_errors("iscsiadm", "-m", "iface", "-I", face, "-o", "delete")
+        for iface in {iface for iface in sessions.values() if iface.startswith(_IFACE_PREFIX)}:
+            await self._run_logging_errors("iscsiadm", "-m", "iface", "-I", iface, "-o", "delete")
 
     # ---- sessions
 
     async def _run_iscsiadm_node(
-        self, iqn: str, portal: str, face: str, *arguments: str, allowed: int = 0
+        self, iqn: str, portal: str, iface: str, *arguments: str, allowed: int = 0
     ) -> None:
         """Runs ``iscsiadm -m node``.
 
@@ -154,7 +154,7 @@ class Initiator:
         """
         try:
             await self._run_command(
-                *("iscsiadm", "-m", "node", "-p", portal, "-T", iqn, "-I", face),
+                *("iscsiadm", "-m", "node", "-p", portal, "-T", iqn, "-I", iface),
                 *arguments,
                 timeout=_LOGIN_SECONDS,
             )
@@ -180,10 +180,10 @@ class Initiator:
         settings = {row[0]: row[1].strip() for row in rows if len(row) == 2 and "<empty>" not in row[1]}
         settings.pop("iface.iscsi_ifacename", None)
         settings["iface.initiatorname"] = disk.initiator
-        face = ("iscsiadm", "-m", "iface", "-I", disk.session_iface)
-        await self._run_logging_errors(*face, "-o", "new")
+        iface_command = ("iscsiadm", "-m", "iface", "-I", disk.session_iface)
+        await self._run_logging_errors(*iface_command, "-o", "new")
         for name, value in settings.items():
-            await self._run_command(*face, "-o", "update", "-n", name, "-v", value)
+            await self._run_command(*iface_command, "-o", "update", "-n", name, "-v", value)
 
     async def _log_in(self, disk: Disk, portal: str, chap_settings: ChapSettings) -> None:
         """Discovers the target through a portal and logs in.
@@ -281,11 +281,11 @@ class Initiator:
         """Returns the multipath device built from these devices, if any."""
         for device in devices:
             name = os.path.basename(os.path.realpath(device))
-            for slave in glob.glob(os.path.join(self._root, f"sys/block/dm-*/slaves/{name}")):
-                joined = os.path.dirname(os.path.dirname(slave))
-                with open(os.path.join(joined, "dm/uuid"), encoding="utf-8") as stream:
+            for slave_path in glob.glob(os.path.join(self._root, f"sys/block/dm-*/slaves/{name}")):
+                multipath_device = os.path.dirname(os.path.dirname(slave_path))
+                with open(os.path.join(multipath_device, "dm/uuid"), encoding="utf-8") as stream:
                     if stream.read().startswith("mpath-"):
-                        return os.path.join(self._root, "dev", os.path.basename(joined))
+                        return os.path.join(self._root, "dev", os.path.basename(multipath_device))
         return ""
 
     def _write_sysfs(self, path: str, text: str) -> None:

@@ -118,48 +118,56 @@ class IscsiVolumes:
         for _, state in self._readable_disk_states():
             if state.disk.iqn == disk.iqn:
                 new_sessions = state.ours | new_sessions
-        label = self._resolve_selinux_label(directory, f"{uid}~{name}", name, settings)
+        selinux_label = self._resolve_selinux_label(directory, f"{uid}~{name}", name, settings)
         os.makedirs(os.path.join(directory, "pods"), mode=0o700, exist_ok=True)
-        _write_disk_state(directory, DiskState(disk=disk, ours=new_sessions, label=label), f"{uid}~{name}")
+        _write_disk_state(
+            directory, DiskState(disk=disk, ours=new_sessions, label=selinux_label), f"{uid}~{name}"
+        )
         device = await self._iscsi_initiator.attach(disk, await get_chap(), active_portals)
         if settings.device:
             return os.path.realpath(device)
-        staged, target = self._staging_path(directory, disk), self._pod_mount_path(uid, name)
-        for path in (staged, target):
+        staged_path, target = self._staging_path(directory, disk), self._pod_mount_path(uid, name)
+        for path in (staged_path, target):
             os.makedirs(path, mode=0o750, exist_ok=True)
-        if staged not in mounts.mount_points_below(staged):
-            options = [*settings.options, *([f'context="{label}"'] if label else [])]
+        if staged_path not in mounts.mount_points_below(staged_path):
+            options = [*settings.options, *([f'context="{selinux_label}"'] if selinux_label else [])]
             await file_systems.mount_device(
-                device, staged, settings.kind, options, self._run_command, read_only=False
+                device, staged_path, settings.kind, options, self._run_command, read_only=False
             )
         if target not in mounts.mount_points_below(target):
             # The bind mount comes last, so that the files are not walked again after a kubelet restart.
             if settings.group is not None and not settings.read_only:
-                careful = settings.group_on_root_mismatch
+                on_root_mismatch = settings.group_on_root_mismatch
                 await asyncio.to_thread(
-                    fs_group.apply_fs_group, staged, settings.group, on_root_mismatch=careful
+                    fs_group.apply_fs_group, staged_path, settings.group, on_root_mismatch=on_root_mismatch
                 )
-            await file_systems.bind_mount(staged, target, (), self._run_command, read_only=settings.read_only)
+            await file_systems.bind_mount(
+                staged_path, target, (), self._run_command, read_only=settings.read_only
+            )
         return target
 
     def _staging_path(self, directory: str, disk: initiator.Disk) -> str:
         """Returns where the disk's filesystem is mounted. One that upstream's kubelet mounted stays there."""
         upstream = f"{glob.escape(self._plugin_dir)}/iface-*/*-{glob.escape(disk.iqn)}-lun-{disk.lun}"
-        mounted = fnmatch.filter(mounts.mount_points_below(self._plugin_dir), upstream)
-        return mounted[0] if mounted else os.path.join(directory, "mount")
+        mounted_paths = fnmatch.filter(mounts.mount_points_below(self._plugin_dir), upstream)
+        return mounted_paths[0] if mounted_paths else os.path.join(directory, "mount")
 
     def _resolve_selinux_label(self, directory: str, user: str, name: str, settings: MountSettings) -> str:
         """Returns the SELinux label for the disk's shared mount.
 
         Raises: VolumeError.
         """
-        existing = dict(self._readable_disk_states()).get(directory) if settings.labels is not None else None
-        if not settings.labels and not (existing and existing.label):
+        existing_state = (
+            dict(self._readable_disk_states()).get(directory) if settings.labels is not None else None
+        )
+        if not settings.labels and not (existing_state and existing_state.label):
             return ""
         from control_plane.node.kubelet.volumes import selinux
 
-        is_shared = existing is not None and bool({*os.listdir(os.path.join(directory, "pods"))} - {user})
-        current_label = existing.label if existing is not None and is_shared else None
+        is_shared = existing_state is not None and bool(
+            {*os.listdir(os.path.join(directory, "pods"))} - {user}
+        )
+        current_label = existing_state.label if existing_state is not None and is_shared else None
         return selinux.mount_label(
             settings.labels or (), current_label, volume=name, plugin=_PLUGIN, modes=settings.modes
         )
@@ -169,8 +177,8 @@ class IscsiVolumes:
 
         Raises: VolumeError or OSError if one stays mounted.
         """
-        for directory, damaged in self._read_disk_states().items():
-            if damaged is None:
+        for directory, disk_state in self._read_disk_states().items():
+            if disk_state is None:
                 _release_damaged_disk(directory, uid)
         for directory, state in self._readable_disk_states():
             pods = os.path.join(directory, "pods")
@@ -192,16 +200,16 @@ class IscsiVolumes:
 
         Raises: VolumeError.
         """
-        staged = os.path.join(directory, "mount")
-        await host.unmount(staged, self._run_command)
+        staged_path = os.path.join(directory, "mount")
+        await host.unmount(staged_path, self._run_command)
         states = self._read_disk_states()
         state = states.pop(directory)
         if state is None:
             raise VolumeError(f"{directory}/disk.json is damaged")
-        if (inherited := self._staging_path(directory, state.disk)) != staged:
-            await host.unmount(inherited, self._run_command)
-            pathlib.Path(inherited, "iscsi.json").unlink(missing_ok=True)
-            os.rmdir(inherited)
+        if (inherited_path := self._staging_path(directory, state.disk)) != staged_path:
+            await host.unmount(inherited_path, self._run_command)
+            pathlib.Path(inherited_path, "iscsi.json").unlink(missing_ok=True)
+            os.rmdir(inherited_path)
         # A damaged file may be about the same target.
         is_shared = any(
             other_state is None or other_state.disk.iqn == state.disk.iqn for other_state in states.values()
@@ -238,12 +246,14 @@ def _write_disk_state(directory: str, state: DiskState, user: str) -> None:
 
 def _release_damaged_disk(directory: str, uid: str) -> None:
     """Drops a pod's use of a disk whose target is unknown. Raises VolumeError while the disk is mounted."""
-    pods, staged = os.path.join(directory, "pods"), os.path.join(directory, "mount")
+    pods, staged_path = os.path.join(directory, "pods"), os.path.join(directory, "mount")
     users = os.listdir(pods)
     pod_entries = [user for user in users if user.startswith(f"{uid}~")]
     if pod_entries and pod_entries == users:
-        if mounts.mount_points_below(staged):
-            raise VolumeError(f"{directory}/disk.json is damaged: unmount {staged} and log out of its target")
+        if mounts.mount_points_below(staged_path):
+            raise VolumeError(
+                f"{directory}/disk.json is damaged: unmount {staged_path} and log out of its target"
+            )
         _remove_disk_directory(directory)
         return
     for user in pod_entries:

@@ -48,14 +48,16 @@ class ActionModule(RemoteAction):
         finally:
             self._remove_tmp_path(directory)
 
-    def _download_file(self, remote_path: str, file: Path, saved: dict[str, Any]) -> None:
+    def _download_file(self, remote_path: str, file: Path, saved_file: dict[str, Any]) -> None:
         """Download the file. It gets its name once its checksum matches, and only its owner can read it."""
-        partial = file.with_name(f".{file.name}.partial")
-        os.close(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600))
+        partial_path = file.with_name(f".{file.name}.partial")
+        os.close(os.open(partial_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600))
         try:
-            self._connection.fetch_file(remote_path, str(partial))
-            if not downloads.trim(partial, bytes.fromhex(saved["head"]), saved["size"], saved["sha256"]):
+            self._connection.fetch_file(remote_path, str(partial_path))
+            if not downloads.trim(
+                partial_path, bytes.fromhex(saved_file["head"]), saved_file["size"], saved_file["sha256"]
+            ):
                 raise AnsibleActionFail("the datastore's file was damaged during the download")
-            partial.replace(file)
+            partial_path.replace(file)
         finally:
-            partial.unlink(missing_ok=True)
+            partial_path.unlink(missing_ok=True)

@@ -41,24 +41,24 @@ class ActionModule(RolloutAction):
 
     def act(self, arguments: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
         self._source_digests: dict[str, str] = {}
-        entries = [single for entry in arguments["files"] for single in spread(entry)]
+        entries = [single_entry for entry in arguments["files"] for single_entry in spread(entry)]
         files = [self._resolve_entry(entry, variables) for entry in entries]
         result = self.remote(arguments | {"files": files}, variables)
-        before = result.pop("before", {})
-        return result | {"diff": self._build_diff(files, before, result)}
+        old_contents = result.pop("before", {})
+        return result | {"diff": self._build_diff(files, old_contents, result)}
 
     def _resolve_entry(self, entry: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
-        unknown = set(entry) - KEYS
+        unknown_keys = set(entry) - KEYS
         sources = [key for key in SOURCES if key in entry]
-        if unknown or len(sources) != 1 or "dest" not in entry:
+        if unknown_keys or len(sources) != 1 or "dest" not in entry:
             raise AnsibleActionFail(
                 f"a file needs dest and one of {', '.join(SOURCES)} (keys: {sorted(KEYS)}); "
                 f"found {sorted(entry)}"
             )
-        kind = sources[0]
-        if kind == "content":
+        source_key = sources[0]
+        if source_key == "content":
             content = str(entry["content"]).encode()
-        elif kind == "copy":
+        elif source_key == "copy":
             content = self._read_source_file(self._find_source_file("files", entry["copy"]))
         else:
             content = self._render_template(entry, variables)
@@ -96,21 +96,21 @@ class ActionModule(RolloutAction):
 
     def _render_template(self, entry: dict[str, Any], variables: dict[str, Any]) -> bytes:
         source = self._find_source_file("templates", entry["template"])
-        search = [os.path.dirname(source), *variables.get("ansible_search_path", [])]
+        search_path = [os.path.dirname(source), *variables.get("ansible_search_path", [])]
         templar = self._templar.copy_with_new_env(
             searchpath=[
-                directory for path in search for directory in (os.path.join(path, "templates"), path)
+                directory for path in search_path for directory in (os.path.join(path, "templates"), path)
             ],
             available_variables=variables | (entry.get("vars") or {}),
         )
         text = trust_as_template(self._loader.get_text_file_contents(source))
-        rendered = templar.template(
+        rendered_text = templar.template(
             text, escape_backslashes=False, overrides={"trim_blocks": True, "lstrip_blocks": True}
         )
-        return str(rendered or "").encode()
+        return str(rendered_text or "").encode()
 
     def _build_diff(
-        self, files: list[dict[str, Any]], before: dict[str, str], result: dict[str, Any]
+        self, files: list[dict[str, Any]], old_contents: dict[str, str], result: dict[str, Any]
     ) -> list[dict[str, str]]:
         """Return Ansible's diff entries; a secret file's content never gets into one."""
         if not self._task.diff:
@@ -129,9 +129,14 @@ class ActionModule(RolloutAction):
                     }
                 )
                 continue
-            after = base64.b64decode(file["content"]).decode(errors="replace")
+            new_text = base64.b64decode(file["content"]).decode(errors="replace")
             diffs.append(
-                {"before_header": dest, "after_header": dest, "before": before.get(dest, ""), "after": after}
+                {
+                    "before_header": dest,
+                    "after_header": dest,
+                    "before": old_contents.get(dest, ""),
+                    "after": new_text,
+                }
             )
         attribute_text = "".join(f"{line}\n" for line in result.get("attributes", []))
         if attribute_text:

@@ -33,21 +33,21 @@ class ActionModule(RemoteAction):
 
     def act(self, arguments: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
         archives = {image["name"]: image["tar"] for image in arguments["images"]}
-        desired: list[dict[str, Any]] = [
+        desired_images: list[dict[str, Any]] = [
             {"name": name, "digests": digests(path)} for name, path in archives.items()
         ]
-        result = self.remote({"images": desired}, variables)
-        missing = result.get("imported", [])
-        if not missing or self._task.check_mode:
+        result = self.remote({"images": desired_images}, variables)
+        missing_images = result.get("imported", [])
+        if not missing_images or self._task.check_mode:
             return result
         directory = self._make_tmp_path()
         try:
-            for image in desired:
-                if image["name"] in missing:
+            for image in desired_images:
+                if image["name"] in missing_images:
                     image["tar"] = self._connection._shell.join_path(
                         directory, os.path.basename(archives[image["name"]])
                     )
                     self._transfer_file(archives[image["name"]], image["tar"])
-            return self.remote({"images": desired}, variables)
+            return self.remote({"images": desired_images}, variables)
         finally:
             self._remove_tmp_path(directory)

@@ -55,8 +55,8 @@ class Part:
 
 
 def cache_folder() -> Path:
-    base = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
-    return Path(base) / "kubeforge" / "runtime"
+    base_dir = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
+    return Path(base_dir) / "kubeforge" / "runtime"
 
 
 def unpack(wheels: Iterable[Path], checksums: dict[str, str], target: Path) -> None:
@@ -118,11 +118,11 @@ def pack(tree: Path, target: Path) -> None:
         entry.mode = 0o755 if entry.isdir() or entry.mode & 0o100 else 0o644
         return entry
 
-    partial = target.with_name(target.name + ".partial")
-    with tarfile.open(partial, "w:gz", compresslevel=1) as archive:
+    partial_path = target.with_name(target.name + ".partial")
+    with tarfile.open(partial_path, "w:gz", compresslevel=1) as archive:
         for path in sorted(tree.iterdir()):
             archive.add(path, arcname=path.name, filter=normalize_entry)
-    partial.replace(target)
+    partial_path.replace(target)
 
 
 def make(part: Part, checksums: dict[str, str], python: str, venv: str, *, own: bool) -> Path:

@@ -33,7 +33,7 @@ def keep_templates(folder: Path) -> None:
     """Cache compiled templates in `folder`, which only its owner may write to."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     cache = jinja2.FileSystemBytecodeCache(str(folder))
-    compiled: dict[str, Any] = {}
+    compiled_templates: dict[str, Any] = {}
     compile_template = _jinja_bits.AnsibleEnvironment.compile
 
     def compile_template_cached(environment: Any, source: Any, *arguments: Any, **options: Any) -> Any:
@@ -41,15 +41,15 @@ def keep_templates(folder: Path) -> None:
             return compile_template(environment, source, *arguments, **options)
         context = _jinja_bits._TemplateCompileContext.current(optional=True)
         settings = [getattr(environment, name) for name in _jinja_bits._TEMPLATE_OVERRIDE_FIELD_NAMES]
-        escapes = bool(context and context.escape_backslashes)
-        name = f"{ansible.__version__} {jinja2.__version__} {escapes} {settings} {source}"
-        if name not in compiled:
+        escape_backslashes = bool(context and context.escape_backslashes)
+        name = f"{ansible.__version__} {jinja2.__version__} {escape_backslashes} {settings} {source}"
+        if name not in compiled_templates:
             bucket = cache.get_bucket(environment, name, None, source)
             if bucket.code is None:
                 bucket.code = compile_template(environment, source)
                 cache.set_bucket(bucket)
-            compiled[name] = bucket.code
-        return compiled[name]
+            compiled_templates[name] = bucket.code
+        return compiled_templates[name]
 
     _jinja_bits.AnsibleEnvironment.compile = compile_template_cached
 
@@ -67,8 +67,8 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
             list(loader.all())
         connection_loader.get("ssh", class_only=True)
         shell_loader.get("sh", class_only=True)
-        base = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
-        keep_templates(Path(base) / "kubeforge" / "templates")
+        base_dir = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
+        keep_templates(Path(base_dir) / "kubeforge" / "templates")
         # Keep the forks' garbage collector from touching, and so copying, shared memory pages.
         gc.freeze()
         gc.set_threshold(20_000, 20, 100)

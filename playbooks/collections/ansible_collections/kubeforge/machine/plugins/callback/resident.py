@@ -31,9 +31,9 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
 
     def v2_playbook_on_start(self, playbook: Any) -> None:
         # A socket's path may have only 103 bytes on macOS.
-        is_short = len(tempfile.gettempdir().encode()) < 70
+        is_tmp_path_short = len(tempfile.gettempdir().encode()) < 70
         self._temp_directory = tempfile.TemporaryDirectory(
-            prefix="kubeforge-", dir=None if is_short else "/tmp"
+            prefix="kubeforge-", dir=None if is_tmp_path_short else "/tmp"
         )
         path = str(Path(self._temp_directory.name) / "broker")
         with socket.socket(socket.AF_UNIX) as listener:

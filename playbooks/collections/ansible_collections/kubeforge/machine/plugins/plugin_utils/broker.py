@@ -58,9 +58,9 @@ class Machine:
 def serve(client: socket.socket, machines: defaultdict[str, Machine]) -> None:
     """Answer one client."""
     with client, client.makefile("rwb") as file:
-        head, request = file.readline(), file.readline()
+        header_line, request = file.readline(), file.readline()
         if request.endswith(b"\n"):
-            header = json.loads(head)
+            header = json.loads(header_line)
             file.write(machines[header["key"]].ask(header["argv"], request))
 
 

@@ -62,22 +62,22 @@ print("\\n" + MARK + json.dumps(result), flush=True)
 """
 
 
-def _collect_sources(name: str, collected: dict[str, str]) -> None:
-    """Add a program's source to `collected`, after the programs that it imports."""
-    if name not in collected:
+def _collect_sources(name: str, collected_sources: dict[str, str]) -> None:
+    """Add a program's source to `collected_sources`, after the programs that it imports."""
+    if name not in collected_sources:
         source = (PROGRAMS / f"{name}.py").read_text()
         for module, names in IMPORT.findall(source):
-            for imported in [module] if module else re.findall(r"\w+", names):
-                _collect_sources(imported, collected)
-        collected[name] = source
+            for imported_name in [module] if module else re.findall(r"\w+", names):
+                _collect_sources(imported_name, collected_sources)
+        collected_sources[name] = source
 
 
 def sources(programs: tuple[str, ...]) -> dict[str, str]:
     """Return the sources of `programs` and of all they import, in the order in which they are loaded."""
-    collected: dict[str, str] = {}
+    collected_sources: dict[str, str] = {}
     for name in ("failure", *programs):
-        _collect_sources(name, collected)
-    return collected
+        _collect_sources(name, collected_sources)
+    return collected_sources
 
 
 def request(programs: tuple[str, ...], params: dict[str, Any], *, check: bool) -> bytes:

@@ -39,8 +39,8 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
 
     def arguments(self) -> dict[str, Any]:
         """Return the task's arguments, checked against `argument_spec`."""
-        _, checked = self.validate_argument_spec(argument_spec=self.argument_spec)
-        return dict(checked)
+        _, validated_args = self.validate_argument_spec(argument_spec=self.argument_spec)
+        return dict(validated_args)
 
     def act(self, arguments: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
         """Perform the action. By default, pass the arguments to the programs unchanged."""
@@ -51,14 +51,14 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
         data = request(self.programs, params, check=bool(self._task.check_mode))
         python = variables.get("ansible_python_interpreter") or "/usr/bin/python3"
         with resident.preferred(self._connection):
-            completed = self._low_level_execute_command(f'{python} -I -c "{START}"', in_data=data)
-        if (result := answer(completed["stdout"])) is not None:
+            exec_result = self._low_level_execute_command(f'{python} -I -c "{START}"', in_data=data)
+        if (result := answer(exec_result["stdout"])) is not None:
             if variables.get("kubeforge_records") and not self._is_recorded:
                 self._record_call(params, result, variables)
             return result
-        message = (completed["stderr"] or completed["stdout"]).strip()[-800:]
+        message = (exec_result["stderr"] or exec_result["stdout"]).strip()[-800:]
         raise AnsibleActionFail(
-            f"{python} on the machine returned no result (exit code {completed['rc']}): {message}"
+            f"{python} on the machine returned no result (exit code {exec_result['rc']}): {message}"
         )
 
     def recorded(self, params: dict[str, Any]) -> dict[str, Any]:
@@ -69,17 +69,17 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
         self._is_recorded = True
         machine_facts = result.get("ansible_facts", {}).get("kubeforge_machine", {})
         # The roles raise the inotify limits themselves.
-        observed = result.get("versions") or {
+        observed_values = result.get("versions") or {
             key: machine_facts[key] for key in machine_facts if key != "inotify_limits"
         }
         # These two describe this run, and not the machine's desired state.
-        steady = params | {key: None for key in ("rollout", "changed") if key in params}
-        call = {
+        stable_params = params | {key: None for key in ("rollout", "changed") if key in params}
+        task_call = {
             "role": self._task._role.get_name() if self._task._role else "",
             "task": self._task.name,
             "programs": self.programs,
-            "observed": observed,
-            **self.recorded(steady),
+            "observed": observed_values,
+            **self.recorded(stable_params),
         }
         with open(f"{variables['kubeforge_records']}/{variables['inventory_hostname']}", "a") as file:
-            file.write(f"{json.dumps(call, default=str)}\n")
+            file.write(f"{json.dumps(task_call, default=str)}\n")

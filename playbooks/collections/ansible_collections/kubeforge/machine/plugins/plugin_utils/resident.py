@@ -32,8 +32,10 @@ def ask(connection: Any, command: str, request: bytes) -> bytes:
         return b""
     host = connection.get_option("host")
     argv = [
-        os.fsdecode(word)
-        for word in connection._build_command(connection.get_option("ssh_executable"), "ssh", host, command)
+        os.fsdecode(argument)
+        for argument in connection._build_command(
+            connection.get_option("ssh_executable"), "ssh", host, command
+        )
     ]
     # Ansible adds a random marker to each command that uses become.
     key = re.sub(r"BECOME-SUCCESS-\w+", "", "\0".join(argv))
@@ -50,16 +52,16 @@ def ask(connection: Any, command: str, request: bytes) -> bytes:
 @contextmanager
 def preferred(connection: Any) -> Iterator[None]:
     """Try the resident process first for this connection's commands."""
-    ordinary = connection.exec_command
+    original_exec = connection.exec_command
 
     def exec_command(
         cmd: str, in_data: bytes | None = None, sudoable: bool = True
     ) -> tuple[int, bytes, bytes]:
         response = ask(connection, cmd, in_data or b"")
-        return (0, response, b"") if response else ordinary(cmd, in_data=in_data, sudoable=sudoable)
+        return (0, response, b"") if response else original_exec(cmd, in_data=in_data, sudoable=sudoable)
 
     connection.exec_command = exec_command
     try:
         yield
     finally:
-        connection.exec_command = ordinary
+        connection.exec_command = original_exec

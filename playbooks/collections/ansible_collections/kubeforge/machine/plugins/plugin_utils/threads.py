@@ -104,9 +104,9 @@ def fits_a_thread(task: Any) -> bool:
 
 def use() -> None:
     """Enable threaded workers. Call this from the thread that runs the strategies."""
-    fork = strategy.WorkerProcess
-    strategy.WorkerProcess = lambda **worker_args: (Worker if fits_a_thread(worker_args["task"]) else fork)(
-        **worker_args
-    )
+    process_class = strategy.WorkerProcess
+    strategy.WorkerProcess = lambda **worker_args: (
+        Worker if fits_a_thread(worker_args["task"]) else process_class
+    )(**worker_args)
     time.sleep = waiting()(time.sleep)
     _acquire_turn()

@@ -201,9 +201,14 @@ def remove(etcd_data: str) -> None:
         return
     systemd.systemctl("disable", "--now", "kubeforge-firewall")
     adoption_files.restore_rest()
-    our_files = [path for path in releases.files() if path not in releases.UNSIGNED]
-    our_files += ["/etc/kubernetes/pki/adopted", "/etc/kubeforge", releases.ROOT, "/var/lib/kube-apiserver"]
-    for path in our_files:
+    managed_paths = [path for path in releases.files() if path not in releases.UNSIGNED]
+    managed_paths += [
+        "/etc/kubernetes/pki/adopted",
+        "/etc/kubeforge",
+        releases.ROOT,
+        "/var/lib/kube-apiserver",
+    ]
+    for path in managed_paths:
         safe_remove.remove_tree(path)
     for user in _USERS:
         subprocess.run(["userdel", user], capture_output=True, check=False)  # only the control plane has them

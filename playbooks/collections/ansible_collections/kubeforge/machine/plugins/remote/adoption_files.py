@@ -37,26 +37,31 @@ def manifest(name: str) -> str:
     return f"/etc/kubernetes/manifests/{name}.yaml"
 
 
-def _component_files(name: str, top: str) -> list[str]:
-    """Return a component's files below `top`. The manifest is last, because it starts the pod."""
-    unit = f"/etc/systemd/system/{name}.service"
-    patterns = [os.path.join("/etc/kubernetes", entry) for entry in (*_FILES[name], unit, f"{unit}.d/*.conf")]
+def _component_files(name: str, root_dir: str) -> list[str]:
+    """Return a component's files below `root_dir`. The manifest is last, because it starts the pod."""
+    unit_path = f"/etc/systemd/system/{name}.service"
+    patterns = [
+        os.path.join("/etc/kubernetes", entry)
+        for entry in (*_FILES[name], unit_path, f"{unit_path}.d/*.conf")
+    ]
     return [
-        path.removeprefix(top) for pattern in (*patterns, manifest(name)) for path in glob.glob(top + pattern)
+        path.removeprefix(root_dir)
+        for pattern in (*patterns, manifest(name))
+        for path in glob.glob(root_dir + pattern)
     ]
 
 
 def _copy_file(source: str, target: str) -> None:
     """Copy a file or symlink durably. The kubelet ignores the hidden temporary file."""
     os.makedirs(os.path.dirname(target), exist_ok=True)
-    partial, info = f"{os.path.dirname(target)}/.{os.path.basename(target)}.new", os.lstat(source)
-    if os.path.lexists(partial):
-        os.unlink(partial)
+    partial_path, info = f"{os.path.dirname(target)}/.{os.path.basename(target)}.new", os.lstat(source)
+    if os.path.lexists(partial_path):
+        os.unlink(partial_path)
     if os.path.islink(source):
-        os.symlink(os.readlink(source), partial)
+        os.symlink(os.readlink(source), partial_path)
     else:
         with (
-            open(os.open(partial, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file,
+            open(os.open(partial_path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file,
             open(source, "rb") as content,
         ):
             shutil.copyfileobj(content, file)
@@ -64,7 +69,7 @@ def _copy_file(source: str, target: str) -> None:
             os.fchown(file.fileno(), info.st_uid, info.st_gid)
             os.fchmod(file.fileno(), info.st_mode & 0o7777)
             os.fsync(file.fileno())
-    os.replace(partial, target)
+    os.replace(partial_path, target)
 
 
 def is_saved(top: str = "") -> bool:
@@ -79,20 +84,20 @@ def save(top: str = "") -> None:
     """Save the files, unless an earlier run has."""
     if is_saved(top):
         return
-    partial = f"{top}{ROOT}.partial"
-    safe_remove.remove_tree(partial)
-    os.makedirs(partial, mode=0o700)
+    partial_path = f"{top}{ROOT}.partial"
+    safe_remove.remove_tree(partial_path)
+    os.makedirs(partial_path, mode=0o700)
     for name in NAMES:
         for path in _component_files(name, top):
-            _copy_file(top + path, partial + path)
+            _copy_file(top + path, partial_path + path)
     stats = {path: os.stat(top + path) for path in _DIRECTORIES if os.path.isdir(top + path)}
-    with open(f"{partial}/directories.json", "w") as file:
+    with open(f"{partial_path}/directories.json", "w") as file:
         json.dump(
             {path: [info.st_uid, info.st_gid, info.st_mode & 0o7777] for path, info in stats.items()}, file
         )
         file.flush()
         os.fsync(file.fileno())
-    os.rename(partial, top + ROOT)
+    os.rename(partial_path, top + ROOT)
 
 
 def directories(top: str = "") -> dict[str, list[int]]:
@@ -103,10 +108,10 @@ def directories(top: str = "") -> dict[str, list[int]]:
 
 def restore(name: str, top: str = "") -> None:
     """Restore a component's files, and remove those that it did not have."""
-    saved = _component_files(name, top + ROOT)
-    for path in set(_component_files(name, top)) - {*saved, _STILL_NEEDED}:
+    saved_files = _component_files(name, top + ROOT)
+    for path in set(_component_files(name, top)) - {*saved_files, _STILL_NEEDED}:
         os.unlink(top + path)
-    for path in saved:
+    for path in saved_files:
         _copy_file(top + ROOT + path, top + path)
 
 

@@ -72,27 +72,27 @@ def require_version(path: str, version: str) -> None:
 def copy(source: str, path: str) -> None:
     """Replace a plugin atomically, because the runtime may be running it."""
     status = os.stat(source)
-    with open(source, "rb") as original, atomic_write.open_for_writing(path, mode=0o755) as file:
-        shutil.copyfileobj(original, file)
+    with open(source, "rb") as source_file, atomic_write.open_for_writing(path, mode=0o755) as file:
+        shutil.copyfileobj(source_file, file)
         file.flush()
         os.utime(file.fileno(), ns=(status.st_atime_ns, status.st_mtime_ns))
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Copy the plugins that are missing, and update our copies."""
-    our_copies = installed()
+    managed_copies = installed()
     record = read_record()
     copies = {}
     # In check mode, the package may not be installed yet.
     for name in sorted(os.listdir(params["source"])) if os.path.isdir(params["source"]) else ():
         source = os.path.realpath(f"{params['source']}/{name}")
         path = f"{params['directory']}/{name}"
-        actual, desired = fingerprint(path), fingerprint(source)
-        if name in DOCUMENTS or not desired or actual == desired:
+        actual_fingerprint, desired_fingerprint = fingerprint(path), fingerprint(source)
+        if name in DOCUMENTS or not desired_fingerprint or actual_fingerprint == desired_fingerprint:
             continue
-        if path in our_copies or not os.path.lexists(path) or is_old_link(path):
+        if path in managed_copies or not os.path.lexists(path) or is_old_link(path):
             copies[path] = source
-            record[path] = [value for value in (actual, desired) if value]
+            record[path] = [value for value in (actual_fingerprint, desired_fingerprint) if value]
         elif name in params["required"]:
             require_version(path, params["cni_version"])
     if copies and not check:

@@ -24,7 +24,7 @@ class Command(NamedTuple):
 
     def flag(self, name: str) -> str:
         """Return the last value of a flag, or "" if it is not set."""
-        values = [word.partition("=")[2] for word in self.words if word.startswith(f"--{name}=")]
+        values = [argument.partition("=")[2] for argument in self.words if argument.startswith(f"--{name}=")]
         return values[-1] if values else ""
 
     def options(self) -> dict[str, Any]:
@@ -45,9 +45,12 @@ def parse(text: str) -> Command:
     """Parse a unit file. Source: systemd.syntax(7), systemd.service(5)."""
     lines = [line.partition("=")[::2] for line in text.replace(" \\\n", " ").split("\n")]
     values = dict(lines)
-    argv = [quoted or unquoted for quoted, unquoted in _WORD.findall(values.get("ExecStart", ""))]
+    argv = [
+        quoted_word or unquoted_word
+        for quoted_word, unquoted_word in _WORD.findall(values.get("ExecStart", ""))
+    ]
     return Command(
-        [_ESCAPE.sub(_unescape, word) for word in argv],
+        [_ESCAPE.sub(_unescape, argument) for argument in argv],
         values.get("User", ""),
         dict(value.partition("=")[::2] for key, value in lines if key == "Environment"),
     )

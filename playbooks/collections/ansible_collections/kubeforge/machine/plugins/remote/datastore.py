@@ -47,9 +47,9 @@ def describe_sqlite(file: str) -> dict[str, Any]:
     """Check the integrity of a SQLite copy, and return its revision."""
     try:
         with closing(sqlite3.connect(f"file:{file}?mode=ro", uri=True)) as database:
-            (verdict,) = database.execute("PRAGMA quick_check(1)").fetchone()
-            if verdict != "ok":
-                raise Failure(f"the file is damaged: {verdict}")
+            (check_result,) = database.execute("PRAGMA quick_check(1)").fetchone()
+            if check_result != "ok":
+                raise Failure(f"the file is damaged: {check_result}")
             (revision,) = database.execute("SELECT max(revision) FROM changes").fetchone()
     except sqlite3.Error as error:
         raise Failure(f"the file is not a copy of the SQLite datastore: {error}") from error
@@ -81,11 +81,11 @@ def fingerprint(file: str) -> dict[str, Any]:
     """Return what lets the admin host find the file in a download and check it."""
     digest = hashlib.sha256()
     with open(file, "rb") as stream:
-        head = stream.read(64)
-        digest.update(head)
+        header = stream.read(64)
+        digest.update(header)
         while chunk := stream.read(1 << 20):
             digest.update(chunk)
-        return {"size": stream.tell(), "head": head.hex(), "sha256": digest.hexdigest()}
+        return {"size": stream.tell(), "head": header.hex(), "sha256": digest.hexdigest()}
 
 
 def places(params: dict[str, Any]) -> tuple[str, str]:
@@ -98,8 +98,10 @@ def places(params: dict[str, Any]) -> tuple[str, str]:
 
 def inspect(params: dict[str, Any]) -> dict[str, Any]:
     """Return whether `prepare` can raise the revision on this machine."""
-    supported = params["store"] == "sqlite" or "--bump-revision" in offline("snapshot", "restore", "--help")
-    return {"changed": False, "can_raise_revision": supported}
+    is_supported = params["store"] == "sqlite" or "--bump-revision" in offline(
+        "snapshot", "restore", "--help"
+    )
+    return {"changed": False, "can_raise_revision": is_supported}
 
 
 def raise_sqlite_revision(file: str, revision: int) -> None:
@@ -118,28 +120,28 @@ def raise_sqlite_revision(file: str, revision: int) -> None:
 
 def prepare(params: dict[str, Any]) -> dict[str, Any]:
     """Restore the file to the staging path."""
-    file, owner, new = params["file"], params["owner"], places(params)[1]
+    file, owner, new_path = params["file"], params["owner"], places(params)[1]
     revision = params.get("revision")
     if params["store"] == "sqlite":
         result = describe_sqlite(file)
         # SQLite would apply the journal of an interrupted restore to the new copy.
         for suffix in ("-wal", "-shm", "-journal"):
             with suppress(FileNotFoundError):
-                os.unlink(new + suffix)
-        shutil.copyfile(file, new)
-        change_sqlite(new, read_changes(params))
+                os.unlink(new_path + suffix)
+        shutil.copyfile(file, new_path)
+        change_sqlite(new_path, read_changes(params))
         if revision:
-            raise_sqlite_revision(new, revision)
-        os.chmod(new, 0o600)
-        shutil.chown(new, owner, owner)
+            raise_sqlite_revision(new_path, revision)
+        os.chmod(new_path, 0o600)
+        shutil.chown(new_path, owner, owner)
         return result
     result = describe_etcd(file)
-    directory = os.path.dirname(new)
+    directory = os.path.dirname(new_path)
     shutil.rmtree(directory, ignore_errors=True)
-    bump = (
+    bump_args = (
         (f"--bump-revision={max(1, revision - result['revision'])}", "--mark-compacted") if revision else ()
     )
-    offline("snapshot", "restore", file, f"--data-dir={directory}", *bump, *params["member"])
+    offline("snapshot", "restore", file, f"--data-dir={directory}", *bump_args, *params["member"])
     for parent, _, names in os.walk(directory):
         for path in (parent, *(os.path.join(parent, name) for name in names)):
             shutil.chown(path, owner, owner)
@@ -151,8 +153,8 @@ def read_changes(params: dict[str, Any]) -> dict[str, bytes | None]:
     if not params.get("changes"):
         return {}
     with open(params["changes"], "rb") as file:
-        encoded: dict[str, str | None] = json.load(file)
-    return {key: None if value is None else base64.b64decode(value) for key, value in encoded.items()}
+        encoded_changes: dict[str, str | None] = json.load(file)
+    return {key: None if value is None else base64.b64decode(value) for key, value in encoded_changes.items()}
 
 
 def change_sqlite(file: str, changes: dict[str, bytes | None]) -> None:
@@ -165,10 +167,12 @@ def change_sqlite(file: str, changes: dict[str, bytes | None]) -> None:
         for key, value in changes.items():
             (revision,) = database.execute("SELECT max(revision) + 1 FROM changes").fetchone()
             row = database.execute(latest_query, (key,)).fetchone()
-            before, created, expires = row[:3] if row and not row[3] else (0, revision, None)
+            previous_revision, create_revision, expires = (
+                row[:3] if row and not row[3] else (0, revision, None)
+            )
             database.execute(
                 "INSERT INTO changes VALUES (?, ?, ?, ?, ?, ?, ?)",
-                (revision, key, value or b"", value is None, created, before, expires),
+                (revision, key, value or b"", value is None, create_revision, previous_revision, expires),
             )
 
 
@@ -225,17 +229,19 @@ def change(params: dict[str, Any]) -> dict[str, Any]:
 
 def switch(params: dict[str, Any]) -> dict[str, Any]:
     """Replace the live data with the staged data, and return where the old data is kept."""
-    data, new = places(params)
-    if not os.path.exists(new):
-        raise Failure(f"the restored data {new} is missing, so {data} is unchanged; run the restore again")
+    data, new_path = places(params)
+    if not os.path.exists(new_path):
+        raise Failure(
+            f"the restored data {new_path} is missing, so {data} is unchanged; run the restore again"
+        )
     backup = f"{data}.before-restore-{time.strftime('%Y%m%d-%H%M%S')}"
     # SQLite finds a database's WAL by its file name.
     for suffix in ("", "-wal", "-shm"):
         if os.path.exists(data + suffix):
             os.rename(data + suffix, backup + suffix)
-    os.rename(new, data)
+    os.rename(new_path, data)
     if params["store"] == "etcd":
-        os.rmdir(os.path.dirname(new))
+        os.rmdir(os.path.dirname(new_path))
     return {"kept": backup}
 
 

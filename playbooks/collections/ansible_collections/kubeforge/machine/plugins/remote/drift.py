@@ -23,34 +23,36 @@ def _with_file_content(file: dict[str, Any]) -> dict[str, Any]:
     return file | {"content": base64.b64encode(content).decode()}
 
 
-def _describe_drift(call: dict[str, Any]) -> str:
+def _describe_drift(task_call: dict[str, Any]) -> str:
     """Return what the call would change, or an empty string. Raises: Failure, OSError."""
-    program, params = call["programs"][-1], call["params"]
+    program, params = task_call["programs"][-1], task_call["params"]
     if program == "files":
         params = params | {"files": [_with_file_content(file) for file in params["files"]]}
     # These two do nothing in check mode.
     elif program == "ready":
         units = systemd.show_all(params["names"])
-        if stopped := [name for name in units if units[name].get("ActiveState") != "active"]:
-            return f"{stopped[0]} is not active"
+        if stopped_units := [name for name in units if units[name].get("ActiveState") != "active"]:
+            return f"{stopped_units[0]} is not active"
     elif program == "rollout":
         log = undo.read()
         return "a rollout was interrupted" if not log["healthy"] and (log["files"] or log["units"]) else ""
     result = sys.modules[f"{__name__.rpartition('.')[0]}.{program}"].run(params, True)
-    observed = result.get("versions") or result.get("ansible_facts", {}).get("kubeforge_machine", {})
-    if result["changed"] or any(observed.get(key) != value for key, value in call["observed"].items()):
-        return f"the task '{call['task']}' has work to do"
+    observed_values = result.get("versions") or result.get("ansible_facts", {}).get("kubeforge_machine", {})
+    if result["changed"] or any(
+        observed_values.get(key) != value for key, value in task_call["observed"].items()
+    ):
+        return f"the task '{task_call['task']}' has work to do"
     return ""
 
 
-def _prefetch(calls: list[dict[str, Any]]) -> None:
+def _prefetch(task_calls: list[dict[str, Any]]) -> None:
     """Ask systemd and dpkg once for everything that the calls will look at."""
     units, names = [], []
-    for call in calls:
-        if call["programs"][-1] == "unit":
-            units.append(call["params"]["name"])
-        elif call["programs"][-1] == "packages":
-            names += [name for choices in call["params"]["names"] for name in choices.split("|")]
+    for task_call in task_calls:
+        if task_call["programs"][-1] == "unit":
+            units.append(task_call["params"]["name"])
+        elif task_call["programs"][-1] == "packages":
+            names += [name for choices in task_call["params"]["names"] for name in choices.split("|")]
     systemd.PREFETCHED.update(systemd.show_all(list(dict.fromkeys(units))))
     if names:
         packages.PREFETCHED.update(dict.fromkeys(names) | packages.present(names))

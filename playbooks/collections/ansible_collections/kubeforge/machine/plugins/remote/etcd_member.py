@@ -225,9 +225,9 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         diff = {"prepared": f"etcd: {name} becomes a voting member\n"}
         return {"changed": True, "joined": not check, "diff": diff}
     if has_data and not (members and is_removed(name, urls[name], member_lists)):
-        moved = not members and follow_address(params, urls[name], check)
-        diff = {"prepared": f"etcd: {name} is a member at {urls[name]}\n"} if moved else {}
-        return {"changed": moved, "joined": False, "diff": diff}
+        has_moved = not members and follow_address(params, urls[name], check)
+        diff = {"prepared": f"etcd: {name} is a member at {urls[name]}\n"} if has_moved else {}
+        return {"changed": has_moved, "joined": False, "diff": diff}
     if not members and params.get("cluster_exists"):
         raise Failure(NO_QUORUM.format(name=name))
     diff = {"prepared": f"etcd: {name} {'joins the' if members else 'starts a new'} cluster\n"}

@@ -35,17 +35,17 @@ def is_alone() -> bool:
 
 def keep_copy(data: str) -> str:
     """Copy the stopped member's data, which the recovery rewrites; return where it is."""
-    partial, backup = (
+    partial_path, backup = (
         f"{data}/member.partial",
         f"{data}/member.before-recovery-{time.strftime('%Y%m%d-%H%M%S')}",
     )
-    shutil.rmtree(partial, ignore_errors=True)
+    shutil.rmtree(partial_path, ignore_errors=True)
     try:
-        shutil.copytree(f"{data}/member", partial)
+        shutil.copytree(f"{data}/member", partial_path)
     except OSError as error:
-        shutil.rmtree(partial, ignore_errors=True)
+        shutil.rmtree(partial_path, ignore_errors=True)
         raise Failure(f"etcd's data cannot be copied within {data}, and is unchanged: {error}") from error
-    os.rename(partial, backup)
+    os.rename(partial_path, backup)
     return backup
 
 

@@ -29,11 +29,12 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Wait, then write the requested Raft entries."""
     if check:
         return {"changed": False}
-    desired, deadline = params["version"].rpartition(".")[0] + ".0", time.monotonic() + DEADLINE
-    while (actual := cluster_version()) != desired:
+    desired_version, deadline = params["version"].rpartition(".")[0] + ".0", time.monotonic() + DEADLINE
+    while (actual_version := cluster_version()) != desired_version:
         if time.monotonic() > deadline:
             raise Failure(
-                f"etcd's cluster version is {actual} and not {desired}; a member is down, or is not in the "
+                f"etcd's cluster version is {actual_version} and not "
+                f"{desired_version}; a member is down, or is not in the "
                 "inventory and still runs an older release"
             )
         time.sleep(0.5)

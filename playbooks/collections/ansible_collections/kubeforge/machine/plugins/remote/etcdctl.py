@@ -43,7 +43,7 @@ def tls_context() -> ssl.SSLContext:
 
 
 def _run_program(program: list[str], arguments: Sequence[str]) -> str:
-    completed = subprocess.run(
+    process = subprocess.run(
         [*program, *arguments],
         capture_output=True,
         text=True,
@@ -51,7 +51,7 @@ def _run_program(program: list[str], arguments: Sequence[str]) -> str:
         env=dict(os.environ, ETCDCTL_API="3"),
         timeout=TIMEOUT,
     )
-    if completed.returncode:
-        message = (completed.stderr or completed.stdout).strip().splitlines() or ["no reason given"]
+    if process.returncode:
+        message = (process.stderr or process.stdout).strip().splitlines() or ["no reason given"]
         raise Failure(f"{os.path.basename(program[0])} {' '.join(arguments[:2])}: {message[-1]}")
-    return completed.stdout
+    return process.stdout

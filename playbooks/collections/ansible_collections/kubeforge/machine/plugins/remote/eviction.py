@@ -47,15 +47,15 @@ def crossed(pairs: list[tuple[str, str]], signals: dict[str, tuple[int, int]]) -
     """Describe by signal the thresholds that are crossed. The threshold 100% turns a signal off."""
     descriptions = {}
     for signal, threshold in pairs:
-        available, capacity = signals.get(signal, (0, 0))
+        free_amount, capacity = signals.get(signal, (0, 0))
         amount = re.fullmatch(r"([\d.]+)(%|[kKMGTPE]i?|)", threshold)
         if not (capacity and amount) or threshold == "100%":
             continue
-        if available < float(amount[1]) * (
+        if free_amount < float(amount[1]) * (
             capacity / 100 if amount[2] == "%" else _SUFFIXES.get(amount[2], 0)
         ):
-            free = str(available) if signal.endswith("inodesFree") else f"{available // 2**20}Mi"
+            free_text = str(free_amount) if signal.endswith("inodesFree") else f"{free_amount // 2**20}Mi"
             descriptions[signal] = (
-                f"{signal} is {free} ({100 * available // capacity}%), below the threshold {threshold}"
+                f"{signal} is {free_text} ({100 * free_amount // capacity}%), below the threshold {threshold}"
             )
     return descriptions

@@ -79,8 +79,8 @@ def resolver(own: str = "/etc/resolv.conf", resolved: str = RESOLVED) -> str:
     if not os.path.exists(own) or not os.path.exists(resolved):
         return own
     with open(own) as file:
-        loopback = any(line.split()[:1] == ["nameserver"] and " 127." in line for line in file)
-    return resolved if loopback else own
+        uses_loopback = any(line.split()[:1] == ["nameserver"] and " 127." in line for line in file)
+    return resolved if uses_loopback else own
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:

@@ -73,15 +73,15 @@ class Changes:
         """Atomically write a file if its content differs. Owner and mode are set before the rename."""
         try:
             with open(path, "rb") as file:
-                current = file.read()
+                current_content = file.read()
         except FileNotFoundError:
-            current = None
-        if current == content and not os.path.islink(path):
+            current_content = None
+        if current_content == content and not os.path.islink(path):
             self.attribute(path, mode, owner, group)
             return
         self.written.append(path)
-        if current is not None and not secret:
-            self.before[path] = current.decode(errors="replace")
+        if current_content is not None and not secret:
+            self.before[path] = current_content.decode(errors="replace")
         uid, gid = self.owner_id(owner), self.group_id(group)
         if self.check:
             return
@@ -134,13 +134,13 @@ def apply(params: dict[str, Any], changes: Changes) -> dict[str, Any]:
         mode = int(entry["mode"], 8)
         if entry.get("shared") and not check and os.path.exists(entry["dest"]):
             with open(entry["dest"], "rb") as file:
-                existing = file.read()
-            if existing != content:
-                managed_files.keep_file(entry["dest"], existing)
+                existing_content = file.read()
+            if existing_content != content:
+                managed_files.keep_file(entry["dest"], existing_content)
         changes.file(entry["dest"], content, mode, entry["owner"], entry["group"], entry["secret"])
-    desired = {entry["dest"] for entry in params["files"]}
+    desired_paths = {entry["dest"] for entry in params["files"]}
     for path in managed_files.written(params["tidy"]):
-        if path not in desired:
+        if path not in desired_paths:
             changes.remove(path)
     return {
         "changed": bool(changes.written or changes.attributes),

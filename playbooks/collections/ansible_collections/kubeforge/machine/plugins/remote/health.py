@@ -62,7 +62,7 @@ def validate(name: str) -> None:
     else:
         return
     try:
-        completed = subprocess.run(
+        process = subprocess.run(
             argv,
             capture_output=True,
             errors="replace",
@@ -72,10 +72,8 @@ def validate(name: str) -> None:
         )
     except subprocess.TimeoutExpired:
         raise Failure(f"{name} did not validate its new configuration within {DEADLINE:.0f} s") from None
-    if completed.returncode:
-        lines = (completed.stderr or completed.stdout).strip().splitlines() or [
-            f"exit code {completed.returncode}"
-        ]
+    if process.returncode:
+        lines = (process.stderr or process.stdout).strip().splitlines() or [f"exit code {process.returncode}"]
         lines = lines[:1] if name == "etcd" else lines  # its usage follows
         raise Failure("\n".join([f"{name} rejects its new configuration: {lines[-1]}", *lines[-15:-1]]))
 
@@ -96,14 +94,16 @@ def _check_etcd_quota(etcd: command.Command) -> None:
 def _check_eviction_thresholds() -> None:
     """Reject eviction thresholds that are crossed now, unless the previous ones were too."""
     paths = (eviction.CONFIG, f"{command.UNITS}/kubelet.service")
-    new = [(undo.content_of(path) or b"").decode() for path in paths]
-    old = [(undo.content_of(undo.saved(path)) or undo.content_of(path) or b"").decode() for path in paths]
+    new_texts = [(undo.content_of(path) or b"").decode() for path in paths]
+    old_texts = [
+        (undo.content_of(undo.saved(path)) or undo.content_of(path) or b"").decode() for path in paths
+    ]
     signals = eviction.observe()
-    before, after = (
-        eviction.crossed(eviction.thresholds(config, command.parse(unit)), signals)
-        for config, unit in (old, new)
+    crossed_before, crossed_after = (
+        eviction.crossed(eviction.thresholds(config, command.parse(unit_text)), signals)
+        for config, unit_text in (old_texts, new_texts)
     )
-    if reasons := [reason for signal, reason in after.items() if signal not in before]:
+    if reasons := [reason for signal, reason in crossed_after.items() if signal not in crossed_before]:
         raise Failure(f"kubelet would evict pods with its new configuration: {'; '.join(reasons)}")
 
 
@@ -142,8 +142,8 @@ def _probe_readyz(address: str, port: int) -> str:
             lines = response.read().decode(errors="replace").splitlines()
     except (OSError, http.client.HTTPException) as error:
         return f"no response on port {port} of {address}: {error}"
-    failed = ", ".join(line for line in lines if line.startswith("[-]"))
-    return "" if response.status == 200 else f"/readyz returns {response.status} {failed}".strip()
+    failed_checks = ", ".join(line for line in lines if line.startswith("[-]"))
+    return "" if response.status == 200 else f"/readyz returns {response.status} {failed_checks}".strip()
 
 
 def is_working(name: str, rollout: dict[str, Any]) -> bool:
@@ -169,33 +169,33 @@ def wait(names: list[str], rollout: dict[str, Any], stable: float = 0.0) -> None
 
     Raises: Failure with the service's own last log lines.
     """
-    started = since = time.monotonic()
+    start_time = stable_since = time.monotonic()
     restarts: dict[str, int] = {}
-    crashes = dict.fromkeys(names, 0)
+    crash_counts = dict.fromkeys(names, 0)
     while names:
         has_unhealthy = False
         for name, properties in systemd.show_all(names).items():
             count = int(properties.get("NRestarts") or 0)
-            crashes[name] += max(0, count - restarts.get(name, count))
+            crash_counts[name] += max(0, count - restarts.get(name, count))
             restarts[name] = count
-            if crashes[name] >= CRASHES or (
+            if crash_counts[name] >= CRASHES or (
                 properties.get("ActiveState") == "failed" and not properties.get("Job")
             ):
-                raise unhealthy(name, "exits", started)
+                raise unhealthy(name, "exits", start_time)
             is_up = properties.get("ActiveState") == "active" and not properties.get("Job")
             problem = probe(name, rollout) if is_up else "it is still starting"
-            if problem and time.monotonic() > started + DEADLINE:
-                raise unhealthy(name, f"is not ready ({problem})", started)
+            if problem and time.monotonic() > start_time + DEADLINE:
+                raise unhealthy(name, f"is not ready ({problem})", start_time)
             has_unhealthy = has_unhealthy or bool(problem)
         if has_unhealthy:
-            since = time.monotonic()
-        elif time.monotonic() >= since + stable:
+            stable_since = time.monotonic()
+        elif time.monotonic() >= stable_since + stable:
             return
         time.sleep(POLL)
 
 
 def unhealthy(name: str, what: str, began: float) -> Failure:
     """Return the failure of a restart, with the service's last log lines."""
-    logged = systemd.own_journal(name, time.monotonic() - began + 5) or systemd.journal(name)
-    lines = logged.splitlines() or ["it has logged nothing"]
+    journal_text = systemd.own_journal(name, time.monotonic() - began + 5) or systemd.journal(name)
+    lines = journal_text.splitlines() or ["it has logged nothing"]
     return Failure("\n".join([f"{name} {what} with its new configuration: {lines[-1]}", *lines]))

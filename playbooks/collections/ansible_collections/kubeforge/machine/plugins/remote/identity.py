@@ -9,17 +9,21 @@ from ansible_collections.kubeforge.machine.plugins.remote import releases
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Write the identity. The release in it changes only once all services run the new one."""
-    desired = dict(params["identity"])
-    stored, now, new = releases.read(), releases.current(), desired.get("release", "")
-    desired["release"] = now
-    lines = [] if stored == desired else [f"{releases.IDENTITY}: the machine's identity\n"]
-    if now and now != new:
-        lines.append(f"release {now}: kept for a rollback\n")
+    desired_identity = dict(params["identity"])
+    stored_identity, current_release, new_release = (
+        releases.read(),
+        releases.current(),
+        desired_identity.get("release", ""),
+    )
+    desired_identity["release"] = current_release
+    lines = [] if stored_identity == desired_identity else [f"{releases.IDENTITY}: the machine's identity\n"]
+    if current_release and current_release != new_release:
+        lines.append(f"release {current_release}: kept for a rollback\n")
     if not check:
-        if now and now != new:
-            releases.keep(now)
+        if current_release and current_release != new_release:
+            releases.keep(current_release)
         else:
             # Left over from an abandoned upgrade.
-            releases.forget(*(name for name in releases.kept() if name == new))
-        releases.note(desired)
+            releases.forget(*(name for name in releases.kept() if name == new_release))
+        releases.note(desired_identity)
     return {"changed": bool(lines), "diff": {"prepared": "".join(lines)} if lines else {}}

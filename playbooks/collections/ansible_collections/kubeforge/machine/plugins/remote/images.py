@@ -13,34 +13,38 @@ CTR = ("ctr", "--namespace=k8s.io", "images")
 def present() -> dict[str, str]:
     """Return the digest of each image containerd has, by name; nothing where containerd is not there yet."""
     try:
-        completed = subprocess.run([*CTR, "list"], capture_output=True, text=True, check=False, timeout=60)
+        process = subprocess.run([*CTR, "list"], capture_output=True, text=True, check=False, timeout=60)
     except FileNotFoundError:
         return {}
-    rows = (line.split() for line in completed.stdout.splitlines()[1:])
+    rows = (line.split() for line in process.stdout.splitlines()[1:])
     return {row[0]: row[2] for row in rows if len(row) > 2}
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Import the images that containerd lacks and that were sent along."""
-    existing = present()
-    imported = []
+    existing_images = present()
+    imported_images = []
     for image in params["images"]:
         name, path = image["name"], image.get("tar")
-        if existing.get(name) in image["digests"]:
+        if existing_images.get(name) in image["digests"]:
             continue
-        imported.append(name)
+        imported_images.append(name)
         if check or not path:
             continue
-        completed = subprocess.run(
+        process = subprocess.run(
             [*CTR, "import", path], capture_output=True, text=True, check=False, timeout=300
         )
-        if completed.returncode:
-            raise Failure(f"{name}: {completed.stderr.strip()[-400:]}")
+        if process.returncode:
+            raise Failure(f"{name}: {process.stderr.strip()[-400:]}")
         # containerd flushes its records but not the unpacked files, which a power cut would leave empty.
         subprocess.run(["sync", "--file-system", "/var/lib/containerd/"], capture_output=True, check=False)
         if name not in present():
             raise Failure(
-                f"{path} contains no image named {name}; it contains: {completed.stdout.strip()[-400:]}"
+                f"{path} contains no image named {name}; it contains: {process.stdout.strip()[-400:]}"
             )
-    diff = {"prepared": "".join(f"image {name}: imported\n" for name in imported)} if imported else {}
-    return {"changed": bool(imported), "imported": imported, "diff": diff}
+    diff = (
+        {"prepared": "".join(f"image {name}: imported\n" for name in imported_images)}
+        if imported_images
+        else {}
+    )
+    return {"changed": bool(imported_images), "imported": imported_images, "diff": diff}

@@ -30,10 +30,10 @@ def loaded(name: str) -> bool:
     """Return whether a module is loaded or known to be built in."""
     if os.path.isdir(f"/sys/module/{name.replace('-', '_')}"):
         return True
-    builtin = f"/lib/modules/{os.uname().release}/modules.builtin"
-    if not os.path.exists(builtin):
+    builtin_path = f"/lib/modules/{os.uname().release}/modules.builtin"
+    if not os.path.exists(builtin_path):
         return False
-    with open(builtin) as file:
+    with open(builtin_path) as file:
         return any(line.strip().endswith((f"/{name}.ko", f"/{name.replace('_', '-')}.ko")) for line in file)
 
 
@@ -41,9 +41,9 @@ def load(name: str, *, container: bool) -> None:
     """Load a module."""
     if not shutil.which("modprobe"):
         raise Failure("modprobe is not installed; install the package kmod")
-    completed = subprocess.run(["modprobe", name], capture_output=True, text=True, check=False)
-    if completed.returncode and not container:
-        raise Failure(f"the kernel module {name} cannot be loaded: {completed.stderr.strip()}")
+    process = subprocess.run(["modprobe", name], capture_output=True, text=True, check=False)
+    if process.returncode and not container:
+        raise Failure(f"the kernel module {name} cannot be loaded: {process.stderr.strip()}")
 
 
 def write(name: str, value: str, *, optional: bool) -> str:
@@ -61,10 +61,10 @@ def write(name: str, value: str, *, optional: bool) -> str:
 
 def change(name: str, value: str, *, optional: bool) -> str:
     """Like `write`, and remember the setting's original value for `restore`."""
-    if name not in originals() and (original := read(name)) is not None:
+    if name not in originals() and (original_value := read(name)) is not None:
         os.makedirs(os.path.dirname(ORIGINALS), mode=0o755, exist_ok=True)
         with open(ORIGINALS, "a") as file:
-            file.write(f"{name} {original}\n")
+            file.write(f"{name} {original_value}\n")
             file.flush()
             os.fsync(file.fileno())
     return write(name, value, optional=optional)
@@ -88,11 +88,11 @@ def restore(*, keep_network: bool) -> None:
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Load the modules, then set the sysctls, some of which depend on them."""
     container = os.path.exists("/run/systemd/container") or os.path.exists("/run/.containerenv")
-    missing = [name for name in params["modules"] if not loaded(name)]
-    messages = [] if container else [f"module {name}: loaded" for name in missing]
+    missing_modules = [name for name in params["modules"] if not loaded(name)]
+    messages = [] if container else [f"module {name}: loaded" for name in missing_modules]
     warnings = []
     if not check:
-        for name in missing:
+        for name in missing_modules:
             load(name, container=container)
     for path in params["needs"]:
         if not os.path.exists(path) and not check:

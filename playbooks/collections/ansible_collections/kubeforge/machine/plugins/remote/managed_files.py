@@ -39,19 +39,19 @@ def written(patterns: list[str]) -> list[str]:
 
 def put_files_back(root: str = ROOT) -> list[str]:
     """Move the files back to where they were; return their paths."""
-    top = f"{root}/originals"
-    paths = [f"{directory}/{name}" for directory, _, names in os.walk(top) for name in names]
+    originals_dir = f"{root}/originals"
+    paths = [f"{directory}/{name}" for directory, _, names in os.walk(originals_dir) for name in names]
     for backup in paths:
-        path = backup.removeprefix(top)
+        path = backup.removeprefix(originals_dir)
         os.makedirs(os.path.dirname(path), exist_ok=True)
         shutil.move(backup, path)
-    return sorted(backup.removeprefix(top) for backup in paths)
+    return sorted(backup.removeprefix(originals_dir) for backup in paths)
 
 
 def is_configured(name: str, top: str = "") -> bool:
     """Return whether a service has a unit file or a drop-in that KubeForge wrote."""
-    unit = f"{top}/etc/systemd/system/{name}.service"
-    return os.path.exists(f"{unit}.d/kubeforge.conf") or bool(written([unit]))
+    unit_path = f"{top}/etc/systemd/system/{name}.service"
+    return os.path.exists(f"{unit_path}.d/kubeforge.conf") or bool(written([unit_path]))
 
 
 def note_service(name: str, root: str = ROOT) -> None:

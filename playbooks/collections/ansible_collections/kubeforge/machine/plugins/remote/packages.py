@@ -33,27 +33,27 @@ def present(names: list[str]) -> dict[str, str]:
     """Return the version of each package that is installed."""
     if names and all(name in PREFETCHED for name in names):
         return {name: version for name in names if (version := PREFETCHED[name])}
-    completed = subprocess.run(
+    process = subprocess.run(
         ["dpkg-query", "--show", "--showformat=${Package} ${db:Status-Status} ${Version}\n", *names],
         capture_output=True,
         text=True,
         check=False,
     )
-    rows = (line.split(" ", 2) for line in completed.stdout.splitlines())
+    rows = (line.split(" ", 2) for line in process.stdout.splitlines())
     return {name: version for name, status, version in rows if status == "installed"}
 
 
 def known(name: str) -> bool:
     """Return whether apt's lists have a version of the package to install."""
-    completed = subprocess.run(["apt-cache", "policy", name], capture_output=True, text=True, check=False)
-    return "Candidate: " in completed.stdout and "Candidate: (none)" not in completed.stdout
+    process = subprocess.run(["apt-cache", "policy", name], capture_output=True, text=True, check=False)
+    return "Candidate: " in process.stdout and "Candidate: (none)" not in process.stdout
 
 
 def apt(*arguments: str) -> None:
     """Run apt-get; a failure carries its last lines."""
     environment = dict(os.environ, DEBIAN_FRONTEND="noninteractive", LC_ALL="C.UTF-8")
     try:
-        completed = subprocess.run(
+        process = subprocess.run(
             [*APT, *arguments],
             capture_output=True,
             text=True,
@@ -63,13 +63,11 @@ def apt(*arguments: str) -> None:
         )
     except subprocess.TimeoutExpired as error:
         raise Failure(f"apt-get {arguments[0]} did not finish within {APT_TIMEOUT} s") from error
-    if completed.returncode:
+    if process.returncode:
         lines = [
-            line
-            for line in (completed.stdout + completed.stderr).splitlines()
-            if line.startswith(("E:", "W:"))
+            line for line in (process.stdout + process.stderr).splitlines() if line.startswith(("E:", "W:"))
         ]
-        message = "; ".join(lines[-4:]) or completed.stderr[-400:]
+        message = "; ".join(lines[-4:]) or process.stderr[-400:]
         raise Failure(f"apt-get {' '.join(arguments)} failed: {message}")
 
 
@@ -87,13 +85,13 @@ def wait_for_lists() -> None:
 
 def displaced(names: list[str]) -> list[str]:
     """Return the packages that apt would remove to install these."""
-    completed = subprocess.run(
+    process = subprocess.run(
         ["apt-get", "--simulate", "install", "--no-install-recommends", *names],
         capture_output=True,
         text=True,
         check=False,
     )
-    return [line.split()[1] for line in completed.stdout.splitlines() if line.startswith("Remv ")]
+    return [line.split()[1] for line in process.stdout.splitlines() if line.startswith("Remv ")]
 
 
 @contextlib.contextmanager
@@ -154,9 +152,9 @@ def recover() -> None:
         update_lists()
         with _block_service_starts():
             # This fails for packages that are only half unpacked, which apt then installs again.
-            configure = ["dpkg", "--force-confold", "--configure", "--pending"]
+            configure_command = ["dpkg", "--force-confold", "--configure", "--pending"]
             environment = dict(os.environ, DEBIAN_FRONTEND="noninteractive")
-            subprocess.run(configure, capture_output=True, check=False, env=environment)
+            subprocess.run(configure_command, capture_output=True, check=False, env=environment)
             install([], "--fix-broken")
         with open(PENDING) as file:
             if names := file.read().split():
@@ -177,11 +175,11 @@ def install(names: list[str], *options: str) -> None:
             *names,
         )
     except Failure as error:
-        removed = displaced(names)
-        if not removed or not names:
+        removed_packages = displaced(names)
+        if not removed_packages or not names:
             raise
         raise Failure(
-            f"{', '.join(names)} conflicts with the installed {', '.join(removed)}; remove that if "
+            f"{', '.join(names)} conflicts with the installed {', '.join(removed_packages)}; remove that if "
             "it is unused, or use another machine"
         ) from error
 
@@ -193,9 +191,9 @@ def update_lists() -> None:
 
 def install_one_of_each(choices: list[list[str]]) -> list[str]:
     """Install the first known package of each choice, and return those."""
-    selected = [next((name for name in names if known(name)), names[0]) for names in choices]
-    install(selected)
-    return selected
+    selected_packages = [next((name for name in names if known(name)), names[0]) for names in choices]
+    install(selected_packages)
+    return selected_packages
 
 
 def install_missing(choices: list[list[str]]) -> list[str]:
@@ -220,15 +218,20 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     if not check:
         recover()
     choices = [name.split("|") for name in params["names"]]
-    desired = [name for names in choices for name in names]
-    installed = present(desired)
-    missing = [names for names in choices if not installed.keys() & set(names)]
-    if params.get("service") and not check and len(missing) < len(choices):
+    desired_packages = [name for names in choices for name in names]
+    installed_packages = present(desired_packages)
+    missing_packages = [names for names in choices if not installed_packages.keys() & set(names)]
+    if params.get("service") and not check and len(missing_packages) < len(choices):
         managed_files.note_service(params["service"])
-    if missing and not check:
-        with transaction([name for names in missing for name in names]):
-            record(install_missing(missing))
-        installed = present(desired)
-    names = [names[0] for names in missing]
+    if missing_packages and not check:
+        with transaction([name for names in missing_packages for name in names]):
+            record(install_missing(missing_packages))
+        installed_packages = present(desired_packages)
+    names = [names[0] for names in missing_packages]
     diff = {"prepared": "".join(f"package {name}: installed\n" for name in names)} if names else {}
-    return {"changed": bool(missing), "installed": names, "versions": installed, "diff": diff}
+    return {
+        "changed": bool(missing_packages),
+        "installed": names,
+        "versions": installed_packages,
+        "diff": diff,
+    }

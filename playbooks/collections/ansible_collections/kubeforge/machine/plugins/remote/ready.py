@@ -23,20 +23,24 @@ def hopeless(before: dict[str, str], now: dict[str, str]) -> bool:
     A unit that was killed during a restart is briefly in the failed state, but its pending job starts it.
     """
     restarts = int(now.get("NRestarts") or 0) - int(before.get("NRestarts") or 0)
-    failed = now.get("ActiveState") == "failed" and not now.get("Job")
-    return failed or now.get("LoadState") == "not-found" or restarts > RESTARTS
+    has_failed = now.get("ActiveState") == "failed" and not now.get("Job")
+    return has_failed or now.get("LoadState") == "not-found" or restarts > RESTARTS
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Wait for all units and record the release. Check mode skips this, as they may not exist."""
-    now, new = releases.current(), params["release"]
-    changed = bool(new) and new != now
+    current_release, new_release = releases.current(), params["release"]
+    has_changed = bool(new_release) and new_release != current_release
     if not check:
         wait(params)
-        if changed:
-            releases.note(releases.read() | {"release": new})
-    diff = {"prepared": f"release {now} -> {new}\n" if now else f"release {new}\n"}
-    return {"changed": changed} | ({"diff": diff} if changed else {})
+        if has_changed:
+            releases.note(releases.read() | {"release": new_release})
+    diff = {
+        "prepared": f"release {current_release} -> {new_release}\n"
+        if current_release
+        else f"release {new_release}\n"
+    }
+    return {"changed": has_changed} | ({"diff": diff} if has_changed else {})
 
 
 def wait(params: dict[str, Any]) -> None:
@@ -44,17 +48,19 @@ def wait(params: dict[str, Any]) -> None:
 
     Raises: Failure with the last journal lines of the units that are not active.
     """
-    progressed = time.monotonic()
-    first = systemd.show_all(params["names"])
-    states, cost = first, time.monotonic() - progressed
+    progressed_at = time.monotonic()
+    initial_states = systemd.show_all(params["names"])
+    states, cost = initial_states, time.monotonic() - progressed_at
     timeout = params["timeout"]
     while inactive_units := [name for name in states if states[name].get("ActiveState") != "active"]:
         if len(inactive_units) < len(states):
-            progressed = time.monotonic()
-        stalled = time.monotonic() - progressed
+            progressed_at = time.monotonic()
+        stalled_seconds = time.monotonic() - progressed_at
         if cost > OVERLOADED_COST:
             timeout = 2 * params["timeout"]
-        if stalled > timeout or any(hopeless(first[name], states[name]) for name in inactive_units):
+        if stalled_seconds > timeout or any(
+            hopeless(initial_states[name], states[name]) for name in inactive_units
+        ):
             reports = [
                 f"{name} is {states[name].get('ActiveState')} ({states[name].get('SubState')}, "
                 f"{states[name].get('NRestarts')} restarts):\n{systemd.journal(name)}"
@@ -62,7 +68,7 @@ def wait(params: dict[str, Any]) -> None:
             ]
             raise Failure("not running: " + "\n".join(reports))
         # On an overloaded machine, polling takes CPU time from the services that are starting.
-        time.sleep(max(POLL, min(LONGEST_POLL, stalled / 16), min(OVERLOADED_POLL, 5 * cost)))
-        started = time.monotonic()
+        time.sleep(max(POLL, min(LONGEST_POLL, stalled_seconds / 16), min(OVERLOADED_POLL, 5 * cost)))
+        start_time = time.monotonic()
         states = systemd.show_all(inactive_units)
-        cost = time.monotonic() - started
+        cost = time.monotonic() - start_time

@@ -104,13 +104,13 @@ def keep(name: str, top: str = "") -> None:
     directory = f"{top}{ROOT}/releases"
     os.makedirs(directory, mode=0o700, exist_ok=True)
     if name not in kept(top):
-        partial = tempfile.mkdtemp(dir=directory, prefix=".partial-")
+        partial_path = tempfile.mkdtemp(dir=directory, prefix=".partial-")
         for path in files(top):
-            copy(f"{top}{path}", f"{partial}/files{path}")
+            copy(f"{top}{path}", f"{partial_path}/files{path}")
         if os.path.islink(f"{top}{ROOT}/venv"):
-            os.symlink(os.readlink(f"{top}{ROOT}/venv"), f"{partial}/venv")
-        os.rename(partial, f"{directory}/{name}")
-    forget(*(other for other in os.listdir(directory) if other != name), top=top)
+            os.symlink(os.readlink(f"{top}{ROOT}/venv"), f"{partial_path}/venv")
+        os.rename(partial_path, f"{directory}/{name}")
+    forget(*(other_release for other_release in os.listdir(directory) if other_release != name), top=top)
 
 
 def forget(*names: str, top: str = "") -> None:

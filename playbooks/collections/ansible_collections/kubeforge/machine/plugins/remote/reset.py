@@ -47,19 +47,23 @@ class Ownership(NamedTuple):
 def ownership(services: list[str], packages: list[str], needed: list[str], top: str = "") -> Ownership:
     """Read the machine's records. We installed `packages`, and other software needs those in `needed`."""
     root = f"{top}{managed_files.ROOT}"
-    installed = {purge.SERVICES.get(name) for name in packages}
-    running = managed_files.services(root) | {
+    installed_services = {purge.SERVICES.get(name) for name in packages}
+    running_services = managed_files.services(root) | {
         purge.SERVICES[name] for name in needed if name in purge.SERVICES
     }
-    shared_services = running | managed_files.stopped_services(root)
-    foreign = {
+    shared_services = running_services | managed_files.stopped_services(root)
+    foreign_services = {
         name
         for name in services
-        if name not in installed
+        if name not in installed_services
         and not managed_files.is_configured(name, top)
         and not glob.glob(f"{root}/originals/etc/{name}/*")
     }
-    return Ownership(frozenset(foreign), frozenset(shared_services - foreign), frozenset(running - foreign))
+    return Ownership(
+        frozenset(foreign_services),
+        frozenset(shared_services - foreign_services),
+        frozenset(running_services - foreign_services),
+    )
 
 
 def unescape(text: str) -> str:
@@ -71,20 +75,24 @@ def unescape(text: str) -> str:
 
 def mounts_under(prefixes: list[str], mountinfo: str) -> list[str]:
     """Return the mount points with these prefixes, deepest first; stacked mounts once for each layer."""
-    points = [unescape(line.split(" ")[4]) for line in mountinfo.split("\n") if line]
-    return sorted((point for point in points if point.startswith(tuple(prefixes))), key=len, reverse=True)
+    mount_points = [unescape(line.split(" ")[4]) for line in mountinfo.split("\n") if line]
+    return sorted(
+        (mount_point for mount_point in mount_points if mount_point.startswith(tuple(prefixes))),
+        key=len,
+        reverse=True,
+    )
 
 
 def resolved(prefix: str) -> str:
     """Return a prefix of paths as mountinfo spells it, which is without symlinks."""
-    directory, rest = os.path.split(prefix)
-    return os.path.join(os.path.realpath(directory), rest)
+    directory, base_name = os.path.split(prefix)
+    return os.path.join(os.path.realpath(directory), base_name)
 
 
 def pod_cgroups(root: str = "/sys/fs/cgroup") -> list[str]:
     """Return the directories of pods' cgroups in all hierarchies, children before their parents."""
-    tops = glob.glob(f"{root}/kubepods*") + glob.glob(f"{root}/*/kubepods*")
-    return [directory for top in tops for directory, _, _ in os.walk(top, topdown=False)]
+    top_dirs = glob.glob(f"{root}/kubepods*") + glob.glob(f"{root}/*/kubepods*")
+    return [directory for top_dir in top_dirs for directory, _, _ in os.walk(top_dir, topdown=False)]
 
 
 def pod_processes(root: str = "/sys/fs/cgroup") -> set[int]:
@@ -135,14 +143,14 @@ def empty(path: str) -> None:
 
 def remove_paths(paths: list[str]) -> None:
     """Remove as much as possible. Raises: Failure naming what is left."""
-    remaining = []
+    failures = []
     for path in paths:
         try:
             empty(path)
         except OSError as error:
-            remaining.append(f"{error.filename or path}: {error.strerror}")
-    if remaining:
-        raise Failure("; ".join(remaining))
+            failures.append(f"{error.filename or path}: {error.strerror}")
+    if failures:
+        raise Failure("; ".join(failures))
 
 
 def succeeds(*command: str) -> bool:
@@ -161,25 +169,25 @@ def in_use(name: str) -> bool:
 def leave_containerd() -> None:
     """Remove the pods' containers and images from a containerd that other software also uses."""
     ctr = ("ctr", "--namespace", "k8s.io")
-    for kind, remove in (
+    for object_type, remove_args in (
         ("tasks", ("delete", "--force")),
         ("containers", ("delete",)),
         ("snapshots", ("delete",)),
         ("images", ("delete", "--sync")),
     ):
-        quiet_flag = () if kind == "snapshots" else ("--quiet",)
+        quiet_flag = () if object_type == "snapshots" else ("--quiet",)
         listing = subprocess.run(
-            [*ctr, kind, "list", *quiet_flag], capture_output=True, text=True, check=False
+            [*ctr, object_type, "list", *quiet_flag], capture_output=True, text=True, check=False
         )
         lines = listing.stdout.splitlines()[0 if quiet_flag else 1 :]
         # A snapshot cannot be deleted before its children and the list is unordered, so each round removes
         # one layer.
         names = [line.split()[0] for line in lines if line.strip()]
         while names:
-            remaining = [name for name in names if not succeeds(*ctr, kind, *remove, name)]
-            if len(remaining) == len(names):
+            remaining_names = [name for name in names if not succeeds(*ctr, object_type, *remove_args, name)]
+            if len(remaining_names) == len(names):
                 break
-            names = remaining
+            names = remaining_names
     succeeds("ctr", "namespaces", "remove", "k8s.io")
 
 
@@ -193,16 +201,18 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     packages, services = purge.recorded(), list(params["services"])
     if check:
         return _build_reset_result(_describe_changes(params, packages, ownership(services, packages, [])))
-    with purge.Marked(packages) as marked:
-        owners = ownership(services, packages, marked.needed)
-        changes = _describe_changes(params, [name for name in packages if name not in marked.needed], owners)
+    with purge.Marked(packages) as marked_packages:
+        owners = ownership(services, packages, marked_packages.needed)
+        changes = _describe_changes(
+            params, [name for name in packages if name not in marked_packages.needed], owners
+        )
         if changes:
             _uninstall_kubeforge(params, owners)
             # Before the packages are purged, so that their configuration files go with them.
             managed_files.put_files_back()
             # A repeated run would take the empty directories for a record that a service is still ours.
             empty(f"{managed_files.ROOT}/originals")
-            marked.remove()
+            marked_packages.remove()
     if changes:
         _restore_machine(params, owners)
         remove_paths([path for path in _paths_to_remove(params, owners) if _holds_identity(path)])
@@ -233,11 +243,11 @@ def _units_to_stop(params: dict[str, Any], owners: Ownership) -> list[str]:
 def _paths_to_remove(params: dict[str, Any], owners: Ownership) -> list[str]:
     """Return the paths to remove. Data comes first, so that the units still prove it ours after a crash."""
     shared_paths = {f"/var/lib/{name}" for name in owners.shared}
-    owned = [
+    owned_paths = [
         path for name, paths in params["services"].items() if name not in owners.foreign for path in paths
     ]
     to_remove = []
-    for path in (path for pattern in (*owned, *params["paths"]) for path in sorted(glob.glob(pattern))):
+    for path in (path for pattern in (*owned_paths, *params["paths"]) for path in sorted(glob.glob(pattern))):
         entries = params["linked"].get(path)
         if entries and os.path.islink(path) and path not in shared_paths:
             # The link and its target are the administrator's, and the target may hold other data too.
@@ -263,9 +273,9 @@ def _describe_changes(params: dict[str, Any], packages: list[str], owners: Owner
 
 def _unmount_under_prefixes(prefixes: list[str]) -> None:
     with open("/proc/self/mountinfo", "rb") as file:
-        points = mounts_under([resolved(prefix) for prefix in prefixes], os.fsdecode(file.read()))
-    for point in points:
-        succeeds("umount", "--lazy", point)
+        mount_points = mounts_under([resolved(prefix) for prefix in prefixes], os.fsdecode(file.read()))
+    for mount_point in mount_points:
+        succeeds("umount", "--lazy", mount_point)
 
 
 def _remove_pods(params: dict[str, Any], owners: Ownership) -> None:

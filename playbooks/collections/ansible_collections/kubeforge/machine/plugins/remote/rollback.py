@@ -68,16 +68,18 @@ def restore(place: str, top: str = "") -> tuple[list[str], list[str]]:
         with open(f"{files}{API_SERVER}", "w") as file:
             file.write(text)
     # An older etcd or containerd may not read the newer one's data, so those from release archives stay.
-    retained = {
+    retained_paths = {
         path
         for name in ("etcd", "containerd")
         if f"ExecStart={health.THIRD_PARTY}" in read(f"{top}{UNITS}{name}.service")
         for path in (f"{UNITS}{name}.service", *READS[name])
     }
-    changed = sorted(path for path in saved_paths - retained if differs(f"{top}{path}", f"{files}{path}"))
-    for path in changed:
+    changed_paths = sorted(
+        path for path in saved_paths - retained_paths if differs(f"{top}{path}", f"{files}{path}")
+    )
+    for path in changed_paths:
         releases.copy(f"{files}{path}", f"{top}{path}")
-    return changed, [path for path in releases.files(top) if path not in saved_paths | retained]
+    return changed_paths, [path for path in releases.files(top) if path not in saved_paths | retained_paths]
 
 
 def with_encryption(kept: str, now: str) -> str:
@@ -85,9 +87,9 @@ def with_encryption(kept: str, now: str) -> str:
     flag = next((line for line in now.splitlines(True) if line.strip().startswith(ENCRYPTION)), "")
     if not flag or ENCRYPTION in kept:
         return kept
-    head, start, flags = kept.partition("ExecStart=")
-    program, end, rest = flags.partition("\n")
-    return f"{head}{start}{program}{end}{flag.rstrip().rstrip(chr(92)).rstrip()} \\\n{rest}"
+    text_before, start, flags = kept.partition("ExecStart=")
+    program, end, text_after = flags.partition("\n")
+    return f"{text_before}{start}{program}{end}{flag.rstrip().rstrip(chr(92)).rstrip()} \\\n{text_after}"
 
 
 def remove(paths: list[str]) -> None:
@@ -117,9 +119,9 @@ def restart(name: str) -> None:
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Restore files and services, restart and wait, and only then delete the saved release."""
-    now, names = releases.current(), releases.kept()
+    current_release, names = releases.current(), releases.kept()
     if not names:
-        return {"changed": False, "release": now}
+        return {"changed": False, "release": current_release}
     # During an unfinished upgrade, the saved release is the one still recorded as current.
     name = names[0]
     release_dir = f"{releases.ROOT}/releases/{name}"
@@ -128,8 +130,8 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
             f"the data has moved to etcd since release {name}, which would use its outdated SQLite data"
         )
     if not check:
-        _, newer = restore(release_dir)
-        remove(newer)
+        _, newer_files = restore(release_dir)
+        remove(newer_files)
         if os.path.islink(f"{release_dir}/venv"):
             runtime.use(releases.ROOT, os.path.realpath(f"{release_dir}/venv"))
         systemd.systemctl("daemon-reload")
@@ -143,4 +145,4 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         ready.wait({"names": units, "timeout": 120})
         releases.note(releases.read() | {"release": name})
         releases.forget(name)
-    return {"changed": True, "release": name, "diff": {"prepared": f"release {now} -> {name}\n"}}
+    return {"changed": True, "release": name, "diff": {"prepared": f"release {current_release} -> {name}\n"}}

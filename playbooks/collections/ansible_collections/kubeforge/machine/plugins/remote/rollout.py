@@ -33,8 +33,8 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         log = undo.read()
         if params["operation"] == "finish":
             # etcd reloads its certificates without a restart.
-            reloaded = ["etcd"] if f"{etcdctl.PKI}/server.crt" in log["files"] else []
-            health.wait([*log["units"], *reloaded], params["rollout"], health.STABLE)
+            reloaded_units = ["etcd"] if f"{etcdctl.PKI}/server.crt" in log["files"] else []
+            health.wait([*log["units"], *reloaded_units], params["rollout"], health.STABLE)
             undo.write(log | {"healthy": True})
             return {"changed": False}
         if params["operation"] == "revert":

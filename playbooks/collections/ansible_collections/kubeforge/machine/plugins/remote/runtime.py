@@ -43,16 +43,16 @@ def unpack(archive: str, target: str, python: str) -> None:
     """Unpack an archive into a directory that gets its final name only when complete."""
     parent = os.path.dirname(target)
     os.makedirs(parent, mode=0o755, exist_ok=True)
-    partial = tempfile.mkdtemp(dir=parent, prefix=".partial-")
+    partial_path = tempfile.mkdtemp(dir=parent, prefix=".partial-")
     try:
-        if error := extract(archive, partial):
+        if error := extract(archive, partial_path):
             raise Failure(f"the services cannot be unpacked in {parent}: {error[-400:]}")
-        if not has_bytecode(partial):
+        if not has_bytecode(partial_path):
             options = [
                 "-q",
                 "-q",
                 "-s",
-                partial,
+                partial_path,
                 "-p",
                 target,
                 "-j",
@@ -60,14 +60,16 @@ def unpack(archive: str, target: str, python: str) -> None:
                 "--invalidation-mode",
                 "unchecked-hash",
             ]
-            subprocess.run([f"/usr/bin/python{python}", "-m", "compileall", *options, partial], check=False)
-        os.chmod(partial, 0o755)
+            subprocess.run(
+                [f"/usr/bin/python{python}", "-m", "compileall", *options, partial_path], check=False
+            )
+        os.chmod(partial_path, 0o755)
         # One call for thousands of files. Without it a power cut leaves empty ones under the final name.
-        if subprocess.run(["sync", "--file-system", partial], check=False).returncode:
+        if subprocess.run(["sync", "--file-system", partial_path], check=False).returncode:
             raise Failure(f"the services cannot be written to the disk in {parent}")
-        atomic_write.replace(partial, target)
+        atomic_write.replace(partial_path, target)
     except BaseException:
-        shutil.rmtree(partial, ignore_errors=True)
+        shutil.rmtree(partial_path, ignore_errors=True)
         raise
 
 
@@ -125,23 +127,27 @@ def packages_of(services: str, python: str) -> str:
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Report the missing parts. If their archives were uploaded, unpack them and switch."""
     root, python = params["root"], params["python"]
-    desired = {layer: f"{root}/{layer}/{params[layer]}" for layer in ("packages", "services")}
-    missing = [layer for layer, path in desired.items() if not os.path.isdir(path)]
-    current = os.path.realpath(f"{root}/venv")
-    uses = packages_of(desired["services"], python)
-    changed = bool(missing) or current != desired["services"] or uses != desired["packages"]
-    if changed and not check and all(params.get(f"{layer}_archive") for layer in missing):
+    desired_paths = {layer: f"{root}/{layer}/{params[layer]}" for layer in ("packages", "services")}
+    missing_layers = [layer for layer, path in desired_paths.items() if not os.path.isdir(path)]
+    current_venv = os.path.realpath(f"{root}/venv")
+    packages_path = packages_of(desired_paths["services"], python)
+    has_changed = (
+        bool(missing_layers)
+        or current_venv != desired_paths["services"]
+        or packages_path != desired_paths["packages"]
+    )
+    if has_changed and not check and all(params.get(f"{layer}_archive") for layer in missing_layers):
         if not os.path.exists(f"/usr/bin/python{python}"):
             raise Failure(f"/usr/bin/python{python} is missing, and the bundle was built for it")
-        for layer in missing:
-            unpack(params[f"{layer}_archive"], desired[layer], python)
-        switch(root, desired["services"], desired["packages"], python)
-        trees = {desired["services"], current} | releases.trees(root)
-        prune(f"{root}/services", trees)
-        prune(f"{root}/packages", {packages_of(tree, python) for tree in trees})
-    for path, mode in unreadable(root, desired["services"], python).items():
-        changed = True
+        for layer in missing_layers:
+            unpack(params[f"{layer}_archive"], desired_paths[layer], python)
+        switch(root, desired_paths["services"], desired_paths["packages"], python)
+        venv_dirs = {desired_paths["services"], current_venv} | releases.trees(root)
+        prune(f"{root}/services", venv_dirs)
+        prune(f"{root}/packages", {packages_of(tree, python) for tree in venv_dirs})
+    for path, mode in unreadable(root, desired_paths["services"], python).items():
+        has_changed = True
         if not check:
             os.chmod(path, mode)
-    diff = {"prepared": f"{root}/venv: services {params['services']}\n"} if changed else {}
-    return {"changed": changed, "lacks": missing, "diff": diff}
+    diff = {"prepared": f"{root}/venv: services {params['services']}\n"} if has_changed else {}
+    return {"changed": has_changed, "lacks": missing_layers, "diff": diff}

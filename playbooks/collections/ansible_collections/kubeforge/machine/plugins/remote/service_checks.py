@@ -65,7 +65,9 @@ class Service(NamedTuple):
         return TIMEOUT * self.slowdown
 
     def flag(self, name: str, default: str = "") -> str:
-        values = [word.partition("=")[2] for word in self.arguments if word.startswith(f"--{name}=")]
+        values = [
+            argument.partition("=")[2] for argument in self.arguments if argument.startswith(f"--{name}=")
+        ]
         return values[-1] if values else default
 
 
@@ -78,8 +80,10 @@ class Response(NamedTuple):
         """Return the status with the API's message or the names of the failed checks."""
         with suppress(ValueError, KeyError, TypeError):
             return f"{self.status}: {json.loads(self.text)['message']}"
-        failed = re.findall(r"^\[-\](\S+)", self.text, re.MULTILINE)
-        return f"{self.status}, failed checks: {', '.join(failed)}" if failed else str(self.status)
+        failed_checks = re.findall(r"^\[-\](\S+)", self.text, re.MULTILINE)
+        return (
+            f"{self.status}, failed checks: {', '.join(failed_checks)}" if failed_checks else str(self.status)
+        )
 
 
 def slowdown_factor(startup_seconds: float) -> float:
@@ -145,9 +149,9 @@ def _read_yaml_scalar(path: str, key: str, default: str = "") -> str:
 
 def etcd_write_problem(timeout: float = TIMEOUT) -> str:
     """Return why the local member rejects writes, or "". The transaction's condition is never true."""
-    pki = f"{KUBERNETES}/pki/etcd"
-    access = ("cacert", "ca.crt"), ("cert", "healthcheck-client.crt"), ("key", "healthcheck-client.key")
-    options = [f"--{flag}={pki}/{file}" for flag, file in access]
+    pki_dir = f"{KUBERNETES}/pki/etcd"
+    tls_files = ("cacert", "ca.crt"), ("cert", "healthcheck-client.crt"), ("key", "healthcheck-client.key")
+    options = [f"--{flag}={pki_dir}/{file}" for flag, file in tls_files]
     result = subprocess.run(
         ["etcdctl", *options, f"--endpoints={ETCD_ENDPOINT}", f"--command-timeout={timeout}s", "txn"],
         input=f'version("health") = "-1"\n\nput health {"x" * 1024}\n\n\n',
@@ -165,9 +169,11 @@ def etcd_disk_problem() -> str:
     """Return a message if etcd's disk is full, which matters also when that has already stopped etcd."""
     with suppress(OSError):
         disk = os.statvfs(ETCD_DATA)
-        free = disk.f_bavail * disk.f_frsize
-        if free < ETCD_MINIMUM_FREE or (disk.f_files and not disk.f_favail):
-            free_text = f"{free // 2**20} MiB are" if free < ETCD_MINIMUM_FREE else "no inodes are"
+        free_bytes = disk.f_bavail * disk.f_frsize
+        if free_bytes < ETCD_MINIMUM_FREE or (disk.f_files and not disk.f_favail):
+            free_text = (
+                f"{free_bytes // 2**20} MiB are" if free_bytes < ETCD_MINIMUM_FREE else "no inodes are"
+            )
             return f"the disk of {ETCD_DATA} is full ({free_text} free); free some space"
     return ""
 
@@ -222,11 +228,11 @@ def _check_lease_access(service: Service, kubeconfig: str) -> None:
     if response.status != 200:
         raise Problem(f"it cannot use the Lease {namespace}/{name}: {response.summary()}")
     spec = json.loads(response.text).get("spec") or {}
-    renewed = calendar.timegm(
+    renewed_at = calendar.timegm(
         time.strptime((spec.get("renewTime") or "1970-01-01T00:00:00")[:19], "%Y-%m-%dT%X")
     )
     now = email.utils.parsedate_to_datetime(response.date).timestamp() if response.date else time.time()
-    if now - renewed > spec.get("leaseDurationSeconds", 0) + LEASE_TOLERANCE:
+    if now - renewed_at > spec.get("leaseDurationSeconds", 0) + LEASE_TOLERANCE:
         raise Problem(
             f"there is no leader: the Lease {namespace}/{name} was last renewed at {spec.get('renewTime')}"
         )
@@ -394,12 +400,12 @@ def report(address: str, names: list[str], slowdown: float) -> dict[str, Any]:
     property_names = "LoadState,ActiveState,MainPID,NRestarts,ActiveEnterTimestampMonotonic"
     blocks = _command_output("systemctl", "show", f"--property={property_names}", *names).split("\n\n")
     with futures.ThreadPoolExecutor(len(names)) as pool:
-        pending = {}
+        future_by_unit = {}
         for name, block in zip(names, blocks, strict=False):
             properties = dict(line.partition("=")[::2] for line in block.splitlines())
             if properties.get("LoadState") == "loaded":
-                pending[name] = pool.submit(_inspect_unit, name, properties, address, slowdown)
-    services = {name: future.result() for name, future in pending.items()}
+                future_by_unit[name] = pool.submit(_inspect_unit, name, properties, address, slowdown)
+    services = {name: future.result() for name, future in future_by_unit.items()}
     disk = etcd_disk_problem() if "etcd" in services else ""
     return {
         "services": services,

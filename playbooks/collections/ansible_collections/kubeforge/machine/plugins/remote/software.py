@@ -26,19 +26,19 @@ def install(package: dict[str, str], upload: str) -> None:
             digest.update(chunk)
     if digest.hexdigest() != package["sha256"]:
         raise Failure(f"{package['archive']} is damaged; remove its directory on the admin host")
-    partial = f"{directory}.partial"
-    os.makedirs(partial, mode=0o755, exist_ok=True)
+    partial_path = f"{directory}.partial"
+    os.makedirs(partial_path, mode=0o755, exist_ok=True)
     with tarfile.open(upload) as archive:
         for member in archive:
             if member.isfile() and (source := archive.extractfile(member)):
-                with open(f"{partial}/{os.path.basename(member.name)}", "wb") as target:
+                with open(f"{partial_path}/{os.path.basename(member.name)}", "wb") as target:
                     shutil.copyfileobj(source, target)
                     target.flush()
                     os.fchmod(target.fileno(), 0o755)
                     os.fsync(target.fileno())
     if package.get("program"):
-        check_version(f"{partial}/{package['program']}", package["version"])
-    os.rename(partial, directory)
+        check_version(f"{partial_path}/{package['program']}", package["version"])
+    os.rename(partial_path, directory)
     descriptor = os.open(os.path.dirname(directory), os.O_RDONLY)
     try:
         os.fsync(descriptor)
@@ -86,22 +86,23 @@ def prune(directory: str) -> None:
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Report the missing packages, and install those that were uploaded."""
-    missing = {
+    missing_packages = {
         package["directory"]: package
         for package in params["packages"]
         if not os.path.isdir(package["directory"])
     }
-    if params["service"] and missing and not check:
+    if params["service"] and missing_packages and not check:
         managed_files.note_service(params["service"])
-    for directory, package in missing.items():
+    for directory, package in missing_packages.items():
         if directory in params["uploads"] and not check:
             install(package, params["uploads"][directory])
             prune(directory)
     lines = "".join(
-        f"package {os.path.basename(directory).rpartition('-')[0]}: installed\n" for directory in missing
+        f"package {os.path.basename(directory).rpartition('-')[0]}: installed\n"
+        for directory in missing_packages
     )
     return {
-        "changed": bool(missing),
-        "installed": list(missing),
+        "changed": bool(missing_packages),
+        "installed": list(missing_packages),
         "diff": {"prepared": lines} if lines else {},
     }

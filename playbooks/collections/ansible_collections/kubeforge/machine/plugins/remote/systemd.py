@@ -73,8 +73,8 @@ def happened_at(properties: dict[str, str], event: str) -> float:
     """Return the Unix time of an event, `InactiveExit` (began to start) or `StateChange`; 0 if it never
     happened.
     """
-    monotonic = int(properties.get(f"{event}TimestampMonotonic") or 0) / 1e6
-    return time.time() - (time.monotonic() - monotonic) if monotonic else 0.0
+    monotonic_seconds = int(properties.get(f"{event}TimestampMonotonic") or 0) / 1e6
+    return time.time() - (time.monotonic() - monotonic_seconds) if monotonic_seconds else 0.0
 
 
 def journal(name: str, lines: int = 15) -> str:

@@ -22,8 +22,8 @@ ENCRYPTION = "encryption-provider-config"
 
 def newest(patterns: list[str]) -> float:
     """Return the files' latest modification time or 0, capped at now in case the clock was set back."""
-    times = [os.stat(path).st_mtime for pattern in patterns for path in glob.glob(pattern)]
-    return min(max(times, default=0.0), time.time())
+    mtimes = [os.stat(path).st_mtime for pattern in patterns for path in glob.glob(pattern)]
+    return min(max(mtimes, default=0.0), time.time())
 
 
 def wait_for_guard(params: dict[str, Any]) -> None:
@@ -41,15 +41,15 @@ def wait_for_guard(params: dict[str, Any]) -> None:
 
 def plan(state: str, found: dict[str, str], renew: str) -> list[str]:
     """Return what to do; `renew` is what a running unit needs: restart, reload or nothing."""
-    running = found.get("ActiveState") in systemd.RUNNING
-    enabled = found.get("UnitFileState") in ("enabled", "static", "generated")
+    is_running = found.get("ActiveState") in systemd.RUNNING
+    is_enabled = found.get("UnitFileState") in ("enabled", "static", "generated")
     if state == "stopped":
         return [
-            *(["stop"] if running else []),
+            *(["stop"] if is_running else []),
             *(["disable"] if found.get("UnitFileState") == "enabled" else []),
         ]
-    start = [renew] if running and renew else [] if running else ["start"]
-    return [*([] if enabled else ["enable"]), *start]
+    start = [renew] if is_running and renew else [] if is_running else ["start"]
+    return [*([] if is_enabled else ["enable"]), *start]
 
 
 def unit_files(found: dict[str, str]) -> list[str]:
@@ -87,10 +87,10 @@ def renewal(params: dict[str, Any], found: dict[str, str]) -> str:
     started_at = systemd.happened_at(found, "InactiveExit")
     if found.get("NeedDaemonReload") == "yes" or newest(unit_files(found)) > started_at:
         return "restart"
-    reload = params["reload"]
-    since = systemd.happened_at(found, "StateChange") if reload else started_at
-    if params["changed"] or newest(params["reads"]) > since:
-        return "reload" if reload else "restart"
+    can_reload = params["reload"]
+    loaded_at = systemd.happened_at(found, "StateChange") if can_reload else started_at
+    if params["changed"] or newest(params["reads"]) > loaded_at:
+        return "reload" if can_reload else "restart"
     return ""
 
 
@@ -118,18 +118,18 @@ def shadowed(found: dict[str, str], own: str) -> bool:
 def act(params: dict[str, Any], actions: list[str], found: dict[str, str]) -> None:
     """Perform the actions. Only a rolling restart of an active unit is waited for."""
     name = params["name"]
-    rolling = params["rolling"] and found.get("ActiveState") == "active"
-    if rolling and params["guard"] and "restart" in actions:
+    is_rolling = params["rolling"] and found.get("ActiveState") == "active"
+    if is_rolling and params["guard"] and "restart" in actions:
         wait_for_guard(params)
     if actions and outdated(found, own_drop_ins(name)):
         systemd.systemctl("daemon-reload")
     if "start" in actions and found.get("ActiveState") == "failed":
         systemd.systemctl("reset-failed", name)
     for action in actions:
-        waits = action == "stop" or (action == "restart" and rolling)
+        should_wait = action == "stop" or (action == "restart" and is_rolling)
         # These only change links for the next boot, so the running systemd need not be involved.
-        links = action in ("enable", "disable")
-        options = ("--root=/",) if links else () if waits else ("--no-block",)
+        changes_links = action in ("enable", "disable")
+        options = ("--root=/",) if changes_links else () if should_wait else ("--no-block",)
         if error := systemd.systemctl(action, *options, name):
             raise Failure(f"{error}\n{systemd.journal(name)}".strip())
 
@@ -156,8 +156,10 @@ def roll(params: dict[str, Any], actions: list[str], found: dict[str, str]) -> N
 def changes_encryption() -> bool:
     """Return whether the rollout has given the API server another encryption configuration."""
     path, files = command.of("kube-apiserver").flag(ENCRYPTION), undo.read()["files"]
-    unit = undo.content_of(undo.saved(f"{command.UNITS}/kube-apiserver.service"))
-    return path in files or (unit is not None and command.parse(unit.decode()).flag(ENCRYPTION) != path)
+    unit_text = undo.content_of(undo.saved(f"{command.UNITS}/kube-apiserver.service"))
+    return path in files or (
+        unit_text is not None and command.parse(unit_text.decode()).flag(ENCRYPTION) != path
+    )
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
@@ -168,8 +170,8 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     if shadowed(properties, f"/etc/systemd/system/{name}.service"):
         properties["NeedDaemonReload"] = unit_properties["NeedDaemonReload"] = "yes"
     actions = plan(params["state"], properties, renewal(params, unit_properties))
-    renews = bool({"restart", "reload"} & set(actions)) and health.is_service(name)
-    rollout = params.get("rollout") if renews and not check else None
+    restarts_service = bool({"restart", "reload"} & set(actions)) and health.is_service(name)
+    rollout = params.get("rollout") if restarts_service and not check else None
     if rollout and rollout["step"] == "apply":
         with undo.locked():
             roll(params, actions, properties)

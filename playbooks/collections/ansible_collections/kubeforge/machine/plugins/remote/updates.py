@@ -68,12 +68,16 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     result = subprocess.run(
         ["apt-get", "--simulate", "install", *UPGRADE, *names], capture_output=True, text=True, check=False
     )
-    updated = outdated(result.stdout) if names else []
-    if updated and not check:
+    updated_packages = outdated(result.stdout) if names else []
+    if updated_packages and not check:
         with packages.transaction([]):
             packages.install(names, *UPGRADE)
-        for name in restarts(updated, params["units"]):
+        for name in restarts(updated_packages, params["units"]):
             restart(name)
         ready.wait({"names": params["units"], "timeout": 120})
-    diff = {"prepared": "".join(f"package {name}: updated\n" for name in updated)} if updated else {}
-    return {"changed": bool(updated), "updated": updated, "diff": diff}
+    diff = (
+        {"prepared": "".join(f"package {name}: updated\n" for name in updated_packages)}
+        if updated_packages
+        else {}
+    )
+    return {"changed": bool(updated_packages), "updated": updated_packages, "diff": diff}

@@ -59,6 +59,6 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     if not check:
         for command in commands:
             call(*command)
-    created = [command[-1] for command in commands]
-    diff = {"prepared": "".join(f"user {name}: created\n" for name in created)} if created else {}
-    return {"changed": bool(commands), "created": created, "diff": diff}
+    created_names = [command[-1] for command in commands]
+    diff = {"prepared": "".join(f"user {name}: created\n" for name in created_names)} if created_names else {}
+    return {"changed": bool(commands), "created": created_names, "diff": diff}
