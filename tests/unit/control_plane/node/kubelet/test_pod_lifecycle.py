@@ -15,7 +15,7 @@ import pytest
 from control_plane.lib.clock import FakeClock, RealClock
 from control_plane.lib.grpc.server import Server
 from control_plane.lib.grpc.status import Code, RpcError
-from control_plane.node.kubelet import event_reporter, kubelet, pod_util
+from control_plane.node.kubelet import crash_loop_backoff, event_reporter, kubelet, pod_util
 from control_plane.node.kubelet.assembly import parts
 from control_plane.node.kubelet.cri.client import RuntimeClient
 from control_plane.node.kubelet.pods import manager, references, static, worker
@@ -249,7 +249,8 @@ async def test_container_restart_after_probe_failure_skips_backoff(node, monkeyp
     assert "BackOff" not in dict(node.events)
 
 
-async def test_image_change_resets_crash_loop_backoff(node):
+async def test_image_change_resets_crash_loop_backoff(node, monkeypatch):
+    monkeypatch.setattr(crash_loop_backoff, "_INITIAL_SECONDS", 300)  # Longer than the test's timeout.
     pod = node.pod("exit-1")
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)
@@ -257,10 +258,8 @@ async def test_image_change_resets_crash_loop_backoff(node):
             await wait_until(lambda starts=starts: node.calls.count(START[2]) == starts)
             node.inject()
         await node.wait_for_event("BackOff")
-        node.events.clear()
         pods.add_api_pod({**pod, "spec": {"containers": [container(image="registry.test/app:2")]}})
-        await wait_until(lambda: "Pulling" in dict(node.events))
-    assert "BackOff" not in dict(node.events)
+        await wait_until(lambda: ("Pulling", 'Pulling image "registry.test/app:2"') in node.events)
 
 
 async def test_a_forced_deletion_runs_the_pre_stop_hook(node, monkeypatch):
