@@ -115,10 +115,10 @@ async def test_failed_reconcile_is_retried_and_requeue_after_is_honored(clock: F
 
 
 async def test_named_queue_exports_metrics(clock: FakeClock) -> None:
-    queue: WorkQueue[str] = WorkQueue(clock, name="told")
+    queue: WorkQueue[str] = WorkQueue(clock, name="with-metrics")
 
     def value(name: str) -> float | None:
-        return REGISTRY.get_sample_value(f"workqueue_{name}", {"name": "told"})
+        return REGISTRY.get_sample_value(f"workqueue_{name}", {"name": "with-metrics"})
 
     queue.add("a")
     queue.add("b")

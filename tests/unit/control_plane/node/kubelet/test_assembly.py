@@ -19,6 +19,7 @@ from control_plane.node.kubelet.assembly import base, loops, parts
 from control_plane.node.kubelet.assembly import node as assembly_node
 from control_plane.node.kubelet.cri.client import RuntimeCallError, RuntimeClient
 from control_plane.node.kubelet.node import facts
+from control_plane.node.kubelet.pods.worker import PodWorker
 
 PLAIN = {
     "apiVersion": config.API_VERSION,
@@ -159,6 +160,8 @@ async def test_unresponsive_runtime_does_not_block_node_status(
 async def test_errors_during_pod_termination_do_not_block_pod_worker(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # The delay is in real time. Only `wake` may end it here.
+    monkeypatch.setattr(PodWorker, "_next_retry_delay", lambda _: 3600)
     runtime, failures = Runtime(), [ValueError("nor this")]
     test_host = msgspec.structs.replace(
         make_host(tmp_path, podLogsDir=str(tmp_path / "logs")), runtime=cast(Any, runtime)
