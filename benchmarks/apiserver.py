@@ -120,7 +120,7 @@ class Bench:
         latencies: list[float] = []
         unexpected: dict[int, int] = {}
 
-        async def work(connection: connections.Connection) -> None:
+        async def send_pending_requests(connection: connections.Connection) -> None:
             for request in pending_requests:
                 started_at = time.perf_counter()
                 status = await connection.send(request)
@@ -129,7 +129,7 @@ class Bench:
                     unexpected[status] = unexpected.get(status, 0) + 1
 
         with self.measure_block(name, len(requests)) as extra:
-            await asyncio.gather(*(work(connection) for connection in connections))
+            await asyncio.gather(*(send_pending_requests(connection) for connection in connections))
             extra |= measure.latency_summary(latencies, unit="ms")
         if unexpected:
             self.report.add(
@@ -203,7 +203,7 @@ class Bench:
         """Measure server-side apply by one field manager with force, as controllers use it."""
         count = self.options.applies
 
-        def requests(rounds: range, image: Callable[[int], int]) -> list[bytes]:
+        def build_apply_requests(rounds: range, image: Callable[[int], int]) -> list[bytes]:
             return [
                 self.request(
                     "PATCH",
@@ -215,11 +215,13 @@ class Bench:
                 for number in range(count)
             ]
 
-        await self.send_concurrently("apply: create", requests(range(1), lambda round_number: 1))
+        await self.send_concurrently("apply: create", build_apply_requests(range(1), lambda round_number: 1))
         await self.send_concurrently(
-            "apply: change", requests(range(2), lambda round_number: 2 + round_number)
+            "apply: change", build_apply_requests(range(2), lambda round_number: 2 + round_number)
         )
-        await self.send_concurrently("apply: no change", requests(range(2), lambda round_number: 3))
+        await self.send_concurrently(
+            "apply: no change", build_apply_requests(range(2), lambda round_number: 3)
+        )
         await self.send_request("DELETE", DEPLOYMENTS)
 
     async def watch(self) -> None:
@@ -230,10 +232,10 @@ class Bench:
         size = 0
         all_received = asyncio.Event()
 
-        def sink() -> Callable[[bytes], None]:
+        def build_watch_sink() -> Callable[[bytes], None]:
             rest = b""
 
-            def take(data: bytes) -> None:
+            def on_watch_data(data: bytes) -> None:
                 nonlocal rest, size
                 now = time.perf_counter()
                 size += len(data)
@@ -251,7 +253,7 @@ class Bench:
                 if len(latencies) >= watchers * _PATCHES:
                     all_received.set()
 
-            return take
+            return on_watch_data
 
         version = json.loads((await self.send_request("GET", f"{PODS}?limit=1"))[1])["metadata"][
             "resourceVersion"
@@ -261,13 +263,13 @@ class Bench:
         streams = []
         for _ in range(watchers):
             connection = await self.connect()
-            connection.on_watch_data = sink()
+            connection.on_watch_data = build_watch_sink()
             assert await connection.send(request) == 200
             streams.append(connection)
         writers = [await self.connect() for _ in range(_PATCHERS)]
         pending_patches = iter(range(_PATCHES))
 
-        async def patch(writer: connections.Connection) -> None:
+        async def send_patches(writer: connections.Connection) -> None:
             for number in pending_patches:
                 body = {"metadata": {"annotations": {"bench/sequence": str(number)}}}
                 path = f"{PODS}/{pod_name(number % self.options.pods)}"
@@ -275,7 +277,7 @@ class Bench:
                 assert await writer.send(self.request("PATCH", path, body, MERGE)) == 200, writer.body[:300]
 
         with self.measure_block(f"watch, {watchers} watchers", watchers * _PATCHES) as extra:
-            await asyncio.gather(*(patch(writer) for writer in writers))
+            await asyncio.gather(*(send_patches(writer) for writer in writers))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(60):
                     await all_received.wait()

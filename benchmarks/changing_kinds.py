@@ -229,23 +229,23 @@ async def _run_benchmark(
 ) -> None:
     report = measure.Report(options.out)
 
-    def memory(name: str) -> None:
+    def report_memory(name: str) -> None:
         report.add(name, **{f"{process}_mib": measure.memory_mib(pid) for process, pid in pids.items()})
 
     data = dataset.Dataset(scale=options.burst)
     for round_number in range(1, options.rounds + 1):
         await run_round(client, round_number)
         if round_number == 1 or round_number % _ROUND == 0:
-            memory(f"{round_number} rounds")
+            report_memory(f"{round_number} rounds")
         if options.burst and round_number == (options.rounds + 1) // 2:
             await asyncio.to_thread(load_and_read_dataset, admin, data)
-            memory("burst")
+            report_memory("burst")
     if options.burst:
         await _delete_dataset(client, data)
-    memory("all deleted")
+    report_memory("all deleted")
     for waited in range(0, options.settle, 60):
         await asyncio.sleep(min(60, options.settle - waited))
-        memory(f"{min(waited + 60, options.settle)} s later")
+        report_memory(f"{min(waited + 60, options.settle)} s later")
     report.write()
 
 
@@ -268,13 +268,13 @@ def main() -> None:
         assert manager.process is not None
         pids["controllers"] = manager.process.pid
 
-        async def run() -> None:
+        async def run_with_client() -> None:
             settings = config.load_kubeconfig(str(server.kubeconfig("bench", "system:masters")))
             async with rest.Client(settings) as client:
                 await _run_benchmark(client, server.admin, pids, options)
 
         try:
-            uvloop.run(run())
+            uvloop.run(run_with_client())
         finally:
             manager.stop()
 

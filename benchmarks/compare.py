@@ -84,19 +84,19 @@ def measure_side(
             f"This group needs {', '.join(missing)}. `make bench` installs them if it runs as root."
         )
 
-    def program(name: str) -> list[str]:
+    def service_command(name: str) -> list[str]:
         if side_name == "peer":
             return [find_peer_binary(name, options.peers)]
         return ["env", f"PYTHONPATH={options.source.resolve()}", str(Path(sys.executable).with_name(name))]
 
-    command = program(module.PROGRAM if side_name == "ours" else module.PEER)
+    command = service_command(module.PROGRAM if side_name == "ours" else module.PEER)
     if side_name == "peer":
         for binary in filter(None, (command[0], group == "api" and shutil.which("etcd"))):
             version = subprocess.run([binary, "--version"], capture_output=True, text=True, check=True)
             results["peers"][Path(binary).name] = version.stdout.splitlines()[0]
     profiles = options.profile / group if options.profile and side_name == "ours" else None
     side = Side(
-        f"{group} ({side_name})", side_name == "ours", command, program, rows, options.scale, profiles
+        f"{group} ({side_name})", side_name == "ours", command, service_command, rows, options.scale, profiles
     )
     try:
         with tempfile.TemporaryDirectory(prefix="bench-") as name, contextlib.redirect_stdout(sys.stderr):
@@ -125,7 +125,7 @@ def measure_groups(
 ) -> Iterator[tuple[Results, list[str]]]:
     """Yields each group's outcome when it is ready. Each group gets a new process."""
 
-    def in_process(group: str) -> tuple[Results, list[str]]:
+    def measure_in_subprocess(group: str) -> tuple[Results, list[str]]:
         with futures.ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
             try:
                 return process.submit(measure_group, group, groups[group], options).result()
@@ -134,7 +134,7 @@ def measure_groups(
 
     threads = futures.ThreadPoolExecutor(options.jobs)
     try:
-        for task in futures.as_completed([threads.submit(in_process, group) for group in groups]):
+        for task in futures.as_completed([threads.submit(measure_in_subprocess, group) for group in groups]):
             yield task.result()
     finally:
         threads.shutdown(cancel_futures=True)

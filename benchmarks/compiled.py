@@ -80,20 +80,20 @@ def measure_operations(source: Path) -> dict[str, float]:
     block = other_hpack.Encoder().encode({":method": "GET", ":path": dataset.collection_path(pod) * 2})
     manager, loop = managed_fields.build_field_manager(managed_fields.DEPLOYMENT), asyncio.new_event_loop()
 
-    def unique(variables: int = 8) -> dataset.Object:
+    def build_unique_pod(variables: int = 8) -> dataset.Object:
         """Returns a pod that no cache of templates has seen."""
         env = [{"name": f"V{next(numbers)}", "value": "x"} for _ in range(variables)]
         return {**pod, "spec": {**pod["spec"], "containers": [{**pod["spec"]["containers"][0], "env": env}]}}
 
-    def apply() -> None:
+    def run_server_side_apply() -> None:
         old, new = (managed_fields.build_deployment(f"web:{next(numbers)}") for _ in range(2))
         loop.run_until_complete(manager.apply(managed_fields.with_server_metadata(old), new, "bench", True))
 
     operations = {
         "Decode a pod from protobuf": lambda: protobuf.decode(wire, kind),
         "Encode a pod as protobuf": lambda: protobuf.encode(pod),
-        "Check and validate a pod": lambda: pods.validate_pod(codec.check(unique(), kind).obj),
-        "Managed fields of an apply": apply,
+        "Check and validate a pod": lambda: pods.validate_pod(codec.check(build_unique_pod(), kind).obj),
+        "Managed fields of an apply": run_server_side_apply,
         "Decode HPACK headers": lambda: hpack.Decoder().decode(block),
         "Parse a DNS query": lambda: packets.parse(query),
     }
@@ -101,7 +101,7 @@ def measure_operations(source: Path) -> dict[str, float]:
         name: min(timeit.repeat(work, timer=time.process_time, number=50, repeat=10)) / 50
         for name, work in operations.items()
     }
-    large = protobuf.encode(unique(50_000))
+    large = protobuf.encode(build_unique_pod(50_000))
     return timings | {"GIL held decoding a large pod": longest_gil_wait(lambda: protobuf.decode(large, kind))}
 
 

@@ -96,7 +96,7 @@ async def create(
     numbers = iter(range(count))
     seconds: list[float] = []
 
-    async def work() -> None:
+    async def create_pending_objects() -> None:
         for number in numbers:
             body = json.dumps(build_object(number)).encode()
             start = time.perf_counter()
@@ -106,7 +106,7 @@ async def create(
     cpu, start = measure.cpu_seconds(pid), time.perf_counter()
     async with asyncio.TaskGroup() as group:
         for _ in range(clients):
-            group.create_task(work())
+            group.create_task(create_pending_objects())
     elapsed = time.perf_counter() - start
     return {
         "per_s": count / elapsed,

@@ -98,49 +98,55 @@ async def run(rounds: int) -> None:
     def new_pod() -> Any:
         return codec.check(apiserver.build_pod(1), POD).obj
 
-    async def create(obj: Any) -> Any:
+    async def track_created_fields(obj: Any) -> Any:
         await pods.update(None, obj, "bench")
         return obj
 
-    live = with_server_metadata(await time_operation("create a pod", rounds, new_pod, create))
+    live = with_server_metadata(await time_operation("create a pod", rounds, new_pod, track_created_fields))
 
-    def changed(merge_patch: Any) -> Callable[[], Any]:
+    def patched_pod_factory(merge_patch: Any) -> Callable[[], Any]:
         return lambda: (live, codec.check(patch.apply_merge_patch(live, merge_patch), POD).obj)
 
-    async def patched(field_manager: managed_fields.FieldManager, pair: Any) -> Any:
+    async def track_updated_fields(field_manager: managed_fields.FieldManager, pair: Any) -> Any:
         await field_manager.update(pair[0], pair[1], "kubelet")
         return pair[1]
 
-    status = changed(apiserver.pod_status(1))
+    status = patched_pod_factory(apiserver.pod_status(1))
     ready = with_server_metadata(
-        await time_operation("first status patch", rounds, status, lambda pair: patched(statuses, pair))
+        await time_operation(
+            "first status patch", rounds, status, lambda pair: track_updated_fields(statuses, pair)
+        )
     )
     live = ready
-    second_patch = changed({"status": {"message": "x"}})
-    await time_operation("further status patch", rounds, second_patch, lambda pair: patched(statuses, pair))
-    label = changed({"metadata": {"labels": {"x": "y"}}})
-    await time_operation("label patch", rounds, label, lambda pair: patched(pods, pair))
-    await time_operation("patch of nothing", rounds, changed({}), lambda pair: patched(pods, pair))
+    second_patch = patched_pod_factory({"status": {"message": "x"}})
+    await time_operation(
+        "further status patch", rounds, second_patch, lambda pair: track_updated_fields(statuses, pair)
+    )
+    label = patched_pod_factory({"metadata": {"labels": {"x": "y"}}})
+    await time_operation("label patch", rounds, label, lambda pair: track_updated_fields(pods, pair))
+    await time_operation(
+        "patch of nothing", rounds, patched_pod_factory({}), lambda pair: track_updated_fields(pods, pair)
+    )
 
     deployment_v1, deployment_v2 = build_deployment("web:1"), build_deployment("web:2")
 
-    async def applied(configuration: Any) -> Any:
+    async def apply_configuration(configuration: Any) -> Any:
         obj, entries = await deployments.apply(configuration[0], configuration[1], "bench", True)
-        managed_entries.put(obj["metadata"], entries)
+        managed_entries.set_managed_fields(obj["metadata"], entries)
         return obj
 
-    async def checked(configuration: Any) -> Any:
-        return codec.check(await applied(configuration), DEPLOYMENT).obj
+    async def apply_and_typecheck(configuration: Any) -> Any:
+        return codec.check(await apply_configuration(configuration), DEPLOYMENT).obj
 
     first = with_server_metadata(
-        await time_operation("apply: create", rounds, lambda: (None, deployment_v1), applied)
+        await time_operation("apply: create", rounds, lambda: (None, deployment_v1), apply_configuration)
     )
-    await time_operation("apply: no change", rounds, lambda: (first, deployment_v1), applied)
-    await time_operation("apply: change", rounds, lambda: (first, deployment_v2), applied)
+    await time_operation("apply: no change", rounds, lambda: (first, deployment_v1), apply_configuration)
+    await time_operation("apply: change", rounds, lambda: (first, deployment_v2), apply_configuration)
     shorter = copy.deepcopy(deployment_v1)
     del shorter["spec"]["template"]["spec"]["containers"][0]["args"]
-    await time_operation("apply: a field goes", rounds, lambda: (first, shorter), applied)
-    await time_operation("apply: change + check", rounds, lambda: (first, deployment_v2), checked)
+    await time_operation("apply: a field goes", rounds, lambda: (first, shorter), apply_configuration)
+    await time_operation("apply: change + check", rounds, lambda: (first, deployment_v2), apply_and_typecheck)
 
 
 def main() -> None:

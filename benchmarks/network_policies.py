@@ -83,16 +83,16 @@ def run(report: measure.Report, policies: int, pods: int) -> None:
     objects = [build_network_policy(number) for number in range(policies)]
     compiled = compile_policies(objects)
 
-    def compile_all() -> nftables.Ruleset:
+    def compile_full_ruleset() -> nftables.Ruleset:
         compiled_policies = compile_policies(objects)
         return nftables.merge_rulesets(
             [compiled_policies.ruleset, *(pod_ruleset(number, compiled_policies) for number in range(pods))]
         )
 
-    full_ruleset = compile_all()
+    full_ruleset = compile_full_ruleset()
     elements = sum(map(len, full_ruleset.elements.values()))
     report.add("table", chains=len(full_ruleset.chains), sets=len(full_ruleset.sets), elements=elements)
-    report.add("compile all", **measure.latency_summary(time_repeatedly(compile_all), unit="ms"))
+    report.add("compile all", **measure.latency_summary(time_repeatedly(compile_full_ruleset), unit="ms"))
     write = time_repeatedly(lambda: apply(nftables.EMPTY, full_ruleset, start=members.BASE))
     report.add("write all", **measure.latency_summary(write, unit="ms"))
     for name, number in (("a pod of this node", 0), ("a pod of another node", pods - 1)):

@@ -187,11 +187,13 @@ class Bench:
                 await client.raw("GET", "/version")
             start_time = time.perf_counter()
 
-            async def write(position: int, clients: list[rest.Client], names: list[str]) -> dict[str, float]:
+            async def create_pod_batch(
+                position: int, clients: list[rest.Client], names: list[str]
+            ) -> dict[str, float]:
                 batch = names[position::_WRITERS]
                 return {name: await self.create(clients[position], name, "burst") for name in batch}
 
-            parts = await asyncio.gather(*(write(i, clients, names) for i in range(_WRITERS)))
+            parts = await asyncio.gather(*(create_pod_batch(i, clients, names) for i in range(_WRITERS)))
             await self.state_times.wait(lambda names=names: names, count, "ready", self.limit)  # type: ignore[misc]
             everyone.append(max(self.state_times.times_reached(names, "ready")) - start_time)
             starts = {name: created_at for batch_starts in parts for name, created_at in batch_starts.items()}
@@ -237,21 +239,21 @@ class Bench:
                 resources.DEPLOYMENTS, name, {"spec": {"replicas": count}}, NAMESPACE, subresource="scale"
             )
 
-            def names(prefix: str = name) -> list[str]:
+            def deployment_pod_names(prefix: str = name) -> list[str]:
                 return [
                     pod_name
                     for pod_name in self.state_times.state_times_by_pod
                     if pod_name.startswith(prefix)
                 ]
 
-            await self.state_times.wait(names, count, "ready", self.limit)
-            ready = self.state_times.times_reached(names(), "ready")
+            await self.state_times.wait(deployment_pod_names, count, "ready", self.limit)
+            ready = self.state_times.times_reached(deployment_pod_names(), "ready")
             first.append(min(ready) - start_time)
             everyone.append(max(ready) - start_time)
             start_time = time.perf_counter()
             await self.client.delete(resources.DEPLOYMENTS, name, NAMESPACE, propagation_policy="Background")
-            await self.state_times.wait(names, count, "gone", self.limit)
-            deletions.append(max(self.state_times.times_reached(names(), "gone")) - start_time)
+            await self.state_times.wait(deployment_pod_names, count, "gone", self.limit)
+            deletions.append(max(self.state_times.times_reached(deployment_pod_names(), "gone")) - start_time)
             await asyncio.sleep(2)
         self.report.add(
             f"deployment 0->{count}",

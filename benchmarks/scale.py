@@ -202,27 +202,27 @@ class Scale:
         self.server.stop(signal.SIGKILL)
         start_time, since, longest = time.monotonic(), meta.format_micro_time(RealClock().now()), 0.0
 
-        async def timed(check: Callable[[], Awaitable[bool]]) -> bool:
+        async def track_longest_request(check: Callable[[], Awaitable[bool]]) -> bool:
             nonlocal longest
             sent_at = time.monotonic()
             result = await check()
             longest = max(longest, time.monotonic() - sent_at)
             return result
 
-        async def all_watch() -> bool:
+        async def are_all_watches_open() -> bool:
             return await self._open_watch_count() >= self.agents.watches
 
-        async def all_renewed() -> bool:
+        async def are_all_leases_renewed() -> bool:
             leases = (await self.client.list(resources.LEASES, lease.NAMESPACE)).items
             return all(node_lease["spec"]["renewTime"] > since for node_lease in leases)
 
-        async def seconds(awaitable: Awaitable[None]) -> float:
+        async def seconds_until_done(awaitable: Awaitable[None]) -> float:
             await awaitable
             return time.monotonic() - start_time
 
         watching, renewed = await asyncio.gather(
-            seconds(self._wait_until(lambda: timed(all_watch), 1.0)),
-            seconds(self._wait_until(all_renewed, 2.0)),
+            seconds_until_done(self._wait_until(lambda: track_longest_request(are_all_watches_open), 1.0)),
+            seconds_until_done(self._wait_until(are_all_leases_renewed, 2.0)),
         )
         self.report.add(
             "fail-over",
@@ -258,11 +258,11 @@ class Scale:
                 await asyncio.sleep(pause)
 
     async def _wait_for_watches(self, count: int) -> None:
-        async def enough() -> bool:
+        async def has_enough_watches() -> bool:
             # Watches end and begin anew all the time.
             return await self._open_watch_count() >= count * 0.995
 
-        await self._wait_until(enough, 1.0)  # writing all metrics is work for the server too
+        await self._wait_until(has_enough_watches, 1.0)  # writing all metrics is work for the server too
 
     # -- figures
 
@@ -300,11 +300,11 @@ class Scale:
 async def _run_concurrently(work: list[Coroutine[Any, Any, None]]) -> None:
     pending_work = iter(work)
 
-    async def some() -> None:
+    async def run_pending_work() -> None:
         for coroutine in pending_work:
             await coroutine
 
-    await asyncio.gather(*(some() for _ in range(_AT_ONCE)))
+    await asyncio.gather(*(run_pending_work() for _ in range(_AT_ONCE)))
 
 
 def histogram_quantile(buckets: Counter[float], share: float) -> float:
@@ -339,15 +339,15 @@ def measure_node_count(count: int, options: argparse.Namespace, report: measure.
 def compare_with_peer(count: int, options: argparse.Namespace, report: measure.Report) -> None:
     """Repeats the last measurement on ``options.program``, and reports the ratios of the failover."""
 
-    def failover() -> dict[str, float]:
+    def latest_failover_metrics() -> dict[str, float]:
         latest = {name: value for row in report.figures for name, value in row.items()}
         names = ("watching_s", "renewed_s", "longest_request_s", "apiserver_cpu_s")
         return {name: float(latest[name]) for name in names if name in latest}
 
-    our_metrics = failover()
+    our_metrics = latest_failover_metrics()
     report.add("peer", program=options.program)
     measure_node_count(count, options, report)
-    if peer := failover():
+    if peer := latest_failover_metrics():
         report.add("fail-over, ours/peer", **{name: our_metrics[name] / peer[name] for name in our_metrics})
 
 

@@ -182,11 +182,11 @@ async def _wait_until_bound(client: Client, version: str, pods: int) -> None:
 async def _run_concurrently(clients: int, calls: list[Any]) -> None:
     limit = asyncio.Semaphore(clients)
 
-    async def one(call: Any) -> None:
+    async def call_with_semaphore(call: Any) -> None:
         async with limit:
             await call
 
-    await asyncio.gather(*(one(call) for call in calls))
+    await asyncio.gather(*(call_with_semaphore(call) for call in calls))
 
 
 def main() -> None:

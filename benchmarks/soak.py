@@ -85,7 +85,7 @@ class Soak(apiserver.Bench):
         changes = 0
         samples: list[dict[str, float]] = []
 
-        async def write(number: int) -> None:
+        async def write_pod_changes(number: int) -> None:
             nonlocal changes
             connection = await self.connect()
             index = number
@@ -108,7 +108,7 @@ class Soak(apiserver.Bench):
                 await asyncio.sleep(max(0.0, due_at - time.monotonic()))
             connection.transport.close()
 
-        async def sample() -> None:
+        async def sample_memory() -> None:
             last_report = 0.0
             while time.monotonic() < end:
                 metrics = {f"{name}_rss_mib": measure.memory_mib(pid) for name, pid in self.pids.items()}
@@ -118,8 +118,8 @@ class Soak(apiserver.Bench):
                     self.report.add("memory", minutes_left=round((end - last_report) / 60, 1), **metrics)
                 await asyncio.sleep(_SAMPLE_SECONDS)
 
-        sampler = asyncio.create_task(sample())
-        await asyncio.gather(*(write(number) for number in range(_WRITERS)))
+        sampler = asyncio.create_task(sample_memory())
+        await asyncio.gather(*(write_pod_changes(number) for number in range(_WRITERS)))
         await sampler
         return changes, samples
 

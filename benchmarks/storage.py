@@ -55,7 +55,7 @@ async def measure_operation(title: str, count: int, clients: int, step: Step) ->
     """Runs ``step`` for 0..count-1 from ``clients`` tasks and prints rate, latency and CPU."""
     numbers, latencies = itertools.count(), []
 
-    async def client() -> None:
+    async def run_client() -> None:
         for number in numbers:
             if number >= count:
                 return
@@ -64,7 +64,7 @@ async def measure_operation(title: str, count: int, clients: int, step: Step) ->
             latencies.append(time.perf_counter() - start_time)
 
     wall, cpu = time.perf_counter(), time.process_time()
-    await asyncio.gather(*(client() for _ in range(clients)))
+    await asyncio.gather(*(run_client() for _ in range(clients)))
     wall, cpu = time.perf_counter() - wall, time.process_time() - cpu
     latencies.sort()
     print(
@@ -77,13 +77,13 @@ async def measure_operation(title: str, count: int, clients: int, step: Step) ->
 async def measure_watch_fan_out(store: Store, watchers: int, updates: int, touch: Step) -> None:
     watches = [store.watch("pods") for _ in range(watchers)]
 
-    async def follow(watch: Any) -> None:
+    async def consume_watch_events(watch: Any) -> None:
         received = 0
         while received < updates:
             received += len(await watch.next())
 
     wall, cpu = time.perf_counter(), time.process_time()
-    followers = [asyncio.create_task(follow(watch)) for watch in watches]
+    followers = [asyncio.create_task(consume_watch_events(watch)) for watch in watches]
     await asyncio.gather(*(touch(index) for index in range(updates)))
     await asyncio.gather(*followers)
     wall, cpu = time.perf_counter() - wall, time.process_time() - cpu
@@ -102,36 +102,39 @@ async def run(create_backend: Callable[[], Any], objects: int, clients: int) -> 
     store.register("pods", labels_and_fields, namespaced=True)
     await store.start()
 
-    def place(index: int) -> tuple[str, str, str]:
+    def pod_storage_key(index: int) -> tuple[str, str, str]:
         return "pods", f"ns-{index % 10}", f"pod-{index % objects:06}"
 
-    async def create(index: int) -> None:
-        await store.create(*place(index), build_pod(index))
+    async def create_pod(index: int) -> None:
+        await store.create(*pod_storage_key(index), build_pod(index))
 
-    async def update(index: int) -> None:
-        async def transform(obj: Any, revision: int) -> Any:
+    async def update_pod(index: int) -> None:
+        async def modify_pod(obj: Any, revision: int) -> Any:
             obj["metadata"]["labels"]["touched"] = str(revision)
             return obj
 
-        await store.update(*place(index), transform)
+        await store.update(*pod_storage_key(index), modify_pod)
 
-    async def listed(index: int) -> None:
+    async def list_pods(index: int) -> None:
         await store.wait_until_fresh()
         page = await store.list("pods")
         b",".join([entry.data for entry in page.entries])
 
-    await measure_operation(f"create, {clients} clients", objects, clients, create)
+    await measure_operation(f"create, {clients} clients", objects, clients, create_pod)
     await measure_operation(
         "create and delete, 1 client", 300, 1, lambda index: create_and_delete_object(store, index)
     )
-    await measure_operation(f"update, {clients} clients", objects, clients, update)
-    await measure_operation("get fresh, 1 client", 2000, 1, lambda index: store.get(*place(index)))
+    await measure_operation(f"update, {clients} clients", objects, clients, update_pod)
+    await measure_operation("get fresh, 1 client", 2000, 1, lambda index: store.get(*pod_storage_key(index)))
     await measure_operation(
-        f"get fresh, {clients} clients", 4 * objects, clients, lambda index: store.get(*place(index))
+        f"get fresh, {clients} clients",
+        4 * objects,
+        clients,
+        lambda index: store.get(*pod_storage_key(index)),
     )
-    await measure_operation(f"list {objects} fresh, joined", 50, 1, listed)
-    await measure_watch_fan_out(store, 100, 500, update)
-    await measure_watch_fan_out(store, 1000, 200, update)
+    await measure_operation(f"list {objects} fresh, joined", 50, 1, list_pods)
+    await measure_watch_fan_out(store, 100, 500, update_pod)
+    await measure_watch_fan_out(store, 1000, 200, update_pod)
     await store.close()
 
     reopened = factory.create_store(create_backend())
@@ -143,10 +146,10 @@ async def run(create_backend: Callable[[], Any], objects: int, clients: int) -> 
         + f" {time.perf_counter() - start_time:9.2f} s"
     )
 
-    async def delete(index: int) -> None:
-        await reopened.delete(*place(index))
+    async def delete_pod(index: int) -> None:
+        await reopened.delete(*pod_storage_key(index))
 
-    await measure_operation(f"delete, {clients} clients", objects, clients, delete)
+    await measure_operation(f"delete, {clients} clients", objects, clients, delete_pod)
     await reopened.close()
 
 

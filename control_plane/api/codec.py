@@ -258,7 +258,7 @@ def _walk_object(
         obj,
         tuple(walker.unknown_paths),
         tuple(walker.duplicate_paths),
-        told=tuple(walker.told),
+        told=tuple(walker.strict_error_messages),
         off=tuple(walker.disabled_fields),
     )
     return _check_and_default_kind(decoded_body, kind, definition_name, data)

@@ -48,10 +48,10 @@ def encode(obj: meta.Object) -> bytes:
     """Encodes an object in its envelope. Raises: KeyError if its kind has no protobuf form."""
     group, _, version = str(obj["apiVersion"]).rpartition("/")
     kind = meta.GroupVersionKind(group, version, obj["kind"])
-    return wrap_in_envelope(kind.api_version, kind.kind, message(obj, kind))
+    return wrap_in_envelope(kind.api_version, kind.kind, encode_bare_message(obj, kind))
 
 
-def message(obj: meta.Object, kind: meta.GroupVersionKind) -> bytes:
+def encode_bare_message(obj: meta.Object, kind: meta.GroupVersionKind) -> bytes:
     """The object without an envelope, as lists hold it. Raises KeyError."""
     definition_name = schema.definition_of(kind)
     if definition_name is None:
@@ -136,12 +136,12 @@ def decode(data: bytes, kind: meta.GroupVersionKind) -> meta.Object:
     Raises: StatusError 400 for malformed bytes, 415 for kinds without a protobuf form here.
     """
 
-    def find(declared_gvk: meta.GroupVersionKind) -> str | None:
+    def find_definition(declared_gvk: meta.GroupVersionKind) -> str | None:
         # DeleteOptions exists in every group, including meta.k8s.io.
         is_delete_options = declared_gvk.kind == kind.kind == "DeleteOptions"
         return schema.definition_of(kind if is_delete_options else declared_gvk)
 
-    obj = _decode_enveloped_object(data, kind, find, protobuf_decoder.read_body)
+    obj = _decode_enveloped_object(data, kind, find_definition, protobuf_decoder.read_body)
     if len(data) > limits.NESTING_DEPTH:
         # The limits apply to the JSON form, in which lists, maps and embedded JSON add levels.
         nesting.check(msgspec.json.encode(obj))

@@ -150,23 +150,24 @@ class TypeMismatchError(Exception):
 class Walker:
     """Type-checks and prunes one object.
 
-    `unknown_paths` and `duplicate_paths` collect field paths, and `told` their messages in document order.
+    `unknown_paths` and `duplicate_paths` collect field paths, and `strict_error_messages` their messages in
+    document order.
     `disabled_fields` collects the fields of disabled features.
     """
 
     def __init__(self) -> None:
         self.unknown_paths: list[str] = []
         self.duplicate_paths: list[str] = []
-        self.told: list[str] = []
+        self.strict_error_messages: list[str] = []
         self.disabled_fields: list[DisabledField] = []
 
-    def value(self, value: Any, type_: schema.Type, path: str, owner: str) -> Any:
+    def check_value(self, value: Any, type_: schema.Type, path: str, owner: str) -> Any:
         """The value, pruned. `owner` is the Go struct that holds it, with the fields that lead there."""
         match type_.form:
             case "object":
                 return self.check_object(value, type_.definition, path, owner)
             case "list":
-                return self.list(value, type_, path, owner)
+                return self.check_list(value, type_, path, owner)
             case "map":
                 return self.check_map(value, type_, path, owner)
             case "any":
@@ -229,7 +230,7 @@ class Walker:
                 self.record_strict_error(child_path, known=True)
                 result.pop(key, None)
             if item is not None:
-                checked_value = self.value(
+                checked_value = self.check_value(
                     item, field.type, child_path, owner_prefix + embedded_prefixes.get(key, "") + key
                 )
                 if field.off:
@@ -245,11 +246,11 @@ class Walker:
 
     def record_strict_error(self, path: str, *, known: bool) -> None:
         """Records a duplicate or unknown field."""
-        if len(self.told) >= limits.REPORTED_ERRORS:
+        if len(self.strict_error_messages) >= limits.REPORTED_ERRORS:
             return
         path = path[:MAX_PATH_LENGTH]
         (self.duplicate_paths if known else self.unknown_paths).append(path)
-        self.told.append(f'{"duplicate" if known else "unknown"} field "{path}"')
+        self.strict_error_messages.append(f'{"duplicate" if known else "unknown"} field "{path}"')
 
     def check_schema_alternative(self, value: Any, definition: str, owner: str) -> Any:
         """Decodes the alternative to a schema: a boolean, or a list of schemas or property names.
@@ -266,17 +267,19 @@ class Walker:
             _STRING_TYPE if definition.endswith("OrStringArray") else schema.type_of(schema.JSON_SCHEMA_PROPS)
         )
         return [
-            _zero_value(element) if item is None else Walker().value(item, element, "", owner)
+            _zero_value(element) if item is None else Walker().check_value(item, element, "", owner)
             for item in value
         ]
 
-    def list(self, value: Any, type_: schema.Type, path: str, owner: str) -> list[Any]:
+    def check_list(self, value: Any, type_: schema.Type, path: str, owner: str) -> list[Any]:
         if not isinstance(value, list):
             raise _mismatch_error(value, type_, path, owner)
         assert type_.element is not None
         element = type_.element
         return [
-            _zero_value(element) if item is None else self.value(item, element, f"{path}[{index}]", owner)
+            _zero_value(element)
+            if item is None
+            else self.check_value(item, element, f"{path}[{index}]", owner)
             for index, item in enumerate(value)
         ]
 
@@ -291,7 +294,7 @@ class Walker:
             if is_duplicate:
                 self.record_strict_error(child_path, known=True)
             result[key] = (
-                _zero_value(element) if item is None else self.value(item, element, child_path, owner)
+                _zero_value(element) if item is None else self.check_value(item, element, child_path, owner)
             )
         return result
 

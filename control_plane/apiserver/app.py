@@ -360,12 +360,12 @@ class ApiServer:
         async def ping() -> None:
             """Succeeds whenever the server responds."""
 
-        async def informers() -> None:
+        async def check_informers_synced() -> None:
             problem = self.store.not_ready_reason()
             if problem:
                 raise RuntimeError(problem)
 
-        async def not_stopping() -> None:
+        async def check_not_stopping() -> None:
             if self._is_stopping:
                 raise RuntimeError("process is shutting down")
 
@@ -380,14 +380,14 @@ class ApiServer:
         etcd_checks = {seconds: self._build_etcd_check(seconds) for seconds in timeouts.values()}
         checks.add("etcd", etcd_checks[timeouts["health"]])
         checks.add("etcd-readiness", etcd_checks[timeouts["ready"]], ready_only=True)
-        checks.add("informer-sync", informers, ready_only=True)
+        checks.add("informer-sync", check_informers_synced, ready_only=True)
         for name in (
             "generic-apiserver-start-informers",
             "start-apiserver-admission-initializer",
             "start-service-ip-repair-controllers",
             "storage-readiness",
         ):
-            checks.add(f"poststarthook/{name}", health.skip_after_first_success(informers))
+            checks.add(f"poststarthook/{name}", health.skip_after_first_success(check_informers_synced))
         if self.encryption_transformer is not None:
             for name, check in self.encryption_transformer.health_checks().items():
                 checks.add(name, check)
@@ -397,7 +397,7 @@ class ApiServer:
             checks.add("workers", self._worker.check_all_started, ready_only=True)
         for name, check in self.filters.health_checks().items():
             checks.add(name, check)
-        checks.add("shutdown", not_stopping, ready_only=True)
+        checks.add("shutdown", check_not_stopping, ready_only=True)
         return checks
 
     async def run(self, stop: asyncio.Event) -> None:
@@ -502,11 +502,11 @@ def validate(values: Values) -> None:
     """For ``--validate-only``: builds the server, which reads all its files, but neither takes its port nor
     opens the datastore. Raises UsageError, OSError, ValueError."""
 
-    async def build() -> None:
+    async def build_server() -> None:
         with listener.bind(values.get_string("bind-address"), 0) as probe_socket:
             ApiServer(options.check(values), first=True, listening=probe_socket)
 
-    asyncio.run(build())
+    asyncio.run(build_server())
 
 
 def main(arguments: list[str] | None = None) -> int:

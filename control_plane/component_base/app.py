@@ -52,12 +52,12 @@ async def extend_start_timeout(clock: Clock) -> AsyncIterator[None]:
     Source: sd_notify(3), EXTEND_TIMEOUT_USEC.
     """
 
-    async def extend() -> None:
+    async def extend_timeout_periodically() -> None:
         while True:
             notify(f"EXTEND_TIMEOUT_USEC={_START_EXTENSION * 1_000_000}")
             await clock.sleep(_START_EXTENSION / 6)
 
-    task = asyncio.create_task(extend(), name="extend-start")
+    task = asyncio.create_task(extend_timeout_periodically(), name="extend-start")
     try:
         yield
     finally:
@@ -144,10 +144,10 @@ async def run_until_stopped(stop: asyncio.Event, *workers: tuple[str, Callable[[
     raised.
     """
 
-    async def work(worker: Callable[[], Awaitable[None]]) -> None:
+    async def run_worker(worker: Callable[[], Awaitable[None]]) -> None:
         await worker()
 
-    tasks = [asyncio.create_task(work(worker), name=name) for name, worker in workers]
+    tasks = [asyncio.create_task(run_worker(worker), name=name) for name, worker in workers]
     waiter = asyncio.create_task(stop.wait(), name="stop")
     try:
         await asyncio.wait([waiter, *tasks], return_when=asyncio.FIRST_COMPLETED)

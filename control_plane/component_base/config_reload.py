@@ -33,7 +33,7 @@ def directory_stamps(directory: str) -> dict[str, Stamp | None]:
     return {}
 
 
-async def follow(
+async def watch_file_changes(
     path: str,
     changed: Callable[[], Awaitable[None]],
     since: object,

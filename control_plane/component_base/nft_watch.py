@@ -97,14 +97,14 @@ class TableWatch:
         """
         own_pid = _UNKNOWN_PID
 
-        def started(process: int) -> None:
+        def record_own_pid(process: int) -> None:
             nonlocal own_pid
             own_pid = process
 
         self._is_applying_script = True
         try:
             await subprocesses.run(
-                "nft", "-f", "-", stdin=script.encode(), timeout=_NFT_TIMEOUT, started=started
+                "nft", "-f", "-", stdin=script.encode(), timeout=_NFT_TIMEOUT, started=record_own_pid
             )
         finally:
             other_pids = (self._pids_during_apply | self._drain_deleting_pids()) - {own_pid, _UNKNOWN_PID}

@@ -129,15 +129,15 @@ class Monitor:
         """Runs the timer and the watchdog within the block."""
         stop_event = threading.Event()
 
-        def tick() -> None:
-            self._timer = self._loop.call_later(self.record_heartbeat(), tick)
+        def heartbeat_and_reschedule() -> None:
+            self._timer = self._loop.call_later(self.record_heartbeat(), heartbeat_and_reschedule)
 
-        def watch() -> None:
+        def watch_for_stalls() -> None:
             while not stop_event.wait(self.capture_stall_cause()):
                 pass
 
-        tick()
-        threading.Thread(target=watch, name="stall-watchdog", daemon=True).start()
+        heartbeat_and_reschedule()
+        threading.Thread(target=watch_for_stalls, name="stall-watchdog", daemon=True).start()
         try:
             yield
         finally:

@@ -33,7 +33,7 @@ def validate(values: Values) -> None:
     """
     options, selection = options_from_flags(values), selected_controllers(values)
 
-    async def build() -> None:
+    async def build_for_validation() -> None:
         path, clock = values.get_string("kubeconfig"), RealClock()
         async with secure_port.client_from_kubeconfig(
             path, "kubeconfig", NAME, values.get_string("master")
@@ -42,7 +42,7 @@ def validate(values: Values) -> None:
                 ControllerContext(client, SharedInformerFactory(client, clock), clock, options), selection
             )
 
-    asyncio.run(build())
+    asyncio.run(build_for_validation())
 
 
 async def serve(values: Values, stop: asyncio.Event) -> None:
@@ -94,7 +94,7 @@ def _build_controllers(
     client, clock, options = context.client, context.clock, context.options
     clients: dict[str, Client] = {}
 
-    def context_of(account: str) -> ControllerContext:
+    def context_for_account(account: str) -> ControllerContext:
         """Controllers with the same account share a client, so that they share its tokens."""
         if not account or not options.use_service_account_credentials:
             return context
@@ -113,7 +113,7 @@ def _build_controllers(
         if reason:
             log.info("controller %s is not started: %s", name, reason)
             continue
-        runners[name] = entry.build(context_of(entry.account))
+        runners[name] = entry.build(context_for_account(entry.account))
     return runners
 
 

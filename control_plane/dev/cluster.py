@@ -109,11 +109,11 @@ class Cluster:
             api_stop = asyncio.Event()
             server_task = asyncio.create_task(api.run(api_stop), name="kube-apiserver")
 
-            async def end() -> None:
+            async def stop_api_server() -> None:
                 api_stop.set()
                 await server_task
 
-            stack.push_async_callback(end)
+            stack.push_async_callback(stop_api_server)
             await app.run_until_stopped(
                 stop,
                 ("kube-apiserver", lambda: asyncio.shield(server_task)),
@@ -177,15 +177,15 @@ class Cluster:
     ) -> None:
         await api.serving_event.wait()
 
-        def client(name: str) -> Client:
-            def dial(protocol: asyncio.Protocol) -> None:
+        def build_client(name: str) -> Client:
+            def dial_in_process(protocol: asyncio.Protocol) -> None:
                 api.http_server.connect(protocol, self._admin_certificate)
 
-            return Client(ClientConfig(server=self.server_url), f"{name}/{GIT_VERSION}", dial=dial)
+            return Client(ClientConfig(server=self.server_url), f"{name}/{GIT_VERSION}", dial=dial_in_process)
 
-        controllers = client("kube-controller-manager")
+        controllers = build_client("kube-controller-manager")
         informers = SharedInformerFactory(controllers, self._clock)
-        kubelets = client("kubelet")
+        kubelets = build_client("kubelet")
         rng = random.Random(self._flag_values.get_int("seed") or None)
         rules = self._load_stages(lambda: node_fleet, rng, port)
         node_fleet = fleet.Fleet(
@@ -202,7 +202,7 @@ class Cluster:
         kubelet.extra_handlers = {"/apis": metrics_handler, "/openapi": metrics_handler}
         async with asyncio.TaskGroup() as group:
             group.create_task(self._run_controllers(controllers, informers), name="kube-controller-manager")
-            group.create_task(self._run_scheduler(client("kube-scheduler")), name="kube-scheduler")
+            group.create_task(self._run_scheduler(build_client("kube-scheduler")), name="kube-scheduler")
             group.create_task(node_fleet.run(), name="kubelets")
             group.create_task(volumes.Provisioner(kubelets, informers, self._clock).run(), name="volumes")
             group.create_task(informers.run(), name="informers")

@@ -64,7 +64,7 @@ class CertificateAuthority:
             .add_extension(_key_usage(signs_certificates=True), critical=True)
             .sign(self._private_key, hashes.SHA256())
         )
-        write_private_file(self.key_pair_files.key, pem(self._private_key))
+        write_private_file(self.key_pair_files.key, private_key_pem(self._private_key))
         self.key_pair_files.certificate.write_bytes(self.certificate_pem)
 
     @property
@@ -85,7 +85,7 @@ class CertificateAuthority:
         if server is not None:
             names = x509.SubjectAlternativeName([_general_name(text) for text in dict.fromkeys(server)])
             builder = builder.add_extension(names, critical=False)
-        return builder.sign(self._private_key, hashes.SHA256()).public_bytes(_PEM), pem(key)
+        return builder.sign(self._private_key, hashes.SHA256()).public_bytes(_PEM), private_key_pem(key)
 
     def write_key_pair(self, name: str, *, server: Iterable[str] | None = None) -> KeyPairFiles:
         """Writes a new client certificate, or a local serving certificate with extra SANs."""
@@ -103,7 +103,7 @@ def ensure_token_key(directory: Path) -> Path:
     """Returns the path of the ServiceAccount token signing key, creating the key if needed."""
     path = directory / "sa.key"
     if not path.exists():
-        write_private_file(path, pem(ec.generate_private_key(ec.SECP256R1())))
+        write_private_file(path, private_key_pem(ec.generate_private_key(ec.SECP256R1())))
     return path
 
 
@@ -123,7 +123,7 @@ def build_kubeconfig(server: str, ca: bytes, certificate: bytes, key: bytes, nam
     return msgspec.json.format(msgspec.json.encode(document), indent=2) + b"\n"
 
 
-def pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+def private_key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     return key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
 
 

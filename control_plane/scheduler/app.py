@@ -58,12 +58,12 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
         )
         app.notify("READY=1")
 
-        async def lead() -> None:
+        async def run_as_leader() -> None:
             # On a starved machine this import can outlast the Lease, so the event loop must keep renewing it.
             await asyncio.to_thread(importlib.import_module, "control_plane.scheduler.scheduler")
             await run_scheduler(client, settings, recorder, pods=pods)
 
-        await app.run_until_stopped(stop, ("lead", lambda: leader.run(lead)))
+        await app.run_until_stopped(stop, ("lead", lambda: leader.run(run_as_leader)))
 
 
 def _leader_election_config(settings: Settings) -> LeaderElectionConfig | None:

@@ -140,7 +140,7 @@ class Binder:
         node, plan, devices = decision.node, decision.plan, decision.devices
         arguments = self._profiles[info.scheduler_name].arguments
 
-        def still_wanted() -> bool:
+        def is_still_assumed_on_node() -> bool:
             return self._assumed_node_by_uid.get(info.uid) == node and node in self.table.row_by_node_name
 
         self.bind_semaphore.release()
@@ -149,18 +149,18 @@ class Binder:
             await self._nominate_node(info, node)
             if plan is not None:
                 limit = arguments.volume_binding.bind_timeout_seconds
-                await self._volume_binder.bind_pod_volumes(plan, node, still_wanted, limit)
+                await self._volume_binder.bind_pod_volumes(plan, node, is_still_assumed_on_node, limit)
             if devices is not None:
                 if devices.has_binding_conditions:
                     message = f"waiting for binding conditions for device on node {node}"
                     self.pod_writer.record_event(info, "Normal", "BindingConditionsPending", message)
                 seconds = arguments.dynamic_resources.binding_timeout_seconds
-                await self._device_binder.bind(devices, info, still_wanted, seconds)
+                await self._device_binder.bind(devices, info, is_still_assumed_on_node, seconds)
             for plugin in self._permit_plugins.get(info.scheduler_name, ()):
                 if reason := await plugin.permit(info, node):
                     raise NotPermitted(f"{plugin.name}: {reason}")
         except (VolumesNotBound, DevicesNotBound):
-            if still_wanted():
+            if is_still_assumed_on_node():
                 raise
         finally:
             self._pre_bind_pod_uids.discard(info.uid)
@@ -171,7 +171,7 @@ class Binder:
             await self.bind_semaphore.acquire()
         if node not in self.table.row_by_node_name:
             raise _BindingAbandoned(f'node "{node}" not found')
-        if not still_wanted():
+        if not is_still_assumed_on_node():
             raise _BindingAbandoned("preempted by DefaultPreemption")
         if plan is not None:
             self._volume_binder.check_pv_node_affinity(info, self.table, node)

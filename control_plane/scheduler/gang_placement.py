@@ -120,7 +120,7 @@ class GangPlacer:
         if not all(self._can_preempt(item.info) for item in items):
             return ()
         nodes = {item.info.nominated_node for item in items} - {""}
-        neighbor_pods = (info for node in nodes for info in self._binder.table.on(node))
+        neighbor_pods = (info for node in nodes for info in self._binder.table.pods_on_node(node))
         if any(info.priority < gang.priority and is_preempted(info) for info in neighbor_pods):
             return ()  # Earlier victims are still terminating.
         try:
@@ -130,7 +130,7 @@ class GangPlacer:
             return ()
         expected_nodes: list[str] = []
 
-        def fits() -> bool:
+        def gang_fits() -> bool:
             decisions: list[Decision] = []
             try:
                 for item, extender_result in zip(items, extender_results, strict=True):
@@ -148,7 +148,7 @@ class GangPlacer:
             return has_min_count
 
         units = self._gangs.victim_units(gang, preemption.parse_pdbs(self._list_pdbs()))
-        selected_units = select_victims(self._binder.table, units, fits)
+        selected_units = select_victims(self._binder.table, units, gang_fits)
         for item, node in zip(items, expected_nodes if selected_units else [""] * len(items), strict=True):
             self._binder.nominations.put(item.info, node)
         return selected_units

@@ -162,7 +162,9 @@ class Gangs:
             self._pod_group_informer.lister.get_by_key(pod_group_key(info))
         ):
             return (info,)
-        siblings = (self._node_table.info(uid) for uid in self._members_by_group.get(pod_group_key(info), ()))
+        siblings = (
+            self._node_table.get_pod_info(uid) for uid in self._members_by_group.get(pod_group_key(info), ())
+        )
         return tuple(
             sorted((sibling for sibling in siblings if sibling is not None), key=importance_sort_key)
         ) or (info,)
@@ -198,7 +200,7 @@ class Gangs:
 
     def inconsistency_message(self, gang: Gang, items: Sequence[QueuedPod]) -> str:
         """Returns how the gang's pods are inconsistent, or an empty string."""
-        placed_pods = (self._node_table.info(uid) for uid in self._members_by_group.get(gang.key, ()))
+        placed_pods = (self._node_table.get_pod_info(uid) for uid in self._members_by_group.get(gang.key, ()))
         first_info = items[0].info
         for info in (*(item.info for item in items), *(info for info in placed_pods if info is not None)):
             if info.scheduler_name != first_info.scheduler_name:

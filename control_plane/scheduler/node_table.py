@@ -290,7 +290,7 @@ class NodeTable:
 
     # --- pods
 
-    def info(self, uid: str) -> PodInfo | None:
+    def get_pod_info(self, uid: str) -> PodInfo | None:
         """Returns the cached information about a pod that is on a known node."""
         location = self._pod_locations.get(uid)
         return location[1] if location is not None else None
@@ -300,7 +300,7 @@ class NodeTable:
         location = self._pod_locations.get(uid)
         return self.node_names[location[0]] if location is not None else ""
 
-    def on(self, node: str) -> list[PodInfo]:
+    def pods_on_node(self, node: str) -> list[PodInfo]:
         """Returns the pods that are bound or assumed on a node."""
         row = self.row_by_node_name.get(node)
         return [] if row is None else list(self.pods_by_row[row].values())

@@ -37,7 +37,7 @@ class Nominations:
         """Forgets a bound or deleted pod, and returns whether it had a nomination."""
         return self._nominated_pods.pop(uid, None) is not None
 
-    def on(self, node: str) -> list[str]:
+    def pod_uids_for_node(self, node: str) -> list[str]:
         """Returns the UIDs of the pods that are nominated for a node."""
         return [uid for uid, info in self._nominated_pods.items() if info.nominated_node == node]
 

@@ -106,7 +106,7 @@ def _read_only_view(array: NDArray[Any]) -> NDArray[Any]:
     return view
 
 
-def pod_of(info: PodInfo) -> Pod:
+def to_plugin_pod(info: PodInfo) -> Pod:
     pod = full_pod(info)
     return Pod(
         info.name,
@@ -138,11 +138,11 @@ class PluginRunner:
             for extension_point in plugin.points
             if self._load_error or hasattr(self._plugin_object, extension_point)
         }
-        self.filters, self.scores, self.permits = (
+        self.has_filter, self.has_score, self.has_permit = (
             name in implemented_points for name in ("filter", "score", "permit")
         )
 
-    def reasons(self, view: View, info: PodInfo) -> Reasons:
+    def run_filter(self, view: View, info: PodInfo) -> Reasons:
         """Runs the plugin's filter and returns the result in the format of the built-in filters.
 
         Raises: PluginError.
@@ -191,6 +191,6 @@ class PluginRunner:
         if self._load_error is not None:
             raise self._load_error
         try:
-            return getattr(self._plugin_object, extension_point)(pod_of(info), argument)
+            return getattr(self._plugin_object, extension_point)(to_plugin_pod(info), argument)
         except (Exception, SystemExit) as error:
             raise PluginError(self.name, extension_point, error) from error

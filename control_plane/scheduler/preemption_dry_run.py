@@ -27,7 +27,7 @@ class DryRun:
     def __init__(
         self, view: View, info: PodInfo, enabled: Sequence[str], rivals: Sequence[PodInfo] = ()
     ) -> None:
-        self.cluster_view, self.info, self.nominated_pods = view, info, rivals
+        self.cluster_view, self.preemptor, self.nominated_pods = view, info, rivals
         self.is_fit_filter_enabled, self.is_ports_filter_enabled = (
             ("NodeResourcesFit" in enabled),
             ("NodePorts" in enabled),
@@ -45,20 +45,24 @@ class DryRun:
             table.add_pod(nominee, nominee.nominated_node)
         try:
             results = [
-                self.cluster_view.filters[name](self.cluster_view, self.info) for name in self._other_filters
+                self.cluster_view.filters[name](self.cluster_view, self.preemptor)
+                for name in self._other_filters
             ]
         finally:
             for nominee in self.nominated_pods:
                 table.remove_pod(nominee.uid)
         yield from results
-        if self.nominated_pods and (self.info.affinity or any(item.hard for item in self.info.spread)):
+        if self.nominated_pods and (
+            self.preemptor.affinity or any(item.hard for item in self.preemptor.spread)
+        ):
             yield from (
-                self.cluster_view.filters[name](self.cluster_view, self.info) for name in self._other_filters
+                self.cluster_view.filters[name](self.cluster_view, self.preemptor)
+                for name in self._other_filters
             )
 
-    def matters(self, other: PodInfo) -> bool:
+    def affects_preemptor(self, other: PodInfo) -> bool:
         """Returns whether another pod affects the preemptor beyond resources and ports."""
-        info, namespace_labels = self.info, self.cluster_view.namespace_labels
+        info, namespace_labels = self.preemptor, self.cluster_view.namespace_labels
         if (info.claims and other.claims) or (info.disks and other.disks):
             return True
         if any(
@@ -91,7 +95,7 @@ class NodeDryRun:
 
     def __init__(self, trials: DryRun, row: int) -> None:
         self._dry_run, self._row = trials, row
-        table, info = trials.cluster_view.table, trials.info
+        table, info = trials.cluster_view.table, trials.preemptor
         self._node_name = table.node_names[row]
         pod_request = (
             {"pods": 1, **filters.counted_requests(trials.cluster_view, info)}
@@ -125,7 +129,7 @@ class NodeDryRun:
             node = table.node_of_pod(pod_info.uid)
             if node == self._node_name:
                 self._account_pod(pod_info, 1)
-            if self._dry_run.matters(pod_info):
+            if self._dry_run.affects_preemptor(pod_info):
                 table.remove_pod(pod_info.uid)
                 self._removed_pods[pod_info.uid] = pod_info, node
                 self._cached_reasons = None

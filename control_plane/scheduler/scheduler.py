@@ -91,7 +91,7 @@ class Scheduler:
             name: tuple(map(PluginRunner, profile.own)) for name, profile in profiles.items() if profile.own
         }
         permit_plugins = {
-            name: tuple(plugin for plugin in plugins if plugin.permits)
+            name: tuple(plugin for plugin in plugins if plugin.has_permit)
             for name, plugins in custom_plugins.items()
         }
         self._profiles = {
@@ -99,7 +99,7 @@ class Scheduler:
                 profile,
                 filters=(
                     *profile.filters,
-                    *(plugin.name for plugin in custom_plugins.get(name, ()) if plugin.filters),
+                    *(plugin.name for plugin in custom_plugins.get(name, ()) if plugin.has_filter),
                 ),
             )
             for name, profile in profiles.items()
@@ -205,7 +205,7 @@ class Scheduler:
         self.queue.requeue_unschedulable_pods(_AFTER_NODE_DELETED)
         self._volume_binder.wake()
         self._device_binder.wake_pending_bindings()
-        for uid in self._nominations.on(name_of(node)):
+        for uid in self._nominations.pod_uids_for_node(name_of(node)):
             self.queue.retry_without_backoff(uid)
 
     def _on_pod_updated(self, old: v1.Pod, new: v1.Pod) -> None:
@@ -253,7 +253,7 @@ class Scheduler:
             # Someone else bound it, maybe to another node than the nominated one.
             self.queue.requeue_unschedulable_pods()
         self.queue.delete(uid)
-        existing_info = self.table.info(uid)
+        existing_info = self.table.get_pod_info(uid)
         if existing_info is None or self.table.node_of_pod(uid) != node:
             self.table.add_pod(parse(pod), node)
             self.queue.requeue_unschedulable_pods(_AFTER_POD_ADDED)
@@ -283,7 +283,7 @@ class Scheduler:
         self.table.remove_pod(uid)
         if node_name or had_nomination:
             self.queue.requeue_unschedulable_pods()
-        for nominated_uid in self._nominations.on(node_name) if node_name else ():
+        for nominated_uid in self._nominations.pod_uids_for_node(node_name) if node_name else ():
             # It may have been the last victim.
             self.queue.retry_without_backoff(nominated_uid)
         self._volume_binder.wake()

@@ -102,12 +102,12 @@ class Decider:
                 volumes,
                 profile.arguments,
                 devices,
-                {plugin.name: plugin.reasons for plugin in own.get(name, ()) if plugin.filters},
+                {plugin.name: plugin.run_filter for plugin in own.get(name, ()) if plugin.has_filter},
             )
             for name, profile in profiles.items()
         }
         self._custom_score_plugins = {
-            name: tuple(plugin for plugin in plugins if plugin.scores) for name, plugins in own.items()
+            name: tuple(plugin for plugin in plugins if plugin.has_score) for name, plugins in own.items()
         }
         self._placers_by_profile = {
             name: Placer(
@@ -364,7 +364,7 @@ class Decider:
             # Pods that are evicted as a group may be on other nodes.
             proposed_uids = proposed_victims[node].uids if node in proposed_victims else ()
             for uid in to_evict.uids:
-                victim = self.table.info(uid)
+                victim = self.table.get_pod_info(uid)
                 if victim is None or (uid not in proposed_uids and self.table.node_of_pod(uid) != node):
                     raise ExtenderError(
                         f"pod {uid} should be preempted on node {node}, but it is not on that node"
@@ -385,7 +385,7 @@ def _prefilter_rejection(view: View, info: PodInfo, profile: ProfileSettings) ->
     """Returns the plugin that rules out every node and its reason, which is empty if there is none."""
     if "NodeAffinity" in profile.filters and nodes_named_by_affinity(info.node_affinity) == set():
         return "NodeAffinity", "pod affinity terms conflict"
-    if info.claims and (reason := view.volumes.problem(info)):
+    if info.claims and (reason := view.volumes.pvc_unschedulable_reason(info)):
         return "VolumeBinding", reason
     return PLUGIN, view.devices.unschedulable_reason(
         info

@@ -89,7 +89,7 @@ class Volumes:
         self.reserved_pv_by_pvc: dict[ObjectKey, str] = {}
 
     # ---- claims
-    def problem(self, info: PodInfo) -> str:
+    def pvc_unschedulable_reason(self, info: PodInfo) -> str:
         """Returns why the pod's PVCs prevent it from running on any node, or an empty string."""
         ephemeral_names = ephemeral_pvc_names(info)
         for name in info.claims:

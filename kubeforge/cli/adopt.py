@@ -86,7 +86,7 @@ def adopt(
         )
         return
     cluster_inventory, state = common.open_cluster(inventory)
-    with common.working(cluster_inventory, state, "adopt") as active_session:
+    with common.locked_session(cluster_inventory, state, "adopt") as active_session:
         saved_record = record.read(state)
         if not (undo or finish or (saved_record and saved_record.touched)):
             _begin_adoption(
@@ -170,7 +170,7 @@ def _parse_host(host: str, key: Path | None) -> model.Machine:
     )
 
 
-def _inspect(
+def _inspect_cluster(
     source: model.Machine | model.Inventory, known_hosts: Path | None = None, *, compare: bool = True
 ) -> assessment.Assessment:
     with contextlib.closing(common.create_reporter()) as view:
@@ -213,7 +213,7 @@ def _show_adoption_plan(
         init_from.refuse_to_overwrite(output, force=force)
     with tempfile.TemporaryDirectory(prefix="kubeforge-adopt-") as directory:
         known_hosts = Path(directory, "known_hosts")
-        result = _inspect(source, known_hosts, compare=output is None)
+        result = _inspect_cluster(source, known_hosts, compare=output is None)
         common.print_lines(f"Risk: {risk}" for risk in result.risks)
         if output:
             init_from.save(output, result.inventory)
@@ -247,7 +247,7 @@ def _begin_adoption(
             f"{state.root} already belongs to a KubeForge cluster",
             hint="change that cluster with kubeforge up, or give the adopted one another name",
         )
-    result = _inspect(inventory, state.known_hosts)
+    result = _inspect_cluster(inventory, state.known_hosts)
     _raise_if_blocked(result)
     if (
         rehearse

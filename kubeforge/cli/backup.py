@@ -116,7 +116,7 @@ def backup(
         raise errors.ConfigError(
             [f"the directory {target.absolute().parent} does not exist"], hint="create it first"
         )
-    with state.lock(), signals.stoppable():
+    with state.lock(), signals.interrupt_on_signals():
         view = common.create_reporter()
         view.stage_started("backup")
         try:

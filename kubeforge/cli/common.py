@@ -26,7 +26,7 @@ from kubeforge.state import local as states
 if TYPE_CHECKING:
     from kubeforge.ssh import client as ssh
     from kubeforge.state.remote import session
-from kubeforge.cli.signals import stoppable
+from kubeforge.cli.signals import interrupt_on_signals
 
 InventoryOption = model.Sources | None
 """The type of a command's `inventory` argument. `inventories` adds the options that fill it."""
@@ -180,7 +180,7 @@ def now() -> datetime.datetime:
 
 
 @contextlib.contextmanager
-def working(
+def locked_session(
     inventory: model.Inventory, state: states.ClusterState, what: str, *, fetch: bool = True
 ) -> Iterator[session.Session]:
     """Lock the cluster, update the local state and handle signals as `stoppable` does.
@@ -189,10 +189,10 @@ def working(
     """
     from kubeforge.state.remote import session, stage
 
-    with state.lock(), stoppable(), session.Session(state, what, now()) as active_session:
+    with state.lock(), interrupt_on_signals(), session.Session(state, what, now()) as active_session:
         active_session.acquire_locks(stage.control_plane_machines(inventory, state))
         if fetch:
-            active_session.fetched_newer_state = stage.update(
+            active_session.fetched_newer_state = stage.update_local_state(
                 inventory, state, active_session.connections(), now()
             )
         if what.split()[0] not in ("adopt", "backup", "state"):

@@ -32,7 +32,7 @@ def dashboard(
     """Serve a read-only web dashboard on this computer, with nodes, pods, load and problems."""
     cluster_inventory, state = common.open_cluster(inventory)
     common.require_state(cluster_inventory, state)
-    with signals.stoppable():
+    with signals.interrupt_on_signals():
         try:
             asyncio.run(_serve_dashboard(cluster_inventory, state, port, browser=browser and _has_display()))
         except KeyboardInterrupt:

@@ -199,7 +199,7 @@ def _check_manifests(paths: list[Path], report_format: model.Format) -> int:
 def _print_test_assets_path() -> int:
     from kubeforge.testing import assets
 
-    typer.echo(assets.make())
+    typer.echo(assets.create_envtest_assets())
     return 0
 
 

@@ -64,7 +64,7 @@ def plan(
         else common.create_reporter(verbose=verbose)
     )
     view.stage_started("plan")
-    with signals.stoppable():
+    with signals.interrupt_on_signals():
         try:
             result = stage.run(
                 cluster_inventory, state, datetime.datetime.now(datetime.UTC), view.step, scope=run_scope

@@ -42,7 +42,7 @@ def ssh(
             ["ssh is not installed on this computer"], hint="install the package openssh-client"
         )
     with contextlib.suppress(errors.StateError):  # ssh reports a host key that it cannot save
-        state.prepare()
+        state.create_directory()
     line = [ssh_path, "-p", str(target.ssh_port), *ssh_options.known_hosts_args(state.known_hosts)]
     line += ["-o", "StrictHostKeyChecking=accept-new"]
     if target.ssh_key:

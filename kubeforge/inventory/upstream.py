@@ -8,7 +8,7 @@ from kubeforge.inventory import model
 _SETTINGS = ("all", "vars", "kubeforge")
 
 
-def components(inventory: model.Inventory, machine: model.Machine) -> tuple[str, ...]:
+def components_on_machine(inventory: model.Inventory, machine: model.Machine) -> tuple[str, ...]:
     """Return the Kubernetes components that run on a machine."""
     node = ("kubelet", "kube-proxy") if inventory.settings.kube_proxy else ("kubelet",)
     if "control_plane" in machine.groups:
@@ -22,7 +22,7 @@ def upstream_components(inventory: model.Inventory, machine: model.Machine) -> t
     selected_components = settings.machines.get(machine.name, settings.components)
     return tuple(
         name
-        for name in components(inventory, machine)
+        for name in components_on_machine(inventory, machine)
         if name in selected_components or "all" in selected_components
     )
 
@@ -48,7 +48,9 @@ def _upstream_setting_problems(inventory: model.Inventory) -> software.Problems:
         if machine is None:
             names = [machine.name for machine in inventory.cluster]
             yield ("machines", name), f"there is no such machine; {decode.did_you_mean(name, names)}"
-        elif absent_components := sorted(set(selected_components) - {"all", *components(inventory, machine)}):
+        elif absent_components := sorted(
+            set(selected_components) - {"all", *components_on_machine(inventory, machine)}
+        ):
             yield ("machines", name), f"{name} does not run {' or '.join(absent_components)}"
     upstream_names = {
         name for machine in inventory.cluster for name in upstream_components(inventory, machine)

@@ -22,7 +22,7 @@ __all__ = ["AwsCluster", "AzureCluster", "GcpCluster"]
 _COMPONENTS = {cloud.component: (name, cloud.distribution) for name, cloud in providers.CLOUDS.items()}
 
 
-def installing(distribution: str) -> str:
+def install_command(distribution: str) -> str:
     """Return the command that installs the tested version of a cloud's package.
 
     It names the package directly, because installing an extra requires KubeForge's source tree.
@@ -45,4 +45,4 @@ def __getattr__(name: str) -> Any:
     except ModuleNotFoundError as error:
         if not (error.name or "").startswith(distribution.replace("-", "_")):
             raise
-        raise ImportError(f"{name} needs {distribution}: {installing(distribution)}") from error
+        raise ImportError(f"{name} needs {distribution}: {install_command(distribution)}") from error

@@ -106,7 +106,7 @@ _METRICS_RULES = (
 )
 
 
-def roles(settings: cloud.CloudSettings) -> tuple[Role, ...]:
+def machine_roles(settings: cloud.CloudSettings) -> tuple[Role, ...]:
     """Return the roles that exist in this cluster."""
     result: list[Role] = ["control_plane", "workers"]
     result.append("load_balancer" if settings.api_load_balancer == "haproxy" else "balancer")
@@ -115,7 +115,7 @@ def roles(settings: cloud.CloudSettings) -> tuple[Role, ...]:
     return tuple(result)
 
 
-def networks(settings: cloud.CloudSettings, peer: Peer) -> list[str]:
+def peer_cidrs(settings: cloud.CloudSettings, peer: Peer) -> list[str]:
     """Return the CIDRs of a peer that is an `access` setting, and none for other peers."""
     return [str(network) for network in getattr(settings.access, peer, ())]
 
@@ -143,7 +143,7 @@ def rules(settings: cloud.CloudSettings) -> tuple[Rule, ...]:
         result += [
             msgspec.structs.replace(rule, source="nodes_from") for rule in result if rule.source == "workers"
         ]
-    for role in roles(settings):
+    for role in machine_roles(settings):
         if role == "bastion":
             result.append(_build_rule("bastion", "ssh_from", "tcp", f"{SSH}", "people reach the bastion"))
         elif role == "balancer":

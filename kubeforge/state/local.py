@@ -184,7 +184,7 @@ class ClusterState:
     def exists(self) -> bool:
         return self.root.is_dir()
 
-    def prepare(self) -> None:
+    def create_directory(self) -> None:
         """Create the directory, with a .gitignore in its parent so that keys are never committed."""
         try:
             make_dir(self.root)
@@ -205,7 +205,7 @@ class ClusterState:
 
         Raises: Busy when another run holds it.
         """
-        self.prepare()
+        self.create_directory()
         handle = os.open(self.root / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, PRIVATE_FILE)
         try:
             try:

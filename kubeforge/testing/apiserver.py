@@ -12,7 +12,7 @@ from kubeforge.testing import etcd
 _FLAG = "--etcd-servers"
 
 
-def replaced(arguments: list[str]) -> list[str]:
+def replace_etcd_servers_flag(arguments: list[str]) -> list[str]:
     """Return the arguments with `--etcd-servers` replaced by the stand-in's datastore.
 
     Raises: OSError.
@@ -34,7 +34,7 @@ def replaced(arguments: list[str]) -> list[str]:
 
 if __name__ == "__main__":
     try:
-        sys.argv[1:] = replaced(sys.argv[1:])
+        sys.argv[1:] = replace_etcd_servers_flag(sys.argv[1:])
     except (OSError, ValueError) as error:
         sys.exit(f"Error: the stand-in for etcd does not respond: {error}")
     runpy.run_module("control_plane.apiserver", run_name="__main__", alter_sys=True)

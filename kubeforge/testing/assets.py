@@ -15,7 +15,7 @@ from kubeforge import errors
 from kubeforge.stages.bundle import cache
 
 
-def make(root: Path | None = None) -> Path:
+def create_envtest_assets(root: Path | None = None) -> Path:
     """Return a directory of wrapper scripts in the cache at `root`.
 
     Without etcd on this host, the API server uses its embedded datastore. Without kubectl, suites that call

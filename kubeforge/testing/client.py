@@ -72,7 +72,7 @@ class Client:
         """
         return self("PATCH", path, patch, content="application/merge-patch+json")
 
-    def has(self, path: str) -> Any:
+    def get_or_none(self, path: str) -> Any:
         """The object, or None. Raises: ApiError, OSError."""
         try:
             return self("GET", path)

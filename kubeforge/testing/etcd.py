@@ -24,7 +24,7 @@ _HELP = f"""Stands in for etcd with KubeForge's kube-apiserver, which keeps the 
 """
 
 
-def options(arguments: list[str]) -> dict[str, str]:
+def parse_etcd_flags(arguments: list[str]) -> dict[str, str]:
     """The flags that matter; the others are for a real etcd."""
     flags = dict(_DEFAULTS)
     for index, argument in enumerate(arguments):
@@ -54,7 +54,7 @@ def main(arguments: list[str]) -> int:
     if {"--help", "-h"} & set(arguments):
         print(_HELP)
         return 0
-    flags = options(arguments)
+    flags = parse_etcd_flags(arguments)
     address = urlsplit(flags[_CLIENT_URLS_FLAG].split(",")[0])
     data = Path(flags[_DATA_DIR_FLAG]).absolute()
     data.mkdir(parents=True, exist_ok=True, mode=0o700)

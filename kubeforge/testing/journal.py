@@ -25,7 +25,7 @@ _NAMESPACES = "/api/v1/namespaces"
 _SERVER_SET_FIELDS = ("uid", "resourceVersion", "creationTimestamp", "generation", "selfLink")
 
 
-def flags(log: Path) -> tuple[str, ...]:
+def prepare_audit_log_flags(log: Path) -> tuple[str, ...]:
     """Write the audit policy, and return the `control_plane.dev` flags that enable the audit log."""
     ignored_resources = [
         {"group": "authentication.k8s.io"},
@@ -85,11 +85,11 @@ class Journal:
         for event in self._read_write_events():
             if not _is_namespaced(event):
                 for written_object in _written_objects(event):
-                    self._baseline_objects[_object_key(event, written_object)] = self._client.has(
+                    self._baseline_objects[_object_key(event, written_object)] = self._client.get_or_none(
                         written_object.path
                     )
 
-    def put_back(self) -> None:
+    def undo_writes(self) -> None:
         """Undo the writes since `begin`, in reverse order.
 
         Raises: ApiError, OSError, TimeoutError.
@@ -113,7 +113,7 @@ class Journal:
                 continue
             removal.remove(self._client, written_object.path)
             if written_object.collection.endswith("/customresourcedefinitions"):
-                removal.wait_gone(self._client, written_object.path)  # the next test may recreate it
+                removal.wait_until_deleted(self._client, written_object.path)  # the next test may recreate it
         for written_object, baseline_obj in changed_objects.items():
             for attempts_left in reversed(range(_MAX_ATTEMPTS)):
                 try:
@@ -124,10 +124,10 @@ class Journal:
                         raise
 
     def _restore_object(self, written_object: Touched, baseline_obj: dict[str, Any]) -> None:
-        live_obj = self._client.has(written_object.path)
+        live_obj = self._client.get_or_none(written_object.path)
         if live_obj is not None and "deletionTimestamp" in live_obj["metadata"]:
             removal.remove(self._client, written_object.path)
-            removal.wait_gone(self._client, written_object.path)
+            removal.wait_until_deleted(self._client, written_object.path)
             live_obj = None
         metadata = {
             key: value for key, value in baseline_obj["metadata"].items() if key not in _SERVER_SET_FIELDS

@@ -38,7 +38,7 @@ def kube_cluster(kube_options: Options, tmp_path_factory: pytest.TempPathFactory
 
     worker = os.environ.get("PYTEST_XDIST_WORKER", "")
     directory = tmp_path_factory.getbasetemp()
-    with shared.used(directory.parent if worker else directory, kube_options) as cluster:
+    with shared.shared_cluster(directory.parent if worker else directory, kube_options) as cluster:
         kube_session = session.Session(cluster, worker or "main")
         try:
             yield kube_session

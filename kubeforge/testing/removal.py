@@ -40,13 +40,13 @@ def remove(client: Client, path: str) -> None:
                 raise
 
 
-def wait_gone(client: Client, path: str) -> None:
+def wait_until_deleted(client: Client, path: str) -> None:
     """Wait until an object no longer exists.
 
     Raises: ApiError, OSError, TimeoutError.
     """
     deadline = time.monotonic() + _DELETION_TIMEOUT_SECONDS
-    while client.has(path) is not None:
+    while client.get_or_none(path) is not None:
         if time.monotonic() > deadline:
             raise TimeoutError(f"{path} could not be deleted")
         time.sleep(_POLL_SECONDS)

@@ -72,7 +72,7 @@ class Session:
     def end(self, namespace: str) -> None:
         """Delete what the test created, and restore the cluster-scoped objects that it changed."""
         self._namespace_deleter.remove(namespace)
-        self._journal.put_back()
+        self._journal.undo_writes()
 
     def advance_clock(self, duration: str) -> None:
         """Advance the clock of controllers, scheduler and nodes by a duration such as `1h30m`.

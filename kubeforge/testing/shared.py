@@ -28,7 +28,7 @@ class Cluster(msgspec.Struct, frozen=True):
 
 
 @contextlib.contextmanager
-def used(folder: Path, options: launch.Options) -> Iterator[Cluster]:
+def shared_cluster(folder: Path, options: launch.Options) -> Iterator[Cluster]:
     """Yield the cluster that all processes with the same `folder` share, starting it if necessary.
 
     Raises: errors.DevError.
@@ -73,7 +73,7 @@ def _running_cluster(ready_file: Path) -> Cluster | None:
 
 def _start_cluster(directory: Path, options: launch.Options) -> tuple[launch.RunningCluster, Cluster]:
     journal_path = directory / f"journal-{os.getpid()}"
-    arguments = (*options.arguments, *journal.flags(journal_path))
+    arguments = (*options.arguments, *journal.prepare_audit_log_flags(journal_path))
     fault_rules = options.faults or options.accidents or "{}"  # without rules, so that tests can add some
     running_cluster = launch.start(
         msgspec.structs.replace(options, arguments=arguments, faults=fault_rules, accidents=None)

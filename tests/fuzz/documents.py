@@ -128,7 +128,7 @@ def protobuf_seeds() -> list[bytes]:
             "spec": {"versions": [{"schema": {"openAPIV3Schema": schema}}]},
         },
     ]
-    return [*map(protobuf.encode, objects), protobuf.message(EXAMPLE, POD)]
+    return [*map(protobuf.encode, objects), protobuf.encode_bare_message(EXAMPLE, POD)]
 
 
 def yaml_seeds() -> list[bytes]:

@@ -258,7 +258,7 @@ def spdy_seeds() -> list[bytes]:
     ping = spdy._control_frame(spdy.PING, 0, struct.pack(">I", 2))
     return [
         open_frames
-        + session.data(1, b"out", fin=True)
+        + session.data_frame(1, b"out", fin=True)
         + ping
         + session.reset_frame(1, 5)
         + session.goaway_frame(),

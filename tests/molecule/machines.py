@@ -45,7 +45,7 @@ def provider_of(inventory: model.Inventory, directory: state.ClusterState) -> in
 
 def create(inventory: model.Inventory, directory: state.ClusterState, target: Path) -> None:
     """Create the machines, keys and bundle, and write Molecule's inventory to `target`."""
-    directory.prepare()
+    directory.create_directory()
     machines = provider_of(inventory, directory).ensure(provisioning.machine_specs(inventory), print_step)
     inventory = provisioning.add_connection_details(inventory, machines, directory)
     pki.run(inventory, directory, datetime.datetime.now(datetime.UTC))

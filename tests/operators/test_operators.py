@@ -26,7 +26,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
         pytest.skip("Go is not here, which the operators' suites are written in")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", f"{_ROOT / '.cache/bin'}:{os.environ['PATH']}")
-        assets_dir = assets.make(tmp_path_factory.mktemp("assets"))
+        assets_dir = assets.create_envtest_assets(tmp_path_factory.mktemp("assets"))
     assert {path.name for path in assets_dir.iterdir()} == {"etcd", "kube-apiserver", "kubectl"}
     return assets_dir
 

@@ -37,8 +37,8 @@ import json, pathlib
 from ansible_collections.kubeforge.machine.plugins.action import runtime
 (bundle,) = pathlib.Path("inventories/.kubeforge/single/bundle").iterdir()
 checksums = json.loads((bundle / "manifest.json").read_text())["files"]
-for name, part in runtime.parts_of(bundle, checksums, "3.11", "/opt/kubeforge").items():
-    runtime.make(part, checksums, "3.11", "/opt/kubeforge/venv", own=name == "services")
+for name, part in runtime.split_bundle_into_parts(bundle, checksums, "3.11", "/opt/kubeforge").items():
+    runtime.get_or_build_archive(part, checksums, "3.11", "/opt/kubeforge/venv", own=name == "services")
 """
 
 

@@ -245,7 +245,7 @@ class ManifestDirectories:
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
             for directory in self._directories:
-                reload_loop = config_reload.follow(
+                reload_loop = config_reload.watch_file_changes(
                     directory.path,
                     directory.reload,
                     directory.file_stamps,

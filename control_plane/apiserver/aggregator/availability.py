@@ -226,7 +226,7 @@ class Availability:
         if obj is None or with_condition(obj, availability, self._clock.now()) is obj:
             return
 
-        def change(current_service: Object) -> Object:
+        def set_available_condition(current_service: Object) -> Object:
             current_remote = services.parse_remote(current_service)
             # The APIService may have changed during the check.
             if (current_remote is None) != (checked_remote is None) or _service_target(
@@ -236,7 +236,9 @@ class Availability:
             return with_condition(current_service, availability, self._clock.now())
 
         try:
-            await self._api_writer.update(API_SERVICES, "", name, change, subresource="status")
+            await self._api_writer.update(
+                API_SERVICES, "", name, set_available_condition, subresource="status"
+            )
         except errors.StatusError as error:
             if not errors.is_not_found(error):
                 raise

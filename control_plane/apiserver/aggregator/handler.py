@@ -130,18 +130,18 @@ class Aggregator:
     def health_checks(self) -> dict[str, Callable[[], Awaitable[None]]]:
         """Returns the health checks of the registering process, under upstream's names."""
 
-        async def registered() -> None:
+        async def check_registration_finished() -> None:
             if not self._initial_sync_done:
                 raise RuntimeError("not finished")
 
-        async def complete() -> None:
+        async def check_api_services_synced() -> None:
             unsynced_services = self._registration_controller.unsynced_api_services()
             if unsynced_services:
                 raise RuntimeError(f"missing APIService: [{' '.join(unsynced_services)}]")
 
         return {
-            **{f"poststarthook/{name}": registered for name in _POST_START_HOOKS},
-            "autoregister-completion": complete,
+            **{f"poststarthook/{name}": check_registration_finished for name in _POST_START_HOOKS},
+            "autoregister-completion": check_api_services_synced,
         }
 
     # -- requests

@@ -100,7 +100,7 @@ def _merge_document_into(result: OpenAPIV2Document, added_document: OpenAPIV2Doc
         if new_name != name:
             names[name.encode()] = new_name.encode()
 
-    def renamed(raw: msgspec.Raw) -> msgspec.Raw:
+    def rewrite_definition_refs(raw: msgspec.Raw) -> msgspec.Raw:
         if not names:
             return raw
         return msgspec.Raw(
@@ -110,10 +110,10 @@ def _merge_document_into(result: OpenAPIV2Document, added_document: OpenAPIV2Doc
         )
 
     for path, item in paths.items():
-        result.paths[path] = renamed(item)
+        result.paths[path] = rewrite_definition_refs(item)
     for name in referenced_definitions:
         new_name = names.get(name.encode(), name.encode()).decode()
-        result.definitions.setdefault(new_name, renamed(added_document.definitions[name]))
+        result.definitions.setdefault(new_name, rewrite_definition_refs(added_document.definitions[name]))
     for name, parameter in added_document.parameters.items():
         result.parameters.setdefault(name, parameter)
 

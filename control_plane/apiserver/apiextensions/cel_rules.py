@@ -139,7 +139,7 @@ class _Node:
             if schemas.has_match_outside_junctors(field, _has_rules)
         }
         value, item = schemas.additional_properties(schema), schemas.items(schema)
-        self.value = _child_node(value)
+        self.map_value_node = _child_node(value)
         self.item_node = _child_node(item)
         self.list_map_keys: tuple[str, ...] = ()
         if schema.get(schemas.LIST_TYPE) == "map":
@@ -205,8 +205,8 @@ class _Node:
             node = self.property_nodes.get(name)
             if node is not None:
                 field_path = f"{path}.{name}" if path else name
-            elif self.value is not None:
-                node, field_path = self.value, f"{path}[{name}]"
+            elif self.map_value_node is not None:
+                node, field_path = self.map_value_node, f"{path}[{name}]"
             else:
                 continue
             if ancestor_check is None:

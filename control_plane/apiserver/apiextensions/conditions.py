@@ -18,7 +18,7 @@ from control_plane.apiserver.apiextensions import crd_info
 from control_plane.apiserver.apiextensions.api_approval import approval_state, is_protected_group
 
 
-def put(status: Object, kind: str, value: str, reason: str, message: str, now: datetime) -> None:
+def set_condition(status: Object, kind: str, value: str, reason: str, message: str, now: datetime) -> None:
     """Sets a condition, and updates its transition time if its status changes."""
     conditions = list(status.get("conditions") or ())
     old_condition = next((entry for entry in conditions if entry.get("type") == kind), None)
@@ -111,21 +111,23 @@ def _sync_accepted_names(obj: Object, status: Object, other_crds: list[Object], 
     status["acceptedNames"] = {"kind": "", "plural": "", **new_names}
     was_accepted = crd_info.is_condition_true({"status": status}, "NamesAccepted")
     if problem is not None:
-        put(status, "NamesAccepted", "False", *problem, now)
+        set_condition(status, "NamesAccepted", "False", *problem, now)
     else:
-        put(status, "NamesAccepted", "True", "NoConflicts", "no conflicts found", now)
+        set_condition(status, "NamesAccepted", "True", "NoConflicts", "no conflicts found", now)
     established_condition = crd_info.find_condition({"status": status}, "Established")
     if established_condition is not None and established_condition.get("status") == "True":
         return
     if problem is not None:
         if established_condition is None:
-            put(status, "Established", "False", "NotAccepted", "not all names are accepted", now)
+            set_condition(status, "Established", "False", "NotAccepted", "not all names are accepted", now)
     elif not was_accepted or established_condition is None:
         # The names are published first, so that every API server serves the CRD by the time it is
         # Established.
-        put(status, "Established", "False", "Installing", "the initial names have been accepted", now)
+        set_condition(
+            status, "Established", "False", "Installing", "the initial names have been accepted", now
+        )
     elif not obj["metadata"].get("deletionTimestamp"):
-        put(
+        set_condition(
             status, "Established", "True", "InitialNamesAccepted", "the initial names have been accepted", now
         )
 
@@ -148,7 +150,7 @@ def _sync_non_structural_condition(obj: Object, status: Object, now: datetime) -
             problems += [str(problem) for problem in structural.validate(schema, path)]
     problems.append("spec.preserveUnknownFields: Invalid value: true: must be false")
     message = problems[0] if len(problems) == 1 else f"[{', '.join(problems)}]"
-    put(status, "NonStructuralSchema", "True", "Violations", message, now)
+    set_condition(status, "NonStructuralSchema", "True", "Violations", message, now)
 
 
 _APPROVAL_CONDITIONS = {
@@ -163,4 +165,4 @@ def _sync_approval_condition(obj: Object, status: Object, now: datetime) -> None
     if not is_protected_group(obj["spec"]["group"]):
         return
     state, message = approval_state(obj["metadata"].get("annotations"))
-    put(status, "KubernetesAPIApprovalPolicyConformant", *_APPROVAL_CONDITIONS[state], message, now)
+    set_condition(status, "KubernetesAPIApprovalPolicyConformant", *_APPROVAL_CONDITIONS[state], message, now)

@@ -139,11 +139,11 @@ class Controllers:
         ):
             return False
 
-        def status(current_crd: Object) -> Object:
+        def build_desired_status(current_crd: Object) -> Object:
             return conditions.desired_status(current_crd, list(self._other_crds_in_group(current_crd)), now)
 
         try:
-            await self._update_status(name, status)
+            await self._update_status(name, build_desired_status)
         except KeyError:
             log.debug("%s is gone", name)
         return True
@@ -151,7 +151,7 @@ class Controllers:
     async def _update_status(self, name: str, build_status: Callable[[Object], Object]) -> None:
         """Writes the status that ``build_status`` computes, with the API server as its field manager."""
 
-        async def transform(current_crd: Object | None, revision: int) -> Object:
+        async def apply_status(current_crd: Object | None, revision: int) -> Object:
             assert current_crd is not None
             # Without the spec, which may be large and does not change.
             old_crd = {"metadata": current_crd["metadata"], "status": current_crd.get("status") or {}}
@@ -159,7 +159,7 @@ class Controllers:
             await self._field_manager.update(old_crd, new_crd, _MANAGER)
             return {**current_crd, **new_crd}
 
-        await self._store.update(crd_info.PREFIX, "", name, transform)
+        await self._store.update(crd_info.PREFIX, "", name, apply_status)
 
     @cached_property
     def _field_manager(self) -> managed_fields.FieldManager:
@@ -171,12 +171,12 @@ class Controllers:
     async def _set_terminating(self, name: str, status: str, reason: str, message: str) -> None:
         now = self._clock.now()
 
-        def terminating(current_crd: Object) -> Object:
+        def build_terminating_status(current_crd: Object) -> Object:
             new_status = dict(current_crd.get("status") or {})
-            conditions.put(new_status, "Terminating", status, reason, message, now)
+            conditions.set_condition(new_status, "Terminating", status, reason, message, now)
             return new_status
 
-        await self._update_status(name, terminating)
+        await self._update_status(name, build_terminating_status)
 
     async def _finalize(self, name: str, obj: Object) -> float:
         if not crd_info.is_condition_true(obj, "Established"):
@@ -218,10 +218,10 @@ class Controllers:
             raise errors.internal_error(f"{parsed_crd.name} is not served")
         context = _request_context("deletecollection", parsed_crd.group, version, parsed_crd.plural)
 
-        def validating(obj: Object) -> Validating:
+        def no_validation_for(obj: Object) -> Validating:
             return no_validation
 
-        await registry.delete_collection(context, "", DeleteOptions(), ListOptions(), validating)
+        await registry.delete_collection(context, "", DeleteOptions(), ListOptions(), no_validation_for)
         return self._store.count(parsed_crd.prefix) if self._store.is_registered(parsed_crd.prefix) else 0
 
     async def _delete_unserved_instances(self, parsed_crd: crd_info.CrdInfo) -> int:
@@ -238,7 +238,7 @@ class Controllers:
     async def _remove_finalizer(self, name: str) -> None:
         """Removes the cleanup finalizer, and the CRD if it has no others. The spec is not validated."""
 
-        async def without(current_crd: Object | None, revision: int) -> Object:
+        async def drop_cleanup_finalizer(current_crd: Object | None, revision: int) -> Object:
             assert current_crd is not None
             metadata = dict(current_crd["metadata"])
             finalizers = metadata.pop("finalizers", None) or ()
@@ -247,14 +247,14 @@ class Controllers:
                 metadata["finalizers"] = remaining_finalizers
             return {**current_crd, "metadata": metadata}
 
-        async def unheld(current_crd: Object, revision: int) -> None:
+        async def require_no_finalizers(current_crd: Object, revision: int) -> None:
             if current_crd["metadata"].get("finalizers"):
                 raise errors.conflict(crd_info.RESOURCE, name, group=crd_info.GROUP)
 
         with contextlib.suppress(KeyError):  # It was deleted concurrently.
-            entry = await self._store.update(crd_info.PREFIX, "", name, without)
+            entry = await self._store.update(crd_info.PREFIX, "", name, drop_cleanup_finalizer)
             if not entry.decode()["metadata"].get("finalizers"):
-                await self._store.delete(crd_info.PREFIX, "", name, unheld)
+                await self._store.delete(crd_info.PREFIX, "", name, require_no_finalizers)
 
 
 def _request_context(verb: str, group: str, version: str, resource: str) -> RequestContext:

@@ -220,7 +220,7 @@ class CrdRegistry(GenericRegistry):
                 finalizers.append(crd_info.CLEANUP_FINALIZER)
             metadata["finalizers"] = finalizers
             status = dict(existing_crd.get("status") or {})
-            conditions.put(
+            conditions.set_condition(
                 status, "Terminating", "True", "InstanceDeletionPending", _DELETION_PENDING_MESSAGE, now
             )
             return {**existing_crd, "metadata": metadata, "status": status}

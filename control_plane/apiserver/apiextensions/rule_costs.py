@@ -88,7 +88,7 @@ class RuleCostValidator:
                 [*self._costliest_rules, (cost, path)], key=lambda entry: -entry[0]
             )[:_MAX_REPORTED_RULES]
 
-    def total(self, path: str) -> Iterable[FieldError]:
+    def validate_total_cost(self, path: str) -> Iterable[FieldError]:
         """Yields errors if the schema at ``path`` exceeds the total cost limit."""
         if self._total_cost <= limits.STATIC_ESTIMATED_CRD_COST_LIMIT:
             return

@@ -166,7 +166,7 @@ def validate(schema: Object, path: str, has_status: bool, options: Options) -> l
     walker.walk(schema, schema_path, _SchemaContext(is_root=True, cardinality=1))
     field_errors += walker.field_errors + walker.rule_errors
     if walker.rule_cost_validator is not None:
-        field_errors += walker.rule_cost_validator.total(schema_path)
+        field_errors += walker.rule_cost_validator.validate_total_cost(schema_path)
     return field_errors
 
 

@@ -76,16 +76,16 @@ def _composite_error(detail: str) -> FieldError:
 class _LazyCheck:
     """A check that is compiled when it is first needed: most objects use few of their schema's fields."""
 
-    __slots__ = ("check", "schema")
+    __slots__ = ("compiled_check", "schema")
 
     def __init__(self, schema: Object) -> None:
         self.schema = schema
-        self.check: Check | None = None
+        self.compiled_check: Check | None = None
 
     def __call__(self, value: Any, path: str, found: list[FieldError], old: Any) -> int:
-        if self.check is None:
-            self.check = _Compiler().compile(self.schema)
-        return self.check(value, path, found, old)
+        if self.compiled_check is None:
+            self.compiled_check = _Compiler().compile(self.schema)
+        return self.compiled_check(value, path, found, old)
 
 
 class _Compiler:

@@ -71,7 +71,7 @@ class JWTAuthenticators:
                 config_reload_metrics.reload_metrics("authentication").record_active_config(
                     self._config_digest
                 )
-                await config_reload.follow(
+                await config_reload.watch_file_changes(
                     self._config_path,
                     self._reload_config,
                     (self._config_file_stamp, 0),

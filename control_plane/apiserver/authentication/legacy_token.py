@@ -100,7 +100,7 @@ async def track_last_used(store: Store, secret: Entry, now: float) -> None:
         return
     uid = meta.uid_of(secret.decode())
 
-    async def label(current_secret: Object | None, revision: int) -> Object:
+    async def set_last_used_label(current_secret: Object | None, revision: int) -> Object:
         assert current_secret is not None
         if meta.uid_of(current_secret) != uid:
             return current_secret
@@ -108,7 +108,7 @@ async def track_last_used(store: Store, secret: Entry, now: float) -> None:
         return {**current_secret, "metadata": {**current_secret["metadata"], "labels": labels}}
 
     try:
-        await store.update("secrets", secret.namespace, secret.name, label)
+        await store.update("secrets", secret.namespace, secret.name, set_last_used_label)
     except (KeyError, errors.StatusError, BackendUnavailable) as error:
         log.error(
             "Failed to label legacy service account token %s/%s with last-used date, err: %s",

@@ -69,7 +69,9 @@ class Authorization(union.UnionAuthorizer):
             config_reload_metrics.reload_metrics("authorization").record_active_config(
                 config_reload_metrics.config_hash(self._config_bytes)
             )
-            await config_reload.follow(self._options.config, self._reload_config, self._config_file_stamp)
+            await config_reload.watch_file_changes(
+                self._options.config, self._reload_config, self._config_file_stamp
+            )
 
     async def _reload_config(self) -> None:
         try:

@@ -161,16 +161,16 @@ class PostStartHooks:
         first_hook, *remaining_hooks = self.hooks
         async with asyncio.TaskGroup() as task_group:
 
-            async def run(hook: Hook) -> None:
+            async def run_hook(hook: Hook) -> None:
                 await self._retry_until_success(hook)
                 self._finished_hooks.add(hook.name)
                 if hook.upkeep is not None:
                     task_group.create_task(hook.upkeep(), name=f"poststarthook/{hook.name}")
 
-            await run(first_hook)
+            await run_hook(first_hook)
             async with asyncio.TaskGroup() as group:
                 for hook in remaining_hooks:
-                    group.create_task(run(hook), name=f"poststarthook/{hook.name}")
+                    group.create_task(run_hook(hook), name=f"poststarthook/{hook.name}")
             self.all_finished_event.set()
             log.info("all post-start hooks have finished")
 

@@ -67,7 +67,7 @@ class Identity:
     async def renew_lease(self) -> None:
         desired_lease = self.build_lease()
 
-        def change(existing_lease: Object) -> Object:
+        def update_lease(existing_lease: Object) -> Object:
             metadata = existing_lease["metadata"]
             labels = {**(metadata.get("labels") or {}), **desired_lease["metadata"]["labels"]}
             return {
@@ -76,7 +76,7 @@ class Identity:
                 "spec": {**(existing_lease.get("spec") or {}), **desired_lease["spec"]},
             }
 
-        await self._writer.create_or_update(LEASES, desired_lease, change)
+        await self._writer.create_or_update(LEASES, desired_lease, update_lease)
 
     async def run(self) -> None:
         collected_at = self._clock.monotonic()

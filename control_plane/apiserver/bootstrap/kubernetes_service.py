@@ -123,7 +123,7 @@ class KubernetesService:
     async def _renew_lease(self) -> None:
         address = self._options.advertise_address
 
-        async def transform(lease: Object | None, revision: int) -> Object:
+        async def build_lease(lease: Object | None, revision: int) -> Object:
             # The generation changes with every renewal, as an unchanged object would not be written.
             generation = int(((lease or {}).get("metadata") or {}).get("generation") or 0) + 1
             return {
@@ -133,7 +133,7 @@ class KubernetesService:
                 "subsets": [{"addresses": [{"ip": address}]}],
             }
 
-        await self._store.update(LEASES, "", address, transform, ttl=LEASE_TTL, upsert=True)
+        await self._store.update(LEASES, "", address, build_lease, ttl=LEASE_TTL, upsert=True)
 
     async def _write_endpoints(self, addresses: list[str]) -> None:
         if not addresses:

@@ -58,11 +58,11 @@ class Aggregation:
             await self._write_rules(name, desired_rules)
 
     async def _write_rules(self, name: str, desired_rules: list[Object]) -> None:
-        def change(role: Object) -> Object:
+        def set_aggregated_rules(role: Object) -> Object:
             return aggregated_roles.with_rules(role, desired_rules) if role.get("aggregationRule") else role
 
         try:
-            await self._writer.update(writer.RBAC["ClusterRole"], "", name, change)
+            await self._writer.update(writer.RBAC["ClusterRole"], "", name, set_aggregated_rules)
         except errors.StatusError as error:
             if not errors.is_not_found(error):
                 raise

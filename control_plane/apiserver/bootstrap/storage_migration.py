@@ -155,7 +155,7 @@ class Migrator:
     ) -> None:
         now = meta.format_time(self._clock.now())
 
-        def change(existing_obj: Object) -> Object:
+        def set_migration_status(existing_obj: Object) -> Object:
             status = dict(existing_obj.get("status") or {})
             conditions = [
                 {**item, "status": "False", "lastTransitionTime": now}
@@ -176,7 +176,7 @@ class Migrator:
             return {**existing_obj, "status": status}
 
         try:
-            await self._writer.update(_RESOURCE, "", name, change, subresource="status")
+            await self._writer.update(_RESOURCE, "", name, set_migration_status, subresource="status")
         except errors.StatusError as error:
             if not errors.is_not_found(error):
                 raise

@@ -41,7 +41,7 @@ class LegacyTokenTracking:
             "data": {_KEY: str(today)},
         }
 
-        def change(existing_config_map: Object) -> Object | None:
+        def reset_invalid_start_date(existing_config_map: Object) -> Object | None:
             data = existing_config_map.get("data") or {}
             try:
                 if date.fromisoformat(data.get(_KEY) or "") <= today:
@@ -50,7 +50,7 @@ class LegacyTokenTracking:
                 log.warning("%s/%s does not record when token tracking started", NAMESPACE, NAME)
             return {**existing_config_map, "data": {**data, _KEY: str(today)}}
 
-        await self._writer.create_or_update(writer.CONFIG_MAPS, desired_config_map, change)
+        await self._writer.create_or_update(writer.CONFIG_MAPS, desired_config_map, reset_invalid_start_date)
 
     async def run(self) -> None:
         """Reconciles the ConfigMap periodically until cancelled."""

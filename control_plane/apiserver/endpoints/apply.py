@@ -57,7 +57,7 @@ async def build_transform(
             _check_create_by_apply(obj, context)
         write.ensure_namespace(obj, target, target.storage_namespace(context))
         write.check_name_matches_url(context, target, obj)
-        managed_entries.put(obj["metadata"], entries)
+        managed_entries.set_managed_fields(obj["metadata"], entries)
         registry.apply_defaults(obj)
         return obj
 

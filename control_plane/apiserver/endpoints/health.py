@@ -107,26 +107,26 @@ def cache_success(check: Check, seconds: float, *, clock: Callable[[], float] = 
     """
     passed_until = 0.0
 
-    async def ask() -> None:
+    async def run_cached_check() -> None:
         nonlocal passed_until
         if (now := clock()) >= passed_until:
             await check()
             passed_until = now + seconds
 
-    return ask
+    return run_cached_check
 
 
 def skip_after_first_success(check: Check) -> Check:
     """Wraps a startup check so that it is not repeated after its first success."""
     has_passed = False
 
-    async def ask() -> None:
+    async def run_check_until_passed() -> None:
         nonlocal has_passed
         if not has_passed:
             await check()
             has_passed = True
 
-    return ask
+    return run_check_until_passed
 
 
 _NOSNIFF = (("X-Content-Type-Options", "nosniff"),)

@@ -103,9 +103,9 @@ async def _render_list_chunks(
         if pacer.is_pause_due:
             await pacer.pause()
         if size > max_inline_bytes:
-            yield await offloading.offload(user, layout.items, prefix, group)
+            yield await offloading.offload(user, layout.render_items, prefix, group)
         else:
-            yield layout.items(prefix, group)
+            yield layout.render_items(prefix, group)
         prefix = separator
     yield closing_bytes
 

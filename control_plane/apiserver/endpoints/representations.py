@@ -74,7 +74,7 @@ class ListLayout(msgspec.Struct, frozen=True):
             return opening_bytes, b",\n", closing_bytes
         return b'%b,"%b":[' % (_encode(self.head)[:-1], self.field.encode()), b",", b"]}\n"
 
-    def items(self, lead: bytes, group: Sequence[Entry]) -> bytes:
+    def render_items(self, lead: bytes, group: Sequence[Entry]) -> bytes:
         """Renders a group of items, prefixed with ``lead``."""
         first_chunk, *remaining_chunks = self.render(group)
         separator = b"," + self.opening
@@ -259,7 +259,7 @@ class Renderer:
             return
         opening_bytes, separator, closing_bytes = layout.delimiters()
         for index, (group, _) in enumerate(batch_entries(entries)):
-            yield layout.items(separator if index else opening_bytes, group)
+            yield layout.render_items(separator if index else opening_bytes, group)
         yield closing_bytes
 
     # -- watches

@@ -56,7 +56,7 @@ class ProtobufRenderer(representations.Renderer):
             return protobuf.encode(reply)
         if self.response_format.transform:
             return self._wrap_in_envelope(_partial_object_metadata(reply.get("metadata") or {}))
-        return self._wrap_in_envelope(protobuf.message(reply, self.kind))
+        return self._wrap_in_envelope(protobuf.encode_bare_message(reply, self.kind))
 
     async def encode_messages(self, entries: Sequence[Entry], user: str = "") -> list[bytes]:
         """The bare messages of a list, encoded in time slices. Large ones are encoded in a worker."""
@@ -126,7 +126,7 @@ class ProtobufRenderer(representations.Renderer):
         if self.response_format.transform:
             message = _partial_object_metadata(metadata)
         else:
-            message = protobuf.message({"metadata": metadata}, self.kind)
+            message = protobuf.encode_bare_message({"metadata": metadata}, self.kind)
         return (self._build_frame("BOOKMARK", self._wrap_in_envelope(message)),)
 
     def error_frame(self, status: Object) -> representations.Frame:

@@ -256,7 +256,7 @@ async def _parse_long_request_url(
         message = f"the URL has {size} bytes, and the limit is {limits.URL_BYTES}: use a shorter selector"
         raise errors.StatusError(414, "RequestEntityTooLarge", message)
 
-    def parse() -> tuple[dict[str, list[str]], RequestInfo]:
+    def parse_url() -> tuple[dict[str, list[str]], RequestInfo]:
         query, info = _parse_request_url(request)
         # Parsed selectors are cached, so the later stages find them. They also report the errors.
         with contextlib.suppress(selectors.SelectorError):
@@ -266,7 +266,7 @@ async def _parse_long_request_url(
         return query, info
 
     # The client is not authenticated yet.
-    return await offloading.offload(f"address {request.remote_address}", parse)
+    return await offloading.offload(f"address {request.remote_address}", parse_url)
 
 
 def _datastore_timeout_error(info: RequestInfo) -> errors.StatusError:

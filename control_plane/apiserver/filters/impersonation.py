@@ -220,7 +220,7 @@ class _Mode:
         start_time = time.perf_counter()
         decision = await self._authorizer.authorize(attributes)
         elapsed = time.perf_counter() - start_time
-        get_metrics().check(self.metric_label, allowed=decision.allowed, seconds=elapsed)
+        get_metrics().record_authorization_check(self.metric_label, allowed=decision.allowed, seconds=elapsed)
         return decision
 
     def _effective_groups(self, target: UserInfo) -> tuple[str, ...]:

@@ -48,7 +48,7 @@ class ImpersonationMetrics:
         self._attempts_counter.labels(*labels).inc()
         self._attempt_duration_histogram.labels(*labels).observe(seconds)
 
-    def check(self, mode: str, *, allowed: bool, seconds: float) -> None:
+    def record_authorization_check(self, mode: str, *, allowed: bool, seconds: float) -> None:
         labels = (mode, "allowed" if allowed else "denied")
         self._authz_checks_counter.labels(*labels).inc()
         self._authz_duration_histogram.labels(*labels).observe(seconds)

@@ -66,17 +66,20 @@ async def probe_healthz(port: int) -> tuple[bool, str]:
 
 
 def build_probes(store: Store) -> dict[str, Probe]:
-    async def stored() -> tuple[bool, str]:
+    async def probe_datastore() -> tuple[bool, str]:
         try:
             await store.ping()
         except (BackendUnavailable, OSError, TimeoutError) as error:
             return False, str(error)
         return True, "ok"
 
-    def local(port: int) -> Probe:
+    def local_component_probe(port: int) -> Probe:
         return lambda: probe_healthz(port)
 
-    return {**{name: local(port) for name, port in PORTS.items()}, _DATASTORE_NAME: stored}
+    return {
+        **{name: local_component_probe(port) for name, port in PORTS.items()},
+        _DATASTORE_NAME: probe_datastore,
+    }
 
 
 class ComponentStatusRegistry(BaseRegistry):

@@ -180,7 +180,7 @@ def validate_manager_name(manager: str, path: str) -> list[errors.FieldError]:
     return field_errors
 
 
-def put(metadata: Object, entries: list[Object]) -> None:
+def set_managed_fields(metadata: Object, entries: list[Object]) -> None:
     if entries:
         metadata["managedFields"] = entries
     else:
@@ -253,7 +253,7 @@ def restore_if_invalid_after_admission(obj: Object, before: list[Object] | None,
     problem = _first_validation_error(entries)
     if not problem:
         return
-    put(metadata, before or [])
+    set_managed_fields(metadata, before or [])
     warnings.append(INVALID_AFTER_ADMISSION.format(problem))
 
 

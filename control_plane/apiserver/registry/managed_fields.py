@@ -157,7 +157,7 @@ class FieldManager:
             owners[identity] = VersionedFieldSet(fields, self._api_version, False)
             managed_fields.times[identity] = self._now_timestamp()
         managed_entries.cap_update_managers(managed_fields)
-        managed_entries.put(metadata, managed_entries.encode(managed_fields))
+        managed_entries.set_managed_fields(metadata, managed_entries.encode(managed_fields))
 
     def _initial_managed_fields(
         self, live_obj: Object | None, metadata: Object
@@ -319,14 +319,14 @@ def field_manager_for(
 ) -> FieldManager:
     """Builds the field manager for a registry."""
 
-    def type_() -> types.Type:
+    def get_merge_type() -> types.Type:
         field_type = registry.field_type
         assert field_type is not None, f"{registry.kind} has no schema"
         return field_type
 
     return FieldManager(
         registry.kind,
-        type_,
+        get_merge_type,
         registry,
         clock,
         group=resource.group,

@@ -99,12 +99,12 @@ def build_attributes_getter(strategy: Strategy, storage_version: str) -> Attribu
     fields: Callable[[Object], dict[str, str]] | None = strategy.fields
     no_fields: dict[str, str] = {}
 
-    def attributes(obj: Object) -> tuple[Mapping[str, str], Mapping[str, str]]:
+    def get_attributes(obj: Object) -> tuple[Mapping[str, str], Mapping[str, str]]:
         return meta.labels_of(obj), fields(obj) if fields is not None else no_fields
 
     if fields is None or strategy.fields_read:
-        return PartialAttributes(attributes, ("apiVersion", *strategy.fields_read), storage_version)
-    return attributes
+        return PartialAttributes(get_attributes, ("apiVersion", *strategy.fields_read), storage_version)
+    return get_attributes
 
 
 def build_registries(store: Store, options: RegistryOptions) -> Registries:

@@ -65,12 +65,12 @@ def build_context(settings: TLSSettings) -> ssl.SSLContext:
             names = pair.names or sni_certificates.certificate_names(pair.certificate_file)
             by_name.add(sni_context, names, given=bool(pair.names))
 
-        def choose(connection: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> None:
+        def select_context_by_sni(connection: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> None:
             matched_context = by_name.get(name) if name else None
             if matched_context is not None:
                 connection.context = matched_context
 
-        context.sni_callback = choose
+        context.sni_callback = select_context_by_sni
     return context
 
 

@@ -78,7 +78,7 @@ class Worker:
         """Called once the configuration is accepted. Starts the other workers and ties them to ``stop``."""
         loop = asyncio.get_running_loop()
 
-        def receive(link: socket.socket) -> None:
+        def on_worker_message(link: socket.socket) -> None:
             message = b""
             with contextlib.suppress(OSError):
                 message = link.recv(1)
@@ -89,7 +89,7 @@ class Worker:
             stop.set()
 
         for link in self._worker_sockets:
-            loop.add_reader(link.fileno(), receive, link)
+            loop.add_reader(link.fileno(), on_worker_message, link)
         self._send_to_workers(_START)
 
     def stop_other_workers(self) -> None:

@@ -293,13 +293,13 @@ class Members:
             watch.cancel()
 
     async def _first_healthy_member(self, preferred_member: Member, head_start: float, reason: str) -> Member:
-        async def run(member: Member) -> Member:
+        async def probe_member(member: Member) -> Member:
             if member is not preferred_member and head_start:
                 await asyncio.sleep(head_start)
             await member.read_linearizable_revision()
             return member
 
-        runners = [asyncio.create_task(run(member), name="etcd-probe") for member in self._members]
+        runners = [asyncio.create_task(probe_member(member), name="etcd-probe") for member in self._members]
         try:
             done: set[asyncio.Task[Member]] = set()
             while not done:

@@ -37,7 +37,7 @@ async def migrate_keys(database: sqlite3.Connection, target: Backend, now: float
     rows = database.execute(_LIVE)
     copied_count = 0
 
-    async def copy() -> None:
+    async def copy_pending_keys() -> None:
         nonlocal copied_count
         for key, value, expires in rows:
             # The compaction key holds a revision of the old store, which means nothing in etcd.
@@ -48,7 +48,7 @@ async def migrate_keys(database: sqlite3.Connection, target: Backend, now: float
 
     async with asyncio.TaskGroup() as group:
         for _ in range(_CONCURRENCY):
-            group.create_task(copy())
+            group.create_task(copy_pending_keys())
     return copied_count
 
 

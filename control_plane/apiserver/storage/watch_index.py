@@ -28,15 +28,15 @@ class PropertyIndex(msgspec.Struct, frozen=True):
     of: Literal["name", "label", "field"]
     key: str = ""
 
-    def value(self, entry: Entry) -> str:
+    def index_value(self, entry: Entry) -> str:
         if self.of == "name":
             return entry.name
         return (entry.labels if self.of == "label" else entry.fields).get(self.key, "")
 
     def values(self, event: Event) -> Collection[str]:
         """Returns the new and the old value, so that watches also see objects that stop matching."""
-        new_value = self.value(event.entry)
-        previous_value = new_value if event.previous is None else self.value(event.previous)
+        new_value = self.index_value(event.entry)
+        previous_value = new_value if event.previous is None else self.index_value(event.previous)
         return (new_value,) if new_value == previous_value else (new_value, previous_value)
 
 

@@ -54,12 +54,13 @@ def seconds_until_expiry(secret: v1.Secret, now: datetime) -> float | None:
 def detached_signature(content: str, token_id: str, token_secret: str) -> str:
     """A compact JWS (HS256) with its payload left out, as kubeadm's clients check it. Source: RFC 7797."""
 
-    def encode(data: bytes) -> str:
+    def encode_base64url(data: bytes) -> str:
         return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
 
-    header = encode(b'{"alg":"HS256","kid":"%s"}' % token_id.encode())
-    signing_input = f"{header}.{encode(content.encode())}".encode()
-    return f"{header}..{encode(hmac.new(token_secret.encode(), signing_input, hashlib.sha256).digest())}"
+    header = encode_base64url(b'{"alg":"HS256","kid":"%s"}' % token_id.encode())
+    signing_input = f"{header}.{encode_base64url(content.encode())}".encode()
+    signature = hmac.new(token_secret.encode(), signing_input, hashlib.sha256).digest()
+    return f"{header}..{encode_base64url(signature)}"
 
 
 def signing_tokens(secrets: list[v1.Secret], now: datetime) -> dict[str, str]:

@@ -58,18 +58,18 @@ def is_stale(csr: v1.CertificateSigningRequest, now: dt.datetime) -> bool:
     issued_certificate = (csr.get("status") or {}).get("certificate")
     conditions = conditions_of(csr)
 
-    def is_older(timestamp: str | None, retention: dt.timedelta) -> bool:
+    def is_past_retention(timestamp: str | None, retention: dt.timedelta) -> bool:
         return timestamp is not None and now - parse_time(timestamp) > retention
 
     if not conditions:
-        return is_older(metadata(csr).get("creationTimestamp"), _PENDING_RETENTION)
+        return is_past_retention(metadata(csr).get("creationTimestamp"), _PENDING_RETENTION)
     retention = {
         "Approved": _DECIDED_RETENTION if issued_certificate else _PENDING_RETENTION,
         "Denied": _DECIDED_RETENTION,
         "Failed": _DECIDED_RETENTION,
     }
     for condition_type in conditions.keys() & retention.keys():
-        if is_older(conditions[condition_type].get("lastUpdateTime"), retention[condition_type]):
+        if is_past_retention(conditions[condition_type].get("lastUpdateTime"), retention[condition_type]):
             return True
     return bool(issued_certificate) and _has_expired(str(issued_certificate), now)
 

@@ -118,14 +118,14 @@ class NamespaceController:
         limit = asyncio.Semaphore(_PARALLEL)
         custom_resources = await self._discover_custom_resources(remaining_content)
 
-        async def empty(resource: GroupVersionResource) -> None:
+        async def delete_resource(resource: GroupVersionResource) -> None:
             async with limit:
                 await self._delete_resource_content(resource, name, remaining_content)
 
         async with asyncio.TaskGroup() as group:
             for resource in (*self._builtin_resources, *custom_resources):
                 if resource != PODS:
-                    group.create_task(empty(resource))
+                    group.create_task(delete_resource(resource))
         return remaining_content
 
     async def _discover_custom_resources(self, remaining_content: _Remaining) -> list[GroupVersionResource]:

@@ -146,7 +146,7 @@ class AttachDetachController:
             self._enqueue(_attachment_volume_name(attachment))
 
     def _on_node_update(self, old: v1.Node, new: v1.Node) -> None:
-        def relevant(node: v1.Node) -> object:
+        def attach_relevant_fields(node: v1.Node) -> object:
             status = node.get("status") or {}
             return (
                 status.get("volumesInUse"),
@@ -155,7 +155,7 @@ class AttachDetachController:
                 attach_detach_rules.is_node_attach_managed(node),
             )
 
-        if relevant(old) != relevant(new):
+        if attach_relevant_fields(old) != attach_relevant_fields(new):
             self._on_node_event(new)
         if attach_detach_rules.is_node_attach_managed(new) and not attach_detach_rules.is_node_attach_managed(
             old

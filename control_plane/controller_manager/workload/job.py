@@ -244,13 +244,13 @@ class JobController:
     def _build_indexed_pod(
         self, job: v1.Job, template: v1.PodTemplateSpec, index: int, failed_count: int
     ) -> v1.Pod:
-        def exists(name: str) -> bool:
+        def pod_exists(name: str) -> bool:
             return self._pod_informer.lister.get_by_key(ObjectKey(namespace_of(job), name)) is not None
 
         pod = pod_from_template(
             template, job, KIND, generate_name=job_pods.indexed_name_prefix(name_of(job), index)
         )
-        pod["metadata"]["name"] = job_pods.indexed_pod_name(job, index, failed_count, exists)
+        pod["metadata"]["name"] = job_pods.indexed_pod_name(job, index, failed_count, pod_exists)
         return pod
 
     async def _delete_excess_pods(self, job: v1.Job, pods: list[v1.Pod]) -> None:

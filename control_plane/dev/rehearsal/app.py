@@ -87,7 +87,7 @@ class _Rehearsal:
     async def run(self, selector: activity.IdleSelector, now: datetime) -> NoReturn:
         """Sends the report and exits, because an orderly shutdown would only cost time."""
         api = self._cluster_copy.api_server
-        _send_progress(f"starting the API server with {len(self._snapshot_contents.keys):,} objects")
+        _send_progress(f"starting the API server with {len(self._snapshot_contents.loaded_keys):,} objects")
         async with asyncio.TaskGroup() as group:
             group.create_task(api.run(asyncio.Event()), name="kube-apiserver")
             await api.serving_event.wait()
@@ -126,7 +126,7 @@ class _Rehearsal:
     async def _report_unserved_objects(self, served_entries: dict[str, Entry]) -> None:
         """Reports the loaded objects that the server does not serve, and removes the unreadable ones."""
         served_resources = {(resource.group, resource.resource) for resource in self._stored_resources()}
-        for key in self._snapshot_contents.keys:
+        for key in self._snapshot_contents.loaded_keys:
             if key in served_entries:
                 continue
             name = self._snapshot_contents.record_omitted(key)
@@ -216,7 +216,7 @@ async def _run_rehearsal(directory: Path, selector: activity.IdleSelector) -> No
     request = msgspec.json.decode(stdin.readline(), type=protocol.Request)
     cluster_copy = components.ClusterCopy(request, directory)
     logging.getLogger().addHandler(cluster_copy.activity_tracker)
-    isolation.isolate()
+    isolation.deny_network_and_file_writes()
     _send_progress("waiting for the snapshot")
     header = msgspec.json.decode(stdin.readline(), type=protocol.SnapshotHeader)
     findings = Findings()

@@ -54,7 +54,7 @@ class Contents:
     """What was loaded from a snapshot, and what was omitted."""
 
     def __init__(self) -> None:
-        self.keys: list[str] = []
+        self.loaded_keys: list[str] = []
         #: The resource and name of each object that exists in the cluster but not in the copy.
         self.omitted_objects: set[tuple[str, str]] = set()
         #: The stored API version of each custom resource, by key.
@@ -162,7 +162,7 @@ def load(
         if group_resource is None:
             # The allocated node ports, a beta resource, or the remains of a removed API.
             backend.table.create(key, stored_value, 0.0)
-            contents.keys += [] if key.startswith("/registry/ranges/") else [key]
+            contents.loaded_keys += [] if key.startswith("/registry/ranges/") else [key]
             continue
         if stored_value.startswith(_KMS_PREFIX):
             findings.add(
@@ -185,7 +185,7 @@ def load(
             findings.add("destructive", "cannot be read", contents.record_omitted(key))
             continue
         backend.table.create(key, plaintext, 0.0)
-        contents.keys.append(key)
+        contents.loaded_keys.append(key)
     backend.table.commit()
     _check_available_memory(total["bytes"] * _MEMORY_PER_STORED_BYTE)
     if not total:

@@ -38,7 +38,7 @@ def forbid_core_dumps() -> None:
         _prctl(_PR_SET_DUMPABLE, 0)
 
 
-def isolate() -> None:
+def deny_network_and_file_writes() -> None:
     """Makes connections and writes to files fail with OSError from now on. Call it before threads start."""
     sys.dont_write_bytecode = True
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))

@@ -85,7 +85,7 @@ class Fleet:
         """
         pending_machines = iter(machines)
 
-        async def work() -> None:
+        async def register_pending_nodes() -> None:
             for machine in pending_machines:
                 network = nodes.pod_cidr_for_node(machine.number, cluster_network) if cluster_network else ""
                 new_node = nodes.build_node(machine, self._kubelet_port, self._clock.now(), network)
@@ -95,7 +95,7 @@ class Fleet:
                     if not errors.is_already_exists(error):
                         raise
 
-        await asyncio.gather(*(work() for _ in range(_CONCURRENT_REGISTRATIONS)))
+        await asyncio.gather(*(register_pending_nodes() for _ in range(_CONCURRENT_REGISTRATIONS)))
 
     async def run(self) -> None:
         """Simulates the nodes and pods until cancelled."""

@@ -108,7 +108,7 @@ async def serve_exec_session(
                     writer.write(session.reply_frame(stream))
                 case spdy.Data(stream, payload, fin) if echoes_stdin and stream == streams.get("stdin"):
                     if payload and "stdout" in streams:
-                        writer.write(session.data(streams["stdout"], payload))
+                        writer.write(session.data_frame(streams["stdout"], payload))
                     if fin:
                         result = Result()
                 case spdy.Pinged(reply):
@@ -126,7 +126,7 @@ def _send_result_and_close_streams(
     session: spdy.Session, writer: Writer, streams: Mapping[str, int], result: Result
 ) -> None:
     if result.output and "stdout" in streams:
-        writer.write(session.data(streams["stdout"], result.output.encode()))
+        writer.write(session.data_frame(streams["stdout"], result.output.encode()))
     status: dict[str, object] = {"metadata": {}, "status": "Success"}
     if result.code:
         status |= {
@@ -137,8 +137,8 @@ def _send_result_and_close_streams(
             "details": {"causes": [{"reason": "ExitCode", "message": str(result.code)}]},
         }
         if result.error and "stderr" in streams:
-            writer.write(session.data(streams["stderr"], result.error.encode() + b"\n"))
-    writer.write(session.data(streams["error"], json.dumps(status).encode(), fin=True))
+            writer.write(session.data_frame(streams["stderr"], result.error.encode() + b"\n"))
+    writer.write(session.data_frame(streams["error"], json.dumps(status).encode(), fin=True))
     for name in ("stdout", "stderr"):
         if name in streams:
-            writer.write(session.data(streams[name], b"", fin=True))
+            writer.write(session.data_frame(streams[name], b"", fin=True))

@@ -51,7 +51,7 @@ class StageRunner:
         """Watches the objects and applies Stages until cancelled."""
         async with asyncio.TaskGroup() as group:
 
-            def changed(obj: meta.Object) -> None:
+            def on_object_changed(obj: meta.Object) -> None:
                 self._cancel_pending_stage(obj)
                 stage = stages.choose_stage(self._stages, obj, self._rng)
                 if stage is not None:
@@ -61,7 +61,9 @@ class StageRunner:
                     self._pending_stage_tasks[meta.uid_of(obj)] = task
 
             self._informer.add_handler(
-                on_add=changed, on_update=lambda _, new: changed(new), on_delete=self._cancel_pending_stage
+                on_add=on_object_changed,
+                on_update=lambda _, new: on_object_changed(new),
+                on_delete=self._cancel_pending_stage,
             )
             await asyncio.Event().wait()
 

@@ -227,7 +227,7 @@ class _Planner:
         ]
         type_ = node.type
 
-        def make(frame: Frame) -> Any:
+        def build_struct(frame: Frame) -> Any:
             field_values: dict[str, Any] = {}
             for name, step, is_optional in fields:
                 value = step(frame)
@@ -240,7 +240,7 @@ class _Planner:
             frame.cost += limits.STRUCT_CREATE_BASE_COST
             return ObjectValue(type_, field_values)
 
-        return make
+        return build_struct
 
     # --- loops ---
 

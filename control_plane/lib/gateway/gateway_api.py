@@ -148,7 +148,7 @@ def uses_load_balancers(services: Mapping[ObjectKey, Object]) -> bool:
 def node_port_resolver(services: Mapping[ObjectKey, Object]) -> Callable[[ObjectKey, int], int]:
     """Maps Gateway ports to their Service's node ports, which HAProxy can bind without conflicts."""
 
-    def own(gateway: ObjectKey, port: int) -> int:
+    def resolve_node_port(gateway: ObjectKey, port: int) -> int:
         service = services.get(gateway_service_key(gateway)) or {}
         if labels_of(service).get(GATEWAY_NAME) is None:
             return 0
@@ -159,7 +159,7 @@ def node_port_resolver(services: Mapping[ObjectKey, Object]) -> Callable[[Object
         ]
         return int(node_ports[0]) if node_ports else 0
 
-    return own
+    return resolve_node_port
 
 
 def secrets_of(objects: Mapping[GroupVersionResource, list[Object]]) -> set[ObjectKey]:

@@ -285,7 +285,7 @@ class _Planner:
         if protection.chosen.canary or not protection.restricts_paths:
             return None
         self._rejected_ingresses.add(key_of(ingress))
-        self._backend_builder.close(ingress, _rule_hosts(ingress) if protection.restricts_hosts else ())
+        self._backend_builder.fail_closed(ingress, _rule_hosts(ingress) if protection.restricts_hosts else ())
         for host, path in _iter_host_paths(ingress):
             if _needs_regex(protection.chosen, path):
                 self._regex_hosts.add((namespace_of(ingress), host))

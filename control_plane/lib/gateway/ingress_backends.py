@@ -61,7 +61,7 @@ class Backends:
         self.denied_ingresses.add(key_of(ingress))
         self._add_problem(ingress, reason, f"all requests get 403, because {cause}")
 
-    def close(self, ingress: Object, whole_hosts: Iterable[str]) -> None:
+    def fail_closed(self, ingress: Object, whole_hosts: Iterable[str]) -> None:
         """Makes a rejected Ingress fail closed, and also its namespace's other Ingresses for these hosts."""
         self.denied_ingresses.add(key_of(ingress))
         for host in whole_hosts:
@@ -93,7 +93,7 @@ class Backends:
         if parsed_options != options.DEFAULTS and paths > limits.ANNOTATED_PATHS:
             cause = f"it has ingress-nginx annotations and more than {limits.ANNOTATED_PATHS} paths; split it"
             self._deny_ingress(ingress, "Refused", cause)
-            self.close(ingress, hosts if parsed_options.restricts_host_access else ())
+            self.fail_closed(ingress, hosts if parsed_options.restricts_host_access else ())
             return options.DEFAULTS
         if parsed_options.access.basic:
             self._read_passwords(ingress, parsed_options.access.basic)
@@ -102,7 +102,7 @@ class Backends:
         except ValueError as error:
             is_missing = isinstance(error, ingress_hosts.MissingSecret)
             self._deny_ingress(ingress, "SecretNotFound" if is_missing else RESTRICTION_REASON, str(error))
-            self.close(ingress, hosts if parsed_options.restricts_host_access else ())
+            self.fail_closed(ingress, hosts if parsed_options.restricts_host_access else ())
         return parsed_options
 
     def _read_passwords(self, ingress: Object, basic_auth: options.BasicAuth) -> None:
@@ -144,7 +144,7 @@ class Backends:
         base_backend = (
             Backend(NO_ENDPOINTS_BACKEND)
             if options_of_path.redirect
-            else self._service(ingress, backend_ref, options_of_path)
+            else self._resolve_service_backend(ingress, backend_ref, options_of_path)
         )
         service = backend_ref.get("service") or {}
         port = service.get("port") or {}
@@ -181,7 +181,7 @@ class Backends:
 
     def passthrough_backend(self, ingress: Object, backend_ref: Object, opts: options.Options) -> str:
         """Return the backend for TLS connections that are not decrypted, or "" for an ExternalName."""
-        base_backend = self._service(ingress, backend_ref, opts)
+        base_backend = self._resolve_service_backend(ingress, backend_ref, opts)
         if base_backend.external_name:
             return ""
         return self.output.add_backend(
@@ -217,7 +217,7 @@ class Backends:
         service = self._services.get(ObjectKey(namespace_of(ingress), name)) or {}
         first_port: Object = next(iter((service.get("spec") or {}).get("ports") or ()), {})
         backend_ref = {"service": {"name": name, "port": {"number": first_port.get("port")}}}
-        resolved_backend = self._service(ingress, backend_ref, options.DEFAULTS)
+        resolved_backend = self._resolve_service_backend(ingress, backend_ref, options.DEFAULTS)
         if resolved_backend.external_name:
             self._add_problem(ingress, "Unsupported", f"the default-backend {name} is of type ExternalName")
         return (
@@ -226,7 +226,9 @@ class Backends:
             else resolved_backend
         )
 
-    def _service(self, ingress: Object, backend_ref: Object, opts: options.Options) -> Backend:
+    def _resolve_service_backend(
+        self, ingress: Object, backend_ref: Object, opts: options.Options
+    ) -> Backend:
         empty_backend = self.output.backends.setdefault(NO_ENDPOINTS_BACKEND, Backend(NO_ENDPOINTS_BACKEND))
         if not backend_ref.get("service"):
             self._add_problem(ingress, "Unsupported", "a backend must be a Service, not a resource")

@@ -161,11 +161,11 @@ class Bucket:
     def _request_with_retries(
         self, method: str, key: str, query: Mapping[str, str] | None = None, body: bytes = b""
     ) -> tuple[dict[str, str], bytes]:
-        def once() -> tuple[dict[str, str], bytes]:
+        def attempt_request() -> tuple[dict[str, str], bytes]:
             with self._request(method, key, query, body) as response:
                 return {name.lower(): value for name, value in response.getheaders()}, response.read()
 
-        return self._retry(once)
+        return self._retry(attempt_request)
 
     def _retry(self, operation: Callable[[], _ResultT]) -> _ResultT:
         for pause_seconds in (*_RETRY_DELAYS, None):

@@ -302,7 +302,7 @@ class Agent:
         rejections: Counter[str] = Counter()
         skipped_uids: set[str] = set()
 
-        async def fault(candidates: Sequence[_Item]) -> str:
+        async def validation_error(candidates: Sequence[_Item]) -> str:
             try:
                 with _treat_errors_as_rejection():
                     plan = self._build_routing_plan(candidates, excluded_items)
@@ -314,7 +314,7 @@ class Agent:
                 return str(error)
             return await self._haproxy_process.validation_error(desired_files)
 
-        def postponed(rejected_item: _Item, unchecked_items: Sequence[_Item]) -> list[_Item]:
+        def items_to_postpone(rejected_item: _Item, unchecked_items: Sequence[_Item]) -> list[_Item]:
             namespace = namespace_of(rejected_item[1])
             rejections[namespace] += 1
             if rejections[namespace] < limits.REJECTIONS_PER_SYNC:
@@ -334,7 +334,9 @@ class Agent:
             skipped_uids.update(uid_of(obj) for _, obj in deferred_items)
             return deferred_items
 
-        rejected_items = await rejected_objects.find_rejected_objects(items, fault, postponed)
+        rejected_items = await rejected_objects.find_rejected_objects(
+            items, validation_error, items_to_postpone
+        )
         for (kind, obj), problem in rejected_items:
             self._excluded_generations[uid_of(obj)] = _effective_generation(obj)
             skipped_uids.add(uid_of(obj))

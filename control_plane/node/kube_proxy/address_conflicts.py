@@ -75,12 +75,12 @@ class FrontendOwners:
 
 
 def _with_granted_frontends(port: ServicePort, granted_frontends: set[Frontend]) -> ServicePort:
-    def kept(addresses: tuple[str, ...]) -> tuple[str, ...]:
+    def granted_addresses(addresses: tuple[str, ...]) -> tuple[str, ...]:
         return tuple(ip for ip in addresses if (ip, port.protocol, port.port) in granted_frontends)
 
     return msgspec.structs.replace(
         port,
-        external_ips=kept(port.external_ips),
-        load_balancer_ips=kept(port.load_balancer_ips),
+        external_ips=granted_addresses(port.external_ips),
+        load_balancer_ips=granted_addresses(port.load_balancer_ips),
         node_port=port.node_port if ("", port.protocol, port.node_port) in granted_frontends else 0,
     )

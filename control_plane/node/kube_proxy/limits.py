@@ -18,7 +18,7 @@ SERVICE_ENTRIES: Final = 100_000
 NAMESPACE_SERVICE_ENTRIES: Final = 300_000
 
 
-def entries(ports: Iterable[ServicePort], slices: Mapping[str, Sequence[v1.EndpointSlice]]) -> int:
+def count_rule_entries(ports: Iterable[ServicePort], slices: Mapping[str, Sequence[v1.EndpointSlice]]) -> int:
     """Counts a Service's entries without building them. ``slices`` is keyed by port name."""
     return sum(
         1

@@ -45,7 +45,7 @@ from control_plane.node.kube_proxy.services import (
     HEADLESS,
     SERVICE_NAME,
     ServicePort,
-    addresses,
+    canonical_ips_of_family,
     count_ports_without_local_endpoints,
     service_ports,
     slice_endpoints,
@@ -308,7 +308,7 @@ class Proxier:
             service = self._service_informer.lister.get_by_key(key)
             ports = tuple(service_ports(service, ipv6=self._is_ipv6)) if service is not None else ()
             slices = self._service_slices(key) if ports else {}
-            problem, over_quota_keys = self._entry_quota.admit(key, limits.entries(ports, slices))
+            problem, over_quota_keys = self._entry_quota.admit(key, limits.count_rule_entries(ports, slices))
             self._report_skipped_service(key, service, problem)
             ports, to_requeue = self._frontend_owners.resolve_conflicts(key, () if problem else ports)
             to_requeue |= over_quota_keys
@@ -373,7 +373,7 @@ class Proxier:
     def _node_addresses(self, address_types: tuple[str, ...]) -> list[str]:
         reported_addresses = ((self.node or {}).get("status") or {}).get("addresses") or ()
         node_ips = (str(item["address"]) for item in reported_addresses if item.get("type") in address_types)
-        return list(addresses(node_ips, ipv6=self._is_ipv6))
+        return list(canonical_ips_of_family(node_ips, ipv6=self._is_ipv6))
 
     def _service_slices(self, key: ObjectKey) -> dict[str, list[v1.EndpointSlice]]:
         indexed_slices = self._slice_informer.lister.by_index("service", str(key))

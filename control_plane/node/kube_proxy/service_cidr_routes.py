@@ -91,16 +91,16 @@ async def sync(cidrs: Collection[str], node_ip: str, *, ipv6: bool) -> None:
     """Adds and removes routes; without ``cidrs`` it removes all. Raises: CommandError."""
     ip = ("ip", "-6" if ipv6 else "-4")
 
-    async def show(*selector: str) -> list[Object]:
+    async def list_routes(*selector: str) -> list[Object]:
         output = await subprocesses.run(*ip, "-N", "-j", "route", "show", *selector)
         return list(msgspec.json.decode(output.strip() or b"[]"))
 
     unrouted_cidrs = [
-        cidr for cidr in cidrs if not any(map(_is_foreign_unicast_route, await show("match", cidr)))
+        cidr for cidr in cidrs if not any(map(_is_foreign_unicast_route, await list_routes("match", cidr)))
     ]
     device = await _route_interface(node_ip, ipv6=ipv6) if unrouted_cidrs else ""
     desired_routes = {(cidr, device) for cidr in unrouted_cidrs if device}
-    current_routes = {(route["dst"], route.get("dev")) for route in await show("proto", PROTOCOL)}
+    current_routes = {(route["dst"], route.get("dev")) for route in await list_routes("proto", PROTOCOL)}
     for cidr, _ in current_routes - desired_routes:
         await subprocesses.run(*ip, "route", "del", cidr, "proto", PROTOCOL)
     for cidr, _ in desired_routes - current_routes:

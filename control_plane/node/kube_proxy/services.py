@@ -102,7 +102,7 @@ def canonical_ip(text: str) -> str:
     return str(mapped_ipv4 or address or "")
 
 
-def addresses(texts: Iterable[str], *, ipv6: bool) -> tuple[str, ...]:
+def canonical_ips_of_family(texts: Iterable[str], *, ipv6: bool) -> tuple[str, ...]:
     """Returns the canonical addresses of one IP family."""
     return tuple(ip for ip in map(canonical_ip, texts) if ip and (":" in ip) == ipv6)
 
@@ -124,7 +124,7 @@ def service_ports(service: v1.Service, *, ipv6: bool = False) -> list[ServicePor
     if not is_proxied(service):
         return []
     spec = service["spec"]
-    family_ips = addresses(spec.get("clusterIPs") or [spec["clusterIP"]], ipv6=ipv6)
+    family_ips = canonical_ips_of_family(spec.get("clusterIPs") or [spec["clusterIP"]], ipv6=ipv6)
     if not family_ips:
         return []
     service_type = spec.get("type", "ClusterIP")
@@ -133,9 +133,11 @@ def service_ports(service: v1.Service, *, ipv6: bool = False) -> list[ServicePor
         client_ip = (spec.get("sessionAffinityConfig") or {}).get("clientIP") or {}
         affinity = int(client_ip.get("timeoutSeconds") or 10800)
     ingress = ((service.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ()
-    external_ips = addresses(spec.get("externalIPs") or (), ipv6=ipv6)
+    external_ips = canonical_ips_of_family(spec.get("externalIPs") or (), ipv6=ipv6)
     balancer_ips = [entry.get("ip") or "" for entry in ingress if entry.get("ipMode", "VIP") == "VIP"]
-    load_balancer_ips = addresses(balancer_ips if service_type == "LoadBalancer" else (), ipv6=ipv6)
+    load_balancer_ips = canonical_ips_of_family(
+        balancer_ips if service_type == "LoadBalancer" else (), ipv6=ipv6
+    )
     source_ranges = tuple(
         str(network)
         for cidr in spec.get("loadBalancerSourceRanges") or ()

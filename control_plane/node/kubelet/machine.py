@@ -156,7 +156,7 @@ def _selinux_files_context() -> str | None:
     return selinux.container_file_context()
 
 
-def disk(path: str) -> Disk:
+def filesystem_stats(path: str) -> Disk:
     """Measures the filesystem that contains ``path``.
 
     Raises: OSError.
@@ -228,7 +228,9 @@ def resolve_node_address(name: str, *, prefer_ipv6: bool = False) -> str:
     except OSError:
         return ""
     addresses.sort(key=lambda address: (":" in address) != prefer_ipv6)
-    return next((address for address in addresses if _is_node_address(address) and _is_local(address)), "")
+    return next(
+        (address for address in addresses if _is_node_address(address) and _is_local_address(address)), ""
+    )
 
 
 def _is_node_address(text: str) -> bool:
@@ -238,7 +240,7 @@ def _is_node_address(text: str) -> bool:
     )
 
 
-def _is_local(address: str) -> bool:
+def _is_local_address(address: str) -> bool:
     """Whether an interface has the address. Behind NAT, a machine's name resolves to one that none has."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as probe:

@@ -118,7 +118,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
             _BACKENDS[backend_settings.store](backend_settings, node), files, units, path, clock
         )
 
-        async def ship() -> None:
+        async def run_shipper() -> None:
             if backend_settings.pod_labels:
                 with contextlib.suppress(TimeoutError):
                     await informers.wait_for_sync(_POD_LABELS_WAIT_SECONDS)
@@ -133,7 +133,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
         app.notify("READY=1")
         try:
             await app.run_until_stopped(
-                stop, *workers, ("files", shipper.scan_files_periodically), ("store", ship)
+                stop, *workers, ("files", shipper.scan_files_periodically), ("store", run_shipper)
             )
         finally:
             await health.stop()

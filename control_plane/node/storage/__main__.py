@@ -93,7 +93,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
             volume_provisioner.storage_class_names,
         )
 
-        async def tell_capacities() -> None:
+        async def publish_capacities() -> None:
             await volume_provisioner.wait_for_sync()
             await capacities.run()
 
@@ -126,7 +126,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
                 ("informers", informers.run),
                 ("events", recorder.run),
                 ("volumes", volume_provisioner.run),
-                ("capacity", tell_capacities),
+                ("capacity", publish_capacities),
                 ("snapshots", take_snapshots),
             )
         finally:

@@ -212,4 +212,6 @@ def _is_volume_name(name: str) -> bool:
 
 def find_mount_point(name: str) -> str:
     """Returns where a volume or one of its subdirectories is mounted, or an empty string."""
-    return next((mount_point for root, mount_point in mounts.roots() if f"/{name}/" in f"{root}/"), "")
+    return next(
+        (mount_point for root, mount_point in mounts.iter_mount_roots() if f"/{name}/" in f"{root}/"), ""
+    )

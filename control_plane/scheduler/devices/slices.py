@@ -52,7 +52,7 @@ class Device(msgspec.Struct, eq=False):
     capacity: Mapping[str, tuple[str, Object]]
     counters: Counters
     shared: bool
-    _variable: Any = None
+    _cel_variable: Any = None
     _selected: dict[str, bool | str] = msgspec.field(default_factory=dict)
 
     def matches_selector(self, expression: str) -> bool | str:
@@ -68,9 +68,9 @@ class Device(msgspec.Struct, eq=False):
         from control_plane.lib.cel.errors import CompileError, EvaluationError
 
         try:
-            if self._variable is None:
-                self._variable = selectors.build_device_variable(self.id.driver, self.spec)
-            return selectors.matches_device(expression, self._variable)
+            if self._cel_variable is None:
+                self._cel_variable = selectors.build_device_variable(self.id.driver, self.spec)
+            return selectors.matches_device(expression, self._cel_variable)
         except CompileError as error:
             return f"CEL compile error: {error}"
         except EvaluationError as error:

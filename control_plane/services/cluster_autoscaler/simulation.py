@@ -54,7 +54,7 @@ class Simulation:
 
     def place_pod(self, info: PodInfo) -> str:
         """Put a pod where it fits and return the node's name; empty when it fits nowhere."""
-        if info.claims and self._scheduler_view.volumes.problem(info):
+        if info.claims and self._scheduler_view.volumes.pvc_unschedulable_reason(info):
             return ""
         feasible_mask = self.run_filters(info).fits
         if not feasible_mask.any():
@@ -65,7 +65,7 @@ class Simulation:
 
     def reasons_for_new_node(self, info: PodInfo, node: v1.Node) -> tuple[str, ...]:
         """Returns why a pod would not fit on a prospective node."""
-        if info.claims and (problem := self._scheduler_view.volumes.problem(info)):
+        if info.claims and (problem := self._scheduler_view.volumes.pvc_unschedulable_reason(info)):
             return (problem,)
         self.table.set_node(node)
         try:
@@ -78,7 +78,7 @@ class Simulation:
 
     def unschedulable_reason(self, info: PodInfo) -> str:
         """Why a pod fits nowhere, whatever nodes there are."""
-        return self._scheduler_view.volumes.problem(info) if info.claims else ""
+        return self._scheduler_view.volumes.pvc_unschedulable_reason(info) if info.claims else ""
 
     def filter_failures_by_node(self, info: PodInfo) -> dict[str, tuple[str, ...]]:
         """Returns all filter failures for each existing node. DRA devices are not considered."""

@@ -82,7 +82,7 @@ class Listers:
     def register_cache_invalidation(self, responder: Responder) -> None:
         """Makes each change drop the cached responses that depend on it."""
 
-        def slices_changed(*items: Object) -> None:
+        def on_slice_changed(*items: Object) -> None:
             responder.invalidate_services(
                 *(service for item in items for service in _index_slice_by_service(item))
             )
@@ -91,7 +91,7 @@ class Listers:
             lambda item: responder.invalidate_services(f"{namespace_of(item)}/{name_of(item)}")
         )
         self.endpoint_slice_informer.add_handler(
-            on_add=slices_changed, on_update=slices_changed, on_delete=slices_changed
+            on_add=on_slice_changed, on_update=on_slice_changed, on_delete=on_slice_changed
         )
         self.namespace_informer.on_change(lambda _: responder.invalidate_services())
 

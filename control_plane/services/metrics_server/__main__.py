@@ -186,26 +186,26 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
         stack.push_async_callback(scraper.close)
         auth = DelegatedAuth(client, clock=clock, front_proxy=front_proxy)
 
-        def synced() -> str:
+        def check_informers_synced() -> str:
             return "" if nodes.has_synced and pods.has_synced else "informers are not synced"
 
-        def measured() -> str:
+        def check_metrics_collected() -> str:
             return "" if storage.has_metrics else "no metrics to serve"
 
         health = HealthServer(
-            checks={"metric-informer-sync": synced},
-            ready={"metric-storage-ready": measured},
+            checks={"metric-informer-sync": check_informers_synced},
+            ready={"metric-storage-ready": check_metrics_collected},
             auth=auth,
             name="metrics-server",
             flags=values,
         )
         api = MetricsApi(storage, nodes.lister, pods.lister, auth, clock)
 
-        async def handle(request: http.Request) -> http.Response:
+        async def handle_request(request: http.Request) -> http.Response:
             is_api_path = request.path.startswith(("/apis", "/openapi", "/version"))
             return await (api.handle(request) if is_api_path else health.handle(request))
 
-        server = http.Server(handle)
+        server = http.Server(handle_request)
         try:
             await server.start(values.get_string("bind-address"), values.get_int("secure-port"), context)
         except OSError as error:

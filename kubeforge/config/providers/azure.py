@@ -38,7 +38,7 @@ _IMAGES = {
 }
 
 
-def network(identifier: str) -> tuple[str, str, str]:
+def parse_network_id(identifier: str) -> tuple[str, str, str]:
     """Subscription, resource group and name of the network. Raises ValueError."""
     match = _NETWORKS.fullmatch(identifier)
     if match is None:
@@ -112,7 +112,7 @@ def _validate_cloud_settings(settings: cloud.CloudSettings) -> interface.Problem
 
 def _validate_existing_network(settings: cloud.CloudSettings) -> interface.Problems:
     try:
-        subscription, _, _ = network(settings.existing.network_id)
+        subscription, _, _ = parse_network_id(settings.existing.network_id)
     except ValueError as error:
         yield "existing.network", str(error)
     else:

@@ -27,7 +27,7 @@ _HYPERDISK = re.compile(r"(a4x?|c4[ad]?|g4|h4d|m4|n4[ad]?|x4|z3)-")
 _ZONE_LETTERS = {"europe-west1": "bcd", "us-east1": "bcd"}
 
 
-def network(settings: cloud.CloudSettings) -> tuple[str, str]:
+def parse_existing_network(settings: cloud.CloudSettings) -> tuple[str, str]:
     """Return the project and name of the existing network. Raises: ValueError."""
     match = _NETWORKS.fullmatch(settings.existing.network_id)
     project = (match and match["project"]) or settings.project
@@ -56,7 +56,7 @@ def _tag_error(key: str, value: str) -> str:
 
 def _validate_existing_network(settings: cloud.CloudSettings) -> interface.Problems:
     try:
-        network(settings)
+        parse_existing_network(settings)
     except ValueError as error:
         yield "existing.network", str(error)
     yield from interface.validate_subnet_names(settings, re.compile(_NAME), _SUBNET)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import yaml
 
 from kubeforge import errors
-from kubeforge.inventory.importers.result import Settings, put
+from kubeforge.inventory.importers.result import Settings, set_nested_value
 from kubeforge.inventory.importers.tracking import TrackedValue
 
 
-def addons(helm: TrackedValue) -> list[Settings]:
+def charts_to_addons(helm: TrackedValue) -> list[Settings]:
     """Return the add-ons in the order in which k0s installs them. Raises: errors.ConfigError."""
     public_repositories = {}
     for repository in helm["repositories"].items():
@@ -32,16 +32,16 @@ def _chart_to_addon(chart: TrackedValue, repositories: dict[str, TrackedValue]) 
     name = chart["chartname"].read_text()
     repository, _, chart_name = name.partition("/")
     addon: Settings = {"name": chart["name"].read_text()}
-    put(addon, "namespace", chart["namespace"].read_text())
-    put(addon, "timeout", str(chart["timeout"].read_scalar() or ""))
+    set_nested_value(addon, "namespace", chart["namespace"].read_text())
+    set_nested_value(addon, "timeout", str(chart["timeout"].read_scalar() or ""))
     if repository in repositories and chart_name and "/" not in chart_name:
         repositories[repository]["name"].read_text()
-        put(addon, "chart.repository", repositories[repository]["url"].read_text())
+        set_nested_value(addon, "chart.repository", repositories[repository]["url"].read_text())
         name = chart_name
-    put(addon, "chart.name", name)
-    put(addon, "chart.version", chart["version"].read_text())
+    set_nested_value(addon, "chart.name", name)
+    set_nested_value(addon, "chart.version", chart["version"].read_text())
     try:
-        put(addon, "chart.values", yaml.safe_load(chart["values"].read_text()))
+        set_nested_value(addon, "chart.values", yaml.safe_load(chart["values"].read_text()))
     except yaml.YAMLError as error:
         reason = " ".join(str(error).split())
         raise errors.ConfigError(

@@ -8,7 +8,13 @@ from typing import Any
 from kubeforge.config import schema
 from kubeforge.inventory import model
 from kubeforge.inventory.importers import flags, k0s_charts, kubelet
-from kubeforge.inventory.importers.result import PROXY_MODES, VERSION_ADVICE, Imported, format_taint, put
+from kubeforge.inventory.importers.result import (
+    PROXY_MODES,
+    VERSION_ADVICE,
+    Imported,
+    format_taint,
+    set_nested_value,
+)
 from kubeforge.inventory.importers.ssh import bastion_ssh_args
 from kubeforge.inventory.importers.tracking import TrackedValue
 
@@ -74,10 +80,12 @@ def _import_k0s_config(document: TrackedValue, result: Imported) -> None:
     result.extend_list_setting("api.extra_sans", spec["api.sans"].read_strings())
     _import_network(spec["network"], result)
     if spec["storage.type"].read_scalar(only=("etcd", "kine")) == "kine":
-        put(result.settings, "datastore", "sqlite")
+        set_nested_value(result.settings, "datastore", "sqlite")
     for path, component in _COMPONENTS.items():
         flags.import_arguments(result, component, flags.read(spec[f"{path}.extraArgs"]))
-    result.set_setting("addons", k0s_charts.addons(spec["extensions.helm"]), spec["extensions.helm"])
+    result.set_setting(
+        "addons", k0s_charts.charts_to_addons(spec["extensions.helm"]), spec["extensions.helm"]
+    )
 
 
 def _import_network(network: TrackedValue, result: Imported) -> None:
@@ -90,17 +98,17 @@ def _import_network(network: TrackedValue, result: Imported) -> None:
     result.copy_scalar_setting("cluster_domain", network["clusterDomain"])
     result.copy_scalar_setting("proxy_mode", network["kubeProxy.mode"], only=PROXY_MODES)
     if network["kubeProxy.disabled"].read_boolean():
-        put(result.settings, "kube_proxy", False)
+        set_nested_value(result.settings, "kube_proxy", False)
     is_calico = network["provider"].value == "calico"
     mtu = network["calico.mtu" if is_calico else "kuberouter.mtu"]
     result.set_setting("network.mtu", mtu.read_scalar() or None, mtu)
     if network["provider"].read_scalar(only=("custom",)):
-        put(result.settings, "network.plugin", "none")
+        set_nested_value(result.settings, "network.plugin", "none")
     if is_calico:
         mode = network["calico.mode"].read_scalar(only=("vxlan", "ipip", "bird"))
-        put(result.settings, "network.mode", "routes" if mode == "bird" else "vxlan")
+        set_nested_value(result.settings, "network.mode", "routes" if mode == "bird" else "vxlan")
         if network["calico.wireguard"].read_boolean():
-            put(result.settings, "network.encryption", "wireguard")
+            set_nested_value(result.settings, "network.encryption", "wireguard")
     balancer_config = network["controlPlaneLoadBalancing"]
     if balancer_config["enabled"].read_boolean():
         balancer_config["type"].accept_if_one_of("Keepalived")
@@ -114,7 +122,7 @@ def _import_host(host: TrackedValue, result: Imported, tracked_values: list[Trac
     """Import a machine. Its command lines are added to `tracked_values`."""
     role = host["role"].read_scalar(only=_ROLES) or "worker"
     variables = _connection_variables(host["ssh"] or host["openSSH"])
-    put(variables, "kubeforge_address", host["privateAddress"].read_text())
+    set_nested_value(variables, "kubeforge_address", host["privateAddress"].read_text())
     install_flags = TrackedValue(flags.parse_command_line(host["installFlags"]), host["installFlags"].name)
     extra_args = TrackedValue(
         flags.parse_command_line(install_flags["kubelet-extra-args"]),
@@ -124,7 +132,7 @@ def _import_host(host: TrackedValue, result: Imported, tracked_values: list[Trac
     kubelet.add_labels(variables, install_flags["labels"].read_comma_separated())
     kubelet.add_taints(variables, install_flags["taints"].read_comma_separated())
     if role == "single":
-        put(result.settings, "datastore", "sqlite")
+        set_nested_value(result.settings, "datastore", "sqlite")
     if role == "single" or (
         role == "controller+worker"
         and host["noTaints"].read_boolean() | install_flags["no-taints"].read_boolean()
@@ -139,10 +147,12 @@ def _import_host(host: TrackedValue, result: Imported, tracked_values: list[Trac
 
 def _connection_variables(ssh: TrackedValue) -> dict[str, Any]:
     variables: dict[str, Any] = {}
-    put(variables, "ansible_host", ssh["address"].read_text())
-    put(variables, "ansible_user", ssh["user"].read_text())
-    put(variables, "ansible_port", ssh["port"].read_scalar() if ssh["port"].read_text() != "22" else None)
-    put(variables, "ansible_ssh_private_key_file", ssh["keyPath"].read_text())
+    set_nested_value(variables, "ansible_host", ssh["address"].read_text())
+    set_nested_value(variables, "ansible_user", ssh["user"].read_text())
+    set_nested_value(
+        variables, "ansible_port", ssh["port"].read_scalar() if ssh["port"].read_text() != "22" else None
+    )
+    set_nested_value(variables, "ansible_ssh_private_key_file", ssh["keyPath"].read_text())
     bastion = ssh["bastion"]
     if bastion["address"]:
         variables["ansible_ssh_common_args"] = bastion_ssh_args(

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import yaml
 
 from kubeforge.inventory.importers import flags, kubelet, proxy
-from kubeforge.inventory.importers.result import VERSION_ADVICE, Imported, deep_merge, put
+from kubeforge.inventory.importers.result import VERSION_ADVICE, Imported, deep_merge, set_nested_value
 from kubeforge.inventory.importers.tracking import TrackedValue
 
 #: What k3s does when nothing is configured.
@@ -113,7 +113,7 @@ def _import_shared_options(variables: TrackedValue, result: Imported) -> list[Tr
     config = _parse_yaml_variable(variables["registries_config_yaml"])
     registries: dict[str, dict[str, Any]] = {}
     for name, entry in config["mirrors"].entries().items():
-        put(registries.setdefault(name, {}), "mirrors", entry["endpoint"].read_strings())
+        set_nested_value(registries.setdefault(name, {}), "mirrors", entry["endpoint"].read_strings())
     for name, entry in config["configs"].entries().items():
         entry["auth"].reject("put the credentials under registries, encrypted with ansible-vault")
         if entry["tls.insecure_skip_verify"].read_boolean():
@@ -139,12 +139,12 @@ def _import_server_options(sources: list[TrackedValue], result: Imported) -> Non
             ("disable-kube-proxy", "kube_proxy", False),
         ):
             if options[key].read_boolean():
-                put(result.settings, setting, value)
+                set_nested_value(result.settings, setting, value)
         disabled_components = options["disable"].read_comma_separated()
         has_service_lb &= "servicelb" not in disabled_components
         for name in disabled_components:
             if name in _DISABLE:
-                put(result.settings, *_DISABLE[name])
+                set_nested_value(result.settings, *_DISABLE[name])
             elif name != "servicelb":
                 result.unsupported[f"{options['disable'].name} {name}"] = ""
     for component in ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "etcd"):
@@ -166,7 +166,7 @@ def _import_machine(name: str, host: Host, sources: list[TrackedValue], result: 
         kubelet.add_labels(variables, options["node-label"].read_comma_separated())
         kubelet.add_taints(variables, options["node-taint"].read_comma_separated())
     arguments, file = sources
-    put(
+    set_nested_value(
         variables,
         "kubeforge_address",
         ",".join((arguments["node-ip"] or file["node-ip"]).read_comma_separated()),

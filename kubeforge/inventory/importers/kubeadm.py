@@ -10,7 +10,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from kubeforge.inventory.importers import corefile, flags, kubelet
-from kubeforge.inventory.importers.result import PROXY_MODES, VERSION_ADVICE, Imported, format_taint, put
+from kubeforge.inventory.importers.result import (
+    PROXY_MODES,
+    VERSION_ADVICE,
+    Imported,
+    format_taint,
+    set_nested_value,
+)
 from kubeforge.inventory.importers.tracking import TrackedValue
 
 #: In the order in which they are imported.
@@ -82,7 +88,7 @@ def import_documents(documents: Sequence[Any]) -> Imported:
     for document in by_kind["ClusterConfiguration"]:
         _import_cluster_configuration(document, result)
     for document in by_kind["KubeletConfiguration"][:1]:
-        put(result.variables, "kubelet", kubelet.import_configuration(document, result))
+        set_nested_value(result.variables, "kubelet", kubelet.import_configuration(document, result))
     for document in by_kind["KubeProxyConfiguration"]:
         _import_kube_proxy_config(document, result)
     for document in by_kind["InitConfiguration"]:
@@ -141,9 +147,9 @@ def _import_cluster_configuration(document: TrackedValue, result: Imported) -> N
     for path, component in _COMPONENTS.items():
         flags.import_arguments(result, component, flags.read(document[f"{path}.extraArgs"]))
     if document["proxy.disabled"].read_boolean():
-        put(result.settings, "kube_proxy", False)
+        set_nested_value(result.settings, "kube_proxy", False)
     if document["dns.disabled"].read_boolean():
-        put(result.settings, "dns.provider", "external")
+        set_nested_value(result.settings, "dns.provider", "external")
     document["kubernetesVersion"].accept_if_one_of("v1.37.0", "1.37.0", "stable-1.37")
     document["imageRepository"].accept_if_one_of("registry.k8s.io")
     document["certificatesDir"].accept_if_one_of("/etc/kubernetes/pki")
@@ -160,19 +166,21 @@ def _import_skipped_phases(phases: TrackedValue, result: Imported) -> None:
     for phase in phases.items():
         name = phase.read_scalar(only=("addon", "addon/kube-proxy", "addon/coredns"))
         if name in ("addon", "addon/kube-proxy"):
-            put(result.settings, "kube_proxy", False)
+            set_nested_value(result.settings, "kube_proxy", False)
         if name in ("addon", "addon/coredns"):
-            put(result.settings, "dns.provider", "external")
+            set_nested_value(result.settings, "dns.provider", "external")
 
 
 def _import_machine(document: TrackedValue, control_plane: TrackedValue, result: Imported) -> kubelet.Machine:
     group, prefix = ("workers", "w") if control_plane.value is None else ("control_plane", "cp")
     registration, port = document["nodeRegistration"], control_plane["localAPIEndpoint.bindPort"]
     variables: dict[str, Any] = {}
-    put(variables, "ansible_host", control_plane["localAPIEndpoint.advertiseAddress"].read_text())
+    set_nested_value(
+        variables, "ansible_host", control_plane["localAPIEndpoint.advertiseAddress"].read_text()
+    )
     if port.read_scalar() != 6443:
         result.copy_scalar_setting("api.port", port)
-    kubelet.runtime(registration["criSocket"], result)
+    kubelet.import_runtime_endpoint(registration["criSocket"], result)
     if isinstance(registration["taints"].value, list):
         variables["kubeforge_node_taints"] = [
             format_taint({key: item[key].read_text() for key in ("key", "value", "effect")})

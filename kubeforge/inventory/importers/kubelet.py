@@ -10,7 +10,7 @@ from control_plane.component_base import kubelet_configuration as upstream
 from control_plane.component_base.flag_tables import kubelet as command_line
 from kubeforge.config import kubelets, schema
 from kubeforge.inventory.importers import flags
-from kubeforge.inventory.importers.result import Imported, Settings, deep_merge, put
+from kubeforge.inventory.importers.result import Imported, Settings, deep_merge, set_nested_value
 from kubeforge.inventory.importers.tracking import TrackedValue
 
 CONTAINERD = tuple(
@@ -46,7 +46,7 @@ def import_configuration(document: TrackedValue, result: Imported) -> Settings:
     """Return the variable `kubelet` for a KubeletConfiguration, and set its cluster-wide settings."""
     result.copy_scalar_setting("cgroup_driver", document["cgroupDriver"], only=("systemd", "cgroupfs"))
     result.copy_scalar_setting("cluster_domain", document["clusterDomain"])
-    runtime(document["containerRuntimeEndpoint"], result)
+    import_runtime_endpoint(document["containerRuntimeEndpoint"], result)
     for server in document["clusterDNS"].items()[:1]:
         import_dns_address(server, result)
     for path, values in _BUILT_IN.items():
@@ -63,7 +63,7 @@ def import_configuration(document: TrackedValue, result: Imported) -> Settings:
                 node["numaNode"].read_text() or "0": node["limits"].read_whole_value()
                 for node in entry.items()
             }
-            put(kubelet_settings, name, nodes)
+            set_nested_value(kubelet_settings, name, nodes)
         elif name in kubelets.KubeletSettings.__struct_fields__:
             kubelet_settings[name] = entry.read_whole_value()
         elif problems := list(
@@ -82,7 +82,7 @@ def is_unset(value: Any) -> bool:
     )
 
 
-def runtime(socket: TrackedValue, result: Imported) -> None:
+def import_runtime_endpoint(socket: TrackedValue, result: Imported) -> None:
     path = socket.read_text()
     if path and path not in CONTAINERD:
         result.set_setting("container_runtime.endpoint", f"unix://{path.removeprefix('unix://')}", socket)

@@ -9,7 +9,7 @@ from typing import Any
 
 from kubeforge.config import metal, schema
 from kubeforge.inventory.importers import corefile, flags, kubespray_defaults, proxy
-from kubeforge.inventory.importers.result import PROXY_MODES, VERSION_ADVICE, Imported, put
+from kubeforge.inventory.importers.result import PROXY_MODES, VERSION_ADVICE, Imported, set_nested_value
 from kubeforge.inventory.importers.tracking import TrackedValue
 
 _SCALARS = {
@@ -79,7 +79,7 @@ def import_kubespray_variables(variables: TrackedValue) -> Imported:
     result.copy_scalar_setting("proxy_mode", variables["kube_proxy_mode"], only=PROXY_MODES)
     if variables["kube_encrypt_secret_data"].read_boolean():
         algorithm = variables["kube_encryption_algorithm"].read_scalar(only=("aescbc", "secretbox"))
-        put(result.settings, "encryption_at_rest", algorithm or "secretbox")
+        set_nested_value(result.settings, "encryption_at_rest", algorithm or "secretbox")
     for import_section in (
         _import_networks,
         _import_component_flags,
@@ -120,16 +120,16 @@ def _import_networks(variables: TrackedValue, result: Imported) -> None:
         if is_dual:
             first_cidr = cidr or getattr(schema.ClusterSettings(), setting)
             cidr = f"{first_cidr},{variables[f'{name}_ipv6'].read_text() or default}"
-        put(result.settings, setting, cidr)
+        set_nested_value(result.settings, setting, cidr)
     if is_dual:
-        put(
+        set_nested_value(
             result.settings,
             "node_cidr_mask_size_ipv6",
             variables["kube_network_node_prefix_ipv6"].read_scalar() or 120,
         )
     # Kubespray uses tunnels unless Calico speaks BGP, so the machines may be in several subnets.
     backend = variables["calico_network_backend"].read_scalar(only=("bird", "vxlan"))
-    put(result.settings, "network.mode", "routes" if backend == "bird" else "vxlan")
+    set_nested_value(result.settings, "network.mode", "routes" if backend == "bird" else "vxlan")
 
 
 def _import_component_flags(variables: TrackedValue, result: Imported) -> None:
@@ -154,7 +154,7 @@ def _import_api_address(variables: TrackedValue, result: Imported) -> None:
             variables[name].accept_if_one_of(True, "true")
     if address:
         host = variables["apiserver_loadbalancer_domain_name"].read_text()
-        put(result.settings, "api.host", host or (None if result.get("api.vip") else address))
+        set_nested_value(result.settings, "api.host", host or (None if result.get("api.vip") else address))
         result.copy_scalar_setting("api.port", load_balancer["port"])
         if host and not result.get("api.vip"):
             load_balancer["address"].reject(
@@ -173,12 +173,12 @@ def _import_metallb(variables: TrackedValue, result: Imported) -> None:
             pool["avoid_buggy_addresses"] = True
         if name == metal.POOL:
             source["auto_assign"].accept_if_one_of(True)
-            put(result.settings, "metal_load_balancer", pool)
+            set_nested_value(result.settings, "metal_load_balancer", pool)
         else:
             pools.append(
                 {"name": name, **pool, "auto_assign": source["auto_assign"].read_boolean(default=True)}
             )
-    put(result.settings, "metal_load_balancer.pools", pools)
+    set_nested_value(result.settings, "metal_load_balancer.pools", pools)
     names = list(config["address_pools"].entries())
     if config["layer2"]:
         for layer2_pool in config["layer2"].items():
@@ -188,13 +188,15 @@ def _import_metallb(variables: TrackedValue, result: Imported) -> None:
     peers = []
     for source in config["layer3.metallb_peers"].entries().values():
         peer = {"address": source["peer_address"].read_text(), "asn": source["peer_asn"].read_scalar()}
-        put(peer, "port", (source["peer_port"] or config["layer3.defaults.peer_port"]).read_scalar())
-        put(peer, "password", source["password"].read_text())
+        set_nested_value(
+            peer, "port", (source["peer_port"] or config["layer3.defaults.peer_port"]).read_scalar()
+        )
+        set_nested_value(peer, "password", source["password"].read_text())
         result.copy_scalar_setting("network.bgp.asn", source["my_asn"])
         if set(source["address_pool"].read_strings()) != set(names):
             source["address_pool"].reject("every pool is announced to every peer")
         peers.append(peer)
-    put(result.settings, "network.bgp.peers", peers)
+    set_nested_value(result.settings, "network.bgp.peers", peers)
 
 
 def _import_registries(variables: TrackedValue, result: Imported) -> None:
@@ -210,7 +212,7 @@ def _import_registries(variables: TrackedValue, result: Imported) -> None:
                 registries.setdefault("*" if name == "_default" else name, {}).setdefault(
                     "mirrors", []
                 ).append(url)
-    put(result.settings, "registries", registries)
+    set_nested_value(result.settings, "registries", registries)
 
 
 def _import_dns(variables: TrackedValue, result: Imported) -> None:
@@ -223,7 +225,7 @@ def _import_dns(variables: TrackedValue, result: Imported) -> None:
                 zone.reject("only domains on port 53 are imported")
             else:
                 domains.setdefault(name, []).extend(entry["nameservers"].read_strings())
-    put(result.settings, "dns.stub_domains", domains)
+    set_nested_value(result.settings, "dns.stub_domains", domains)
     for line in variables["dns_etchosts"].read_text().splitlines():
         words = line.partition("#")[0].split()
         if words and not corefile.import_hosts_line(words, result):

@@ -36,7 +36,7 @@ class Imported(msgspec.Struct, kw_only=True):
         """Set a setting. If it already has another value, that one stays and `source` is listed."""
         existing_value = self.get(path)
         if existing_value is None:
-            put(self.settings, path, value)
+            set_nested_value(self.settings, path, value)
         elif not is_empty(value) and existing_value != value and str(existing_value) != str(value):
             source.reject(f"{path} already has another value, and applies to the whole cluster")
 
@@ -45,7 +45,7 @@ class Imported(msgspec.Struct, kw_only=True):
         self.set_setting(path, source.read_scalar(only=only), source)
 
     def extend_list_setting(self, path: str, values: list[str]) -> None:
-        put(self.settings, path, list(dict.fromkeys([*(self.get(path) or ()), *values])))
+        set_nested_value(self.settings, path, list(dict.fromkeys([*(self.get(path) or ()), *values])))
 
     def add_machine(self, group: str, name: TrackedValue, prefix: str, variables: dict[str, Any]) -> None:
         """Add a machine. Without a unique name, it is named `prefix` and a number."""
@@ -99,7 +99,7 @@ def _escape_templates(value: Any) -> Any:
     return value
 
 
-def put(settings: Settings, path: str, value: Any) -> None:
+def set_nested_value(settings: Settings, path: str, value: Any) -> None:
     """Set `a.b.c` in nested mappings, unless the value is empty."""
     if is_empty(value):
         return

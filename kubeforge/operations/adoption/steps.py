@@ -172,7 +172,7 @@ class Adoption:
             json.dumps(variables),
         )
         log = "-".join(("adopt", tag, *names))
-        converge.play(
+        converge.run_playbook(
             self._inventory,
             self._cluster_state,
             self._report_step,

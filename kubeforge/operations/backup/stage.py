@@ -59,7 +59,7 @@ def save(inventory: model.Inventory, state: states.ClusterState, file: Path, pro
                 inventory, kubeforge_data_file=str(data), kubeforge_holder=machine.name
             )
             try:
-                converge.play(
+                converge.run_playbook(
                     inventory, state, progress, playbook=BACKUP, log_name="backup", arguments=arguments
                 )
                 progress(machine.name, "verifying the backup")
@@ -144,7 +144,9 @@ def restore_datastore(
             kubeforge_data_revision=revision_after_restore(),
             kubeforge_holders=names,
         )
-        converge.play(inventory, state, progress, playbook=RESTORE, log_name="restore", arguments=arguments)
+        converge.run_playbook(
+            inventory, state, progress, playbook=RESTORE, log_name="restore", arguments=arguments
+        )
 
 
 def recover_etcd_quorum(
@@ -160,4 +162,6 @@ def recover_etcd_quorum(
     """
     limit = ("--limit", ",".join({survivor, *running}))
     arguments = (*_playbook_arguments(inventory, kubeforge_survivor=survivor), *limit)
-    converge.play(inventory, state, progress, playbook=RECOVER, log_name="recover", arguments=arguments)
+    converge.run_playbook(
+        inventory, state, progress, playbook=RECOVER, log_name="recover", arguments=arguments
+    )

@@ -93,7 +93,9 @@ def read_containerd_contents(client: paramiko.SSHClient, machine: model.Machine)
 
     Raises: ssh.Unreachable.
     """
-    return parse(b"".join(read(client, machine, _LIST_CONTENTS_SCRIPT)).decode(errors="replace"))
+    return parse(
+        b"".join(stream_script_output(client, machine, _LIST_CONTENTS_SCRIPT)).decode(errors="replace")
+    )
 
 
 def run_on_machines(
@@ -108,14 +110,16 @@ def run_on_machines(
     Raises: errors.MachineError naming those where it failed, once the others are done.
     """
 
-    def connected(machine: model.Machine) -> Result:
+    def connect_and_run(machine: model.Machine) -> Result:
         with ssh.connect(machine, state.known_hosts) as client:
             return work(client, machine)
 
     results: dict[str, Result] = {}
     problems: list[ssh.Unreachable] = []
     with futures.ThreadPoolExecutor(max_workers=min(at_once, len(machines))) as pool:
-        for name, future in {machine.name: pool.submit(connected, machine) for machine in machines}.items():
+        for name, future in {
+            machine.name: pool.submit(connect_and_run, machine) for machine in machines
+        }.items():
             try:
                 results[name] = future.result()
             except ssh.Unreachable as error:
@@ -125,7 +129,7 @@ def run_on_machines(
     return results
 
 
-def read(client: paramiko.SSHClient, machine: model.Machine, script: str) -> Iterator[bytes]:
+def stream_script_output(client: paramiko.SSHClient, machine: model.Machine, script: str) -> Iterator[bytes]:
     """Yield what a script prints as root.
 
     Raises: ssh.Unreachable with the last line of what went wrong.
@@ -133,7 +137,9 @@ def read(client: paramiko.SSHClient, machine: model.Machine, script: str) -> Ite
     yield from _stream_root_script(client, machine, script, lambda channel: channel.shutdown_write())
 
 
-def write(client: paramiko.SSHClient, machine: model.Machine, script: str, chunks: Iterable[bytes]) -> str:
+def run_script_with_input(
+    client: paramiko.SSHClient, machine: model.Machine, script: str, chunks: Iterable[bytes]
+) -> str:
     """Run a script as root with `chunks` as its input, and return its output.
 
     Raises: ssh.Unreachable.

@@ -182,7 +182,9 @@ def _import_images(
             )
             progress(machine.name, step)
 
-    nodes.write(client, machine, f"{nodes.CTR} images import -", stream_archive(upload, report_progress))
+    nodes.run_script_with_input(
+        client, machine, f"{nodes.CTR} images import -", stream_archive(upload, report_progress)
+    )
     progress(machine.name, f"imported {description}")
 
 
@@ -195,7 +197,7 @@ def _pin_images(client: paramiko.SSHClient, machine: model.Machine, names: Seque
         f"{nodes.CTR} images label {shlex.quote(name)} {nodes.PINNED_LABEL}=pinned"
         for name in dict.fromkeys(names)
     )
-    b"".join(nodes.read(client, machine, script))
+    b"".join(nodes.stream_script_output(client, machine, script))
 
 
 def format_size(number: float) -> str:

@@ -167,7 +167,7 @@ def _verify_blob(part: layout.Descriptor, chunks: Iterable[bytes]) -> Iterator[b
 
 
 def _fetch_blob(client: paramiko.SSHClient, machine: model.Machine, digest: str) -> Iterator[bytes]:
-    return nodes.read(client, machine, f"{nodes.CTR} content get {shlex.quote(digest)}")
+    return nodes.stream_script_output(client, machine, f"{nodes.CTR} content get {shlex.quote(digest)}")
 
 
 def run(

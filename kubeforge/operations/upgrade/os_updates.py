@@ -39,7 +39,7 @@ def run(
     changed_by_machine: dict[str, int] = {}
 
     def run_playbook(names: Sequence[str], tag: str) -> None:
-        result = converge.play(
+        result = converge.run_playbook(
             inventory,
             state,
             progress,

@@ -107,9 +107,8 @@ def run(
     installed_inventory = msgspec.structs.replace(inventory, machines=installed_machines)
     converge.write_ansible_inventory(installed_inventory, state, bundle_of)
     reporter.note(f"Upgrade from {upgrade.source_releases} to {upgrade.to}")
-    reporter.note(
-        f"Backup from before the upgrade: {save(installed_inventory, state, reporter.step, now, upgrade)}"
-    )
+    backup_path = save_backup(installed_inventory, state, reporter.step, now, upgrade)
+    reporter.note(f"Backup from before the upgrade: {backup_path}")
     has_new_rules = True
     try:
         # Upgraded machines authenticate with identities that need the new RBAC rules.
@@ -126,7 +125,7 @@ def run(
             if should_drain
             else contextlib.nullcontext()
         ):
-            result = converge.play(
+            result = converge.run_playbook(
                 installed_inventory,
                 state,
                 reporter.step,
@@ -150,7 +149,7 @@ def ansible_limit_arguments(wave: Wave) -> tuple[str, str]:
     return "--limit", ",".join(wave.machines)
 
 
-def save(
+def save_backup(
     inventory: model.Inventory,
     state: states.ClusterState,
     step: rollout.Progress,

@@ -25,7 +25,9 @@ _NOT_FOUND_PATTERN = re.compile(
 )
 
 
-def zones(settings: cloud.CloudSettings, machines: Sequence[cloud_layout.PlannedMachine]) -> tuple[str, ...]:
+def select_zones(
+    settings: cloud.CloudSettings, machines: Sequence[cloud_layout.PlannedMachine]
+) -> tuple[str, ...]:
     """Return the configured zones, or else up to three that offer every instance type in this account.
 
     Raises: ValueError if no zone offers them all.
@@ -118,7 +120,7 @@ _SEARCHES: dict[str, Callable[[Mapping[str, Any]], Sequence[str]]] = {
 }
 
 
-def find(kind: str, inputs: Mapping[str, Any]) -> str:
+def find_resource_id(kind: str, inputs: Mapping[str, Any]) -> str:
     """Return the ID of the resource created with these inputs, or an empty string."""
     find_resource = _SEARCHES.get(kind.rpartition(":")[2])
     if find_resource is None or ("tags" in inputs and MARK not in inputs["tags"]):

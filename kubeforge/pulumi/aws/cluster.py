@@ -218,7 +218,7 @@ class AwsCluster(pulumi.ComponentResource):
                 tags={**self._settings.tags, "Name": f"{self.name}-{role}"},
                 opts=self._child_options(),
             )
-            for role in firewall.roles(self._settings)
+            for role in firewall.machine_roles(self._settings)
         }
         groups["nodes"] = aws.ec2.SecurityGroup(
             f"{self.name}-nodes",
@@ -231,7 +231,7 @@ class AwsCluster(pulumi.ComponentResource):
         return groups
 
     def _create_ingress_rules(self) -> None:
-        for role in firewall.roles(self._settings):
+        for role in firewall.machine_roles(self._settings):
             aws.vpc.SecurityGroupEgressRule(
                 f"{self.name}-{role}-out",
                 security_group_id=self._security_groups[role].id,
@@ -256,7 +256,7 @@ class AwsCluster(pulumi.ComponentResource):
 
     def _rule_sources(self, peer: firewall.Peer) -> list[tuple[str, dict[str, Any]]]:
         """Return a rule name suffix and the source arguments for each source of a peer."""
-        networks: list[Any] = firewall.networks(self._settings, peer)
+        networks: list[Any] = firewall.peer_cidrs(self._settings, peer)
         if peer == "nodes_outside":
             node_ips = [machine.public_ip for machine in self.nodes.values()]
             egress_ips = [address.public_ip for address in self._nat_addresses]

@@ -42,7 +42,7 @@ def build(
     from kubeforge.pulumi.aws import cluster as component
 
     account.check_quotas(settings.region, machines)
-    zones = account.zones(settings, machines)
+    zones = account.select_zones(settings, machines)
     # The SSH key is unique to the cluster, so its hash identifies the stack.
     stack_tags = {account.MARK: hashlib.sha256(ssh_public_key.encode()).hexdigest()[:16]}
     settings = msgspec.structs.replace(settings, zones=zones, tags={**settings.tags, **stack_tags})
@@ -58,7 +58,7 @@ def find(kind: str, inputs: Mapping[str, Any]) -> str:
     """Return the ID of a resource from an interrupted run, if it exists. Runs in the Pulumi program."""
     from kubeforge.pulumi.aws import account
 
-    return account.find(kind, inputs)
+    return account.find_resource_id(kind, inputs)
 
 
 def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
@@ -66,7 +66,9 @@ def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
 
     Raises: credentials.MissingCredentials.
     """
-    if any(environment.get(name) for name in _CREDENTIAL_VARIABLES) or credentials.runs_on("Amazon EC2"):
+    if any(environment.get(name) for name in _CREDENTIAL_VARIABLES) or credentials.is_running_in_cloud(
+        "Amazon EC2"
+    ):
         return
     home_dir = Path(environment.get("HOME", "~")).expanduser() / ".aws"
     files = (

@@ -25,9 +25,9 @@ class Access:
                 application_security_group_name=role.replace("_", "-"),
                 tags=site.tags,
                 opts=site.below(),
-                **site.place,
+                **site.location_arguments,
             )
-            for role in firewall.roles(site.settings)
+            for role in firewall.machine_roles(site.settings)
             if role != "balancer"
         }
 
@@ -67,11 +67,11 @@ class Access:
                 rule.name,
                 previous_rule,
                 access="Allow",
-                priority=tables.priority(rule),
+                priority=tables.rule_priority(rule),
                 description=rule.why,
                 protocol=rule.protocol.capitalize(),
-                destination_port_range=tables.ports(rule),
-                destination_application_security_groups=self.members(
+                destination_port_range=tables.rule_port_range(rule),
+                destination_application_security_groups=self.application_security_groups(
                     "control_plane" if rule.to == "balancer" else rule.to
                 ),
                 **self._source_arguments(rule.source, nodes),
@@ -92,7 +92,7 @@ class Access:
             **arguments,
         )
 
-    def members(self, role: str) -> list[azure.network.ApplicationSecurityGroupArgs]:
+    def application_security_groups(self, role: str) -> list[azure.network.ApplicationSecurityGroupArgs]:
         return [azure.network.ApplicationSecurityGroupArgs(id=self._security_groups[role].id)]
 
     def _source_arguments(
@@ -101,12 +101,14 @@ class Access:
         if peer == "balancer":
             # Only health probes originate from the load balancer.
             return {"source_address_prefix": "AzureLoadBalancer"}
-        if networks := firewall.networks(self._site.settings, peer):
-            return tables.sources(networks)
+        if networks := firewall.peer_cidrs(self._site.settings, peer):
+            return tables.rule_source_arguments(networks)
         if peer == "nodes_outside":
             egress_ips = self._network.nat_addresses or nodes
-            return tables.sources([pulumi.Output.concat(address.ip_address, "/32") for address in egress_ips])
-        return {"source_application_security_groups": self.members(peer)}
+            return tables.rule_source_arguments(
+                [pulumi.Output.concat(address.ip_address, "/32") for address in egress_ips]
+            )
+        return {"source_application_security_groups": self.application_security_groups(peer)}
 
 
 def control_plane_identity(site: Site) -> azure.managedidentity.UserAssignedIdentity:
@@ -115,7 +117,7 @@ def control_plane_identity(site: Site) -> azure.managedidentity.UserAssignedIden
         resource_name_="control-plane",
         tags=site.tags,
         opts=site.below(),
-        **site.place,
+        **site.location_arguments,
     )
 
 

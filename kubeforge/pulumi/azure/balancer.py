@@ -15,9 +15,9 @@ from kubeforge.pulumi.azure.site import Site
 _API_BALANCER = "kubernetes_api"
 
 
-def api_balancer(site: Site) -> tuple[azure.network.PublicIPAddress, pulumi.Output[str]]:
+def create_api_load_balancer(site: Site) -> tuple[azure.network.PublicIPAddress, pulumi.Output[str]]:
     """Create the load balancer, and return its address and the ID of its backend pool."""
-    address = site.address("api", site.zones)
+    address = site.create_public_ip("api", site.zones)
     balancer_id = pulumi.Output.concat(
         site.group.id, f"/providers/Microsoft.Network/loadBalancers/{_API_BALANCER}"
     )
@@ -62,12 +62,12 @@ def api_balancer(site: Site) -> tuple[azure.network.PublicIPAddress, pulumi.Outp
         ],
         tags=site.tags,
         opts=site.below(),
-        **site.place,
+        **site.location_arguments,
     )
     return address, pulumi.Output.concat(load_balancer.id, "/backendAddressPools/api")
 
 
-def record(site: Site, addresses: Sequence[pulumi.Input[str]]) -> None:
+def create_api_dns_record(site: Site, addresses: Sequence[pulumi.Input[str]]) -> None:
     """Create the API's DNS record in an existing zone."""
     dns = site.settings.dns
     group, domain = known.parse_dns_zone_id(dns.zone)

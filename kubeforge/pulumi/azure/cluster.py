@@ -41,7 +41,7 @@ def cluster_tag(name: str) -> str:
 def check(settings: cloud.CloudSettings) -> None:
     """Raise ValueError for an invalid or too small network, or for invalid tags or images."""
     if settings.existing.network_id:
-        known.network(settings.existing.network_id)
+        known.parse_network_id(settings.existing.network_id)
     else:
         cloud_layout.subnet_cidrs(
             settings.network, len(cloud_layout.effective_zones("azure", settings)), public=True
@@ -100,7 +100,7 @@ class AzureCluster(pulumi.ComponentResource):
         tags = {**settings.tags, cluster_tag(name): "owned"}
         self.group = azure.resources.ResourceGroup(
             name,
-            resource_group_name=tables.group_name(name, ssh_public_key),
+            resource_group_name=tables.resource_group_name(name, ssh_public_key),
             location=settings.region,
             tags=tags,
             opts=self._child_options(ignore_changes=["resourceGroupName"]),
@@ -116,18 +116,20 @@ class AzureCluster(pulumi.ComponentResource):
         self.network = Network(azure_site)
         access_rules = access.Access(azure_site, self.network)
         self._control_plane_identity = access.control_plane_identity(azure_site)
-        load_balancer = balancer.api_balancer(azure_site) if settings.api_load_balancer == "cloud" else None
+        load_balancer = (
+            balancer.create_api_load_balancer(azure_site) if settings.api_load_balancer == "cloud" else None
+        )
         self.addresses = {
-            spec.name: azure_site.address(spec.name, [azure_site.zones[spec.zone]])
+            spec.name: azure_site.create_public_ip(spec.name, [azure_site.zones[spec.zone]])
             for spec in planned_machines
             if azure_site.is_public(spec)
         }
         self.interfaces = {
-            spec.name: virtual_machines.interface(
+            spec.name: virtual_machines.create_network_interface(
                 azure_site,
                 spec,
                 self.network.subnet_id(spec.zone, public=azure_site.is_public(spec)),
-                roles=access_rules.members(spec.group),
+                roles=access_rules.application_security_groups(spec.group),
                 address=self.addresses.get(spec.name),
                 pools=[load_balancer[1]] if load_balancer and spec.group == "control_plane" else [],
                 rules=self.network.security_group if settings.existing.network_id else None,
@@ -135,7 +137,7 @@ class AzureCluster(pulumi.ComponentResource):
             for spec in planned_machines
         }
         self.machines = {
-            spec.name: virtual_machines.machine(
+            spec.name: virtual_machines.create_virtual_machine(
                 azure_site,
                 spec,
                 self.interfaces[spec.name],
@@ -148,7 +150,7 @@ class AzureCluster(pulumi.ComponentResource):
             [
                 self.addresses[spec.name]
                 for spec in planned_machines
-                if spec.is_node and not azure_site.private
+                if spec.is_node and not azure_site.has_private_nodes
             ]
         )
         access.grant_permissions(azure_site, self.network, self._control_plane_identity, after=last_rule)
@@ -158,7 +160,7 @@ class AzureCluster(pulumi.ComponentResource):
             else self._load_balancer_addresses(planned_machines)
         )
         if settings.dns.name:
-            balancer.record(azure_site, balancer_addresses)
+            balancer.create_api_dns_record(azure_site, balancer_addresses)
         self.outputs = self._build_outputs(planned_machines, balancer_addresses[0])
         self.register_outputs({"cluster": self.outputs})
 
@@ -173,10 +175,10 @@ class AzureCluster(pulumi.ComponentResource):
         azure_site, network, name = self._site, self.network, self._site.settings.dns.name
         details = {
             "tenant": self._control_plane_identity.tenant_id,
-            "subscription": self.group.id.apply(tables.subscription),
+            "subscription": self.group.id.apply(tables.subscription_id_of),
             "resource_group": self.group.name,
             "network": network.name,
-            "subnet": network.subnet(0, public=not azure_site.private),
+            "subnet": network.subnet(0, public=not azure_site.has_private_nodes),
             "security_group": network.security_group.name,
             "identity": self._control_plane_identity.client_id,
         }

@@ -25,13 +25,13 @@ class Network:
             tags=self._site.tags,
             # Rules are managed separately, by this program and by the cloud controller.
             opts=self._site.below(ignore_changes=["securityRules"]),
-            **self._site.place,
+            **self._site.location_arguments,
         )
         self.route_table: azure.network.RouteTable | None = None
         self.id: pulumi.Input[str] = site.settings.existing.network_id
         self.name: pulumi.Input[str]
         if self.id:
-            _, self.group, self.name = known.network(site.settings.existing.network_id)
+            _, self.group, self.name = known.parse_network_id(site.settings.existing.network_id)
         else:
             self.group = ""
             self._create_network()
@@ -43,10 +43,10 @@ class Network:
             tags=self._site.tags,
             # The cloud controller manages the pod routes.
             opts=self._site.below(ignore_changes=["routes"]),
-            **self._site.place,
+            **self._site.location_arguments,
         )
         subnets = [self._create_subnet("public", number, None) for number in range(len(self._site.zones))]
-        if self._site.private:
+        if self._site.has_private_nodes:
             subnets += [
                 self._create_subnet("private", number, self._create_nat_gateway(zone))
                 for number, zone in enumerate(self._site.zones)
@@ -59,7 +59,7 @@ class Network:
             subnets=subnets,
             tags=self._site.tags,
             opts=self._site.below(),
-            **self._site.place,
+            **self._site.location_arguments,
         )
         self.id, self.name = network.id, network.name
 
@@ -95,7 +95,7 @@ class Network:
 
     def _create_nat_gateway(self, zone: str) -> azure.network.NatGateway:
         """Create a NAT gateway for one zone, so that a zone's failure does not affect the others."""
-        address = self._site.address(f"nat-{zone}", [zone])
+        address = self._site.create_public_ip(f"nat-{zone}", [zone])
         self.nat_addresses.append(address)
         return azure.network.NatGateway(
             f"{self._site.name}-nat-{zone}",
@@ -105,5 +105,5 @@ class Network:
             zones=[zone],
             tags=self._site.tags,
             opts=self._site.below(),
-            **self._site.place,
+            **self._site.location_arguments,
         )

@@ -21,7 +21,7 @@ PAUSE = 2.0
 """Seconds between polls of a start operation."""
 
 
-def start_stopped(
+def start_stopped_vms(
     group: azure.resources.ResourceGroup, machines: Iterable[azure.compute.VirtualMachine]
 ) -> list[pulumi.Output[str]]:
     """Return the machines' IDs once they run. This fails if Azure has no capacity for one."""
@@ -48,9 +48,9 @@ async def _start_if_stopped(identity: str, is_stopped: bool, token: str) -> str:
     if not is_stopped:
         return identity
     path = f"{MANAGER}{identity}/start?api-version={_API_VERSION}"
-    _, operation = await asyncio.to_thread(send, "POST", path, token)
+    _, operation = await asyncio.to_thread(send_arm_request, "POST", path, token)
     while operation:
-        state, _ = await asyncio.to_thread(send, "GET", operation, token)
+        state, _ = await asyncio.to_thread(send_arm_request, "GET", operation, token)
         if problem := state.get("error"):
             raise RuntimeError(f"{problem['code']}: {problem['message']}")
         if state["status"] == "Succeeded":
@@ -59,7 +59,7 @@ async def _start_if_stopped(identity: str, is_stopped: bool, token: str) -> str:
     return identity
 
 
-def send(verb: str, url: str, token: str) -> tuple[Any, str]:
+def send_arm_request(verb: str, url: str, token: str) -> tuple[Any, str]:
     """Return the response and the URL of its operation. Raises: RuntimeError with Azure's message."""
     request = urllib.request.Request(url, method=verb, headers={"Authorization": f"Bearer {token}"})
     try:

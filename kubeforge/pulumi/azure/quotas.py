@@ -50,11 +50,11 @@ def check(subscription: str, region: str, machines: Sequence[cloud_layout.Planne
         # Not every user may read quotas. Azure still enforces them when it creates the machines.
         pulumi.log.info(f"cannot read the vCPU quotas: {error}")
         return
-    if problems := exceeded(machines, sizes, limits):
+    if problems := describe_exceeded_quotas(machines, sizes, limits):
         raise ValueError(f"the Azure vCPU quota in {region} is too low: {'; '.join(problems)}")
 
 
-def exceeded(
+def describe_exceeded_quotas(
     machines: Sequence[cloud_layout.PlannedMachine], sizes: Mapping[str, Size], limits: Mapping[str, int]
 ) -> list[str]:
     """Describe each quota that the machines exceed. Keys are in lower case; unknown ones are not checked."""
@@ -72,6 +72,6 @@ def exceeded(
 
 def _list_paginated(url: str, token: str) -> Iterator[Any]:
     while url:
-        page, _ = power.send("GET", url, token)
+        page, _ = power.send_arm_request("GET", url, token)
         yield from page["value"]
         url = page.get("nextLink") or ""

@@ -23,11 +23,11 @@ class Site(msgspec.Struct, frozen=True, kw_only=True):
     below: Callable[..., pulumi.ResourceOptions]
 
     @property
-    def place(self) -> dict[str, Any]:
+    def location_arguments(self) -> dict[str, Any]:
         return {"resource_group_name": self.group.name, "location": self.settings.region}
 
     @property
-    def private(self) -> bool:
+    def has_private_nodes(self) -> bool:
         """Whether nodes have no public addresses."""
         return self.settings.access.mode != "public"
 
@@ -35,7 +35,7 @@ class Site(msgspec.Struct, frozen=True, kw_only=True):
         """Return whether a machine gets a public address."""
         return self.settings.access.is_public(node=one.is_node)
 
-    def address(self, name: str, zones: Iterable[str]) -> azure.network.PublicIPAddress:
+    def create_public_ip(self, name: str, zones: Iterable[str]) -> azure.network.PublicIPAddress:
         return azure.network.PublicIPAddress(
             f"{self.name}-{name}",
             public_ip_address_name=name,
@@ -44,5 +44,5 @@ class Site(msgspec.Struct, frozen=True, kw_only=True):
             zones=list(zones),
             tags=self.tags,
             opts=self.below(),
-            **self.place,
+            **self.location_arguments,
         )

@@ -60,7 +60,7 @@ def build(
     quotas.check(_subscription_id(), settings.region, machines)
     azure_cluster = component.AzureCluster(cluster, settings, ssh_public_key, machines=machines)
     if not pulumi.runtime.is_dry_run():
-        power.start_stopped(azure_cluster.group, azure_cluster.machines.values())
+        power.start_stopped_vms(azure_cluster.group, azure_cluster.machines.values())
     return azure_cluster
 
 

@@ -36,7 +36,7 @@ _METRICS = tuple(
 )
 
 
-def priority(rule: firewall.Rule) -> int:
+def rule_priority(rule: firewall.Rule) -> int:
     """Return a rule's priority, from 100 to 477. It is independent of other rules, so none collide."""
     if (key := (rule.first, rule.to, rule.source)) in _METRICS:
         return _METRICS_PRIORITY + _METRICS.index(key)
@@ -57,7 +57,7 @@ def provider_id(machine: str) -> str:
     return "azure://" + re.sub(r"(?<=/resourceGroups/)[^/]+", lambda match: match[0].lower(), machine)
 
 
-def group_name(cluster: str, ssh_key: str) -> str:
+def resource_group_name(cluster: str, ssh_key: str) -> str:
     """Return the name of the cluster's resource group.
 
     The group can outlive the cluster with its retained disks, so the name includes a hash of the SSH key.
@@ -65,18 +65,18 @@ def group_name(cluster: str, ssh_key: str) -> str:
     return f"kubeforge-{cluster}-{hashlib.sha256(ssh_key.strip().encode()).hexdigest()[:6]}"
 
 
-def ports(rule: firewall.Rule) -> str:
+def rule_port_range(rule: firewall.Rule) -> str:
     return str(rule.first) if rule.first == rule.last else f"{rule.first}-{rule.last}"
 
 
-def sources(networks: list[Any]) -> dict[str, Any]:
+def rule_source_arguments(networks: list[Any]) -> dict[str, Any]:
     """Return a rule's source arguments. Azure accepts "any address" only as a single prefix."""
     if len(networks) == 1:
         return {"source_address_prefix": networks[0]}
     return {"source_address_prefixes": networks}
 
 
-def subscription(group: str) -> str:
+def subscription_id_of(group: str) -> str:
     """Return the subscription in /subscriptions/<subscription>/resourceGroups/<name>."""
     return group.split("/")[2]
 
@@ -84,7 +84,7 @@ def subscription(group: str) -> str:
 def role_name(group: str) -> str:
     """Return a role name that is unique in the tenant, from a resource group ID with optional suffix."""
     name = "/".join(group.split("/")[4:])
-    return f"Cloud controller manager of {name} in {subscription(group)}"
+    return f"Cloud controller manager of {name} in {subscription_id_of(group)}"
 
 
 def uuid_of(name: str) -> str:

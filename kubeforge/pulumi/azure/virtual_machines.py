@@ -48,7 +48,7 @@ def image_reference(image: str, architecture: str, release: int = 12) -> azure.c
     )
 
 
-def interface(
+def create_network_interface(
     site: Site,
     one: cloud_layout.PlannedMachine,
     subnet: pulumi.Output[str],
@@ -90,11 +90,11 @@ def interface(
         enable_accelerated_networking=one.is_node and one.size == known.CLOUD.sizes[one.architecture],
         tags=site.tags,
         opts=site.below(delete_before_replace=True),
-        **site.place,
+        **site.location_arguments,
     )
 
 
-def machine(
+def create_virtual_machine(
     site: Site,
     one: cloud_layout.PlannedMachine,
     card: azure.network.NetworkInterface,
@@ -159,7 +159,7 @@ def machine(
         tags=site.tags if one.is_node else site.settings.tags,
         # The name is in use until the old machine is deleted.
         opts=site.below(ignore_changes=ignored_changes, delete_before_replace=True),
-        **site.place,
+        **site.location_arguments,
         **(_SPOT_ARGUMENTS if one.spot else {}),
     )
 

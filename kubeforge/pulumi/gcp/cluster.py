@@ -64,7 +64,7 @@ class GcpCluster(pulumi.ComponentResource):
 
         Raises: ValueError for invalid settings, such as a network that is too small or an unknown zone.
         """
-        tables.check(name, settings)
+        tables.check_resource_names(name, settings)
         self._zones = cloud_layout.effective_zones("gcp", settings)
         planned_machines = tuple(machines) or cloud_layout.plan_machines("gcp", settings)
         super().__init__("kubeforge:gcp:Cluster", name, None, opts)
@@ -132,7 +132,7 @@ class GcpCluster(pulumi.ComponentResource):
             project=self._project,
             region=self._settings.region,
             address_type="INTERNAL" if self._is_private_access else "EXTERNAL",
-            subnetwork=self._network.inner if self._is_private_access else None,
+            subnetwork=self._network.private_subnet_id if self._is_private_access else None,
             labels=self._labels,
             opts=self._child_options(),
         )
@@ -145,7 +145,7 @@ class GcpCluster(pulumi.ComponentResource):
             targets_balancer, source = rule.to == "balancer", self._firewall_source_arguments(rule.source)
             if source == {"source_ranges": []}:
                 continue  # an empty source would allow everyone
-            name = tables.shortened(f"{self.name}-{rule.name}")
+            name = tables.truncate_name(f"{self.name}-{rule.name}")
             gcp.compute.Firewall(
                 f"{self.name}-{rule.name}",
                 name=name,
@@ -163,7 +163,7 @@ class GcpCluster(pulumi.ComponentResource):
             )
 
     def _firewall_source_arguments(self, peer: firewall.Peer) -> dict[str, Any]:
-        if networks := firewall.networks(self._settings, peer):
+        if networks := firewall.peer_cidrs(self._settings, peer):
             return {"source_ranges": networks}
         if peer == "iap":
             return {"source_ranges": [IAP]}
@@ -183,7 +183,7 @@ class GcpCluster(pulumi.ComponentResource):
         name = f"{self.name}-control-plane"
         account = gcp.serviceaccount.Account(
             name,
-            account_id=tables.shortened(f"kubeforge-{self.name}", 30),
+            account_id=tables.truncate_name(f"kubeforge-{self.name}", 30),
             display_name=f"Control plane of {self.name}",
             project=self._project,
             opts=self._child_options(),
@@ -264,7 +264,9 @@ class GcpCluster(pulumi.ComponentResource):
             ),
             network_interfaces=[
                 gcp.compute.InstanceNetworkInterfaceArgs(
-                    subnetwork=self._network.outer if is_public else self._network.inner,
+                    subnetwork=self._network.public_subnet_id
+                    if is_public
+                    else self._network.private_subnet_id,
                     access_configs=[self._public_access_config(spec.name)] if is_public else [],
                 )
             ],
@@ -318,7 +320,7 @@ class GcpCluster(pulumi.ComponentResource):
             # Clients can be in connected networks in any region.
             internal_args = {
                 "network": self._network.id,
-                "subnetwork": self._network.inner,
+                "subnetwork": self._network.private_subnet_id,
                 "allow_global_access": True,
             }
             scheme = "INTERNAL"
@@ -344,7 +346,7 @@ class GcpCluster(pulumi.ComponentResource):
         groups = [
             gcp.compute.InstanceGroup(
                 f"{name}-{zone}",
-                name=tables.shortened(f"{name}-{zone}"),
+                name=tables.truncate_name(f"{name}-{zone}"),
                 project=self._project,
                 zone=zone,
                 network=self._network.id,

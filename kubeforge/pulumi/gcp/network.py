@@ -17,8 +17,8 @@ _MACHINES_PER_ADDRESS = 500
 class Network:
     """Creates or references the VPC network and its subnets.
 
-    `outer` is the ID of the public subnet, and `inner` of the private one. Firewall rules go in `project`,
-    which is the host project for a Shared VPC. `nat_addresses` are the egress addresses that we created.
+    Firewall rules go in `project`, which is the host project for a Shared VPC. `nat_addresses` are the egress
+    addresses that we created.
     """
 
     def __init__(
@@ -36,8 +36,8 @@ class Network:
         self.nat_addresses: list[gcp.compute.Address] = []
         self.id: pulumi.Input[str]
         self.name: pulumi.Input[str]
-        self.outer: pulumi.Input[str]
-        self.inner: pulumi.Input[str]
+        self.public_subnet_id: pulumi.Input[str]
+        self.private_subnet_id: pulumi.Input[str]
         self.subnetwork: pulumi.Input[str]
         if settings.existing.network_id:
             self._use_existing_network()
@@ -46,14 +46,17 @@ class Network:
 
     def _use_existing_network(self) -> None:
         existing_network = self._settings.existing
-        self.project, self.name = known.network(self._settings)
+        self.project, self.name = known.parse_existing_network(self._settings)
         self.id = f"projects/{self.project}/global/networks/{self.name}"
         prefix = f"projects/{self.project}/regions/{self._settings.region}/subnetworks"
         public_id, private_id = (
             existing_network.public or existing_network.private,
             existing_network.private or existing_network.public,
         )
-        self.outer, self.inner = f"{prefix}/{public_id[0]}", f"{prefix}/{private_id[0]}"
+        self.public_subnet_id, self.private_subnet_id = (
+            f"{prefix}/{public_id[0]}",
+            f"{prefix}/{private_id[0]}",
+        )
         self.subnetwork = public_id[0] if self._settings.access.mode == "public" else private_id[0]
 
     def _create_network(self, machines: int) -> None:
@@ -70,10 +73,10 @@ class Network:
         # Reject a network that is too small, with the same message as in other clouds.
         cloud_layout.subnet_cidrs(self._settings.network, 1, public=True)
         subnet = self._create_subnet("public", str(public_cidr))
-        self.outer = self.inner = subnet.id
+        self.public_subnet_id = self.private_subnet_id = subnet.id
         if self._settings.access.mode != "public":
             subnet = self._create_subnet("private", str(private_cidr))
-            self.inner = subnet.id
+            self.private_subnet_id = subnet.id
             self._create_nat_gateway(subnet, machines)
         self.subnetwork = subnet.name
 

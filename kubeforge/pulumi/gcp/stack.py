@@ -71,7 +71,9 @@ def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
 
     Raises: credentials.MissingCredentials.
     """
-    if any(environment.get(name) for name in _CREDENTIAL_VARIABLES) or credentials.runs_on("Google"):
+    if any(environment.get(name) for name in _CREDENTIAL_VARIABLES) or credentials.is_running_in_cloud(
+        "Google"
+    ):
         return
     if key_file := environment.get("GOOGLE_APPLICATION_CREDENTIALS"):
         if Path(key_file).is_file():

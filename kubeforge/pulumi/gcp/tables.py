@@ -23,14 +23,14 @@ def network_tag(name: str, role: str) -> str:
     return f"{name}-{role.replace('_', '-')}"
 
 
-def shortened(name: str, limit: int = 63) -> str:
+def truncate_name(name: str, limit: int = 63) -> str:
     """Return the name, truncated and suffixed with a hash if it exceeds Google's limit."""
     if len(name) <= limit:
         return name
     return f"{name[: limit - 9].rstrip('-')}-{hashlib.sha256(name.encode()).hexdigest()[:8]}"
 
 
-def check(name: str, settings: cloud.CloudSettings) -> None:
+def check_resource_names(name: str, settings: cloud.CloudSettings) -> None:
     """Raise ValueError for names that Google Cloud would reject."""
     if len(name) > _MAX_NAME_LENGTH or not name[:1].isalpha():
         raise ValueError(
@@ -39,4 +39,4 @@ def check(name: str, settings: cloud.CloudSettings) -> None:
         )
     known.CLOUD.check_tags(settings)
     if settings.existing.network_id:
-        known.network(settings)
+        known.parse_existing_network(settings)

@@ -122,7 +122,7 @@ def detect_drift(record: Record, machine: model.Machine, known_hosts: Path) -> s
     """Return how the machine differs from its record or why that is unknown, or else an empty string."""
     protocol = _load_protocol_module()
     programs = dict.fromkeys(name for task_call in record.calls for name in task_call.programs)
-    request = protocol["request"](
+    request = protocol["encode_request"](
         (*programs, "drift"), {"calls": msgspec.to_builtins(record.calls)}, check=True
     )
     python = str(machine.variables.get("ansible_python_interpreter") or "/usr/bin/python3")
@@ -133,5 +133,5 @@ def detect_drift(record: Record, machine: model.Machine, known_hosts: Path) -> s
             )
     except ssh.Unreachable as error:
         return str(error)
-    result = protocol["answer"](output) or {"msg": "it returned no result"}
+    result = protocol["parse_result"](output) or {"msg": "it returned no result"}
     return str(result["drift"] if "drift" in result else result["msg"])

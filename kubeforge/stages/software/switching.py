@@ -39,7 +39,7 @@ def plan_switch(
     new_versions = {
         (machine.name, name): version if name in selection.upstream_components(inventory, machine) else ""
         for machine in inventory.cluster
-        for name in selection.components(inventory, machine)
+        for name in selection.components_on_machine(inventory, machine)
     }
     old_versions = {
         key: programs[key[0]][key[1]].version for key in new_versions if key[1] in programs[key[0]]

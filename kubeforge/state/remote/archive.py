@@ -151,7 +151,7 @@ def unpack_archive(data: bytes, passphrase: str) -> dict[str, bytes]:
 
 def replace_shared_files(state: states.ClusterState, content: Files, *, sealed: bool) -> None:
     """Replace the shared files with an archive's. Files that are never archived are kept."""
-    state.prepare()
+    state.create_directory()
     for name in read_files(state, sealed=sealed).keys() - content.keys():
         (state.root / name).unlink()
     for name, data in content.items():

@@ -30,7 +30,7 @@ class _LockKeeper:
     def __init__(self, session: Session, machine: model.Machine) -> None:
         self._session = session
         self.machine = machine
-        self.client: paramiko.SSHClient | None = None
+        self.ssh_client: paramiko.SSHClient | None = None
         self._machine_lock: lock.MachineLock | None = None
         self._connection_stack = contextlib.ExitStack()
         self._stop_event = threading.Event()
@@ -42,10 +42,10 @@ class _LockKeeper:
         Raises: errors.StateError when somebody else has it.
         """
         try:
-            self.client = self._connection_stack.enter_context(
+            self.ssh_client = self._connection_stack.enter_context(
                 ssh.connect(self.machine, self._session.state.known_hosts)
             )
-            self._machine_lock = lock.MachineLock(self.client, self.machine, self._session.lock_holder)
+            self._machine_lock = lock.MachineLock(self.ssh_client, self.machine, self._session.lock_holder)
         except (ssh.Unreachable, lock.LockLost):
             self._close_connection()
 
@@ -58,7 +58,7 @@ class _LockKeeper:
         self._close_connection()
 
     def _close_connection(self) -> None:
-        self._machine_lock = self.client = None
+        self._machine_lock = self.ssh_client = None
         self._connection_stack.close()
 
     def _heartbeat_loop(self) -> None:
@@ -146,9 +146,9 @@ class Session:
     def connections(self) -> list[exchange.Connection]:
         """Return the connections to the reachable machines."""
         return [
-            exchange.Connection(lock_keeper.machine, lock_keeper.client)
+            exchange.Connection(lock_keeper.machine, lock_keeper.ssh_client)
             for lock_keeper in self._lock_keepers.values()
-            if lock_keeper.client is not None
+            if lock_keeper.ssh_client is not None
         ]
 
     def publish(self, name: str, *, new: bool, force: bool = False) -> archive.Revision | None:

@@ -42,13 +42,13 @@ def refresh_local_state(
             return tuple(problems)
         try:
             with state.lock():
-                update(inventory, state, connections, now)
+                update_local_state(inventory, state, connections, now)
         except states.StateLockedError:
             pass  # the run that holds the lock keeps the state current
     return tuple(problems)
 
 
-def update(
+def update_local_state(
     inventory: model.Inventory,
     state: states.ClusterState,
     connections: Sequence[exchange.Connection],

@@ -69,7 +69,7 @@ class Configuration(NamedTuple):
         rules = [Rule(**{key: rule[key] for key in Rule._fields if key in rule}) for rule in data["rules"]]
         return cls(data["groups"], rules, data["forward"], data["block_metadata"])
 
-    def family(self, version: int) -> Configuration:
+    def for_ip_version(self, version: int) -> Configuration:
         """Return the part for one IP version, which is empty if the cluster does not use it."""
         addresses = {name: _filter_by_ip_version(group, version) for name, group in self.addresses.items()}
         is_used = any(addresses.values()) or (version == 4 and not any(self.addresses.values()))
@@ -149,7 +149,7 @@ def default_verdict(chains: Chains, chain: str) -> tuple[str, int] | None:
     return None
 
 
-def wanted_chains(family: Configuration, version: int, present: Chains) -> Chains:
+def build_desired_chains(family: Configuration, version: int, present: Chains) -> Chains:
     """Return our chains. A port that the administrator allows for certain sources is never public."""
     input_rules, restricted_ports = [], allowed_ports(present)
     for rule in family.rules:
@@ -212,7 +212,7 @@ def apply_iptables(configuration: Configuration, *, force: bool) -> bool:
     """Return whether rules were written. Without `force`, that happens only if some are out of place."""
     has_changed = False
     for version, program in IPTABLES.items():
-        family = configuration.family(version)
+        family = configuration.for_ip_version(version)
         is_needed = bool(family.rules or family.forward)
         if not shutil.which(program) or not (force or is_needed):
             continue
@@ -222,7 +222,7 @@ def apply_iptables(configuration: Configuration, *, force: bool) -> bool:
             if is_needed:
                 raise
             continue  # The kernel may lack this IP version.
-        desired_chains = wanted_chains(family, version, chains)
+        desired_chains = build_desired_chains(family, version, chains)
         if force:
             chains |= {name: [] for name in chains if name.startswith(PREFIX)}
         if lines := iptables_changes(chains, desired_chains):
@@ -241,7 +241,7 @@ def firewalld_files(configuration: Configuration, restricted: set[str]) -> dict[
     files: dict[str, str] = {}
     rules: dict[str, list[str]] = {"HOST": [], "ANY": []}
     for version in IPTABLES:
-        family, start = configuration.family(version), f'<rule family="ipv{version}">'
+        family, start = configuration.for_ip_version(version), f'<rule family="ipv{version}">'
         for name, group in family.addresses.items():
             networks: Any = (ipaddress.ip_network(address, strict=False) for address in group)
             entries = "".join(
@@ -316,7 +316,7 @@ def _command_succeeds(*command: str) -> bool:
 # -- the metadata service, which a table of our own blocks for pods
 
 
-def block_metadata(configuration: Configuration) -> None:
+def block_metadata_service(configuration: Configuration) -> None:
     rules = [
         f"{ip} saddr {pods} {ip} daddr {{ {METADATA[version]} }} tcp dport != 53 reject with tcp reset"
         for version, ip in ((4, "ip"), (6, "ip6"))
@@ -344,7 +344,7 @@ def start(configuration: Configuration, directory: Path) -> None:
     if (previous_script := directory / "firewall.sh").exists():
         _command_succeeds("/bin/sh", str(previous_script), "stop")
         previous_script.unlink()
-    block_metadata(configuration)
+    block_metadata_service(configuration)
     apply_iptables(configuration, force=True)
 
 
@@ -354,7 +354,7 @@ def watch(configuration: Configuration, seconds: float) -> None:
         time.sleep(seconds)
         try:
             if configuration.block_metadata and not _is_metadata_blocked():
-                block_metadata(configuration)
+                block_metadata_service(configuration)
                 print("restored the rules that block the metadata service", flush=True)
             if apply_iptables(configuration, force=False):
                 print("another program changed the firewall; put the cluster's rules back", flush=True)

@@ -54,7 +54,7 @@ RECOVERY = 3.0
 ECHO_LIFETIME = 1.7
 
 
-def packed(address: str) -> bytes:
+def pack_ip_address(address: str) -> bytes:
     return ipaddress.ip_address(address).packed.rjust(16, b"\0")
 
 
@@ -101,14 +101,14 @@ class HaproxyCheck:
 
 
 class EchoCheck:
-    """Passes while more than half of the `witnesses`, which may include this machine, respond to ping."""
+    """Passes while more than half of the witnesses, which may include this machine, respond to ping."""
 
     def __init__(self) -> None:
-        self.witnesses: list[str] = []
+        self.witness_addresses: list[str] = []
         self._last_reply_at: dict[str, float] = {}
 
     def problem(self) -> str:
-        ping_targets = self.witnesses
+        ping_targets = self.witness_addresses
         is_ipv6 = any(":" in ping_target for ping_target in ping_targets)
         family = (socket.AF_INET6, socket.SOCK_RAW, 58) if is_ipv6 else (socket.AF_INET, socket.SOCK_RAW, 1)
         request = struct.pack("!BBHI", 128, 0, 0, 0) if is_ipv6 else struct.pack("!BBHI", 8, 0, 0xF7FF, 0)
@@ -151,30 +151,30 @@ class Address:
 
     def __init__(self, instance: Instance, now: float) -> None:
         self.instance = instance
-        self.peers = set(map(packed, instance.peers))
+        self.peers = set(map(pack_ip_address, instance.peers))
         self.is_held = False
-        self.yields = bool(read_number(instance.yield_file))
+        self.is_yielding = bool(read_number(instance.yield_file))
         # After a reload, a machine keeps yielding until the holder has had time to respond.
-        self.outranked_at = now if self.yields else -math.inf
-        self.advertised_at = -math.inf if self.yields else now
-        self.asked_at = self.contested_at = self.claimed_at = self.announced_at = -math.inf
+        self.outranked_at = now if self.is_yielding else -math.inf
+        self.advertised_at = -math.inf if self.is_yielding else now
+        self.claim_received_at = self.contested_at = self.claim_sent_at = self.announced_at = -math.inf
 
     def rank(self) -> tuple[int, bytes]:
         """Return the effective priority, and the address that breaks a tie."""
         priority = self.instance.priority + sum(map(read_number, self.instance.offset_files))
-        return max(1, priority), packed(self.instance.own)
+        return max(1, priority), pack_ip_address(self.instance.own)
 
     def receive_claim(self, sender: bytes, holds: bool, priority: int, now: float) -> None:
         if sender not in self.peers:
             return
-        self.asked_at = now
+        self.claim_received_at = now
         if holds and (priority, sender) > self.rank():
             self.outranked_at = now
         elif holds:
             self.outranked_at, self.contested_at = -math.inf, now
 
 
-def announce(address: str, interface: str, mac: bytes) -> None:
+def announce_to_neighbors(address: str, interface: str, mac: bytes) -> None:
     """Point the neighbors' caches at this machine. Source: RFC 5227, section 2.3; RFC 4861, section 7.2.6."""
     target = ipaddress.ip_address(address).packed
     if ":" in address:
@@ -235,9 +235,11 @@ class Guard:
         if mtime_ns == self._config_mtime:
             return
         self._settings = json.loads(Path(self._config_path).read_text())
-        self._echo_check.witnesses = self._settings.get("witnesses", [])
+        self._echo_check.witness_addresses = self._settings.get("witnesses", [])
         instances = [Instance(**fields) for fields in self._settings["instances"]]
-        self._virtual_ips = {packed(item.address): Address(item, time.monotonic()) for item in instances}
+        self._virtual_ips = {
+            pack_ip_address(item.address): Address(item, time.monotonic()) for item in instances
+        }
         self._vips_by_router_id = {
             (":" in address.instance.address, address.instance.router_id): address
             for address in self._virtual_ips.values()
@@ -248,7 +250,9 @@ class Guard:
     def _read_interfaces(self) -> None:
         links = json.loads(subprocess.check_output(["ip", "-json", "address", "show"], timeout=30))
         assigned_addresses = {
-            (link["ifname"], packed(item["local"])) for link in links for item in link.get("addr_info", ())
+            (link["ifname"], pack_ip_address(item["local"]))
+            for link in links
+            for item in link.get("addr_info", ())
         }
         self._mac_by_interface = {
             link["ifname"]: bytes.fromhex(link["address"].replace(":", ""))
@@ -283,7 +287,7 @@ class Guard:
             for data, sender in _read_pending_packets(vrrp):
                 message = data if is_ipv6 else data[4 * (data[0] & 15) :]
                 address = self._vips_by_router_id.get((is_ipv6, message[1])) if len(message) > 1 else None
-                if address and packed(sender[0]) in address.peers:
+                if address and pack_ip_address(sender[0]) in address.peers:
                     address.advertised_at = now
         for data, sender in _read_pending_packets(self._link_layer_socket):
             claims = data[len(MAGIC) :] if data.startswith(MAGIC) else b""
@@ -300,21 +304,24 @@ class Guard:
             # keepalived takes over after three missed advertisements, so there is time to ask.
             is_silent = now - address.advertised_at > 1.3 * self._settings["advert_interval"]
             should_yield = (is_silent or address.is_held) and now - address.outranked_at < CLAIM_LIFETIME
-            if should_yield != address.yields:
+            if should_yield != address.is_yielding:
                 log(
                     f"{instance.address}: "
                     f"{'yielding to its holder' if should_yield else 'no longer yielding'}"
                 )
                 write_number(instance.yield_file, int(should_yield))
-                address.yields = should_yield
+                address.is_yielding = should_yield
             if instance.interface not in self._mac_by_interface or not instance.peers:
                 continue
-            is_due = now - address.asked_at < CLAIM_LIFETIME or now - address.claimed_at > IDLE_CLAIM_INTERVAL
+            is_due = (
+                now - address.claim_received_at < CLAIM_LIFETIME
+                or now - address.claim_sent_at > IDLE_CLAIM_INTERVAL
+            )
             if is_due if address.is_held else is_silent:
                 priority, local_address = address.rank()
                 claim = CLAIM.pack(key, local_address, address.is_held, priority)
                 claims.setdefault(instance.interface, []).append(claim)
-                address.claimed_at = now
+                address.claim_sent_at = now
             if address.is_held and not should_yield and now - address.contested_at < ANNOUNCE_AFTER_CONFLICT:
                 contested_addresses.append(address)
         for interface, entries in claims.items():
@@ -324,7 +331,7 @@ class Guard:
         for address in contested_addresses:
             if now - address.announced_at > ANNOUNCE_INTERVAL:
                 address.announced_at, interface = now, address.instance.interface
-                announce(address.instance.address, interface, self._mac_by_interface[interface])
+                announce_to_neighbors(address.instance.address, interface, self._mac_by_interface[interface])
 
 
 def _read_pending_packets(source: socket.socket) -> list[tuple[bytes, Any]]:

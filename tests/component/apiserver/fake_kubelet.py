@@ -120,7 +120,7 @@ class FakeKubelet:
                             self._send_exec_greeting(session, writer, streams, query)
                     case spdy.Data(stream, payload, fin) if stream == streams.get("stdin"):
                         if payload:
-                            writer.write(session.data(streams["stdout"], payload.upper()))
+                            writer.write(session.data_frame(streams["stdout"], payload.upper()))
                         if fin:
                             self._finish_exec(session, writer, streams, query)
                     case spdy.Data(stream, payload, _) if stream == streams.get("resize"):
@@ -135,9 +135,9 @@ class FakeKubelet:
         query: dict[str, list[str]],
     ) -> None:
         if "stderr" in streams:
-            writer.write(session.data(streams["stderr"], " ".join(query["command"]).encode() + b"\n"))
+            writer.write(session.data_frame(streams["stderr"], " ".join(query["command"]).encode() + b"\n"))
         if "input" not in query:
-            writer.write(session.data(streams["stdout"], b"no input\n"))
+            writer.write(session.data_frame(streams["stdout"], b"no input\n"))
             self._finish_exec(session, writer, streams, query)
 
     @staticmethod
@@ -156,10 +156,10 @@ class FakeKubelet:
                 "message": "command terminated with non-zero exit code: exit status 3",
                 "details": {"causes": [{"reason": "ExitCode", "message": "3"}]},
             }
-        writer.write(session.data(streams["error"], json.dumps(status).encode(), fin=True))
+        writer.write(session.data_frame(streams["error"], json.dumps(status).encode(), fin=True))
         for name in ("stdout", "stderr"):
             if name in streams:
-                writer.write(session.data(streams[name], b"", fin=True))
+                writer.write(session.data_frame(streams[name], b"", fin=True))
 
     async def _serve_port_forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         session = spdy.Session(first_stream=2)
@@ -175,9 +175,9 @@ class FakeKubelet:
                             data_streams[stream] = headers["requestid"]
                         writer.write(session.reply_frame(stream))
                     case spdy.Data(stream, payload, fin) if stream in data_streams:
-                        writer.write(session.data(stream, payload, fin=fin))
+                        writer.write(session.data_frame(stream, payload, fin=fin))
                         if fin:
-                            writer.write(session.data(errors[data_streams[stream]], b"", fin=True))
+                            writer.write(session.data_frame(errors[data_streams[stream]], b"", fin=True))
                     case spdy.Pinged(reply):
                         writer.write(reply)
             await writer.drain()

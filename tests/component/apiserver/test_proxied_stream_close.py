@@ -198,7 +198,7 @@ def test_exec_fails_when_kubelet_disconnects_before_exit_code(
         session, stream_count = spdy.Session(first_stream=2), 0
         while stream_count < 3:
             stream_count += len(list(session.receive(connection.recv(1 << 16))))
-        send_and_close(connection, session.data(3, b"half"))
+        send_and_close(connection, session.data_frame(3, b"half"))
 
     kubelet.run(half)
     result = kubectl(apiserver, namespace, "exec", "p", "--", "cat")

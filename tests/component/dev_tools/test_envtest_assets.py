@@ -24,7 +24,7 @@ _SECONDS = 60
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The assets directory on a computer without etcd and kubectl."""
     monkeypatch.setattr(shutil, "which", lambda name: None)
-    return assets.make(tmp_path)
+    return assets.create_envtest_assets(tmp_path)
 
 
 @pytest.fixture
@@ -77,6 +77,6 @@ def test_envtest_api_server_runs_without_real_etcd(start: Any, tmp_path: Path, l
 
 
 def test_envtest_assets_directory_is_reused(folder: Path, tmp_path: Path) -> None:
-    assert assets.make(tmp_path) == folder
+    assert assets.create_envtest_assets(tmp_path) == folder
     result = subprocess.run([folder / "etcd", "--help"], capture_output=True, text=True, timeout=_SECONDS)
     assert "--data-dir" in result.stdout

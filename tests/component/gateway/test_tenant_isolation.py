@@ -101,13 +101,13 @@ def test_overlong_access_restricted_ingress_path_fails_closed(proxy: Proxy) -> N
 def test_access_restricted_ingress_fails_closed_after_unexpected_error(
     proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    resolve = ingress_backends.Backends._service
+    resolve = ingress_backends.Backends._resolve_service_backend
 
     def fail_for_b(self: Any, owner: Object, backend_ref: Object, options: Any) -> Any:
         assert backend_ref["service"]["name"] != "b"
         return resolve(self, owner, backend_ref, options)
 
-    monkeypatch.setattr(ingress_backends.Backends, "_service", fail_for_b)
+    monkeypatch.setattr(ingress_backends.Backends, "_resolve_service_backend", fail_for_b)
     plan = proxy.serve_ingresses_and_gateways(
         OPEN, ingress("bad", ingress_path("b", "/one"), ingress_path("c", "/two"), annotations=PROTECTED)
     )

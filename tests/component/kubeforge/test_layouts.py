@@ -27,7 +27,7 @@ def file(name, tmp_path):
 
 def test_second_run_issues_no_new_certificates(file, tmp_path):
     inventory, state = load.load(file), states.ClusterState(tmp_path / "state")
-    state.prepare()
+    state.create_directory()
 
     def certificates():
         pki.run(inventory, state, datetime.datetime.now(datetime.UTC))

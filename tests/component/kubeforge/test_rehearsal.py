@@ -332,7 +332,7 @@ def adoption(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(machines, "ADMIN_KUBECONFIG", str(tmp_path / "admin.conf"))
     # The inspection needs a whole kubeadm cluster.
     assessment = mock.Mock(blockers=[], notes=[], risks=[])
-    monkeypatch.setattr(adopt, "_inspect", lambda *_, **__: assessment)
+    monkeypatch.setattr(adopt, "_inspect_cluster", lambda *_, **__: assessment)
     started = []
     monkeypatch.setattr(adopt.steps, "begin_adoption", lambda *_: started.append(True))
 

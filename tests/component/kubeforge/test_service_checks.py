@@ -194,7 +194,7 @@ def test_etcd_is_healthy_only_if_it_accepts_writes(
             (tmp_path / "etcd.service").write_text(unit)
             monkeypatch.setattr(command, "UNITS", str(tmp_path))
             with pytest.raises(Failure, match="quota-backend-bytes is 4096, but its database already has"):
-                health.validate("etcd")
+                health.validate_service_config("etcd")
     finally:
         etcd.kill()
 

@@ -25,7 +25,7 @@ def _not_under_nohup() -> Iterator[None]:
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
 def test_signals_raise_keyboard_interrupt_only_during_run(number: signal.Signals) -> None:
     before = signal.getsignal(number)
-    with pytest.raises(KeyboardInterrupt), signals.stoppable():
+    with pytest.raises(KeyboardInterrupt), signals.interrupt_on_signals():
         os.kill(os.getpid(), number)
         signal.pause()
     assert signal.getsignal(number) is before

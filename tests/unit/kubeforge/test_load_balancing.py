@@ -122,7 +122,7 @@ def test_no_cloud_controller_manager_without_load_balancer_addresses(tmp_path: P
 
 def test_removing_load_balancer_addresses_uninstalls_cloud_controller_manager(tmp_path: Path) -> None:
     state = states.ClusterState(tmp_path / "state")
-    state.prepare()
+    state.create_directory()
     converge.write_ansible_inventory(inventory(tmp_path, "{addresses: [192.0.2.64]}"), state, {})
     for _ in range(2):
         loaded = inventory(tmp_path, "{}")

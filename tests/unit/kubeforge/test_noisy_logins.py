@@ -42,12 +42,14 @@ def test_command_output_excludes_login_shell_output(connect):
             3, "it's 100%", "bad\n"
         )
         assert machines.as_root(client, machine, "echo active") == "active\n"
-        assert b"".join(nodes.read(client, machine, "head -c 1000000 /dev/zero")) == bytes(1_000_000)
+        assert b"".join(nodes.stream_script_output(client, machine, "head -c 1000000 /dev/zero")) == bytes(
+            1_000_000
+        )
 
 
 def test_machine_lock_works_with_noisy_login_shell(connect, tmp_path, monkeypatch):
-    command = lock.command(str(tmp_path / "lock"))
-    monkeypatch.setattr(lock, "command", lambda: command)
+    command = lock.lock_holder_command(str(tmp_path / "lock"))
+    monkeypatch.setattr(lock, "lock_holder_command", lambda: command)
     machine, connection = connect(NOISY)
     with connection as client:
         machine_lock = lock.MachineLock(
@@ -101,8 +103,8 @@ def test_truncated_framed_output_is_marked_incomplete():
 def test_the_sudo_password_never_reaches_the_command(connect, tmp_path, monkeypatch, asks):
     (tmp_path / "sudo").write_text(f'#!/bin/sh\n{asks}\nshift 3\nexec "$@"\n')
     (tmp_path / "sudo").chmod(0o755)
-    command = lock.command(str(tmp_path / "lock"))
-    monkeypatch.setattr(lock, "command", lambda: command)
+    command = lock.lock_holder_command(str(tmp_path / "lock"))
+    monkeypatch.setattr(lock, "lock_holder_command", lambda: command)
     machine, connection = connect(user="admin")
     machine.variables["ansible_become_password"] = "s3 cret"
     with connection as client:
@@ -112,7 +114,7 @@ def test_the_sudo_password_never_reaches_the_command(connect, tmp_path, monkeypa
         assert (tmp_path / "lock").read_text().startswith('{"who": "ana"')
         machine_lock.release()
         assert machines.as_root(client, machine, "cat", "state") == "state"
-        assert nodes.write(client, machine, "cat", [b"\n\0tar"]) == "\n\0tar"
+        assert nodes.run_script_with_input(client, machine, "cat", [b"\n\0tar"]) == "\n\0tar"
 
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EPIPE])
@@ -125,7 +127,7 @@ def test_an_unreadable_archive_is_not_an_ssh_failure(connect, tmp_path):
     machine, connection = connect()
     chunks = (path.read_bytes() for path in [tmp_path / "missing.tar"])
     with pytest.raises(errors.BundleError, match=r"missing\.tar"), connection as client:
-        nodes.write(client, machine, "cat", chunks)
+        nodes.run_script_with_input(client, machine, "cat", chunks)
 
 
 def test_a_timeout_after_the_login_is_an_ssh_failure(connect):

@@ -43,7 +43,7 @@ def inventory(tmp_path):
     content = {"vars": {"kubeforge": settings}, "children": {"control_plane": {"hosts": {"node1": host}}}}
     file.write_text(yaml.safe_dump({"all": content}))
     state = states.ClusterState.for_inventory(file, "shop")
-    state.prepare()
+    state.create_directory()
     pki.run(load.load(file), state, datetime.datetime.now(datetime.UTC))
     yield file
     server.close()

@@ -148,7 +148,9 @@ def test_etcd_downgrade_is_rejected(source, program, refused):
 
 def plan_switch_for(cluster, running=""):
     programs = {
-        machine.name: dict.fromkeys(selection.components(cluster, machine), installed.Program(running))
+        machine.name: dict.fromkeys(
+            selection.components_on_machine(cluster, machine), installed.Program(running)
+        )
         for machine in cluster.cluster
     }
     return switching.plan_switch(cluster, programs, portable_containers=True)

@@ -30,8 +30,8 @@ def test_write_atomic_is_no_op_for_same_content(tmp_path: Path) -> None:
 
 def test_state_parent_directory_is_removed_only_with_last_cluster(tmp_path: Path) -> None:
     first, second = (state.ClusterState(tmp_path / ".kubeforge" / name) for name in "ab")
-    first.prepare()
-    second.prepare()
+    first.create_directory()
+    second.create_directory()
     first.remove()
     assert second.exists()
     second.remove()

@@ -59,13 +59,13 @@ def test_cni_plugin_update_replaces_only_own_copies(source, shared):
     assert run(source, shared) == ["bridge"]
     assert [(shared / name).read_text() for name in ("bridge", "portmap")] == [updated, foreign]
     assert (shared / "istio-cni").exists()
-    assert cni_plugins.installed() == [f"{shared}/bridge"]
+    assert cni_plugins.installed_plugin_paths() == [f"{shared}/bridge"]
 
 
 def test_preexisting_cni_plugins_are_kept(source, shared):
     write_plugin(shared / "bridge", "0.4.0", "1.0.0")
     (shared / "portmap").symlink_to(source / "portmap")
-    assert run(source, shared) == cni_plugins.installed() == []
+    assert run(source, shared) == cni_plugins.installed_plugin_paths() == []
 
 
 def test_cni_plugin_symlinks_of_earlier_release_become_copies(source, shared, tmp_path):

@@ -17,16 +17,16 @@ def test_remote_programs_tolerate_strict_umask_and_login_output(tmp_path, monkey
     monkeypatch.setattr(protocol, "PROGRAMS", tmp_path)
     script = f'printf Hello; umask 077; {sys.executable} -I -c "{protocol.START}"'
     result = subprocess.run(
-        ["sh", "-c", script], input=protocol.request(("probe",), {}, check=False), capture_output=True
+        ["sh", "-c", script], input=protocol.encode_request(("probe",), {}, check=False), capture_output=True
     )
-    assert protocol.answer(result.stdout.decode()) == {"umask": 0o022}
+    assert protocol.parse_result(result.stdout.decode()) == {"umask": 0o022}
 
 
 def test_unreadable_service_directories_get_their_mode_fixed(tmp_path):
     params = {"root": str(tmp_path), "python": "3.11", "packages": "p", "services": "s"}
     (tmp_path / "packages/p").mkdir(parents=True)
     (tmp_path / "services/s/lib/python3.11/site-packages").mkdir(parents=True)
-    runtime.switch(str(tmp_path), f"{tmp_path}/services/s", f"{tmp_path}/packages/p", "3.11")
+    runtime.activate_virtualenv(str(tmp_path), f"{tmp_path}/services/s", f"{tmp_path}/packages/p", "3.11")
     (tmp_path / "services").chmod(0o700)
     assert runtime.run(params, False)["changed"]
     assert (tmp_path / "services").stat().st_mode & 0o777 == 0o755
@@ -37,7 +37,7 @@ def test_service_files_are_synced_to_disk_before_symlink_switch(tmp_path, monkey
     (tmp_path / "s/lib/python3.11/site-packages").mkdir(parents=True)
     synced = []
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.path.lexists(tmp_path / "venv")))
-    runtime.switch(str(tmp_path), f"{tmp_path}/s", "/packages", "3.11")
+    runtime.activate_virtualenv(str(tmp_path), f"{tmp_path}/s", "/packages", "3.11")
     assert synced.count(False) >= 4 and synced[-1]
 
 
@@ -50,9 +50,9 @@ def test_failed_package_install_is_retried_once_after_apt_update(monkeypatch, fa
         if recorded.count("install") <= failures:
             raise Failure("404 Not Found")
 
-    monkeypatch.setattr(packages, "known", lambda name: True)
+    monkeypatch.setattr(packages, "has_install_candidate", lambda name: True)
     monkeypatch.setattr(packages, "install", install)
-    monkeypatch.setattr(packages, "update_lists", lambda: recorded.append("update"))
+    monkeypatch.setattr(packages, "update_apt_lists", lambda: recorded.append("update"))
     assert packages.install_missing([["haproxy"]]) == ["haproxy"]
     assert recorded == calls
     failures = 99
@@ -75,12 +75,12 @@ def test_host_wide_sysctls_are_skipped_in_containers_and_changes_are_restored(
     params = {"modules": [], "needs": [], "minimums": {}, "sysctls": {"net.ipv4.ip_forward": 1}}
     for value in (5, 10):
         kernel.run(params | {"own_kernel_sysctls": {"kernel.panic": value}}, False)
-    assert (kernel.read("net.ipv4.ip_forward"), kernel.read("kernel.panic")) == (
+    assert (kernel.read_sysctl("net.ipv4.ip_forward"), kernel.read_sysctl("kernel.panic")) == (
         "1",
         "0" if container else "10",
     )
-    kernel.restore(keep_network=False)
-    assert (kernel.read("net.ipv4.ip_forward"), kernel.read("kernel.panic")) == ("0", "0")
+    kernel.restore_sysctls(keep_network=False)
+    assert (kernel.read_sysctl("net.ipv4.ip_forward"), kernel.read_sysctl("kernel.panic")) == ("0", "0")
 
 
 def test_reset_removes_only_kubeforge_files_behind_symlink(tmp_path):
@@ -95,7 +95,10 @@ def test_reset_removes_only_kubeforge_files_behind_symlink(tmp_path):
     assert sorted(str(path.relative_to(data)) for path in data.rglob("*")) == ["photos", "photos/cat"]
     assert link.is_symlink()
     mountinfo = f"1 2 0:1 / {data}/pods/uid/volume rw\n" * 2
-    assert reset.mounts_under([reset.resolved(f"{link}/")], mountinfo) == [f"{data}/pods/uid/volume"] * 2
+    assert (
+        reset.mounts_under([reset.resolve_path_prefix(f"{link}/")], mountinfo)
+        == [f"{data}/pods/uid/volume"] * 2
+    )
 
 
 @pytest.mark.parametrize(("before", "after"), [(b"", b""), (b"Hello from the login\n", b"Bye\n")])
@@ -104,10 +107,10 @@ def test_download_is_extracted_from_surrounding_login_output(tmp_path, before, a
     fingerprint = (content[:64], len(content), hashlib.sha256(content).hexdigest())
     file = tmp_path / "download"
     file.write_bytes(before + content + after)
-    assert downloads.trim(file, *fingerprint)
+    assert downloads.trim_to_checksummed_content(file, *fingerprint)
     assert file.read_bytes() == content
     file.write_bytes(before + content[:-1])
-    assert not downloads.trim(file, *fingerprint)
+    assert not downloads.trim_to_checksummed_content(file, *fingerprint)
 
 
 def test_managing_directory_behind_symlink_is_idempotent(tmp_path):

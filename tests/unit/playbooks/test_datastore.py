@@ -66,8 +66,8 @@ def test_datastore_edits_use_api_server_row_format(tmp_path: Path) -> None:
         table.create(name, b"old", 0)
     table.commit()
     table.close()
-    datastore.change_sqlite(str(path), {"one": b"new", "two": None})
-    datastore.change_sqlite(str(path), {"four": b"added"})
+    datastore.write_changes_to_sqlite(str(path), {"one": b"new", "two": None})
+    datastore.write_changes_to_sqlite(str(path), {"four": b"added"})
     table = sqlite_table.Table(path)
     four = table.get("four")
     assert four is not None and (four.value, four.create_revision) == (b"added", four.revision)
@@ -87,8 +87,8 @@ def test_datastore_restore_expires_revisions_that_clients_have_seen(tmp_path):
     table.commit()
     table.close()
     params = {"store": "sqlite", "data": str(data), "file": str(file), "owner": getpass.getuser()}
-    datastore.prepare(params | {"revision": 10**13})
-    datastore.switch(params)
+    datastore.stage_restored_data(params | {"revision": 10**13})
+    datastore.activate_staged_data(params)
     assert stored_revisions(data) == [updated]
     with closing(sqlite_table.Table(data)) as table:
         with pytest.raises(sqlite_table.RevisionCompacted):

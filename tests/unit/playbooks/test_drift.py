@@ -12,9 +12,9 @@ from ansible_collections.kubeforge.machine.plugins.plugin_utils import protocol
 
 
 def check_drift(*calls):
-    request = protocol.request(("files", "facts", "drift"), {"calls": calls}, check=True)
+    request = protocol.encode_request(("files", "facts", "drift"), {"calls": calls}, check=True)
     output = subprocess.check_output([sys.executable, "-I", "-c", protocol.START], input=request)
-    result = protocol.answer(output.decode())
+    result = protocol.parse_result(output.decode())
     return result["drift"] if "drift" in result else result["msg"]
 
 

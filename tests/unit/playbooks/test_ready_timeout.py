@@ -19,5 +19,5 @@ def test_ready_timeout_is_extended_only_on_overloaded_machine(monkeypatch, poll_
     monkeypatch.setattr(systemd, "show_all", show_all)
     monkeypatch.setattr(systemd, "journal", lambda name: "")
     with pytest.raises(Failure, match="kubelet is activating"):
-        ready.wait({"names": ["kubelet"], "timeout": 300})
+        ready.wait_for_units({"names": ["kubelet"], "timeout": 300})
     assert timeout < sum(elapsed) < timeout + 20

@@ -44,35 +44,39 @@ def read(top: str, path: str) -> str:
 
 
 def test_rollback_restores_release_files_and_keeps_third_party_files(top: str) -> None:
-    releases.keep("1", top)
+    releases.save_release("1", top)
     write(top, UNIT, f"{SIGNED}new")
     write(top, "/etc/systemd/system/new.service", SIGNED)
     write(top, "/etc/systemd/system/theirs.service", "changed by them")
-    changed, newer = rollback.restore(f"{top}{releases.ROOT}/releases/1", top)
+    changed, newer = rollback.restore_saved_files(f"{top}{releases.ROOT}/releases/1", top)
     assert (changed, newer) == ([UNIT], ["/etc/systemd/system/new.service"])
     assert read(top, UNIT) == f"{SIGNED}old"
     assert read(top, "/etc/systemd/system/theirs.service") == "changed by them"
 
 
 def test_interrupted_upgrade_keeps_original_saved_release_files(top: str) -> None:
-    releases.keep("1", top)
+    releases.save_release("1", top)
     write(top, UNIT, f"{SIGNED}half new")
-    releases.keep("1", top)
+    releases.save_release("1", top)
     assert read(top, f"{releases.ROOT}/releases/1/files{UNIT}") == f"{SIGNED}old"
 
 
 def test_only_latest_saved_release_and_its_services_are_kept(top: str) -> None:
-    releases.keep("1", top)
-    releases.keep("2", top)
-    assert releases.kept(top) == ["2"]
-    assert releases.trees(f"{top}{releases.ROOT}") == {f"{top}{releases.ROOT}/services/a"}
+    releases.save_release("1", top)
+    releases.save_release("2", top)
+    assert releases.saved_release_names(top) == ["2"]
+    assert releases.referenced_service_directories(f"{top}{releases.ROOT}") == {
+        f"{top}{releases.ROOT}/services/a"
+    }
 
 
 def test_machine_without_release_record_reports_first_release_or_none(top: str, tmp_path: Path) -> None:
-    assert releases.current(top) == "0.1.0"
-    assert releases.current(str(tmp_path / "fresh")) == ""
-    assert releases.note({"release": "2"}, top) and not releases.note({"release": "2"}, top)
-    assert releases.current(top) == "2"
+    assert releases.current_release(top) == "0.1.0"
+    assert releases.current_release(str(tmp_path / "fresh")) == ""
+    assert releases.write_identity({"release": "2"}, top) and not releases.write_identity(
+        {"release": "2"}, top
+    )
+    assert releases.current_release(top) == "2"
 
 
 OLD = "[Service]\nExecStart=/opt/kube-apiserver \\\n  --v=2\nUser=x\n"
@@ -81,8 +85,10 @@ OLD = "[Service]\nExecStart=/opt/kube-apiserver \\\n  --v=2\nUser=x\n"
 def test_rollback_keeps_api_server_encryption_provider_flag() -> None:
     flag = "  --encryption-provider-config=/e.yaml"
     for now in (f"ExecStart=/a \\\n{flag} \\\n  --v=2\n", f"ExecStart=/a \\\n{flag}\nUser=x\n"):
-        assert rollback.with_encryption(OLD, now) == OLD.replace("  --v=2", f"{flag} \\\n  --v=2")
-    assert rollback.with_encryption(OLD, OLD) == OLD
+        assert rollback.with_current_encryption_flags(OLD, now) == OLD.replace(
+            "  --v=2", f"{flag} \\\n  --v=2"
+        )
+    assert rollback.with_current_encryption_flags(OLD, OLD) == OLD
 
 
 SIMULATED = """\
@@ -94,21 +100,23 @@ Conf runc (1.1.5+ds1-1+deb12u1 Debian:12.4 [amd64])
 
 def test_only_units_with_updated_packages_are_restarted() -> None:
     names = ["bash", "runc", "etcd-server", "containerd", "linux-image-amd64", "containerd-tools"]
-    assert updates.chosen(names) == ["runc", "etcd-server", "containerd", "linux-image-amd64"]
-    assert updates.outdated(SIMULATED) == ["runc", "etcd-server"]
-    assert updates.restarts(updates.outdated(SIMULATED), ["etcd", "kube-apiserver", "containerd"]) == ["etcd"]
+    assert updates.updatable_packages(names) == ["runc", "etcd-server", "containerd", "linux-image-amd64"]
+    assert updates.parse_upgradable_packages(SIMULATED) == ["runc", "etcd-server"]
+    assert updates.units_to_restart(
+        updates.parse_upgradable_packages(SIMULATED), ["etcd", "kube-apiserver", "containerd"]
+    ) == ["etcd"]
 
 
 def test_rollback_leaves_etcd_and_containerd_from_release_archives_alone(top):
     write(top, "/etc/systemd/system/etcd.service", f"{SIGNED}ExecStart=/usr/bin/etcd")
     write(top, "/etc/containerd/config.toml", f"{SIGNED}version = 2")
-    releases.keep("1", top)
+    releases.save_release("1", top)
     for name in ("etcd", "containerd"):
         write(
             top, f"/etc/systemd/system/{name}.service", f"{SIGNED}ExecStart=/opt/kubeforge/software/x/{name}"
         )
     write(top, "/etc/containerd/config.toml", f"{SIGNED}version = 3")
-    assert rollback.restore(f"{top}{releases.ROOT}/releases/1", top) == ([], [])
+    assert rollback.restore_saved_files(f"{top}{releases.ROOT}/releases/1", top) == ([], [])
 
 
 def test_software_package_is_tested_on_install_and_unused_versions_pruned(top, monkeypatch):

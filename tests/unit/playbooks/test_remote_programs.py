@@ -49,12 +49,12 @@ WAITING = {"ActiveState": "activating", "UnitFileState": "enabled", "LoadState":
 def test_unit_plan_yields_required_systemctl_actions(
     state: str, found: dict[str, str], renew: str, actions: list[str]
 ) -> None:
-    assert unit.plan(state, found, renew) == actions
+    assert unit.plan_unit_actions(state, found, renew) == actions
 
 
 def restart_action_for(properties: dict[str, str], **params: Any) -> str:
     defaults: dict[str, Any] = {"reload": False, "changed": False, "reads": []}
-    return str(unit.renewal(defaults | params, RUNNING | properties))
+    return str(unit.needed_restart_or_reload(defaults | params, RUNNING | properties))
 
 
 def start_timestamp(path: Path, seconds: float) -> str:
@@ -90,7 +90,7 @@ def test_file_with_future_mtime_does_not_cause_endless_restarts(tmp_path: Path) 
     config = tmp_path / "config"
     config.write_text("")
     os.utime(config, (2**33, 2**33))
-    assert unit.newest([str(config)]) < 2**32
+    assert unit.latest_mtime([str(config)]) < 2**32
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,7 @@ def test_file_with_future_mtime_does_not_cause_endless_restarts(tmp_path: Path) 
 def test_daemon_reload_runs_only_when_unit_files_are_outdated(
     found: dict[str, str], drop_ins: list[str], outdated: bool
 ) -> None:
-    assert unit.outdated(OFF | found, drop_ins) is outdated
+    assert unit.needs_daemon_reload(OFF | found, drop_ins) is outdated
 
 
 def test_systemd_unit_change_is_detected_from_its_files_not_daemon_reload_flag(tmp_path: Path) -> None:
@@ -123,15 +123,15 @@ def test_systemd_unit_change_is_detected_from_its_files_not_daemon_reload_flag(t
 def test_packaged_unit_shadowed_by_our_unit_file_is_detected(tmp_path: Path) -> None:
     unit_file = tmp_path / "etcd.service"
     packaged = {"FragmentPath": "/usr/lib/systemd/system/etcd.service"}
-    assert not unit.shadowed(packaged, str(unit_file))
+    assert not unit.overrides_packaged_unit(packaged, str(unit_file))
     unit_file.write_text("")
-    assert unit.shadowed(packaged, str(unit_file))
-    assert not unit.shadowed({"FragmentPath": str(unit_file)}, str(unit_file))
-    assert not unit.shadowed({"FragmentPath": ""}, str(unit_file))  # systemd knows none yet
+    assert unit.overrides_packaged_unit(packaged, str(unit_file))
+    assert not unit.overrides_packaged_unit({"FragmentPath": str(unit_file)}, str(unit_file))
+    assert not unit.overrides_packaged_unit({"FragmentPath": ""}, str(unit_file))  # systemd knows none yet
 
 
 def test_never_started_unit_has_zero_start_time() -> None:
-    assert systemd.happened_at({"InactiveExitTimestampMonotonic": "0"}, "InactiveExit") == 0.0
+    assert systemd.unit_event_time({"InactiveExitTimestampMonotonic": "0"}, "InactiveExit") == 0.0
 
 
 @pytest.fixture
@@ -194,17 +194,17 @@ def test_files_module_replaces_symlink_with_regular_file(tmp_path: Path, me: dic
 def test_installed_python_versions_are_listed_newest_first(tmp_path: Path) -> None:
     for name in ("python3", "python3.9", "python3.11", "python3.11-config", "python3.12"):
         (tmp_path / name).touch()
-    assert facts.pythons(str(tmp_path)) == [12, 11, 9]
+    assert facts.python_minor_versions(str(tmp_path)) == [12, 11, 9]
 
 
 def test_pods_get_upstream_name_servers_instead_of_loopback_resolver(tmp_path: Path) -> None:
     resolv_conf, resolved = tmp_path / "own", tmp_path / "resolved"
     resolv_conf.write_text("nameserver 127.0.0.53\noptions edns0\n")
-    assert facts.resolver(str(resolv_conf), str(resolved)) == str(resolv_conf)
+    assert facts.pod_resolv_conf_path(str(resolv_conf), str(resolved)) == str(resolv_conf)
     resolved.write_text("nameserver 192.0.2.1\n")
-    assert facts.resolver(str(resolv_conf), str(resolved)) == str(resolved)
+    assert facts.pod_resolv_conf_path(str(resolv_conf), str(resolved)) == str(resolved)
     resolv_conf.write_text("nameserver 192.0.2.1\n")
-    assert facts.resolver(str(resolv_conf), str(resolved)) == str(resolv_conf)
+    assert facts.pod_resolv_conf_path(str(resolv_conf), str(resolved)) == str(resolv_conf)
 
 
 def test_pod_mounts_are_unmounted_deepest_first() -> None:
@@ -252,9 +252,9 @@ def test_preexisting_file_is_backed_up_once_and_restored(tmp_path: Path) -> None
     path.parent.mkdir()
     path.write_text("theirs")
     path.chmod(0o640)
-    managed_files.keep_file(str(path), b"theirs", root)
+    managed_files.back_up_original_file(str(path), b"theirs", root)
     path.write_text("# Written by KubeForge")
-    managed_files.keep_file(str(path), path.read_bytes(), root)
+    managed_files.back_up_original_file(str(path), path.read_bytes(), root)
     path.unlink()
-    assert managed_files.put_files_back(root) == [str(path)]
+    assert managed_files.restore_original_files(root) == [str(path)]
     assert (path.read_text(), path.stat().st_mode & 0o777) == ("theirs", 0o640)

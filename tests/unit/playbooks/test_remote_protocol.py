@@ -21,7 +21,7 @@ ACTIONS = protocol.PROGRAMS.parent / "action"
 
 def run_programs(programs: tuple[str, ...], params: dict[str, Any], *, check: bool = False) -> dict[str, Any]:
     """Run programs as a machine would: alone, from standard input, with nothing of ours importable."""
-    data = protocol.request(programs, params, check=check)
+    data = protocol.encode_request(programs, params, check=check)
     result = subprocess.run(
         [sys.executable, "-I", "-c", protocol.START], input=data, capture_output=True, check=True, cwd="/"
     )
@@ -55,8 +55,8 @@ def test_remote_program_can_import_earlier_programs() -> None:
 
 def test_failed_unit_with_pending_restart_job_is_waited_for() -> None:
     restarting = {"ActiveState": "failed", "SubState": "failed", "NRestarts": "0", "Job": "373"}
-    assert not services.hopeless({}, restarting)
-    assert services.hopeless({}, restarting | {"Job": ""})
+    assert not services.should_stop_waiting({}, restarting)
+    assert services.should_stop_waiting({}, restarting | {"Job": ""})
 
 
 def test_remote_program_failure_returns_plain_message() -> None:
@@ -104,7 +104,7 @@ def test_remote_programs_are_loaded_after_their_imports(action: str) -> None:
         if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "programs"
     )
     loaded: set[str] = set()
-    for program, source in protocol.sources(programs).items():
+    for program, source in protocol.program_sources(programs).items():
         for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.ImportFrom) and node.module == protocol.PACKAGE:
                 assert {alias.name for alias in node.names} <= loaded, program
@@ -133,7 +133,7 @@ def test_package_install_waits_for_concurrent_apt_update(
                 lock_holder.communicate(b"\n")
 
         monkeypatch.setattr(packages.time, "sleep", sleep)
-        packages.wait_for_lists()
+        packages.wait_for_apt_lists_lock()
         assert len(waited) == 1
 
 
@@ -148,7 +148,7 @@ def test_unit_wait_is_extended_while_units_become_active(monkeypatch) -> None:
     clock = SimpleNamespace(monotonic=lambda: now[0], sleep=lambda seconds: now.insert(0, now[0] + seconds))
     monkeypatch.setattr(services, "time", clock)
     with pytest.raises(services.Failure, match="not running: 900 is activating"):
-        services.wait({"names": ["80", "160", "240", "900"], "timeout": 100})
+        services.wait_for_units({"names": ["80", "160", "240", "900"], "timeout": 100})
     assert 340 < now[0] < 350
     assert len(now) < 400
 
@@ -163,5 +163,5 @@ def test_unit_wait_polls_rarely_on_overloaded_machine(monkeypatch) -> None:
     monkeypatch.setattr(services.systemd, "show_all", show_all)
     clock = SimpleNamespace(monotonic=lambda: sum(polling + sleeping), sleep=sleeping.append)
     monkeypatch.setattr(services, "time", clock)
-    services.wait({"names": ["kubelet"], "timeout": 300})
+    services.wait_for_units({"names": ["kubelet"], "timeout": 300})
     assert sum(sleeping) > 4 * sum(polling)

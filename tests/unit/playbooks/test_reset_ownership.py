@@ -29,7 +29,7 @@ def files_left_after_reset(top, packages=()):
         "written": prefixed_paths(ARGUMENTS["written"]),
         "linked": {},
     }
-    owners = reset.ownership(list(params["services"]), list(packages), [], str(top))
+    owners = reset.read_service_ownership(list(params["services"]), list(packages), [], str(top))
     reset.remove_paths(reset._paths_to_remove(params, owners))
     return {str(path.relative_to(top)) for path in top.rglob("*") if path.is_file()}
 
@@ -76,5 +76,5 @@ def test_down_keeps_data_of_preexisting_containerd(tmp_path, record, running):
         tmp_path,
         {f"var/lib/kubeforge/{record}": "containerd", f"{UNITS}/containerd.service.d/kubeforge.conf": ""},
     )
-    owners = reset.ownership(["containerd"], [], [], str(tmp_path))
+    owners = reset.read_service_ownership(["containerd"], [], [], str(tmp_path))
     assert (owners.foreign, owners.shared, owners.running) == (set(), {"containerd"}, running)

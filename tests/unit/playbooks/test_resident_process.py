@@ -71,9 +71,11 @@ def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[str, ...]:
 
 def call_program(connection: Connection, program: tuple[str, ...]) -> Any:
     command = f'{sys.executable} -I -c "{protocol.START}"'
-    with resident.preferred(connection):
-        _, output, _ = connection.exec_command(command, in_data=protocol.request(program, {}, check=False))
-    return protocol.answer(output.decode())
+    with resident.prefer_resident_process(connection):
+        _, output, _ = connection.exec_command(
+            command, in_data=protocol.encode_request(program, {}, check=False)
+        )
+    return protocol.parse_result(output.decode())
 
 
 def test_playbook_steps_share_one_resident_process(running: object, program: tuple[str, ...]) -> None:

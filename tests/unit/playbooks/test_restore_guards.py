@@ -72,27 +72,27 @@ def etcd_params(tmp_path, monkeypatch):
             create(directory, {"member/db": "restored"})
         return '{"revision": 7}'
 
-    monkeypatch.setattr(datastore, "offline", offline)
+    monkeypatch.setattr(datastore, "run_etcdutl", offline)
     return {"store": "etcd", "data": str(tmp_path), "file": "", "owner": getpass.getuser(), "member": []}
 
 
 def test_etcd_restore_discards_an_interrupted_restore_and_keeps_the_previous_data(etcd_params, tmp_path):
     create(tmp_path, {"member/db": "live", "restored/member/partial": ""})
-    datastore.prepare(etcd_params)
-    previous = Path(datastore.switch(etcd_params)["kept"])
+    datastore.stage_restored_data(etcd_params)
+    previous = Path(datastore.activate_staged_data(etcd_params)["kept"])
     assert files_below(tmp_path) == {"member/db": "restored", f"{previous.name}/db": "live"}
 
 
 def test_etcd_restore_resumes_after_an_interruption_between_its_renames(etcd_params, tmp_path):
     create(tmp_path, {"member.before-restore-1/db": "live", "restored/member/db": "staged"})
-    datastore.prepare(etcd_params)
-    datastore.switch(etcd_params)
+    datastore.stage_restored_data(etcd_params)
+    datastore.activate_staged_data(etcd_params)
     assert files_below(tmp_path) == {"member/db": "restored", "member.before-restore-1/db": "live"}
 
 
 def test_etcd_recovery_replaces_an_interrupted_copy(tmp_path):
     create(tmp_path, {"member/db": "live", "member.partial/stale": ""})
-    copy = Path(etcd_recover.keep_copy(str(tmp_path)))
+    copy = Path(etcd_recover.back_up_data_directory(str(tmp_path)))
     assert files_below(tmp_path) == {"member/db": "live", f"{copy.name}/db": "live"}
 
 
@@ -103,5 +103,5 @@ def test_etcd_recovery_on_a_full_disk_leaves_only_the_unchanged_data(tmp_path, m
     create(tmp_path, {"member/db": "live"})
     monkeypatch.setattr(shutil, "copyfile", full_disk)
     with pytest.raises(Failure, match="is unchanged"):
-        etcd_recover.keep_copy(str(tmp_path))
+        etcd_recover.back_up_data_directory(str(tmp_path))
     assert (os.listdir(tmp_path), files_below(tmp_path)) == (["member"], {"member/db": "live"})

@@ -78,7 +78,7 @@ class Machine:
             raise Killed
 
     def config_on_disk(self) -> str:
-        return str(command.of(NAME).flag("config"))
+        return str(command.read_unit_command(NAME).flag("config"))
 
     def show_all(self, names: list[str]) -> dict[str, dict[str, str]]:
         self._count_call()
@@ -142,7 +142,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     monkeypatch.setattr(health, "SERVICES", str(tmp_path))
     monkeypatch.setattr(health, "POLL", 0)
     monkeypatch.setattr(health, "STABLE", 0)
-    monkeypatch.setattr(systemd, "own_journal", lambda name, seconds: "starting\nError: port in use")
+    monkeypatch.setattr(systemd, "service_output_since", lambda name, seconds: "starting\nError: port in use")
     monkeypatch.setattr(systemd, "show_all", fake.show_all)
     monkeypatch.setattr(systemd, "systemctl", fake.systemctl)
     return fake
@@ -219,7 +219,7 @@ def test_already_crossed_eviction_threshold_is_rejected_before_restart(
 ) -> None:
     config, unit_file = machine.unit.with_name("config.yaml"), machine.unit.with_name("kubelet.service")
     monkeypatch.setattr(eviction, "CONFIG", str(config))
-    monkeypatch.setattr(eviction, "observe", lambda: {"nodefs.available": (20 * 2**30, 100 * 2**30)})
+    monkeypatch.setattr(eviction, "observe_signals", lambda: {"nodefs.available": (20 * 2**30, 100 * 2**30)})
     config.write_text(yaml.safe_dump({"evictionHard": {"nodefs.available": before}}))
     unit_file.write_text(render_unit(str(machine.program), {}))
     for path, text in (
@@ -233,10 +233,13 @@ def test_already_crossed_eviction_threshold_is_rejected_before_restart(
         if is_rejected
         else nullcontext()
     ):
-        health.validate("kubelet")
+        health.validate_service_config("kubelet")
 
 
 def test_eviction_signals_are_read_from_the_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(eviction, "DISKS", {"nodefs": str(tmp_path)})
     thresholds = [("nodefs.available", "1Ei"), ("memory.available", "1Ei"), ("nodefs.inodesFree", "0")]
-    assert list(eviction.crossed(thresholds, eviction.observe())) == ["nodefs.available", "memory.available"]
+    assert list(eviction.describe_crossed_thresholds(thresholds, eviction.observe_signals())) == [
+        "nodefs.available",
+        "memory.available",
+    ]

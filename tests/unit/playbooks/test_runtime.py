@@ -7,7 +7,7 @@ import os
 import random
 
 import pytest
-from ansible_collections.kubeforge.machine.plugins.action.runtime import pack
+from ansible_collections.kubeforge.machine.plugins.action.runtime import pack_archive
 from ansible_collections.kubeforge.machine.plugins.remote import runtime
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
@@ -18,7 +18,7 @@ CONTENT = random.Random(1).randbytes(300_000)
 def archive(tmp_path):
     (tmp_path / "tree/__pycache__").mkdir(parents=True)
     (tmp_path / "tree/module.py").write_bytes(CONTENT)
-    pack(tmp_path / "tree", tmp_path / "tree.tar.gz")
+    pack_archive(tmp_path / "tree", tmp_path / "tree.tar.gz")
     return tmp_path / "tree.tar.gz"
 
 

@@ -94,12 +94,12 @@ def _validate_configuration(configuration: Configuration) -> list[FieldError]:
 
 
 class _Bucket:
-    """Holds ``tokens`` as they were at ``at`` (seconds of the monotonic clock)."""
+    """Holds ``tokens`` as they were at ``refilled_at`` (seconds of the monotonic clock)."""
 
-    __slots__ = ("at", "tokens")
+    __slots__ = ("refilled_at", "tokens")
 
     def __init__(self, tokens: float, at: float) -> None:
-        self.tokens, self.at = tokens, at
+        self.tokens, self.refilled_at = tokens, at
 
 
 class Enforcer:
@@ -122,9 +122,9 @@ class Enforcer:
         else:
             self._token_buckets.move_to_end(key)
         bucket.tokens = min(
-            float(self.limit_config.burst), bucket.tokens + (now - bucket.at) * self.limit_config.qps
+            float(self.limit_config.burst), bucket.tokens + (now - bucket.refilled_at) * self.limit_config.qps
         )
-        bucket.at = now
+        bucket.refilled_at = now
         if bucket.tokens < 1:
             return False
         bucket.tokens -= 1

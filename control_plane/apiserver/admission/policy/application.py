@@ -23,7 +23,7 @@ class NotApplicable(Exception):
     """The patch cannot be applied to the object."""
 
 
-async def apply(
+async def apply_mutation(
     mutation_patch: evaluation.Patch, inputs: evaluation.Inputs, attributes: AdmissionAttributes, kinds: Kinds
 ) -> None:
     """Replaces the request's object. Raises: NotApplicable, StatusError."""

@@ -152,7 +152,9 @@ class MutatingAdmissionPolicy(plugin.Plugin):
             error_type = "no_error"
             try:
                 patch = await invocations.run(partial(evaluator.mutate, index, inputs))
-                await application.apply(patch, inputs, attributes, self._policy_selector.kind_resolver)
+                await application.apply_mutation(
+                    patch, inputs, attributes, self._policy_selector.kind_resolver
+                )
             except (evaluation.EvaluationFailed, application.NotApplicable) as error:
                 error_type = evaluation.error_type(str(error))
                 failure = failure or _MutationFailed(str(error))

@@ -242,7 +242,7 @@ class QuotaStatusController:
     ) -> bool:
         """Updates a quota's status. Returns False if the datastore is unavailable, lagging or full."""
 
-        async def transform(quota: Object | None, revision: int) -> Object:
+        async def with_updated_status(quota: Object | None, revision: int) -> Object:
             assert quota is not None
             hard_limits = (quota.get("spec") or {}).get("hard") or {}
             return {
@@ -251,7 +251,7 @@ class QuotaStatusController:
             }
 
         try:
-            await self._store.update(PREFIX, namespace, name, transform)
+            await self._store.update(PREFIX, namespace, name, with_updated_status)
         except KeyError:
             pass  # It was deleted in the meantime.
         except (BackendUnavailable, errors.StatusError) as error:

@@ -57,7 +57,7 @@ class ValidatingAdmissionWebhook(plugin.Plugin):
             return
         rejections: list[errors.StatusError] = []
 
-        async def one(webhook_call: call.Invocation) -> None:
+        async def call_and_collect_error(webhook_call: call.Invocation) -> None:
             try:
                 await self._call_webhook(webhook_call, attributes, versioned_objects)
             except errors.StatusError as error:
@@ -65,7 +65,9 @@ class ValidatingAdmissionWebhook(plugin.Plugin):
 
         async with asyncio.TaskGroup() as group:
             for pending_call in webhook_calls:
-                group.create_task(one(pending_call), name=f"webhook {pending_call.webhook.name}")
+                group.create_task(
+                    call_and_collect_error(pending_call), name=f"webhook {pending_call.webhook.name}"
+                )
         # The client only gets the first error, so the others are logged.
         for refusal in rejections[1:]:
             log.error("%s", refusal.message)

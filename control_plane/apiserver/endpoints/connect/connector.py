@@ -154,9 +154,9 @@ class Connector:
         info = context.info
         match info.resource:
             case "nodes":
-                destination = await self._proxy_locator.node(info.name)
+                destination = await self._proxy_locator.locate_node(info.name)
             case "pods":
-                destination = self._proxy_locator.pod(info.namespace, info.name)
+                destination = self._proxy_locator.locate_pod(info.namespace, info.name)
             case _:
                 destination = self._proxy_locator.locate_service(info.namespace, info.name)
         return await proxy.serve(request, context, destination)

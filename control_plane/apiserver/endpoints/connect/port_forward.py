@@ -53,7 +53,7 @@ class _Forwarder:
                 source.put(frame)
                 if stream_type == "error":
                     # The kubelet waits for our side of the error stream to close.
-                    source.put(self._spdy_session.data(stream, b"", fin=True))
+                    source.put(self._spdy_session.data_frame(stream, b"", fin=True))
                 channel = 2 * index + (stream_type == "error")
                 self._stream_by_channel[channel], self._channel_by_stream[stream] = stream, channel
         self._open_streams = {
@@ -78,7 +78,7 @@ class _Forwarder:
             for start in range(0, len(data), _CHUNK):
                 chunk = data[start : start + _CHUNK]
                 await self._kubelet_connection.write_if_open(
-                    self._spdy_session.data(self._stream_by_channel[channel], chunk)
+                    self._spdy_session.data_frame(self._stream_by_channel[channel], chunk)
                 )
 
     async def forward_from_kubelet(self) -> None:

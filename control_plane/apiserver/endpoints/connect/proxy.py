@@ -115,7 +115,7 @@ class Locator:
         self._store = store
         self._kubelet_resolver = kubelets
 
-    async def node(self, text: str) -> Destination:
+    async def locate_node(self, text: str) -> Destination:
         scheme, name, port = split_scheme_name_port(text)
         entry = self._store.peek("minions", "", name)
         if entry is None:
@@ -133,7 +133,7 @@ class Locator:
             location.host, port_number, _insecure_tls_context() if scheme == "https" else None, addresses
         )
 
-    def pod(self, namespace: str, text: str) -> Destination:
+    def locate_pod(self, namespace: str, text: str) -> Destination:
         scheme, name, port = split_scheme_name_port(text)
         entry = self._store.peek("pods", namespace, name)
         if entry is None:

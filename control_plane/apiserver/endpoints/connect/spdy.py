@@ -135,7 +135,7 @@ class Session:
         )
 
     @staticmethod
-    def data(stream: int, data: bytes, *, fin: bool = False) -> bytes:
+    def data_frame(stream: int, data: bytes, *, fin: bool = False) -> bytes:
         flags = FLAG_FIN if fin else 0
         return struct.pack(">II", stream, flags << 24 | len(data)) + data
 

@@ -195,7 +195,7 @@ async def _tunnel_spdy_over_websocket(
     source = await _dial_kubelet(session, node, kubelets, ("portforward.k8s.io",))
     socket = websocket.accept(request, TUNNEL_PROTOCOL)
 
-    async def receive() -> bytes:
+    async def receive_client_message() -> bytes:
         while True:
             message = await socket.receive()
             if message is None:
@@ -204,7 +204,7 @@ async def _tunnel_spdy_over_websocket(
                 return message
 
     try:
-        await pipe_both_ways(receive, socket.send, source, lambda: None)
+        await pipe_both_ways(receive_client_message, socket.send, source, lambda: None)
     except websocket.ProtocolError as error:
         await socket.close(error.code, str(error))
     finally:
@@ -231,18 +231,18 @@ async def pipe_both_ways(
 ) -> None:
     """Moves bytes both ways until either end closes; then both are closed."""
 
-    async def outward() -> None:
+    async def copy_to_backend() -> None:
         while data := await read():
             await source.write_if_open(data)
 
-    async def inward() -> None:
+    async def copy_to_client() -> None:
         while data := await source.read():
             with contextlib.suppress(http.Disconnected):  # ``outward`` ends once it has sent the rest
                 await write(data)
 
     tasks = [
-        asyncio.create_task(outward(), name="stream-outward"),
-        asyncio.create_task(inward(), name="stream-inward"),
+        asyncio.create_task(copy_to_backend(), name="stream-outward"),
+        asyncio.create_task(copy_to_client(), name="stream-inward"),
     ]
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -315,13 +315,13 @@ class _Translator:
                 raise websocket.ProtocolError(f"channel {channel} cannot be written to")
             for start in range(0, len(data), _CHUNK):
                 await self._kubelet_connection.write_if_open(
-                    self._spdy_session.data(stream, data[start : start + _CHUNK])
+                    self._spdy_session.data_frame(stream, data[start : start + _CHUNK])
                 )
 
     async def _close_client_stream(self, channel: int) -> None:
         stream = self._stream_by_channel.get(channel)
         if stream is not None and channel == STDIN:
-            await self._kubelet_connection.write_if_open(self._spdy_session.data(stream, b"", fin=True))
+            await self._kubelet_connection.write_if_open(self._spdy_session.data_frame(stream, b"", fin=True))
 
     async def forward_from_kubelet(self) -> None:
         """Forwards kubelet data until its output streams or the connection close."""

@@ -327,7 +327,7 @@ class Controller:
             return
         condition["lastTransitionTime"] = meta.format_time(self._clock.now())
 
-        def change(existing_schema: Object) -> Object:
+        def set_dangling_condition(existing_schema: Object) -> Object:
             status = existing_schema.get("status") or {}
             other_conditions = [
                 item for item in status.get("conditions") or () if item.get("type") != _DANGLING
@@ -347,7 +347,9 @@ class Controller:
             return updated_schema
 
         try:
-            await object_writer.update(flow_control.SCHEMAS, "", schema.name, change, subresource="status")
+            await object_writer.update(
+                flow_control.SCHEMAS, "", schema.name, set_dangling_condition, subresource="status"
+            )
         except errors.StatusError as error:
             if not errors.is_not_found(error):
                 raise

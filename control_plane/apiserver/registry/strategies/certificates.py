@@ -125,7 +125,7 @@ STRATEGIES: dict[tuple[str, str], Strategy] = {
     ),
     (_CERTIFICATES, "podcertificaterequests"): Strategy(
         validate=pod_certificates.validate_pod_certificate_request,
-        validate_update=pod_certificates.update,
+        validate_update=pod_certificates.validate_request_update,
         unconditional_update=False,
         prepare_status=(prepare_pod_certificate_status_update,),
         status_keeps=ALL_METADATA,

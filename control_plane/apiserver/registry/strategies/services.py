@@ -13,11 +13,11 @@ from control_plane.apiserver.registry.validation import services as validation
 from control_plane.apiserver.request import RequestContext
 
 
-def create(context: RequestContext, obj: Object) -> None:
+def prepare_create(context: RequestContext, obj: Object) -> None:
     obj["status"] = {"loadBalancer": {}}
 
 
-def update(context: RequestContext, new: Object, old: Object) -> None:
+def prepare_update(context: RequestContext, new: Object, old: Object) -> None:
     """Clears the load balancer status when the type changes from LoadBalancer."""
     if (new.get("spec") or {}).get("type") != "LoadBalancer" and (old.get("spec") or {}).get(
         "type"
@@ -33,8 +33,8 @@ def selectable_fields(obj: Object) -> dict[str, str]:
 STRATEGIES = {
     ("", "services"): Strategy(
         default=defaults.default_service,
-        prepare_create=(create,),
-        prepare_update=(update,),
+        prepare_create=(prepare_create,),
+        prepare_update=(prepare_update,),
         validate=validation.validate_service,
         validate_update=validation.validate_service_update,
         validate_status=validation.validate_service_status_update,

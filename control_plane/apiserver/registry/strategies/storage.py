@@ -83,7 +83,7 @@ STRATEGIES: dict[tuple[str, str], Strategy] = {
     ),
     (_STORAGE, "csidrivers"): Strategy(
         default=defaults.default_csi_driver,
-        validate=storage.driver,
+        validate=storage.validate_csi_driver,
         prepare_update=(_increment_driver_generation,),
         validate_update=storage.validate_csi_driver_update,
         unconditional_update=False,
@@ -95,7 +95,7 @@ STRATEGIES: dict[tuple[str, str], Strategy] = {
         unconditional_update=False,
     ),
     (_STORAGE, "csistoragecapacities"): Strategy(
-        validate=storage.capacity,
+        validate=storage.validate_csi_storage_capacity,
         validate_update=storage.validate_csi_storage_capacity_update,
         unconditional_update=False,
     ),

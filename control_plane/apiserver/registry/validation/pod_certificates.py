@@ -131,7 +131,7 @@ def _parse_csr(encoded_csr: str) -> x509.CertificateSigningRequest:
     return x509.load_der_x509_csr(base64.b64decode(encoded_csr, validate=True))
 
 
-def update(new: Object, old: Object) -> list[FieldError]:
+def validate_request_update(new: Object, old: Object) -> list[FieldError]:
     field_errors: FieldErrors = []
     type_name = "certificates.PodCertificateRequestSpec"
     common.validate_immutable(new.get("spec"), old.get("spec"), "spec", field_errors, type_name)

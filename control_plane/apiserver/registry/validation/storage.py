@@ -119,7 +119,7 @@ def validate_attributes_class_update(new: Object, old: Object) -> list[FieldErro
 # ---- CSI
 
 
-def driver(obj: Object) -> list[FieldError]:
+def validate_csi_driver(obj: Object) -> list[FieldError]:
     field_errors: FieldErrors = []
     spec = obj.get("spec") or {}
     # The first path is misspelt upstream as well.
@@ -172,7 +172,7 @@ def _validate_token_requests(
 
 
 def validate_csi_driver_update(new: Object, old: Object) -> list[FieldError]:
-    field_errors = common.newly_introduced_errors(driver, new, old)
+    field_errors = common.newly_introduced_errors(validate_csi_driver, new, old)
     spec, old_spec = new.get("spec") or {}, old.get("spec") or {}
     for field, path in (
         ("attachRequired", "attachedRequired"),
@@ -224,7 +224,7 @@ def validate_csi_node_update(new: Object, old: Object) -> list[FieldError]:
     return field_errors
 
 
-def capacity(obj: Object) -> list[FieldError]:
+def validate_csi_storage_capacity(obj: Object) -> list[FieldError]:
     field_errors: FieldErrors = []
     common.validate_label_selector(obj.get("nodeTopology"), "nodeTopology", field_errors)
     common.validate_dns_subdomain(obj.get("storageClassName") or "", "storageClassName", field_errors)
@@ -234,7 +234,7 @@ def capacity(obj: Object) -> list[FieldError]:
 
 
 def validate_csi_storage_capacity_update(new: Object, old: Object) -> list[FieldError]:
-    field_errors = capacity(new)
+    field_errors = validate_csi_storage_capacity(new)
     common.validate_immutable(
         new.get("nodeTopology"), old.get("nodeTopology"), "nodeTopology", field_errors, common.SELECTOR
     )

@@ -56,7 +56,9 @@ class EncryptionTransformer:
             config_reload_metrics.reload_metrics("encryption").record_active_config(
                 self._encryption_rules.config_digest
             )
-            reload_loop = config_reload.follow(self._config_path, self.reload_config, self._config_file_stamp)
+            reload_loop = config_reload.watch_file_changes(
+                self._config_path, self.reload_config, self._config_file_stamp
+            )
             self._reload_task = asyncio.create_task(reload_loop, name="encryption-config")
 
     async def close(self) -> None:
@@ -114,7 +116,7 @@ class EncryptionTransformer:
         if not self._reload_enabled and not self._encryption_rules.plugins:
             return {}
 
-        async def plugins() -> None:
+        async def check_kms_plugins() -> None:
             problems = [
                 f"kms-provider-{number}: {problem}"
                 for number, plugin in enumerate(self._encryption_rules.plugins)
@@ -123,7 +125,7 @@ class EncryptionTransformer:
             if problems:
                 raise kms.PluginError(problems[0] if len(problems) == 1 else f"[{', '.join(problems)}]")
 
-        return {"kms-providers": plugins}
+        return {"kms-providers": check_kms_plugins}
 
     # -- the file
 

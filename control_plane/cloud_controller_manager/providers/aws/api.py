@@ -30,7 +30,7 @@ class _AssumedRole:
     """A botocore credential resolver that assumes a role again before its credentials expire."""
 
     def __init__(self, sts: Any, role: str) -> None:
-        self._sts, self._role = sts, role
+        self._sts, self._role_arn = sts, role
 
     def load_credentials(self) -> Any:
         return botocore.credentials.RefreshableCredentials.create_from_metadata(
@@ -38,7 +38,7 @@ class _AssumedRole:
         )
 
     def _assume_role(self) -> dict[str, str]:
-        response = self._sts.assume_role(RoleArn=self._role, RoleSessionName="cloud-controller-manager")
+        response = self._sts.assume_role(RoleArn=self._role_arn, RoleSessionName="cloud-controller-manager")
         credentials = response["Credentials"]
         return {
             "access_key": credentials["AccessKeyId"],

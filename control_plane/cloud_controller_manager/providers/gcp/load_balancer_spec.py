@@ -137,7 +137,7 @@ class LoadBalancerSpec(msgspec.Struct, frozen=True, kw_only=True):
             body["networkTier"] = self.tier
         return body
 
-    def firewalls(self, network: str, address: str, tags: list[str]) -> list[dict[str, Any]]:
+    def firewall_rules(self, network: str, address: str, tags: list[str]) -> list[dict[str, Any]]:
         """Returns the firewall rules for clients and health checks. Packets keep the load balancer IP."""
         common_fields = {"network": network, "targetTags": tags, "description": self.description}
         return [

@@ -247,7 +247,7 @@ class GcpLoadBalancers:
         config, project = self._api.config, self._api.network_project
         firewalls = self._api.compute.firewalls()
         tags = load_balancer_spec.node_network_tags(instances, config.node_tags, config.node_prefix)
-        for body in lb_spec.firewalls(interface["network"], address, tags):
+        for body in lb_spec.firewall_rules(interface["network"], address, tags):
             existing_firewall = await self._api.get_or_none(
                 firewalls.get(project=project, firewall=body["name"])
             )

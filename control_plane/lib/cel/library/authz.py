@@ -136,11 +136,11 @@ class ResourceCheck(values.Opaque):
 class Decision(values.Opaque):
     """The CEL value that `check()` returns."""
 
-    __slots__ = ("answer",)
+    __slots__ = ("check_result",)
     cel_type = DECISION
 
     def __init__(self, answer: CheckResult) -> None:
-        self.answer = answer
+        self.check_result = answer
 
 
 def _new_path_check(authorizer: Authorizer, path: str) -> PathCheck:
@@ -206,7 +206,13 @@ def register(registry: functions.Registry) -> None:
         add_member(name, id_, (RESOURCE_CHECK, STRING), RESOURCE_CHECK, _resource_check_setter(field))
     add_member("check", "pathcheck_check", (PATH_CHECK, STRING), DECISION, _check_path)
     add_member("check", "resourcecheck_check", (RESOURCE_CHECK, STRING), DECISION, _check_resource)
-    add_member("errored", "decision_errored", (DECISION,), BOOL, lambda decision: bool(decision.answer.error))
-    add_member("error", "decision_error", (DECISION,), STRING, lambda decision: decision.answer.error)
-    add_member("allowed", "decision_allowed", (DECISION,), BOOL, lambda decision: decision.answer.allowed)
-    add_member("reason", "decision_reason", (DECISION,), STRING, lambda decision: decision.answer.reason)
+    add_member(
+        "errored", "decision_errored", (DECISION,), BOOL, lambda decision: bool(decision.check_result.error)
+    )
+    add_member("error", "decision_error", (DECISION,), STRING, lambda decision: decision.check_result.error)
+    add_member(
+        "allowed", "decision_allowed", (DECISION,), BOOL, lambda decision: decision.check_result.allowed
+    )
+    add_member(
+        "reason", "decision_reason", (DECISION,), STRING, lambda decision: decision.check_result.reason
+    )

@@ -21,13 +21,13 @@ _DIGITS: Final = re.compile(r"[0-9]+", re.ASCII)
 class Semver(values.Opaque):
     """A semantic version. ``pre`` has the pre-release identifiers. Comparisons ignore build metadata."""
 
-    __slots__ = ("build_metadata", "numbers", "prerelease")
+    __slots__ = ("build_metadata", "major_minor_patch", "prerelease")
     cel_type = _SEMVER
 
     def __init__(
         self, numbers: tuple[int, int, int], pre: tuple[int | str, ...], build: tuple[str, ...]
     ) -> None:
-        self.numbers = numbers
+        self.major_minor_patch = numbers
         self.prerelease = pre
         self.build_metadata = build
 
@@ -35,11 +35,11 @@ class Semver(values.Opaque):
         return isinstance(other, Semver) and self.compare(other) == 0
 
     def __hash__(self) -> int:
-        return hash((self.numbers, self.prerelease))
+        return hash((self.major_minor_patch, self.prerelease))
 
     def compare(self, other: Semver) -> int:
-        if self.numbers != other.numbers:
-            return -1 if self.numbers < other.numbers else 1
+        if self.major_minor_patch != other.major_minor_patch:
+            return -1 if self.major_minor_patch < other.major_minor_patch else 1
         if bool(self.prerelease) != bool(other.prerelease):
             return -1 if self.prerelease else 1
         for left, right in zip(self.prerelease, other.prerelease, strict=False):
@@ -143,6 +143,6 @@ def register(registry: functions.Registry) -> None:
     )
     add_member("isLessThan", "semver_is_less_than", (_SEMVER, _SEMVER), BOOL, lambda a, b: a.compare(b) < 0)
     add_member("compareTo", "semver_compare_to", (_SEMVER, _SEMVER), INT, lambda a, b: a.compare(b))
-    add_member("major", "semver_major", (_SEMVER,), INT, lambda version: version.numbers[0])
-    add_member("minor", "semver_minor", (_SEMVER,), INT, lambda version: version.numbers[1])
-    add_member("patch", "semver_patch", (_SEMVER,), INT, lambda version: version.numbers[2])
+    add_member("major", "semver_major", (_SEMVER,), INT, lambda version: version.major_minor_patch[0])
+    add_member("minor", "semver_minor", (_SEMVER,), INT, lambda version: version.major_minor_patch[1])
+    add_member("patch", "semver_patch", (_SEMVER,), INT, lambda version: version.major_minor_patch[2])

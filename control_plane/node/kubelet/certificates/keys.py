@@ -27,7 +27,7 @@ class KeyGenerationError(Exception):
     """The helper process failed."""
 
 
-async def signing_request(
+async def generate_key_and_csr(
     common_name: str, organization: str, names: tuple[str, ...] = (), addresses: tuple[str, ...] = ()
 ) -> KeyPair:
     return await _run_subprocess(
@@ -43,7 +43,7 @@ async def generate_self_signed(
     )
 
 
-async def stub_request(key_type: str) -> KeyPair:
+async def generate_key_and_stub_csr(key_type: str) -> KeyPair:
     """Generates a pod's key, such as ECDSAP256, and an empty CSR as proof of possession."""
     return await _run_subprocess({"kind": "stub", "type": key_type})
 

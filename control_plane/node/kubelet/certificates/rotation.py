@@ -21,7 +21,7 @@ from control_plane.node.kubelet import metrics
 from control_plane.node.kubelet.certificates import keys, requests, store
 from control_plane.node.kubelet.certificates.tls_bootstrap import (
     client_cert_store,
-    renew_client,
+    renew_client_certificate,
     retry_until_success,
     serving_cert_store,
 )
@@ -110,12 +110,12 @@ class Rotation:
                 if certificates.is_usable(self._clock.now()) or not os.path.exists(
                     self._bootstrap_kubeconfig
                 ):
-                    await renew_client(self._client, certificates, self._node_name)
+                    await renew_client_certificate(self._client, certificates, self._node_name)
                     return
                 # The certificate has expired, as after a long suspension, and cannot request its successor.
                 config = client_config.load_kubeconfig(self._bootstrap_kubeconfig)
                 async with rest.Client(config, "kubelet") as client:
-                    await renew_client(client, certificates, self._node_name)
+                    await renew_client_certificate(client, certificates, self._node_name)
 
             await retry_until_success(
                 attempt, self._clock, "client certificate rotation", metrics.CLIENT_RENEW_ERRORS
@@ -135,10 +135,12 @@ class Rotation:
 
             async def attempt(target: tuple[tuple[str, ...], tuple[str, ...]] = requested_identity) -> None:
                 names, addresses = target
-                pair = await keys.signing_request(
+                pair = await keys.generate_key_and_csr(
                     f"system:node:{self._node_name}", "system:nodes", names, addresses
                 )
-                certificate = await requests.obtain(self._client, requests.SERVING_SIGNER, pair.document)
+                certificate = await requests.request_certificate(
+                    self._client, requests.SERVING_SIGNER, pair.document
+                )
                 certificates.save(certificate, pair.key)
 
             await retry_until_success(

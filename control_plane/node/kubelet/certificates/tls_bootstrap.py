@@ -99,18 +99,20 @@ async def retry_until_success(
             return
 
 
-async def renew_client(client: rest.Client, certificates: store.CertificateStore, node_name: str) -> None:
+async def renew_client_certificate(
+    client: rest.Client, certificates: store.CertificateStore, node_name: str
+) -> None:
     await _obtain_client_certificate(client, certificates, await _new_client_csr(node_name))
 
 
 async def _new_client_csr(node_name: str) -> keys.KeyPair:
-    return await keys.signing_request(f"system:node:{node_name}", "system:nodes")
+    return await keys.generate_key_and_csr(f"system:node:{node_name}", "system:nodes")
 
 
 async def _obtain_client_certificate(
     client: rest.Client, certificates: store.CertificateStore, pair: keys.KeyPair
 ) -> None:
-    certificate = await requests.obtain(client, requests.CLIENT_SIGNER, pair.document)
+    certificate = await requests.request_certificate(client, requests.CLIENT_SIGNER, pair.document)
     certificates.save(certificate, pair.key)
     log.info("client certificate saved in %s", certificates.current_path)
 

@@ -84,7 +84,7 @@ _PRESSURE_TEXT: Final = {
 }
 
 
-def capacity(inputs: NodeStatusInput) -> dict[str, str]:
+def compute_capacity(inputs: NodeStatusInput) -> dict[str, str]:
     storage = inputs.ephemeral_storage
     return {
         "cpu": str(inputs.machine.cpus),
@@ -108,7 +108,7 @@ def extended_resources(node: v1.Node | None) -> dict[str, str]:
 
 def excess_reservation_message(inputs: NodeStatusInput) -> str:
     """Describes the reservations that exceed the capacity."""
-    node_capacity = capacity(inputs)
+    node_capacity = compute_capacity(inputs)
     return " ".join(
         f'Resource "{name}" has a reservation of {amount} but capacity of {node_capacity[name]}. '
         "Expected capacity >= reservation."
@@ -121,7 +121,7 @@ def allocatable(inputs: NodeStatusInput) -> dict[str, str]:
     """Capacity less what is reserved for the system, the kubelet and hard eviction; never below 0."""
     result = {}
     huge_page_bytes = sum(inputs.machine.huge_pages.values())
-    for name, amount in capacity(inputs).items():
+    for name, amount in compute_capacity(inputs).items():
         reserved_amount = inputs.reserved.get(name)
         if name == "memory" and huge_page_bytes:
             # Huge pages are unavailable as regular memory, even when unused.
@@ -148,7 +148,7 @@ def build_node_status(inputs: NodeStatusInput) -> v1.NodeStatus:
     machine = inputs.machine
     result: v1.NodeStatus = {
         "addresses": addresses,
-        "capacity": capacity(inputs),
+        "capacity": compute_capacity(inputs),
         "allocatable": allocatable(inputs),
         "conditions": conditions(inputs),
         "daemonEndpoints": {"kubeletEndpoint": {"Port": inputs.port}},

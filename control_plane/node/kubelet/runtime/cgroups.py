@@ -124,7 +124,7 @@ class CgroupManager:
         self, driver: str, slices: Slices | None = None, root: str = _ROOT, parent: str = ""
     ) -> None:
         """Places all cgroups below ``parent`` (cgroupRoot), or at the top if it is empty."""
-        self._parent = cgroup_name_from_path(parent)
+        self._parent_cgroup = cgroup_name_from_path(parent)
         self._cgroupfs_root = root
         self._is_v2 = is_cgroup_v2(root)
         self._uses_systemd = driver == "systemd"
@@ -137,7 +137,7 @@ class CgroupManager:
 
     def cgroup_parent(self, name: CgroupName) -> str:
         """Returns the ``cgroup_parent`` value for the runtime."""
-        full_name = (*self._parent, *name)
+        full_name = (*self._parent_cgroup, *name)
         return (
             cgroup_names.systemd_path(full_name)
             if self._uses_systemd
@@ -167,7 +167,7 @@ class CgroupManager:
         return all(os.path.isdir(os.path.join(root, relative_path)) for root in roots)
 
     def _slice_name(self, name: CgroupName) -> str:
-        return cgroup_names.systemd_slice((*self._parent, *name))
+        return cgroup_names.systemd_slice((*self._parent_cgroup, *name))
 
     def cgroup_directories(self, name: CgroupName) -> list[str]:
         """Returns the cgroup's directories: one per controller in v1, and one in v2."""

@@ -157,7 +157,7 @@ class ContainerRunner:
             pod, spec, next((item for item in instances if item.state is state.State.EXITED), None), path
         )
 
-        def record(event_type: str, reason: str, message: str) -> None:
+        def record_event(event_type: str, reason: str, message: str) -> None:
             self._record_event(pod, event_type, reason, message, path)
 
         pull_secrets = context.pull_secrets
@@ -170,11 +170,11 @@ class ContainerRunner:
                 pull_secrets,
                 sandbox,
                 context.runtime_handler,
-                record,
+                record_event,
             )
-            image = await self._image_manager.ensure(pod, spec, pull_secrets, sandbox, record)
+            image = await self._image_manager.ensure(pod, spec, pull_secrets, sandbox, record_event)
         except image_pulls.ImageError as error:
-            record("Warning", "Failed", f"Error: {error.reason}")
+            record_event("Warning", "Failed", f"Error: {error.reason}")
             raise ContainerStartError(
                 error.reason, str(error), error.retry_after or _RETRY_SECONDS
             ) from error
@@ -199,18 +199,18 @@ class ContainerRunner:
             plugin.PluginFailed,
             OSError,
         ) as error:
-            record("Warning", "Failed", f"Error: {error}")
+            record_event("Warning", "Failed", f"Error: {error}")
             raise ContainerStartError("CreateContainerConfigError", str(error), _RETRY_SECONDS) from error
         try:
             container_id = await tasks.run_with_cancel_grace(
-                self._create_and_start(uid, sandbox_id, config, sandbox, record), STARTING_SECONDS
+                self._create_and_start(uid, sandbox_id, config, sandbox, record_event), STARTING_SECONDS
             )
         except ContainerStartError as error:
             # Reporting the failure updates the pod, which would otherwise cause the next attempt at once.
             self._postponed_starts[uid, name] = error, self._clock.monotonic() + error.retry_after
             raise
         self._link_log(pod, name, container_id, attempt)
-        await self._run_post_start_hook(pod, spec, container_id, sandbox_id, context, record)
+        await self._run_post_start_hook(pod, spec, container_id, sandbox_id, context, record_event)
 
     async def _create_and_start(
         self,
@@ -278,19 +278,21 @@ class ContainerRunner:
     ) -> cri.ContainerConfig:
         services, objects = await context.reread() if context.reread else (context.services, context.lookup)
 
-        def lookup(kind: str, name: str) -> meta.Object | None:
+        def lookup_object(kind: str, name: str) -> meta.Object | None:
             if (kind, name) not in objects:
                 text = f"failed to sync {kind.lower()} cache: timed out waiting for the condition"
                 raise environment.ContainerEnvError(text)
             return objects[kind, name]
 
-        def file_value(volume: str, path: str, key: str) -> str:
+        def resolve_file_key_ref(volume: str, path: str, key: str) -> str:
             if volume not in context.volumes:
                 text = f'cannot find the volume "{volume}" referenced by FileKeyRef'
                 raise environment.ContainerEnvError(text)
             return env_file.read(context.volumes[volume].path, path, key)
 
-        env = environment.build_environment(pod, spec, context.facts, services, lookup, file_value)
+        env = environment.build_environment(
+            pod, spec, context.facts, services, lookup_object, resolve_file_key_ref
+        )
         if env.skipped:
             keys = ", ".join(sorted(env.skipped))
             self._record_event(
@@ -388,7 +390,7 @@ class ContainerRunner:
         )
         return mounts
 
-    def place(self, pod: v1.Pod, name: str, resources: cri.LinuxContainerResources) -> None:
+    def apply_placement(self, pod: v1.Pod, name: str, resources: cri.LinuxContainerResources) -> None:
         """Adds a container's exclusive CPUs and memory to its resources."""
         self._placement.apply_pinning(pod, name, resources)
 

@@ -218,7 +218,7 @@ class RuntimeManager:
         Raises: ResizeRejected, RuntimeCallError.
         """
         resources = cri_translation.linux_resources(pod, container, self._node_settings)
-        self._container_runner.place(pod, container["name"], resources)
+        self._container_runner.apply_placement(pod, container["name"], resources)
         if limit := resources.memory_limit_in_bytes:
             # The kernel would kill the container, or refuse (cgroup v1).
             for stats in await self._runtime.list_container_stats():

@@ -199,7 +199,7 @@ class ActionRunner:
         headers = [*defaults.items(), *(header for header in custom_headers if header != ("accept", ""))]
         deadline = None if timeout is None else asyncio.get_running_loop().time() + timeout
         try:
-            return await self._get(url, headers, deadline)
+            return await self._get_following_redirects(url, headers, deadline)
         except TimeoutError as error:
             raise ActionFailed(
                 f'Get "{url}": context deadline exceeded (Client.Timeout exceeded while awaiting headers)'
@@ -207,7 +207,7 @@ class ActionRunner:
         except (OSError, ValueError) as error:
             raise ActionFailed(f'Get "{url}": {_network_error_message(error, address, port)}') from error
 
-    async def _get(
+    async def _get_following_redirects(
         self, url: str, headers: list[tuple[str, str]], deadline: float | None
     ) -> tuple[int, bytes]:
         """Fetches a URL. Only same-host redirects are followed, because another host is not being probed.

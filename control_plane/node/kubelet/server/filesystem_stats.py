@@ -84,7 +84,7 @@ def node_samples(mounted: Sequence[Mount], diskstats: str) -> Iterator[Sample]:
         ):
             continue
         try:
-            disk = machine.disk(mount.path)
+            disk = machine.filesystem_stats(mount.path)
         except OSError:  # It has been unmounted since.
             continue
         reported_devices.add(mount.device)

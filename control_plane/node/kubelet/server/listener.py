@@ -365,7 +365,7 @@ class Listener:
             cri_translation.pod_log_directory(pod, self._deps.log_root), name, f"{status.restart_count}.log"
         )
 
-        def running() -> bool:
+        def is_container_running() -> bool:
             return any(
                 instance.id == status.id and instance.state is state.State.RUNNING
                 for instance in self._deps.cache.get(uid).containers
@@ -374,7 +374,7 @@ class Listener:
         # The headers must not wait for the first line, which a followed log may never get.
         if not await asyncio.to_thread(os.path.exists, path):
             raise internal_error(f"failed to open log file {path!r}: no such file or directory")
-        return http.Response(logs.read(path, options, running), content_type="text/plain")
+        return http.Response(logs.read(path, options, is_container_running), content_type="text/plain")
 
     def _select_log_container(self, pod: v1.Pod, name: str, want_previous: bool) -> state.ContainerStatus:
         instances = self._deps.cache.get(meta.uid_of(pod)).all_of(name)

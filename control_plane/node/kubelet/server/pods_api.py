@@ -173,7 +173,7 @@ def _mark_not_ready(api_status: v1.PodStatus) -> v1.PodStatus:
 def _encode_pod(pod: v1.Pod) -> bytes:
     from control_plane.api import protobuf
 
-    return protobuf.message(dict(pod), _POD)
+    return protobuf.encode_bare_message(dict(pod), _POD)
 
 
 def _encode_field(field_number: int, data: bytes) -> bytes:

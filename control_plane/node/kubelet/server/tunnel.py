@@ -182,13 +182,16 @@ async def _copy_bidirectionally(
                 await asyncio.wait([tasks[0]])
                 raise
 
-    async def idle() -> None:
+    async def wait_for_idle_timeout() -> None:
         remaining_seconds = idle_seconds
         while remaining_seconds > 0:
             await asyncio.sleep(max(1.0, remaining_seconds))
             remaining_seconds = idle_seconds - (now() - last_activity)
 
-    tasks = [asyncio.ensure_future(copy_loop) for copy_loop in (copy_input(), copy_output(), idle())]
+    tasks = [
+        asyncio.ensure_future(copy_loop)
+        for copy_loop in (copy_input(), copy_output(), wait_for_idle_timeout())
+    ]
     try:
         # Neither protocol half-closes, so the first EOF closes the tunnel.
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -206,14 +209,14 @@ def parse_exec_options(query: dict[str, list[str]]) -> dict[str, Any]:
     Raises: StatusError 400.
     """
 
-    def flag(*names: str) -> bool:
+    def bool_parameter(*names: str) -> bool:
         return any(value in ("1", "true") for name in names for value in query.get(name, ()))
 
     options = {
-        "stdin": flag("input", "stdin"),
-        "stdout": flag("output", "stdout"),
-        "stderr": flag("error", "stderr"),
-        "tty": flag("tty"),
+        "stdin": bool_parameter("input", "stdin"),
+        "stdout": bool_parameter("output", "stdout"),
+        "stderr": bool_parameter("error", "stderr"),
+        "tty": bool_parameter("tty"),
     }
     if options["tty"]:
         options["stderr"] = False

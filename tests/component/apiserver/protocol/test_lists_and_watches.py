@@ -424,7 +424,7 @@ def test_delete_options_accept_any_api_group(admin: Client, maps: str, group: st
     options = {"kind": "DeleteOptions", "apiVersion": group, "preconditions": {"uid": "another"}}
     rejected = admin.request("DELETE", f"{maps}/map-1", options)
     assert rejected.status == 409, rejected.body
-    raw = protobuf.message(options, GroupVersionKind("", "v1", "DeleteOptions"))
+    raw = protobuf.encode_bare_message(options, GroupVersionKind("", "v1", "DeleteOptions"))
     body = protobuf.wrap_in_envelope(group, "DeleteOptions", raw)
     rejected = admin.request("DELETE", f"{maps}/map-1", body, {"Content-Type": PROTOBUF})
     assert rejected.status == 409, rejected.body

@@ -66,13 +66,13 @@ def test_health_check_uses_kube_proxy_or_health_check_node_port() -> None:
     assert load_balancer_spec.read(service()).health_check()["httpHealthCheck"]["port"] == 10256
     local = load_balancer_spec.read(service(externalTrafficPolicy="Local", healthCheckNodePort=31000))
     assert local.health_check()["httpHealthCheck"] == {"port": 31000, "requestPath": "/healthz"}
-    (_, checkers) = local.firewalls("n", "192.0.2.1", ["t"])
+    (_, checkers) = local.firewall_rules("n", "192.0.2.1", ["t"])
     assert checkers["allowed"] == [{"IPProtocol": "tcp", "ports": ["31000"]}]
 
 
 def test_source_ranges_including_any_address_collapse_to_it() -> None:
     balancer_spec = load_balancer_spec.read(service(loadBalancerSourceRanges=["192.0.2.0/24", "0.0.0.0/0"]))
-    assert balancer_spec.firewalls("n", "192.0.2.1", ["t"])[0]["sourceRanges"] == ["0.0.0.0/0"]
+    assert balancer_spec.firewall_rules("n", "192.0.2.1", ["t"])[0]["sourceRanges"] == ["0.0.0.0/0"]
 
 
 def test_node_tags_come_from_config_or_longest_instance_name_prefix() -> None:

@@ -26,7 +26,7 @@ port, existing, file = int(sys.argv[1]), socket.socket(), open(sys.argv[2], "wb"
 if os.getuid() == 0:
     os.setuid(65534)
 isolation.forbid_core_dumps()
-isolation.isolate()
+isolation.deny_network_and_file_writes()
 for attempt in (
     lambda: existing.connect(("127.0.0.1", port)),
     lambda: socket.getaddrinfo(b"127.0.0.1", port),
@@ -72,7 +72,7 @@ def test_rehearsal_object_limit_is_enforced_and_excludes_events(monkeypatch):
     monkeypatch.setattr(protocol, "MAX_OBJECTS", 1)
     entries = [(f"/registry/{key}", b"{}") for key in ("events/a/b", "pods/a/b", "pods/a/c")]
     under_limit, over_limit = datastore.MemoryBackend(), datastore.MemoryBackend()
-    assert datastore.load(entries[:2], REQUEST, under_limit, Findings()).keys == ["/registry/pods/a/b"]
+    assert datastore.load(entries[:2], REQUEST, under_limit, Findings()).loaded_keys == ["/registry/pods/a/b"]
     with pytest.raises(RehearsalError, match="limit of 1 objects"):
         datastore.load(entries, REQUEST, over_limit, Findings())
     under_limit.table.close()

@@ -81,7 +81,7 @@ def test_a_read_write_once_pod_conflict_has_upstreams_message():
 def test_a_missing_pvc_is_reported_before_an_unbound_one():
     claims = {"unbound": {"metadata": {"name": "unbound"}, "spec": {}}}
     volumes = Volumes(claim=lambda name, _: claims.get(name))
-    problem = volumes.problem(pod("p", volumes=pvc_volumes("unbound", "missing")))
+    problem = volumes.pvc_unschedulable_reason(pod("p", volumes=pvc_volumes("unbound", "missing")))
     assert problem == 'persistentvolumeclaim "missing" not found'
 
 

@@ -75,7 +75,7 @@ def test_pvcs_bind_to_smallest_sufficient_pv() -> None:
     free = [volume("large", "9Gi", "a"), volume("small", "2Gi", "a"), volume("far", "9Gi", "b")]
     view = cluster([claim("much", "5Gi"), claim("little", "1Gi")], free)
     info = pod("much", "little")
-    assert view.volumes.problem(info) == ""
+    assert view.volumes.pvc_unschedulable_reason(info) == ""
     plan = plan_for_node(
         view.table.row_by_node_name["a"], view.volumes.unbound_claim_options(info, view.table)
     )

@@ -78,7 +78,7 @@ def bundle(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
         inventory = directory / "inventory.yml"
         inventory.write_text(yaml.safe_dump({"all": content}))
         state = states.ClusterState.for_inventory(inventory, "shop")
-        state.prepare()
+        state.create_directory()
         pki.run(load.load(inventory), state, datetime.datetime.now(datetime.UTC))
         assert main.run(["support-bundle", str(directory / "bundle.tar.gz"), "-i", str(inventory)]) == 0
     finally:

@@ -20,7 +20,7 @@ from tests.unit.kubeforge.pulumi import graph
 REGION = "westeurope"
 ZONES = ("1", "2", "3")
 KEY = "ssh-ed25519 AAAA"
-GROUP_NAME = tables.group_name("prod", KEY)
+GROUP_NAME = tables.resource_group_name("prod", KEY)
 GROUP = f"/subscriptions/1234/resourceGroups/{GROUP_NAME}"
 OWNED = {"kubernetes.io_cluster.prod": "owned"}
 ONE = cloud.ControlPlaneMachines(count=1)
@@ -307,7 +307,7 @@ def test_azure_security_rule_priorities_are_unique() -> None:
             )
         )
     }
-    assert len({tables.priority(rule) for rule in rules}) == len({rule.name for rule in rules})
+    assert len({tables.rule_priority(rule) for rule in rules}) == len({rule.name for rule in rules})
 
 
 def test_azure_load_balancer_targets_control_plane_with_readyz_probe(usual: graph.Graph) -> None:

@@ -51,7 +51,7 @@ def test_every_exceeded_azure_quota_is_reported(
     settings: dict[str, Any], limits: dict[str, int], expected: list[str]
 ) -> None:
     machines = cloud_layout.plan_machines("azure", cloud.CloudSettings(**settings))
-    violations = quotas.exceeded(machines, SIZES, limits)
+    violations = quotas.describe_exceeded_quotas(machines, SIZES, limits)
     assert len(violations) == len(expected)
     assert all(part in line for part, line in zip(expected, violations, strict=True))
 

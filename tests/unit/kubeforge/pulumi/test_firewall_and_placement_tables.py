@@ -83,7 +83,7 @@ def test_external_workers_reach_control_plane_dns_api_and_overlay_ports() -> Non
 
 def test_firewall_roles_and_rule_names_are_unique() -> None:
     settings = cloud.CloudSettings(region=REGION, api_load_balancer="haproxy")
-    assert firewall.roles(settings) == ("control_plane", "workers", "load_balancer", "bastion")
+    assert firewall.machine_roles(settings) == ("control_plane", "workers", "load_balancer", "bastion")
     names = [rule.name for rule in firewall.rules(settings)]
     assert len(names) == len(set(names))
 

@@ -27,5 +27,5 @@ def test_only_nodes_reach_the_metrics_ports(tmp_path: Path) -> None:
             rule.source for rule in rules if rule.to == "control_plane" and rule.first <= port <= rule.last
         }
         assert sources == {"control_plane", "workers", "nodes_from"}
-    assert len({rule.name for rule in rules}) == len(set(map(tables.priority, rules))) == len(rules)
-    assert max(map(tables.priority, rules)) < tables.PROBES_PRIORITY
+    assert len({rule.name for rule in rules}) == len(set(map(tables.rule_priority, rules))) == len(rules)
+    assert max(map(tables.rule_priority, rules)) < tables.PROBES_PRIORITY

@@ -46,7 +46,9 @@ async def test_reload_waits_for_an_unavailable_issuer_and_removal_drops_its_metr
     documents, provider.documents = provider.documents, {}
     monkeypatch.setattr(provider_requests, "Fetcher", lambda context: provider)
     monkeypatch.setattr(jwt_authenticators, "HEALTHY_WITHIN", 0.05)
-    monkeypatch.setattr(config_reload, "follow", partial(config_reload.follow, interval=0.01))
+    monkeypatch.setattr(
+        config_reload, "watch_file_changes", partial(config_reload.watch_file_changes, interval=0.01)
+    )
     path = tmp_path / "authentication.json"
     path.write_text(json.dumps(_HEAD))
     authenticators, _ = jwt_authenticators.load(str(path), ())

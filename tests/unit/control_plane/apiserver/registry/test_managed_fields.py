@@ -87,7 +87,7 @@ async def apply_config(
     """The object with its managed fields."""
     obj, entries = await fields.apply(live, config, name, force)
     metadata = dict(obj["metadata"])
-    managed_entries.put(metadata, entries)
+    managed_entries.set_managed_fields(metadata, entries)
     return {**obj, "metadata": metadata}
 
 

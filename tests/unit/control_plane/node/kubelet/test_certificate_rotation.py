@@ -53,8 +53,8 @@ async def test_node_address_change_renews_serving_certificate(
         return "certificate"
 
     year = der_parser.Validity(clock.now(), clock.now() + timedelta(days=365))
-    monkeypatch.setattr(keys, "signing_request", signing_request)
-    monkeypatch.setattr(requests, "obtain", obtain)
+    monkeypatch.setattr(keys, "generate_key_and_csr", signing_request)
+    monkeypatch.setattr(requests, "request_certificate", obtain)
     monkeypatch.setattr(store.CertificateStore, "validity", lambda _: year if requested else None)
     manager = rotation_for(
         tmp_path, clock, identity=lambda: rotation.node_serving_identity(node(**addresses))
@@ -82,7 +82,7 @@ async def test_expired_client_certificate_is_replaced_with_the_bootstrap_token(
     async def renew(client: rest.Client, *_: object) -> None:
         raise LookupError(client.config.token)
 
-    monkeypatch.setattr(rotation, "renew_client", renew)
+    monkeypatch.setattr(rotation, "renew_client_certificate", renew)
     manager = rotation_for(tmp_path, FakeClock(), bootstrap_kubeconfig=str(tmp_path / "bootstrap.conf"))
     with pytest.raises(LookupError, match="bootstrap"):
         await manager._rotate_client_certificate()
@@ -105,4 +105,4 @@ async def test_pending_csr_survives_api_server_outage(monkeypatch: pytest.Monkey
             return {"metadata": {}, "status": {"certificate": base64.b64encode(b"signed").decode()}}
 
     monkeypatch.setattr(requests, "_RETRY_SECONDS", 0)
-    assert await requests.obtain(Restarting(), requests.SERVING_SIGNER, "request") == "signed"
+    assert await requests.request_certificate(Restarting(), requests.SERVING_SIGNER, "request") == "signed"

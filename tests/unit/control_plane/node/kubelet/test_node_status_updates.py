@@ -180,6 +180,6 @@ def test_detected_node_ip_is_local_and_of_the_preferred_family(
 ) -> None:
     resolved = ["fe80::1", "fd00::5", "127.0.1.1", "203.0.113.5", "10.0.0.5"]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [(0, 0, 0, "", (ip, 0)) for ip in resolved])
-    monkeypatch.setattr(machine, "_is_local", lambda address: address != "203.0.113.5")
+    monkeypatch.setattr(machine, "_is_local_address", lambda address: address != "203.0.113.5")
     kubelet_options = options.Options(config=config.KubeletConfiguration(), node_name="n", node_ips=flag)
     assert node_ip.node_addresses(kubelet_options) == (chosen,)

@@ -187,7 +187,7 @@ async def test_probes_and_hooks_of_a_host_network_pod_go_to_the_node_ip(node, mo
         urls.add(url)
         return 200, b""
 
-    monkeypatch.setattr(probe_and_hook_actions.ActionRunner, "_get", get)
+    monkeypatch.setattr(probe_and_hook_actions.ActionRunner, "_get_following_redirects", get)
     probe, start, stop = ({"httpGet": {"port": 80, "path": path}} for path in ("/probe", "/start", "/stop"))
     target = container(readinessProbe=probe, lifecycle={"postStart": start, "preStop": stop})
     pod = node.pod(hostNetwork=True, containers=[target])
@@ -342,7 +342,7 @@ async def test_slow_image_pull_publishes_sandbox_condition_and_rereads_env(node,
         settings["data"] = {"color": "new"}
 
     monkeypatch.setattr(worker, "_SLOW_START_SECONDS", 0)
-    monkeypatch.setattr(references.References, "all", read)
+    monkeypatch.setattr(references.References, "fetch_referenced_objects", read)
     node.before["PullImage"] = slow_pull
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)

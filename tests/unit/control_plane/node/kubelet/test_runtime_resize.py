@@ -53,7 +53,9 @@ def manager_for(runtime: Runtime) -> manager.RuntimeManager:
 
     sandboxes = [SimpleNamespace(id="new", ready=True), SimpleNamespace(id="old", ready=False)]
     cache = SimpleNamespace(get=lambda _: SimpleNamespace(sandboxes=sandboxes))
-    return manager.RuntimeManager(runtime, cache, SimpleNamespace(place=exclusive_cpus), NODE, print)
+    return manager.RuntimeManager(
+        runtime, cache, SimpleNamespace(apply_placement=exclusive_cpus), NODE, print
+    )
 
 
 async def test_container_memory_limit_is_not_lowered_to_its_usage() -> None:

@@ -21,7 +21,7 @@ def disk(tmp_path):
 @pytest.mark.parametrize("mounted", ["/volumes/pvc-1", "/volumes/pvc-1/sub/path"])
 async def test_mounted_volume_is_neither_deleted_nor_swept(disk, mounted, monkeypatch):
     # Real mounts need root.
-    monkeypatch.setattr(mounts, "roots", lambda: [(mounted, "/pods/a/data")])
+    monkeypatch.setattr(mounts, "iter_mount_roots", lambda: [(mounted, "/pods/a/data")])
     disk.make("pvc-1", 1024)
     with pytest.raises(directories.VolumeInUse, match="still mounted at /pods/a/data"):
         await disk.remove("pvc-1")
@@ -89,7 +89,7 @@ async def test_provisioner_deletes_no_volume_because_of_a_stale_cache(disk, cach
 
 
 async def test_provisioner_keeps_the_pv_and_its_finalizer_while_the_volume_is_mounted(disk, monkeypatch):
-    monkeypatch.setattr(mounts, "roots", lambda: [("/volumes/pvc-1", "/pods/a/data")])
+    monkeypatch.setattr(mounts, "iter_mount_roots", lambda: [("/volumes/pvc-1", "/pods/a/data")])
     disk.create_volume("pvc-1", 1024)
     controller, client = provisioner_with(disk, persistent_volume("Released"), persistent_volume("Released"))
     assert await controller.reconcile("pvc-1") > 0

@@ -39,10 +39,14 @@ def test_large_files_are_uploaded_and_downloaded_over_ssh(server: SshServer, tmp
     expected = hashlib.sha256(_CHUNK * chunks).hexdigest()
 
     def upload(client: nodes.paramiko.SSHClient, node: model.Machine) -> str:
-        return nodes.write(client, node, "sha256sum; echo $WORD", (_CHUNK for _ in range(chunks)))
+        return nodes.run_script_with_input(
+            client, node, "sha256sum; echo $WORD", (_CHUNK for _ in range(chunks))
+        )
 
     def download(client: nodes.paramiko.SSHClient, node: model.Machine) -> int:
-        return sum(len(part) for part in nodes.read(client, node, f"head -c {SIZE} /dev/zero"))
+        return sum(
+            len(part) for part in nodes.stream_script_output(client, node, f"head -c {SIZE} /dev/zero")
+        )
 
     target = machine(server)
     assert nodes.run_on_machines([target], state, upload)["w1"].split() == [expected, "-", "here"]
@@ -56,7 +60,9 @@ def test_failed_ssh_transfer_reports_reason(server: SshServer, tmp_path: Path) -
         nodes.run_on_machines(
             [machine(server)],
             state,
-            lambda client, node: nodes.write(client, node, "echo 'no space left' >&2; exit 1", endless),
+            lambda client, node: nodes.run_script_with_input(
+                client, node, "echo 'no space left' >&2; exit 1", endless
+            ),
         )
     with pytest.raises(errors.MachineError, match=r"SSH authentication as .* failed"):
         nodes.run_on_machines(

@@ -64,13 +64,16 @@ def test_aws_zones_are_those_offering_every_instance_type() -> None:
             *(offering for offering in all_offerings if offering != ("t3.micro", f"{REGION}c"))
         ),
     )
-    zone_names = run_in_pulumi_program(account, lambda: list(aws_account.zones(SETTINGS, machines)))
+    zone_names = run_in_pulumi_program(account, lambda: list(aws_account.select_zones(SETTINGS, machines)))
     assert zone_names == [f"{REGION}{letter}" for letter in "bdf"]
 
 
 def test_explicit_aws_zones_are_not_looked_up() -> None:
     settings = cloud.CloudSettings(region=REGION, zones=("x", "y"))
-    assert run_in_pulumi_program(Account(), lambda: list(aws_account.zones(settings, ()))) == ["x", "y"]
+    assert run_in_pulumi_program(Account(), lambda: list(aws_account.select_zones(settings, ()))) == [
+        "x",
+        "y",
+    ]
 
 
 def test_exceeded_aws_vcpu_quota_is_rejected_before_creation() -> None:
@@ -97,10 +100,20 @@ def test_quota_check_is_skipped_without_permission_to_read_quotas() -> None:
 def test_pending_aws_resource_is_found_only_by_stack_tag() -> None:
     stack_tags = {aws_account.MARK: "1", "Name": "prod-vpc"}
     account = Account(getVpcs=lambda arguments: {"ids": ["vpc-1"] if arguments["tags"] == stack_tags else []})
-    assert run_in_pulumi_program(account, lambda: aws_account.find(VPC, {"tags": stack_tags})) == "vpc-1"
-    assert run_in_pulumi_program(account, lambda: aws_account.find(VPC, {"tags": {"Name": "prod-vpc"}})) == ""
     assert (
-        run_in_pulumi_program(account, lambda: aws_account.find(VPC, {"tags": {**stack_tags, "Name": "x"}}))
+        run_in_pulumi_program(account, lambda: aws_account.find_resource_id(VPC, {"tags": stack_tags}))
+        == "vpc-1"
+    )
+    assert (
+        run_in_pulumi_program(
+            account, lambda: aws_account.find_resource_id(VPC, {"tags": {"Name": "prod-vpc"}})
+        )
+        == ""
+    )
+    assert (
+        run_in_pulumi_program(
+            account, lambda: aws_account.find_resource_id(VPC, {"tags": {**stack_tags, "Name": "x"}})
+        )
         == ""
     )
 
@@ -108,10 +121,12 @@ def test_pending_aws_resource_is_found_only_by_stack_tag() -> None:
 def test_aws_resource_lookup_ignores_not_found_but_raises_other_errors() -> None:
     role = {"name": "prod-control-plane-1"}
     missing = Account(getRole=FakeRpcError("reading IAM Role (x): NoSuchEntity: The role cannot be found"))
-    assert run_in_pulumi_program(missing, lambda: aws_account.find("aws:iam/role:Role", role)) == ""
+    assert (
+        run_in_pulumi_program(missing, lambda: aws_account.find_resource_id("aws:iam/role:Role", role)) == ""
+    )
     denied = Account(getRole=FakeRpcError("AccessDenied"))
     with pytest.raises(Exception, match="AccessDenied"):
-        run_in_pulumi_program(denied, lambda: aws_account.find("aws:iam/role:Role", role))
+        run_in_pulumi_program(denied, lambda: aws_account.find_resource_id("aws:iam/role:Role", role))
 
 
 @pytest.mark.parametrize(

@@ -121,7 +121,7 @@ def test_interrupt_during_pulumi_startup_reaches_pulumi(
             signal.raise_signal(number)
 
     monkeypatch.setattr(subprocess, "Popen", Interrupted)
-    with signals.stoppable(), pytest.raises(KeyboardInterrupt):
+    with signals.interrupt_on_signals(), pytest.raises(KeyboardInterrupt):
         engine.run(["up"], str(tmp_path), {})
     assert exited.exists()
 

@@ -36,14 +36,14 @@ def store_with_node(address: str) -> FakeStore:
 )
 async def test_node_proxy_rejects_address_of_control_plane_host(address: str, name: str) -> None:
     with pytest.raises(StatusError, match="address not allowed"):
-        await locator(store_with_node(address)).node(name)
+        await locator(store_with_node(address)).locate_node(name)
 
 
 async def test_dev_cluster_node_proxy_allows_only_kubelet_port_on_loopback() -> None:
     local = locator(store_with_node("127.0.0.1"), allow_loopback=True)
-    assert (await local.node("n")).addresses == ("127.0.0.1",)
+    assert (await local.locate_node("n")).addresses == ("127.0.0.1",)
     with pytest.raises(StatusError, match="address not allowed"):
-        await local.node("n:2379")
+        await local.locate_node("n:2379")
 
 
 def store_with_service(address: str, target: dict[str, str] | None) -> FakeStore:

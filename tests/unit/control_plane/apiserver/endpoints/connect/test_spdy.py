@@ -29,7 +29,7 @@ def test_spdy_client_streams_have_headers_and_odd_ids() -> None:
 def test_spdy_data_frames_parse_under_any_chunking(frames: list[tuple[bytes, bool]], size: int) -> None:
     client, server = spdy.Session(1), spdy.Session(2)
     stream, wire = client.open_stream({"streamtype": "stdin"})
-    wire += b"".join(client.data(stream, data, fin=fin) for data, fin in frames)
+    wire += b"".join(client.data_frame(stream, data, fin=fin) for data, fin in frames)
     events: list[spdy.FrameEvent] = []
     for start in range(0, len(wire), size):
         events += server.receive(wire[start : start + size])

@@ -54,7 +54,7 @@ class ActionModule(RemoteAction):
         os.close(os.open(partial_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600))
         try:
             self._connection.fetch_file(remote_path, str(partial_path))
-            if not downloads.trim(
+            if not downloads.trim_to_checksummed_content(
                 partial_path, bytes.fromhex(saved_file["head"]), saved_file["size"], saved_file["sha256"]
             ):
                 raise AnsibleActionFail("the datastore's file was damaged during the download")

@@ -17,7 +17,7 @@ KEYS = {"template", "copy", "names", "content", "dest", "mode", "owner", "group"
 SOURCES = ("template", "copy", "content")
 
 
-def spread(entry: dict[str, Any]) -> list[dict[str, Any]]:
+def expand_file_names(entry: dict[str, Any]) -> list[dict[str, Any]]:
     """Expand an entry with `names` into one entry for each file."""
     if "names" not in entry:
         return [entry]
@@ -41,7 +41,7 @@ class ActionModule(RolloutAction):
 
     def act(self, arguments: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
         self._source_digests: dict[str, str] = {}
-        entries = [single_entry for entry in arguments["files"] for single_entry in spread(entry)]
+        entries = [single_entry for entry in arguments["files"] for single_entry in expand_file_names(entry)]
         files = [self._resolve_entry(entry, variables) for entry in entries]
         result = self.remote(arguments | {"files": files}, variables)
         old_contents = result.pop("before", {})
@@ -86,7 +86,7 @@ class ActionModule(RolloutAction):
         self._source_digests[path] = hashlib.sha256(content).hexdigest()
         return content
 
-    def recorded(self, params: dict[str, Any]) -> dict[str, Any]:
+    def build_call_record(self, params: dict[str, Any]) -> dict[str, Any]:
         """Replace the files' content, which may be secret, with its digest."""
         files = [
             file | {"content": "", "sha256": hashlib.sha256(base64.b64decode(file["content"])).hexdigest()}
@@ -142,3 +142,7 @@ class ActionModule(RolloutAction):
         if attribute_text:
             diffs.append({"prepared": attribute_text})
         return diffs
+
+
+# Names from earlier releases.
+spread = expand_file_names

@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.remote import RemoteAction
 
 
-def digests(path: str) -> list[str]:
+def archive_digests(path: str) -> list[str]:
     """Return the digests in an OCI archive's index."""
     with tarfile.open(path) as archive:
         member = archive.extractfile("index.json")
@@ -34,7 +34,7 @@ class ActionModule(RemoteAction):
     def act(self, arguments: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
         archives = {image["name"]: image["tar"] for image in arguments["images"]}
         desired_images: list[dict[str, Any]] = [
-            {"name": name, "digests": digests(path)} for name, path in archives.items()
+            {"name": name, "digests": archive_digests(path)} for name, path in archives.items()
         ]
         result = self.remote({"images": desired_images}, variables)
         missing_images = result.get("imported", [])
@@ -51,3 +51,7 @@ class ActionModule(RemoteAction):
             return self.remote({"images": desired_images}, variables)
         finally:
             self._remove_tmp_path(directory)
+
+
+# Names from earlier releases.
+digests = archive_digests

@@ -29,7 +29,7 @@ options: {}
 """
 
 
-def keep_templates(folder: Path) -> None:
+def cache_compiled_templates(folder: Path) -> None:
     """Cache compiled templates in `folder`, which only its owner may write to."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     cache = jinja2.FileSystemBytecodeCache(str(folder))
@@ -68,9 +68,13 @@ class CallbackModule(CallbackBase):  # type: ignore[misc]  # ansible has no type
         connection_loader.get("ssh", class_only=True)
         shell_loader.get("sh", class_only=True)
         base_dir = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
-        keep_templates(Path(base_dir) / "kubeforge" / "templates")
+        cache_compiled_templates(Path(base_dir) / "kubeforge" / "templates")
         # Keep the forks' garbage collector from touching, and so copying, shared memory pages.
         gc.freeze()
         gc.set_threshold(20_000, 20, 100)
         gc.enable()
-        threads.use()
+        threads.enable_threaded_workers()
+
+
+# Names from earlier releases.
+keep_templates = cache_compiled_templates

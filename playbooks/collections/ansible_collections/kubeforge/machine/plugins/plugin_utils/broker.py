@@ -26,16 +26,16 @@ class Machine:
         self.lock = threading.Lock()
         self.process: subprocess.Popen[bytes] | None = None
 
-    def ask(self, argv: list[str], request: bytes) -> bytes:
+    def send_request(self, argv: list[str], request: bytes) -> bytes:
         """Return the response line, or nothing if the process exited first."""
         with self.lock:
-            if response := self.answer(argv, request):
+            if response := self.exchange_with_process(argv, request):
                 return response
             # The pipes close before the process is reported as exited, so discard it before the next request.
-            self.end()
+            self.stop_process()
             return b""
 
-    def answer(self, argv: list[str], request: bytes) -> bytes:
+    def exchange_with_process(self, argv: list[str], request: bytes) -> bytes:
         if self.process is None:
             self.process = subprocess.Popen(
                 argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
@@ -48,26 +48,31 @@ class Machine:
             return b""
         return next((line for line in self.process.stdout if line.startswith(MARK)), b"")
 
-    def end(self) -> None:
+    def stop_process(self) -> None:
         process, self.process = self.process, None
         if process is not None:
             process.kill()
             process.wait()
 
+    # Names from earlier releases.
+    answer = exchange_with_process
+    ask = send_request
+    end = stop_process
 
-def serve(client: socket.socket, machines: defaultdict[str, Machine]) -> None:
+
+def serve_client(client: socket.socket, machines: defaultdict[str, Machine]) -> None:
     """Answer one client."""
     with client, client.makefile("rwb") as file:
         header_line, request = file.readline(), file.readline()
         if request.endswith(b"\n"):
             header = json.loads(header_line)
-            file.write(machines[header["key"]].ask(header["argv"], request))
+            file.write(machines[header["key"]].send_request(header["argv"], request))
 
 
-def accept(listener: socket.socket, machines: defaultdict[str, Machine]) -> None:
+def accept_clients(listener: socket.socket, machines: defaultdict[str, Machine]) -> None:
     while True:
         client, _ = listener.accept()
-        threading.Thread(target=serve, args=(client, machines), daemon=True).start()
+        threading.Thread(target=serve_client, args=(client, machines), daemon=True).start()
 
 
 def main() -> None:
@@ -75,12 +80,16 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     machines: defaultdict[str, Machine] = defaultdict(Machine)
     listener = socket.socket(fileno=os.dup(1))
-    threading.Thread(target=accept, args=(listener, machines), daemon=True).start()
+    threading.Thread(target=accept_clients, args=(listener, machines), daemon=True).start()
     sys.stdin.buffer.read()
     for machine in machines.values():
-        machine.end()
+        machine.stop_process()
     os._exit(0)
 
+
+# Names from earlier releases.
+accept = accept_clients
+serve = serve_client
 
 if __name__ == "__main__":
     main()

@@ -12,7 +12,7 @@ from pathlib import Path
 _CHUNK = 1 << 20
 
 
-def trim(path: Path, head: bytes, size: int, sha256: str) -> bool:
+def trim_to_checksummed_content(path: Path, head: bytes, size: int, sha256: str) -> bool:
     """Cut `path` down to the `size` bytes that start with `head`. Return whether they have the checksum."""
     digest = hashlib.sha256()
     with path.open("r+b") as file:
@@ -28,3 +28,7 @@ def trim(path: Path, head: bytes, size: int, sha256: str) -> bool:
                 file.write(chunk)
         file.truncate(size)
     return digest.hexdigest() == sha256
+
+
+# Names from earlier releases.
+trim = trim_to_checksummed_content

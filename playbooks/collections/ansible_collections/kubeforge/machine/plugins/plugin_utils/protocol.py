@@ -72,7 +72,7 @@ def _collect_sources(name: str, collected_sources: dict[str, str]) -> None:
         collected_sources[name] = source
 
 
-def sources(programs: tuple[str, ...]) -> dict[str, str]:
+def program_sources(programs: tuple[str, ...]) -> dict[str, str]:
     """Return the sources of `programs` and of all they import, in the order in which they are loaded."""
     collected_sources: dict[str, str] = {}
     for name in ("failure", *programs):
@@ -80,15 +80,15 @@ def sources(programs: tuple[str, ...]) -> dict[str, str]:
     return collected_sources
 
 
-def request(programs: tuple[str, ...], params: dict[str, Any], *, check: bool) -> bytes:
+def encode_request(programs: tuple[str, ...], params: dict[str, Any], *, check: bool) -> bytes:
     """Encode a request for START, with the programs and the arguments for the last one's `run`."""
-    modules = [(f"{PACKAGE}.{name}", source) for name, source in sources(programs).items()]
+    modules = [(f"{PACKAGE}.{name}", source) for name, source in program_sources(programs).items()]
     content = json.dumps({"programs": modules, "params": params, "check": check}, default=str)
     text = f"import sys\nMARK = {MARK!r}\nREQUEST = {content!r}\n{FRAME}"
     return base64.b64encode(zlib.compress(text.encode(), 1))
 
 
-def answer(output: str) -> dict[str, Any] | None:
+def parse_result(output: str) -> dict[str, Any] | None:
     """Extract the result from the machine's output."""
     for line in output.splitlines():
         if line.startswith(MARK):

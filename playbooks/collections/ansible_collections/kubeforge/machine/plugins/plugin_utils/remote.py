@@ -20,7 +20,12 @@ from ansible.errors import AnsibleActionFail
 from ansible.plugins.action import ActionBase
 from ansible_collections.kubeforge.machine.plugins.plugin_utils import resident, threads
 from ansible_collections.kubeforge.machine.plugins.plugin_utils.protocol import PROGRAMS as PROGRAMS
-from ansible_collections.kubeforge.machine.plugins.plugin_utils.protocol import START, answer, request
+from ansible_collections.kubeforge.machine.plugins.plugin_utils.protocol import (
+    START,
+    encode_request,
+    parse_result,
+    program_sources,
+)
 
 
 class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
@@ -33,7 +38,7 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
 
     def run(self, tmp: Any = None, task_vars: dict[str, Any] | None = None) -> dict[str, Any]:
         result: dict[str, Any] = super().run(tmp, task_vars)
-        threads.wait_in(self._connection)
+        threads.allow_other_threads_during_io(self._connection)
         result.update(self.act(self.arguments(), task_vars or {}))
         return result
 
@@ -48,11 +53,11 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
 
     def remote(self, params: dict[str, Any], variables: dict[str, Any]) -> dict[str, Any]:
         """Run the programs on the machine and return the result of the last one's `run`."""
-        data = request(self.programs, params, check=bool(self._task.check_mode))
+        data = encode_request(self.programs, params, check=bool(self._task.check_mode))
         python = variables.get("ansible_python_interpreter") or "/usr/bin/python3"
-        with resident.preferred(self._connection):
+        with resident.prefer_resident_process(self._connection):
             exec_result = self._low_level_execute_command(f'{python} -I -c "{START}"', in_data=data)
-        if (result := answer(exec_result["stdout"])) is not None:
+        if (result := parse_result(exec_result["stdout"])) is not None:
             if variables.get("kubeforge_records") and not self._is_recorded:
                 self._record_call(params, result, variables)
             return result
@@ -61,7 +66,7 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
             f"{python} on the machine returned no result (exit code {exec_result['rc']}): {message}"
         )
 
-    def recorded(self, params: dict[str, Any]) -> dict[str, Any]:
+    def build_call_record(self, params: dict[str, Any]) -> dict[str, Any]:
         """Return the `params` of the call's record, and any `sources` that it read on the admin host."""
         return {"params": params}
 
@@ -79,7 +84,13 @@ class RemoteAction(ActionBase):  # type: ignore[misc]  # ansible has no types
             "task": self._task.name,
             "programs": self.programs,
             "observed": observed_values,
-            **self.recorded(stable_params),
+            **self.build_call_record(stable_params),
         }
         with open(f"{variables['kubeforge_records']}/{variables['inventory_hostname']}", "a") as file:
             file.write(f"{json.dumps(task_call, default=str)}\n")
+
+
+# Names from earlier releases.
+answer = parse_result
+request = encode_request
+sources = program_sources

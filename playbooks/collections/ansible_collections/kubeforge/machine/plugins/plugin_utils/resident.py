@@ -20,7 +20,7 @@ BROKER: list[str] = []
 """The broker's socket once the `resident` callback has started it. Forks inherit it."""
 
 
-def ask(connection: Any, command: str, request: bytes) -> bytes:
+def send_to_resident_process(connection: Any, command: str, request: bytes) -> bytes:
     """Return the resident process's response, or nothing if it is unavailable or a password is needed."""
     become = connection.become
     if (
@@ -40,7 +40,7 @@ def ask(connection: Any, command: str, request: bytes) -> bytes:
     # Ansible adds a random marker to each command that uses become.
     key = re.sub(r"BECOME-SUCCESS-\w+", "", "\0".join(argv))
     try:
-        with threads.waiting(), socket.socket(socket.AF_UNIX) as client:
+        with threads.allow_other_threads(), socket.socket(socket.AF_UNIX) as client:
             client.connect(BROKER[0])
             client.sendall(json.dumps({"key": key, "argv": argv}).encode() + b"\n" + request + b"\n")
             with client.makefile("rb") as file:
@@ -50,14 +50,14 @@ def ask(connection: Any, command: str, request: bytes) -> bytes:
 
 
 @contextmanager
-def preferred(connection: Any) -> Iterator[None]:
+def prefer_resident_process(connection: Any) -> Iterator[None]:
     """Try the resident process first for this connection's commands."""
     original_exec = connection.exec_command
 
     def exec_command(
         cmd: str, in_data: bytes | None = None, sudoable: bool = True
     ) -> tuple[int, bytes, bytes]:
-        response = ask(connection, cmd, in_data or b"")
+        response = send_to_resident_process(connection, cmd, in_data or b"")
         return (0, response, b"") if response else original_exec(cmd, in_data=in_data, sudoable=sudoable)
 
     connection.exec_command = exec_command
@@ -65,3 +65,8 @@ def preferred(connection: Any) -> Iterator[None]:
         yield
     finally:
         connection.exec_command = original_exec
+
+
+# Names from earlier releases.
+ask = send_to_resident_process
+preferred = prefer_resident_process

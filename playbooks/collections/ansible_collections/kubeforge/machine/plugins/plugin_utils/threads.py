@@ -25,7 +25,7 @@ _thread_state = threading.local()
 
 
 @contextmanager
-def waiting() -> Iterator[None]:
+def allow_other_threads() -> Iterator[None]:
     """Let other threads have their turn meanwhile."""
     has_turn = getattr(_thread_state, "has_turn", False)
     if has_turn:
@@ -37,10 +37,10 @@ def waiting() -> Iterator[None]:
             _acquire_turn()
 
 
-def wait_in(connection: Any) -> None:
+def allow_other_threads_during_io(connection: Any) -> None:
     """Make the connection's blocking calls yield to other threads."""
     for name in ("exec_command", "put_file", "fetch_file"):
-        setattr(connection, name, waiting()(getattr(connection, name)))
+        setattr(connection, name, allow_other_threads()(getattr(connection, name)))
 
 
 def _acquire_turn() -> None:
@@ -97,16 +97,23 @@ class Worker(threading.Thread):
         """Do nothing, because a daemon thread exits with the process."""
 
 
-def fits_a_thread(task: Any) -> bool:
+def can_run_in_thread(task: Any) -> bool:
     """Return whether a task can run in a thread. `timeout` uses a signal, so it needs a process."""
     return bool(task.action.startswith(ACTIONS) and not task.timeout)
 
 
-def use() -> None:
+def enable_threaded_workers() -> None:
     """Enable threaded workers. Call this from the thread that runs the strategies."""
     process_class = strategy.WorkerProcess
     strategy.WorkerProcess = lambda **worker_args: (
-        Worker if fits_a_thread(worker_args["task"]) else process_class
+        Worker if can_run_in_thread(worker_args["task"]) else process_class
     )(**worker_args)
-    time.sleep = waiting()(time.sleep)
+    time.sleep = allow_other_threads()(time.sleep)
     _acquire_turn()
+
+
+# Names from earlier releases.
+fits_a_thread = can_run_in_thread
+use = enable_threaded_workers
+wait_in = allow_other_threads_during_io
+waiting = allow_other_threads

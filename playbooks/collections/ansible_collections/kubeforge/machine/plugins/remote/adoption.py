@@ -84,7 +84,7 @@ def _mask_drop_ins(name: str) -> None:
     """Disable the drop-ins that would override our command, such as 10-kubeadm.conf."""
     for root in ("/lib", "/usr/lib", "/usr/local/lib", "/etc"):
         for path in glob.glob(f"{root}/systemd/system/{name}.service.d/*.conf"):
-            if b"ExecStart=" in (undo.content_of(path) or b""):
+            if b"ExecStart=" in (undo.read_file_if_exists(path) or b""):
                 os.makedirs(f"{command.UNITS}/{name}.service.d", exist_ok=True)
                 atomic_write.write(
                     f"{command.UNITS}/{name}.service.d/{os.path.basename(path)}", _MASK, mode=0o644
@@ -105,7 +105,7 @@ def _start_proxy_handover(script: str) -> None:
 
 
 def await_pod_exit() -> None:
-    health.validate("kube-proxy")
+    health.validate_service_config("kube-proxy")
     _systemctl("daemon-reload")
     _start_proxy_handover(f"while {_PROXY_POD}; do sleep 0.05; done; systemctl start --no-block kube-proxy")
 
@@ -117,15 +117,15 @@ def await_pod_start() -> None:
 
 
 def _is_kubeforge_unit(name: str) -> bool:
-    argv = command.of(name).words
+    argv = command.read_unit_command(name).words
     return bool(argv) and argv[0].startswith(health.SERVICES)
 
 
-def take(name: str, params: dict[str, Any]) -> None:
+def take_over_component(name: str, params: dict[str, Any]) -> None:
     """Stop the previous component and start our unit, whose files are in place."""
     # systemd provides the controller manager's key only while it runs, and kube-proxy is already validated.
     if name not in ("kube-controller-manager", "kube-proxy"):
-        health.validate(name)
+        health.validate_service_config(name)
     if name == "etcd":
         _wait_until_no_problem(lambda: _quorum_risk_reason(params))
     _mask_drop_ins(name)
@@ -136,16 +136,16 @@ def take(name: str, params: dict[str, Any]) -> None:
     else:
         _systemctl("stop", name)
         with suppress(FileNotFoundError):
-            os.unlink(adoption_files.manifest(name))
+            os.unlink(adoption_files.static_pod_manifest_path(name))
         _wait_until_no_problem(lambda: f"the previous {name} still runs" if _is_listening(name) else "")
     if name == "etcd":
         _wait_until_no_problem(_data_in_use_reason)
         _chown_etcd_data(pwd.getpwnam("etcd").pw_uid, pwd.getpwnam("etcd").pw_gid)
     _systemctl("start", "--no-block", name)
-    health.wait([name], params, health.STABLE)
+    health.wait_until_healthy([name], params, health.STABLE)
 
 
-def restore(name: str, params: dict[str, Any]) -> None:
+def restore_component(name: str, params: dict[str, Any]) -> None:
     """Stop our unit and start the previous component. kube-proxy's pod comes from its DaemonSet."""
     if name == "etcd":
         _wait_until_no_problem(lambda: _quorum_risk_reason(params))
@@ -160,12 +160,12 @@ def restore(name: str, params: dict[str, Any]) -> None:
         if pauses_api:
             _systemctl("stop", "kube-apiserver")
         _switch_back_to_previous(name)
-        wait(name, params)
+        wait_for_component(name, params)
     finally:
         if pauses_api:
             _systemctl("start", "--no-block", "kube-apiserver")
     if pauses_api:
-        health.wait(["kube-apiserver"], params)
+        health.wait_until_healthy(["kube-apiserver"], params)
 
 
 def _switch_back_to_previous(name: str) -> None:
@@ -173,20 +173,24 @@ def _switch_back_to_previous(name: str) -> None:
         _systemctl("disable", "--now", name)
         systemd.systemctl("reset-failed", name)
     if name == "etcd":
-        _chown_etcd_data(*adoption_files.directories()[DATA][:2])
+        _chown_etcd_data(*adoption_files.saved_directory_attributes()[DATA][:2])
     adoption_files.restore(name)
     _systemctl("daemon-reload")
     if name != "kube-proxy" and not adoption_files.was_static_pod(name):
         _systemctl("enable", "--now", name)
 
 
-def wait(name: str, params: dict[str, Any]) -> None:
+def wait_for_component(name: str, params: dict[str, Any]) -> None:
     _wait_until_no_problem(
-        lambda: health.probe(name, params) if _is_listening(name) else f"the previous {name} has not started"
+        lambda: (
+            health.probe_service(name, params)
+            if _is_listening(name)
+            else f"the previous {name} has not started"
+        )
     )
 
 
-def save(etcd_data: str) -> None:
+def save_original_files(etcd_data: str) -> None:
     """Save the files that will be replaced. If etcd's data is elsewhere, link to it from the usual path."""
     if etcd_data and not os.path.islink(DATA):
         with suppress(FileNotFoundError):
@@ -195,13 +199,13 @@ def save(etcd_data: str) -> None:
     adoption_files.save()
 
 
-def remove(etcd_data: str) -> None:
+def uninstall_kubeforge(etcd_data: str) -> None:
     """Uninstall KubeForge from a machine that runs its previous components again. Packages stay."""
     if not adoption_files.is_saved():
         return
     systemd.systemctl("disable", "--now", "kubeforge-firewall")
-    adoption_files.restore_rest()
-    managed_paths = [path for path in releases.files() if path not in releases.UNSIGNED]
+    adoption_files.restore_shared_files()
+    managed_paths = [path for path in releases.release_file_paths() if path not in releases.UNSIGNED]
     managed_paths += [
         "/etc/kubernetes/pki/adopted",
         "/etc/kubeforge",
@@ -213,7 +217,7 @@ def remove(etcd_data: str) -> None:
     for user in _USERS:
         subprocess.run(["userdel", user], capture_output=True, check=False)  # only the control plane has them
     _systemctl("daemon-reload")
-    adoption_files.discard()
+    adoption_files.discard_saved_files()
     if etcd_data and os.path.islink(DATA):
         os.unlink(DATA)
 
@@ -224,17 +228,26 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         return {"changed": True}
     etcd_data = bytes.fromhex(params["etcd_data_hex"]).decode()
     machine_operations: dict[str, Callable[[], None]] = {
-        "save": lambda: save(etcd_data),
-        "remove": lambda: remove(etcd_data),
+        "save": lambda: save_original_files(etcd_data),
+        "remove": lambda: uninstall_kubeforge(etcd_data),
         "await_pod_exit": await_pod_exit,
         "await_pod_start": await_pod_start,
-        "finish": adoption_files.discard,
+        "finish": adoption_files.discard_saved_files,
     }
-    with undo.locked():
+    with undo.rollout_lock():
         if params["operation"] in machine_operations:
             machine_operations[params["operation"]]()
         elif not adoption_files.is_saved():
             raise Failure(f"{adoption_files.ROOT} with the machine's previous files does not exist")
         for name in params["names"]:
-            {"take": take, "restore": restore, "wait": wait}[params["operation"]](name, params)
+            {"take": take_over_component, "restore": restore_component, "wait": wait_for_component}[
+                params["operation"]
+            ](name, params)
     return {"changed": True}
+
+
+# Names from earlier releases.
+remove = uninstall_kubeforge
+restore = restore_component
+take = take_over_component
+wait = wait_for_component

@@ -33,7 +33,7 @@ _DIRECTORIES = (
 )
 
 
-def manifest(name: str) -> str:
+def static_pod_manifest_path(name: str) -> str:
     return f"/etc/kubernetes/manifests/{name}.yaml"
 
 
@@ -46,7 +46,7 @@ def _component_files(name: str, root_dir: str) -> list[str]:
     ]
     return [
         path.removeprefix(root_dir)
-        for pattern in (*patterns, manifest(name))
+        for pattern in (*patterns, static_pod_manifest_path(name))
         for path in glob.glob(root_dir + pattern)
     ]
 
@@ -77,7 +77,7 @@ def is_saved(top: str = "") -> bool:
 
 
 def was_static_pod(name: str) -> bool:
-    return os.path.lexists(ROOT + manifest(name))
+    return os.path.lexists(ROOT + static_pod_manifest_path(name))
 
 
 def save(top: str = "") -> None:
@@ -100,7 +100,7 @@ def save(top: str = "") -> None:
     os.rename(partial_path, top + ROOT)
 
 
-def directories(top: str = "") -> dict[str, list[int]]:
+def saved_directory_attributes(top: str = "") -> dict[str, list[int]]:
     """Return the saved owner, group and mode of each directory."""
     with open(f"{top}{ROOT}/directories.json") as file:
         return dict(json.load(file))
@@ -115,18 +115,25 @@ def restore(name: str, top: str = "") -> None:
         _copy_file(top + ROOT + path, top + path)
 
 
-def restore_rest(top: str = "") -> None:
+def restore_shared_files(top: str = "") -> None:
     """Restore the files and directory modes that belong to no single component."""
     restore("etcdctl", top)
     if os.path.exists(top + _STILL_NEEDED) and not os.path.exists(top + ROOT + _STILL_NEEDED):
         os.unlink(top + _STILL_NEEDED)
-    for path, (uid, gid, mode) in directories(top).items():
+    for path, (uid, gid, mode) in saved_directory_attributes(top).items():
         os.chown(top + path, uid, gid)
         os.chmod(top + path, mode)
 
 
-def discard(top: str = "") -> None:
+def discard_saved_files(top: str = "") -> None:
     """Delete the copies. They are renamed first, so that a partial set never looks complete."""
     if is_saved(top):
         os.rename(top + ROOT, f"{top}{ROOT}.partial")
     safe_remove.remove_tree(f"{top}{ROOT}.partial")
+
+
+# Names from earlier releases.
+directories = saved_directory_attributes
+discard = discard_saved_files
+manifest = static_pod_manifest_path
+restore_rest = restore_shared_files

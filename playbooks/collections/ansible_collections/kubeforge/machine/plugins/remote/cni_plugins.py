@@ -41,12 +41,12 @@ def read_record() -> dict[str, list[str]]:
         return {}
 
 
-def installed() -> list[str]:
+def installed_plugin_paths() -> list[str]:
     """Return the paths of our copies, without those that other software has replaced since."""
     return sorted(path for path, fingerprints in read_record().items() if fingerprint(path) in fingerprints)
 
 
-def is_old_link(path: str) -> bool:
+def is_legacy_symlink(path: str) -> bool:
     """Return whether this is a symlink such as earlier releases created."""
     is_link = os.path.islink(path) and os.readlink(path).startswith(LINK_TARGETS)
     return is_link and os.path.exists(THIRD_PARTY_MARKER)
@@ -69,7 +69,7 @@ def require_version(path: str, version: str) -> None:
     )
 
 
-def copy(source: str, path: str) -> None:
+def copy_plugin(source: str, path: str) -> None:
     """Replace a plugin atomically, because the runtime may be running it."""
     status = os.stat(source)
     with open(source, "rb") as source_file, atomic_write.open_for_writing(path, mode=0o755) as file:
@@ -80,7 +80,7 @@ def copy(source: str, path: str) -> None:
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Copy the plugins that are missing, and update our copies."""
-    managed_copies = installed()
+    managed_copies = installed_plugin_paths()
     record = read_record()
     copies = {}
     # In check mode, the package may not be installed yet.
@@ -90,7 +90,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         actual_fingerprint, desired_fingerprint = fingerprint(path), fingerprint(source)
         if name in DOCUMENTS or not desired_fingerprint or actual_fingerprint == desired_fingerprint:
             continue
-        if path in managed_copies or not os.path.lexists(path) or is_old_link(path):
+        if path in managed_copies or not os.path.lexists(path) or is_legacy_symlink(path):
             copies[path] = source
             record[path] = [value for value in (actual_fingerprint, desired_fingerprint) if value]
         elif name in params["required"]:
@@ -101,7 +101,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         atomic_write.write(RECORD, json.dumps(record).encode(), mode=0o644)
         os.makedirs(params["directory"], mode=0o755, exist_ok=True)
         for path, source in copies.items():
-            copy(source, path)
+            copy_plugin(source, path)
     names = ", ".join(os.path.basename(path) for path in copies)
     return {
         "changed": bool(copies),

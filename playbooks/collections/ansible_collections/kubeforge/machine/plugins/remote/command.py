@@ -56,10 +56,14 @@ def parse(text: str) -> Command:
     )
 
 
-def of(name: str) -> Command:
+def read_unit_command(name: str) -> Command:
     """Return the command on disk; it has no words for a unit that comes from a package."""
     try:
         with open(f"{UNITS}/{name}.service", encoding="utf-8") as file:
             return parse(file.read())
     except FileNotFoundError:
         return parse("")
+
+
+# Names from earlier releases.
+of = read_unit_command

@@ -25,7 +25,7 @@ import time
 from contextlib import closing, suppress
 from typing import Any
 
-from ansible_collections.kubeforge.machine.plugins.remote.etcdctl import etcdctl, offline, tls_context
+from ansible_collections.kubeforge.machine.plugins.remote.etcdctl import etcdctl, run_etcdutl, tls_context
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 OPERATIONS = 100
@@ -39,7 +39,7 @@ GATEWAYS = ("v3", "v3beta")
 
 def describe_etcd(file: str) -> dict[str, Any]:
     """Return the revision of a snapshot; its checksum is checked when it is restored."""
-    status = json.loads(offline("snapshot", "status", file, "--write-out=json"))
+    status = json.loads(run_etcdutl("snapshot", "status", file, "--write-out=json"))
     return {"revision": status["revision"]}
 
 
@@ -56,7 +56,7 @@ def describe_sqlite(file: str) -> dict[str, Any]:
     return {"revision": revision}
 
 
-def save(params: dict[str, Any]) -> dict[str, Any]:
+def save_snapshot(params: dict[str, Any]) -> dict[str, Any]:
     """Write a snapshot of the running datastore, owned by the owner of its directory."""
     file = params["file"]
     os.close(os.open(file, os.O_WRONLY | os.O_CREAT, 0o600))
@@ -88,7 +88,7 @@ def fingerprint(file: str) -> dict[str, Any]:
         return {"size": stream.tell(), "head": header.hex(), "sha256": digest.hexdigest()}
 
 
-def places(params: dict[str, Any]) -> tuple[str, str]:
+def live_and_staged_paths(params: dict[str, Any]) -> tuple[str, str]:
     """Return the paths of the live data and of the staged data, which is on the same disk."""
     data = params["data"]
     if params["store"] == "etcd":
@@ -96,9 +96,9 @@ def places(params: dict[str, Any]) -> tuple[str, str]:
     return data, f"{data}.restored"
 
 
-def inspect(params: dict[str, Any]) -> dict[str, Any]:
-    """Return whether `prepare` can raise the revision on this machine."""
-    is_supported = params["store"] == "sqlite" or "--bump-revision" in offline(
+def inspect_restore_support(params: dict[str, Any]) -> dict[str, Any]:
+    """Return whether `stage_restored_data` can raise the revision on this machine."""
+    is_supported = params["store"] == "sqlite" or "--bump-revision" in run_etcdutl(
         "snapshot", "restore", "--help"
     )
     return {"changed": False, "can_raise_revision": is_supported}
@@ -118,9 +118,9 @@ def raise_sqlite_revision(file: str, revision: int) -> None:
         )
 
 
-def prepare(params: dict[str, Any]) -> dict[str, Any]:
+def stage_restored_data(params: dict[str, Any]) -> dict[str, Any]:
     """Restore the file to the staging path."""
-    file, owner, new_path = params["file"], params["owner"], places(params)[1]
+    file, owner, new_path = params["file"], params["owner"], live_and_staged_paths(params)[1]
     revision = params.get("revision")
     if params["store"] == "sqlite":
         result = describe_sqlite(file)
@@ -129,7 +129,7 @@ def prepare(params: dict[str, Any]) -> dict[str, Any]:
             with suppress(FileNotFoundError):
                 os.unlink(new_path + suffix)
         shutil.copyfile(file, new_path)
-        change_sqlite(new_path, read_changes(params))
+        write_changes_to_sqlite(new_path, read_changes(params))
         if revision:
             raise_sqlite_revision(new_path, revision)
         os.chmod(new_path, 0o600)
@@ -141,7 +141,7 @@ def prepare(params: dict[str, Any]) -> dict[str, Any]:
     bump_args = (
         (f"--bump-revision={max(1, revision - result['revision'])}", "--mark-compacted") if revision else ()
     )
-    offline("snapshot", "restore", file, f"--data-dir={directory}", *bump_args, *params["member"])
+    run_etcdutl("snapshot", "restore", file, f"--data-dir={directory}", *bump_args, *params["member"])
     for parent, _, names in os.walk(directory):
         for path in (parent, *(os.path.join(parent, name) for name in names)):
             shutil.chown(path, owner, owner)
@@ -157,7 +157,7 @@ def read_changes(params: dict[str, Any]) -> dict[str, bytes | None]:
     return {key: None if value is None else base64.b64decode(value) for key, value in encoded_changes.items()}
 
 
-def change_sqlite(file: str, changes: dict[str, bytes | None]) -> None:
+def write_changes_to_sqlite(file: str, changes: dict[str, bytes | None]) -> None:
     """Write the changes as the API server would, each with a revision of its own."""
     latest_query = (
         "SELECT revision, create_revision, expires, deleted FROM changes WHERE key = ? "
@@ -176,7 +176,7 @@ def change_sqlite(file: str, changes: dict[str, bytes | None]) -> None:
             )
 
 
-def change_etcd(changes: dict[str, bytes | None]) -> None:
+def write_changes_to_etcd(changes: dict[str, bytes | None]) -> None:
     """Write the changes through etcd's JSON gateway, as values may be any bytes."""
     batch: list[dict[str, Any]] = []
     size = 0
@@ -187,15 +187,15 @@ def change_etcd(changes: dict[str, bytes | None]) -> None:
         else:
             operation = {"requestPut": {"key": name, "value": base64.b64encode(value).decode()}}
         if batch and (len(batch) == OPERATIONS or size + len(value or b"") > BYTES):
-            transact(batch)
+            run_etcd_transaction(batch)
             batch, size = [], 0
         batch.append(operation)
         size += len(value or b"")
     if batch:
-        transact(batch)
+        run_etcd_transaction(batch)
 
 
-def transact(operations: list[dict[str, Any]]) -> None:
+def run_etcd_transaction(operations: list[dict[str, Any]]) -> None:
     """Apply the operations in one transaction, waiting for members that have just started."""
     context = tls_context()
     content = json.dumps({"success": operations})
@@ -220,16 +220,16 @@ def transact(operations: list[dict[str, Any]]) -> None:
         time.sleep(0.5)
 
 
-def change(params: dict[str, Any]) -> dict[str, Any]:
+def apply_key_changes(params: dict[str, Any]) -> dict[str, Any]:
     """Write the changes into the running etcd."""
     changes = read_changes(params)
-    change_etcd(changes)
+    write_changes_to_etcd(changes)
     return {"count": len(changes)}
 
 
-def switch(params: dict[str, Any]) -> dict[str, Any]:
+def activate_staged_data(params: dict[str, Any]) -> dict[str, Any]:
     """Replace the live data with the staged data, and return where the old data is kept."""
-    data, new_path = places(params)
+    data, new_path = live_and_staged_paths(params)
     if not os.path.exists(new_path):
         raise Failure(
             f"the restored data {new_path} is missing, so {data} is unchanged; run the restore again"
@@ -248,8 +248,25 @@ def switch(params: dict[str, Any]) -> dict[str, Any]:
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Do the operation; check mode does nothing."""
     if params["operation"] == "inspect":
-        return inspect(params)
+        return inspect_restore_support(params)
     if check:
         return {"changed": params["operation"] != "save"}
-    operation = {"save": save, "prepare": prepare, "switch": switch, "change": change}[params["operation"]]
+    operation = {
+        "save": save_snapshot,
+        "prepare": stage_restored_data,
+        "switch": activate_staged_data,
+        "change": apply_key_changes,
+    }[params["operation"]]
     return {"changed": params["operation"] != "save"} | operation(params)
+
+
+# Names from earlier releases.
+change = apply_key_changes
+change_etcd = write_changes_to_etcd
+change_sqlite = write_changes_to_sqlite
+inspect = inspect_restore_support
+places = live_and_staged_paths
+prepare = stage_restored_data
+save = save_snapshot
+switch = activate_staged_data
+transact = run_etcd_transaction

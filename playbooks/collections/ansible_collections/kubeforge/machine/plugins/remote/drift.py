@@ -55,7 +55,7 @@ def _prefetch(task_calls: list[dict[str, Any]]) -> None:
             names += [name for choices in task_call["params"]["names"] for name in choices.split("|")]
     systemd.PREFETCHED.update(systemd.show_all(list(dict.fromkeys(units))))
     if names:
-        packages.PREFETCHED.update(dict.fromkeys(names) | packages.present(names))
+        packages.PREFETCHED.update(dict.fromkeys(names) | packages.installed_versions(names))
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:

@@ -35,12 +35,12 @@ NO_QUORUM = (
 )
 
 
-def in_url(address: str) -> str:
+def bracket_ipv6(address: str) -> str:
     """Put an IPv6 address in brackets, so that a port can follow."""
     return f"[{address}]" if ":" in address else address
 
 
-def listens(address: str, port: int) -> bool:
+def is_port_open(address: str, port: int) -> bool:
     """Return whether the port accepts connections."""
     try:
         with socket.create_connection((address, port), CONNECT):
@@ -78,7 +78,7 @@ def _retry_etcdctl(seconds: float, reasons: tuple[str, ...], endpoints: list[str
         time.sleep(1)
 
 
-def add(endpoints: list[str], name: str, url: str) -> list[dict[str, Any]]:
+def add_member(endpoints: list[str], name: str, url: str) -> list[dict[str, Any]]:
     """Add the member as a learner, and return all members. etcd 3.3 can only add voting members."""
     command = ("member", "add", name, f"--peer-urls={url}", "--write-out=json")
     try:
@@ -97,7 +97,7 @@ def _learners_by_peer_url(members: list[dict[str, Any]]) -> dict[str, dict[str, 
 
 def _peer_urls(params: dict[str, Any]) -> dict[str, str]:
     return {
-        member["name"]: f"https://{in_url(member['address'])}:{params['peer_port']}"
+        member["name"]: f"https://{bracket_ipv6(member['address'])}:{params['peer_port']}"
         for member in params["members"]
     }
 
@@ -123,7 +123,7 @@ def _start_and_promote(endpoints: list[str], members: list[dict[str, Any]], url:
         _retry_etcdctl(START, _NOT_CAUGHT_UP, endpoints, "member", "promote", f"{learner['ID']:x}")
 
 
-def write_start(params: dict[str, Any], state: str, urls: list[tuple[str, str]]) -> None:
+def write_initial_cluster_env(params: dict[str, Any], state: str, urls: list[tuple[str, str]]) -> None:
     """Write the initial cluster and its state to `start.env`."""
     path = f"{params['data']}/start.env"
     cluster = ",".join(f"{name}={url}" for name, url in urls)
@@ -148,11 +148,11 @@ def join(params: dict[str, Any], endpoints: list[str], members: list[dict[str, A
         )
         if own_member is not None:
             etcdctl_json(endpoints, "member", "remove", f"{own_member['ID']:x}")
-        members = add(endpoints, name, url)
+        members = add_member(endpoints, name, url)
     initial_cluster = [
         (member.get("name") or name, peer) for member in members for peer in member["peerURLs"]
     ]
-    write_start(params, "existing", initial_cluster)
+    write_initial_cluster_env(params, "existing", initial_cluster)
     _start_and_promote(endpoints, members, url)
 
 
@@ -164,15 +164,15 @@ def has_quorum(endpoints: list[str]) -> bool:
     return True
 
 
-def views(params: dict[str, Any], urls: dict[str, str]) -> dict[str, list[dict[str, Any]]]:
+def member_lists_by_endpoint(params: dict[str, Any], urls: dict[str, str]) -> dict[str, list[dict[str, Any]]]:
     """Return the member list of each other member that responds, by its endpoint.
 
     A member that another one no longer lists was removed, and what it believes does not count.
     """
     port, member_lists = params["client_port"], {}
     for member in params["members"]:
-        if member["name"] != params["name"] and listens(member["address"], port):
-            endpoint = f"https://{in_url(member['address'])}:{port}"
+        if member["name"] != params["name"] and is_port_open(member["address"], port):
+            endpoint = f"https://{bracket_ipv6(member['address'])}:{port}"
             with suppress(Failure):  # it is waiting for this member to bootstrap the cluster
                 member_lists[endpoint] = (urls[member["name"]], member_list(endpoint))
     return {
@@ -186,13 +186,13 @@ def is_listed(url: str, members: list[dict[str, Any]]) -> bool:
     return any(url in member["peerURLs"] for member in members)
 
 
-def follow_address(params: dict[str, Any], url: str, check: bool) -> bool:
+def update_peer_url(params: dict[str, Any], url: str, check: bool) -> bool:
     """Update a sole member's peer URL to its machine's new address, for future members."""
     local_endpoints = [f"https://127.0.0.1:{params['client_port']}"]
     try:
         members = (
             etcdctl_json(local_endpoints, "member", "list")["members"]
-            if listens("127.0.0.1", params["client_port"])
+            if is_port_open("127.0.0.1", params["client_port"])
             else []
         )
     except Failure:
@@ -204,7 +204,7 @@ def follow_address(params: dict[str, Any], url: str, check: bool) -> bool:
     return True
 
 
-def set_aside(data: str) -> None:
+def archive_removed_member_data(data: str) -> None:
     """Stop a member that was removed, and keep its data under another name."""
     if failure := systemd.systemctl("stop", "etcd"):
         raise Failure(failure)
@@ -215,7 +215,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Join or bootstrap the cluster, unless this member has data and is still listed."""
     name, data = params["name"], params["data"]
     urls = _peer_urls(params)
-    member_lists = views(params, urls)
+    member_lists = member_lists_by_endpoint(params, urls)
     endpoints, members = list(member_lists), next(iter(member_lists.values()), [])
     # Only the WAL proves membership. A failed start leaves the parent directories behind.
     has_data = os.path.isdir(f"{data}/member/wal")
@@ -225,7 +225,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         diff = {"prepared": f"etcd: {name} becomes a voting member\n"}
         return {"changed": True, "joined": not check, "diff": diff}
     if has_data and not (members and is_removed(name, urls[name], member_lists)):
-        has_moved = not members and follow_address(params, urls[name], check)
+        has_moved = not members and update_peer_url(params, urls[name], check)
         diff = {"prepared": f"etcd: {name} is a member at {urls[name]}\n"} if has_moved else {}
         return {"changed": has_moved, "joined": False, "diff": diff}
     if not members and params.get("cluster_exists"):
@@ -234,11 +234,11 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     if check:
         return {"changed": True, "joined": False, "diff": diff}
     if has_data:
-        set_aside(data)
+        archive_removed_member_data(data)
     if members:
         join(params, endpoints, members, urls[name])
     else:
-        write_start(params, "new", list(urls.items()))
+        write_initial_cluster_env(params, "new", list(urls.items()))
     return {"changed": True, "joined": bool(members), "diff": diff}
 
 
@@ -249,3 +249,13 @@ def is_removed(name: str, url: str, found: dict[str, list[dict[str, Any]]]) -> b
         for members in found.values()
     )
     return not is_member and has_quorum(list(found))
+
+
+# Names from earlier releases.
+add = add_member
+follow_address = update_peer_url
+in_url = bracket_ipv6
+listens = is_port_open
+set_aside = archive_removed_member_data
+views = member_lists_by_endpoint
+write_start = write_initial_cluster_env

@@ -24,7 +24,7 @@ START = 300
 """Seconds for etcd to replay its log."""
 
 
-def is_alone() -> bool:
+def is_only_member() -> bool:
     """Return whether etcd here serves reads as the only member."""
     try:
         etcdctl("get", "health", "--command-timeout=2s")
@@ -33,7 +33,7 @@ def is_alone() -> bool:
         return False
 
 
-def keep_copy(data: str) -> str:
+def back_up_data_directory(data: str) -> str:
     """Copy the stopped member's data, which the recovery rewrites; return where it is."""
     partial_path, backup = (
         f"{data}/member.partial",
@@ -57,7 +57,7 @@ def force_new_cluster(etcd: command.Command) -> None:
         subprocess.Popen(argv, stdout=log, stderr=log, **etcd.options()) as process,
     ):
         try:
-            while not is_alone():
+            while not is_only_member():
                 if process.poll() is not None:
                     log.seek(0)
                     lines = log.read().splitlines()[-15:] or [f"exit code {process.returncode}"]
@@ -69,13 +69,18 @@ def force_new_cluster(etcd: command.Command) -> None:
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Recover, unless that is done already; the unit is left stopped."""
-    with undo.locked():
-        if is_alone():
+    with undo.rollout_lock():
+        if is_only_member():
             return {"changed": False}
         if check:
             return {"changed": True}
         if failure := systemd.systemctl("stop", "etcd"):
             raise Failure(failure)
-        backup = keep_copy(params["data"])
-        force_new_cluster(command.of("etcd"))
+        backup = back_up_data_directory(params["data"])
+        force_new_cluster(command.read_unit_command("etcd"))
     return {"changed": True, "kept": backup}
+
+
+# Names from earlier releases.
+is_alone = is_only_member
+keep_copy = back_up_data_directory

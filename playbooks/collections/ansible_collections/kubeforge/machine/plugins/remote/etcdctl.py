@@ -26,10 +26,10 @@ def etcdctl(*arguments: str, endpoints: Sequence[str] = ("https://127.0.0.1:2379
     return _run_program(["etcdctl", *ACCESS, f"--endpoints={','.join(endpoints)}"], arguments)
 
 
-def offline(*arguments: str) -> str:
+def run_etcdutl(*arguments: str) -> str:
     """Run a command that works on files. etcd 3.5 moved these to etcdutl, and 3.6 has them only there."""
     # During an adoption, etcd may have no unit yet.
-    etcd = (command.of("etcd").words or ["/usr/local/bin/etcd"])[0]
+    etcd = (command.read_unit_command("etcd").words or ["/usr/local/bin/etcd"])[0]
     program = f"{os.path.dirname(etcd)}/etcdutl"
     return _run_program([program], arguments) if os.path.exists(program) else etcdctl(*arguments)
 
@@ -55,3 +55,7 @@ def _run_program(program: list[str], arguments: Sequence[str]) -> str:
         message = (process.stderr or process.stdout).strip().splitlines() or ["no reason given"]
         raise Failure(f"{os.path.basename(program[0])} {' '.join(arguments[:2])}: {message[-1]}")
     return process.stdout
+
+
+# Names from earlier releases.
+offline = run_etcdutl

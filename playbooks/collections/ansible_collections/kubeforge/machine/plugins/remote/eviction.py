@@ -30,7 +30,7 @@ def thresholds(config: str, kubelet: command.Command) -> list[tuple[str, str]]:
     return pairs
 
 
-def observe() -> dict[str, tuple[int, int]]:
+def observe_signals() -> dict[str, tuple[int, int]]:
     """Return the available amount and the capacity of each signal."""
     with open("/proc/meminfo") as file:
         memory = {line.split(":")[0]: 1024 * int(line.split()[1]) for line in file}
@@ -43,7 +43,9 @@ def observe() -> dict[str, tuple[int, int]]:
     return signals
 
 
-def crossed(pairs: list[tuple[str, str]], signals: dict[str, tuple[int, int]]) -> dict[str, str]:
+def describe_crossed_thresholds(
+    pairs: list[tuple[str, str]], signals: dict[str, tuple[int, int]]
+) -> dict[str, str]:
     """Describe by signal the thresholds that are crossed. The threshold 100% turns a signal off."""
     descriptions = {}
     for signal, threshold in pairs:

@@ -19,7 +19,7 @@ def os_release() -> dict[str, str]:
     return {key: value.strip('"') for key, value in pairs}
 
 
-def pythons(folder: str = "/usr/bin") -> list[int]:
+def python_minor_versions(folder: str = "/usr/bin") -> list[int]:
     """Return the minor versions of the Python 3 interpreters, newest first."""
     matches = (
         re.fullmatch(r"python3\.(\d+)", os.path.basename(path)) for path in glob.glob(f"{folder}/python3.*")
@@ -27,7 +27,7 @@ def pythons(folder: str = "/usr/bin") -> list[int]:
     return sorted((int(match.group(1)) for match in matches if match), reverse=True)
 
 
-def memory() -> int:
+def memory_bytes() -> int:
     """Return the machine's memory in bytes; a container's own limit counts."""
     total = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     for path in ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"):
@@ -74,7 +74,7 @@ def systemd_version() -> int:
     return 0
 
 
-def resolver(own: str = "/etc/resolv.conf", resolved: str = RESOLVED) -> str:
+def pod_resolv_conf_path(own: str = "/etc/resolv.conf", resolved: str = RESOLVED) -> str:
     """Return a resolv.conf that works in pods, which cannot reach systemd-resolved's 127.0.0.53."""
     if not os.path.exists(own) or not os.path.exists(resolved):
         return own
@@ -90,14 +90,20 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         "system": release.get("ID", ""),
         "release": release.get("VERSION_ID", ""),
         "architecture": platform.machine(),
-        "memory": memory(),
-        "pythons": pythons(),
+        "memory": memory_bytes(),
+        "pythons": python_minor_versions(),
         "container": os.path.exists("/run/.containerenv") or os.path.exists("/run/systemd/container"),
         "sys_resource": bool(bounding_capabilities() >> CAP_SYS_RESOURCE & 1),
         "cgroup": 2 if os.path.exists("/sys/fs/cgroup/cgroup.controllers") else 1,
         "hugetlb": has_hugetlb(),
         "inotify_limits": inotify_limits(),
         "systemd": systemd_version(),
-        "resolver": resolver(),
+        "resolver": pod_resolv_conf_path(),
     }
     return {"changed": False, "ansible_facts": {"kubeforge_machine": machine_facts}}
+
+
+# Names from earlier releases.
+memory = memory_bytes
+pythons = python_minor_versions
+resolver = pod_resolv_conf_path

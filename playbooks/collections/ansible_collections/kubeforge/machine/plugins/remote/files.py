@@ -32,21 +32,21 @@ class Changes:
         try:
             return pwd.getpwnam(name).pw_uid
         except KeyError:
-            return self.unknown("user", name)
+            return self.id_for_missing_name("user", name)
 
     def group_id(self, name: str) -> int:
         """Return the group's ID, or -1 for a group that does not exist yet, which only check mode allows."""
         try:
             return grp.getgrnam(name).gr_gid
         except KeyError:
-            return self.unknown("group", name)
+            return self.id_for_missing_name("group", name)
 
-    def unknown(self, kind: str, name: str) -> int:
+    def id_for_missing_name(self, kind: str, name: str) -> int:
         if not self.check:
             raise Failure(f"{kind} {name} does not exist on this machine")
         return -1
 
-    def attribute(self, path: str, mode: int, owner: str, group: str) -> None:
+    def ensure_attributes(self, path: str, mode: int, owner: str, group: str) -> None:
         """Set the owner and mode of an existing path. A directory may be a symlink to another disk."""
         info = os.stat(path)
         uid, gid = self.owner_id(owner), self.group_id(group)
@@ -59,7 +59,7 @@ class Changes:
             if not self.check:
                 os.chmod(path, mode)
 
-    def directory(self, path: str, mode: int, owner: str, group: str) -> None:
+    def ensure_directory(self, path: str, mode: int, owner: str, group: str) -> None:
         """Create a directory and set its owner and mode."""
         if not os.path.isdir(path):
             self.attributes.append(f"{path}/: created")
@@ -67,9 +67,9 @@ class Changes:
                 return
             os.makedirs(path, mode=mode)
             os.chmod(path, mode)
-        self.attribute(path, mode, owner, group)
+        self.ensure_attributes(path, mode, owner, group)
 
-    def file(self, path: str, content: bytes, mode: int, owner: str, group: str, secret: bool) -> None:
+    def ensure_file(self, path: str, content: bytes, mode: int, owner: str, group: str, secret: bool) -> None:
         """Atomically write a file if its content differs. Owner and mode are set before the rename."""
         try:
             with open(path, "rb") as file:
@@ -77,7 +77,7 @@ class Changes:
         except FileNotFoundError:
             current_content = None
         if current_content == content and not os.path.islink(path):
-            self.attribute(path, mode, owner, group)
+            self.ensure_attributes(path, mode, owner, group)
             return
         self.written.append(path)
         if current_content is not None and not secret:
@@ -106,29 +106,35 @@ class Changes:
                 undo.record_file(path, None)
             os.unlink(path)
 
+    # Names from earlier releases.
+    attribute = ensure_attributes
+    directory = ensure_directory
+    file = ensure_file
+    unknown = id_for_missing_name
+
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Apply the files; a rollout holds back those of a service that works, or records how to undo them."""
     units = [match[1] for entry in params["files"] if (match := UNIT_FILE.search(entry["dest"]))]
     rollout = params.get("rollout")
     if check or not rollout or not units or not health.is_service(units[0]):
-        return apply(params, Changes(check=check))
+        return apply_file_changes(params, Changes(check=check))
     if rollout["step"] == "apply":
-        with undo.locked():
-            return apply(params, Changes(check=False, undoable=True))
-    if apply(params, Changes(check=True))["changed"] and health.is_working(units[0], rollout):
+        with undo.rollout_lock():
+            return apply_file_changes(params, Changes(check=False, undoable=True))
+    if apply_file_changes(params, Changes(check=True))["changed"] and health.is_working(units[0], rollout):
         return {"changed": False, "written": [], "attributes": [], "held": units[0]}
-    return apply(params, Changes(check=False))
+    return apply_file_changes(params, Changes(check=False))
 
 
-def apply(params: dict[str, Any], changes: Changes) -> dict[str, Any]:
+def apply_file_changes(params: dict[str, Any], changes: Changes) -> dict[str, Any]:
     """Remove, create directories, write files, tidy up, in this order."""
     check = changes.check
     for path in params["absent"]:
         changes.remove(path)
     for entry in params["directories"]:
         mode = int(str(entry.get("mode", "0755")), 8)
-        changes.directory(entry["path"], mode, entry.get("owner", "root"), entry.get("group", "root"))
+        changes.ensure_directory(entry["path"], mode, entry.get("owner", "root"), entry.get("group", "root"))
     for entry in params["files"]:
         content = base64.b64decode(entry["content"])
         mode = int(entry["mode"], 8)
@@ -136,10 +142,10 @@ def apply(params: dict[str, Any], changes: Changes) -> dict[str, Any]:
             with open(entry["dest"], "rb") as file:
                 existing_content = file.read()
             if existing_content != content:
-                managed_files.keep_file(entry["dest"], existing_content)
-        changes.file(entry["dest"], content, mode, entry["owner"], entry["group"], entry["secret"])
+                managed_files.back_up_original_file(entry["dest"], existing_content)
+        changes.ensure_file(entry["dest"], content, mode, entry["owner"], entry["group"], entry["secret"])
     desired_paths = {entry["dest"] for entry in params["files"]}
-    for path in managed_files.written(params["tidy"]):
+    for path in managed_files.find_managed_files(params["tidy"]):
         if path not in desired_paths:
             changes.remove(path)
     return {
@@ -148,3 +154,7 @@ def apply(params: dict[str, Any], changes: Changes) -> dict[str, Any]:
         "attributes": changes.attributes,
         "before": changes.before,
     }
+
+
+# Names from earlier releases.
+apply = apply_file_changes

@@ -40,12 +40,12 @@ def is_service(name: str) -> bool:
     return not name.startswith(("kubeforge-", "cluster-backup"))
 
 
-def validate(name: str) -> None:
+def validate_service_config(name: str) -> None:
     """Check the configuration on disk without touching the running service.
 
     Raises: Failure with the service's own message.
     """
-    unit_command = command.of(name)
+    unit_command = command.read_unit_command(name)
     if name == "etcd":
         _check_etcd_quota(unit_command)
     if name == "kubelet":
@@ -94,20 +94,21 @@ def _check_etcd_quota(etcd: command.Command) -> None:
 def _check_eviction_thresholds() -> None:
     """Reject eviction thresholds that are crossed now, unless the previous ones were too."""
     paths = (eviction.CONFIG, f"{command.UNITS}/kubelet.service")
-    new_texts = [(undo.content_of(path) or b"").decode() for path in paths]
+    new_texts = [(undo.read_file_if_exists(path) or b"").decode() for path in paths]
     old_texts = [
-        (undo.content_of(undo.saved(path)) or undo.content_of(path) or b"").decode() for path in paths
+        (undo.read_file_if_exists(undo.backup_path(path)) or undo.read_file_if_exists(path) or b"").decode()
+        for path in paths
     ]
-    signals = eviction.observe()
+    signals = eviction.observe_signals()
     crossed_before, crossed_after = (
-        eviction.crossed(eviction.thresholds(config, command.parse(unit_text)), signals)
+        eviction.describe_crossed_thresholds(eviction.thresholds(config, command.parse(unit_text)), signals)
         for config, unit_text in (old_texts, new_texts)
     )
     if reasons := [reason for signal, reason in crossed_after.items() if signal not in crossed_before]:
         raise Failure(f"kubelet would evict pods with its new configuration: {'; '.join(reasons)}")
 
 
-def wait_for_writes() -> None:
+def wait_for_etcd_writes() -> None:
     """Wait until the restarted etcd member accepts writes. Another member may have run out of space.
 
     Raises: Failure.
@@ -119,7 +120,7 @@ def wait_for_writes() -> None:
         time.sleep(POLL)
 
 
-def probe(name: str, rollout: dict[str, Any]) -> str:
+def probe_service(name: str, rollout: dict[str, Any]) -> str:
     """Return why an active service does not do its job, or ""."""
     if name == "etcd":
         try:
@@ -151,7 +152,7 @@ def is_working(name: str, rollout: dict[str, Any]) -> bool:
     if systemd.show(name).get("ActiveState") not in ("active", "reloading"):
         return False
     deadline = time.monotonic() + ELECTION
-    while probe(name, rollout):
+    while probe_service(name, rollout):
         if time.monotonic() > deadline:
             return False
         time.sleep(POLL)
@@ -160,11 +161,11 @@ def is_working(name: str, rollout: dict[str, Any]) -> bool:
 
 def is_serving(name: str, rollout: dict[str, Any]) -> bool:
     """Return whether an API server that fails its probe still has its datastore, and so may have clients."""
-    problem = probe(name, rollout) if name == "kube-apiserver" else ""
+    problem = probe_service(name, rollout) if name == "kube-apiserver" else ""
     return problem.startswith("/readyz") and "etcd" not in problem
 
 
-def wait(names: list[str], rollout: dict[str, Any], stable: float = 0.0) -> None:
+def wait_until_healthy(names: list[str], rollout: dict[str, Any], stable: float = 0.0) -> None:
     """Wait until restarted services have worked for `stable` seconds.
 
     Raises: Failure with the service's own last log lines.
@@ -181,11 +182,11 @@ def wait(names: list[str], rollout: dict[str, Any], stable: float = 0.0) -> None
             if crash_counts[name] >= CRASHES or (
                 properties.get("ActiveState") == "failed" and not properties.get("Job")
             ):
-                raise unhealthy(name, "exits", start_time)
+                raise restart_failure(name, "exits", start_time)
             is_up = properties.get("ActiveState") == "active" and not properties.get("Job")
-            problem = probe(name, rollout) if is_up else "it is still starting"
+            problem = probe_service(name, rollout) if is_up else "it is still starting"
             if problem and time.monotonic() > start_time + DEADLINE:
-                raise unhealthy(name, f"is not ready ({problem})", start_time)
+                raise restart_failure(name, f"is not ready ({problem})", start_time)
             has_unhealthy = has_unhealthy or bool(problem)
         if has_unhealthy:
             stable_since = time.monotonic()
@@ -194,8 +195,15 @@ def wait(names: list[str], rollout: dict[str, Any], stable: float = 0.0) -> None
         time.sleep(POLL)
 
 
-def unhealthy(name: str, what: str, began: float) -> Failure:
+def restart_failure(name: str, what: str, began: float) -> Failure:
     """Return the failure of a restart, with the service's last log lines."""
-    journal_text = systemd.own_journal(name, time.monotonic() - began + 5) or systemd.journal(name)
+    journal_text = systemd.service_output_since(name, time.monotonic() - began + 5) or systemd.journal(name)
     lines = journal_text.splitlines() or ["it has logged nothing"]
     return Failure("\n".join([f"{name} {what} with its new configuration: {lines[-1]}", *lines]))
+
+
+# Names from earlier releases.
+probe = probe_service
+unhealthy = restart_failure
+validate = validate_service_config
+wait = wait_until_healthy

@@ -10,7 +10,7 @@ from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 CTR = ("ctr", "--namespace=k8s.io", "images")
 
 
-def present() -> dict[str, str]:
+def image_digests_by_name() -> dict[str, str]:
     """Return the digest of each image containerd has, by name; nothing where containerd is not there yet."""
     try:
         process = subprocess.run([*CTR, "list"], capture_output=True, text=True, check=False, timeout=60)
@@ -22,7 +22,7 @@ def present() -> dict[str, str]:
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Import the images that containerd lacks and that were sent along."""
-    existing_images = present()
+    existing_images = image_digests_by_name()
     imported_images = []
     for image in params["images"]:
         name, path = image["name"], image.get("tar")
@@ -38,7 +38,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
             raise Failure(f"{name}: {process.stderr.strip()[-400:]}")
         # containerd flushes its records but not the unpacked files, which a power cut would leave empty.
         subprocess.run(["sync", "--file-system", "/var/lib/containerd/"], capture_output=True, check=False)
-        if name not in present():
+        if name not in image_digests_by_name():
             raise Failure(
                 f"{path} contains no image named {name}; it contains: {process.stdout.strip()[-400:]}"
             )
@@ -48,3 +48,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         else {}
     )
     return {"changed": bool(imported_images), "imported": imported_images, "diff": diff}
+
+
+# Names from earlier releases.
+present = image_digests_by_name

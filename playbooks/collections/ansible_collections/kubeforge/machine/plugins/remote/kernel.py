@@ -17,7 +17,7 @@ def sysctl_path(name: str) -> str:
     return "/proc/sys/" + name.replace(".", "/")
 
 
-def read(name: str) -> str | None:
+def read_sysctl(name: str) -> str | None:
     """Return a setting's value, None where the kernel does not have it."""
     try:
         with open(sysctl_path(name)) as file:
@@ -26,7 +26,7 @@ def read(name: str) -> str | None:
         return None
 
 
-def loaded(name: str) -> bool:
+def is_module_loaded(name: str) -> bool:
     """Return whether a module is loaded or known to be built in."""
     if os.path.isdir(f"/sys/module/{name.replace('-', '_')}"):
         return True
@@ -37,7 +37,7 @@ def loaded(name: str) -> bool:
         return any(line.strip().endswith((f"/{name}.ko", f"/{name.replace('_', '-')}.ko")) for line in file)
 
 
-def load(name: str, *, container: bool) -> None:
+def load_module(name: str, *, container: bool) -> None:
     """Load a module."""
     if not shutil.which("modprobe"):
         raise Failure("modprobe is not installed; install the package kmod")
@@ -46,7 +46,7 @@ def load(name: str, *, container: bool) -> None:
         raise Failure(f"the kernel module {name} cannot be loaded: {process.stderr.strip()}")
 
 
-def write(name: str, value: str, *, optional: bool) -> str:
+def write_sysctl(name: str, value: str, *, optional: bool) -> str:
     """Set a sysctl. Return why an optional one could not be set, or an empty string."""
     try:
         with open(sysctl_path(name), "w") as file:
@@ -59,18 +59,18 @@ def write(name: str, value: str, *, optional: bool) -> str:
     return ""
 
 
-def change(name: str, value: str, *, optional: bool) -> str:
-    """Like `write`, and remember the setting's original value for `restore`."""
-    if name not in originals() and (original_value := read(name)) is not None:
+def write_and_record_sysctl(name: str, value: str, *, optional: bool) -> str:
+    """Like `write_sysctl`, and remember the setting's original value for `restore_sysctls`."""
+    if name not in original_sysctls() and (original_value := read_sysctl(name)) is not None:
         os.makedirs(os.path.dirname(ORIGINALS), mode=0o755, exist_ok=True)
         with open(ORIGINALS, "a") as file:
             file.write(f"{name} {original_value}\n")
             file.flush()
             os.fsync(file.fileno())
-    return write(name, value, optional=optional)
+    return write_sysctl(name, value, optional=optional)
 
 
-def originals() -> dict[str, str]:
+def original_sysctls() -> dict[str, str]:
     try:
         with open(ORIGINALS) as file:
             return {name: value for name, _, value in (line.strip().partition(" ") for line in file) if value}
@@ -78,22 +78,22 @@ def originals() -> dict[str, str]:
         return {}
 
 
-def restore(*, keep_network: bool) -> None:
+def restore_sysctls(*, keep_network: bool) -> None:
     """Set the original values again. With `keep_network`, others' containers may rely on forwarding."""
-    for name, value in reversed(originals().items()):
+    for name, value in reversed(original_sysctls().items()):
         if not (keep_network and name.startswith("net.")):
-            write(name, value, optional=True)
+            write_sysctl(name, value, optional=True)
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Load the modules, then set the sysctls, some of which depend on them."""
     container = os.path.exists("/run/systemd/container") or os.path.exists("/run/.containerenv")
-    missing_modules = [name for name in params["modules"] if not loaded(name)]
+    missing_modules = [name for name in params["modules"] if not is_module_loaded(name)]
     messages = [] if container else [f"module {name}: loaded" for name in missing_modules]
     warnings = []
     if not check:
         for name in missing_modules:
-            load(name, container=container)
+            load_module(name, container=container)
     for path in params["needs"]:
         if not os.path.exists(path) and not check:
             remedy = "; this machine is a container, so load the module on its host" if container else ""
@@ -101,16 +101,26 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     # In a container these would change the kernel of the computer that it runs on.
     host_sysctls = {} if container else params.get("own_kernel_sysctls") or {}
     for name, value in (params["sysctls"] | host_sysctls).items():
-        if read(name) != str(value):
+        if read_sysctl(name) != str(value):
             messages.append(f"{name}: {value}")
             if not check:
-                change(name, str(value), optional=False)
+                write_and_record_sysctl(name, str(value), optional=False)
     for name, value in params["minimums"].items():
-        if int(read(name) or 0) >= int(value):
+        if int(read_sysctl(name) or 0) >= int(value):
             continue
-        if failure := "" if check else change(name, str(value), optional=container):
+        if failure := "" if check else write_and_record_sysctl(name, str(value), optional=container):
             warnings.append(failure)
         else:
             messages.append(f"{name}: {value}")
     diff = {"prepared": "".join(f"{message}\n" for message in messages)} if messages else {}
     return {"changed": bool(messages), "diff": diff, "warnings": warnings}
+
+
+# Names from earlier releases.
+change = write_and_record_sysctl
+load = load_module
+loaded = is_module_loaded
+originals = original_sysctls
+read = read_sysctl
+restore = restore_sysctls
+write = write_sysctl

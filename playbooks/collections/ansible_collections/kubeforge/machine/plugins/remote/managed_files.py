@@ -13,7 +13,7 @@ SIGNATURE = b"Written by KubeForge"
 """Marks the files that KubeForge wrote."""
 
 
-def keep_file(path: str, content: bytes, root: str = ROOT) -> None:
+def back_up_original_file(path: str, content: bytes, root: str = ROOT) -> None:
     """Back up a third-party file before it is first replaced."""
     backup = f"{root}/originals{path}"
     # Once we have configured containerd, a file without our signature is ours that an add-on has rewritten.
@@ -27,7 +27,7 @@ def keep_file(path: str, content: bytes, root: str = ROOT) -> None:
     atomic_write.sync(backup)
 
 
-def written(patterns: list[str]) -> list[str]:
+def find_managed_files(patterns: list[str]) -> list[str]:
     """Return the files that we wrote among those of glob patterns."""
     paths = []
     for path in sorted(path for pattern in patterns for path in glob.glob(pattern) if os.path.isfile(path)):
@@ -37,7 +37,7 @@ def written(patterns: list[str]) -> list[str]:
     return paths
 
 
-def put_files_back(root: str = ROOT) -> list[str]:
+def restore_original_files(root: str = ROOT) -> list[str]:
     """Move the files back to where they were; return their paths."""
     originals_dir = f"{root}/originals"
     paths = [f"{directory}/{name}" for directory, _, names in os.walk(originals_dir) for name in names]
@@ -51,12 +51,12 @@ def put_files_back(root: str = ROOT) -> list[str]:
 def is_configured(name: str, top: str = "") -> bool:
     """Return whether a service has a unit file or a drop-in that KubeForge wrote."""
     unit_path = f"{top}/etc/systemd/system/{name}.service"
-    return os.path.exists(f"{unit_path}.d/kubeforge.conf") or bool(written([unit_path]))
+    return os.path.exists(f"{unit_path}.d/kubeforge.conf") or bool(find_managed_files([unit_path]))
 
 
-def note_service(name: str, root: str = ROOT) -> None:
+def record_preexisting_service(name: str, root: str = ROOT) -> None:
     """Record that a service was running, or had data, before KubeForge first configured it."""
-    if is_configured(name) or name in services(root) | stopped_services(root):
+    if is_configured(name) or name in preexisting_running_services(root) | preexisting_stopped_services(root):
         return
     if systemd.show(name).get("ActiveState") in systemd.RUNNING:
         _append_service_name(f"{root}/services", name)
@@ -79,11 +79,19 @@ def _read_service_names(path: str) -> set[str]:
         return set()
 
 
-def services(root: str = ROOT) -> set[str]:
+def preexisting_running_services(root: str = ROOT) -> set[str]:
     """Return the services that ran before."""
     return _read_service_names(f"{root}/services")
 
 
-def stopped_services(root: str = ROOT) -> set[str]:
+def preexisting_stopped_services(root: str = ROOT) -> set[str]:
     """Return the services that did not run before, but had data."""
     return _read_service_names(f"{root}/stopped-services")
+
+
+# Names from earlier releases.
+keep_file = back_up_original_file
+note_service = record_preexisting_service
+put_files_back = restore_original_files
+services = preexisting_running_services
+written = find_managed_files

@@ -29,7 +29,7 @@ PREFETCHED: dict[str, str | None] = {}
 """The versions of packages, while a program that changes nothing asks for many."""
 
 
-def present(names: list[str]) -> dict[str, str]:
+def installed_versions(names: list[str]) -> dict[str, str]:
     """Return the version of each package that is installed."""
     if names and all(name in PREFETCHED for name in names):
         return {name: version for name in names if (version := PREFETCHED[name])}
@@ -43,13 +43,13 @@ def present(names: list[str]) -> dict[str, str]:
     return {name: version for name, status, version in rows if status == "installed"}
 
 
-def known(name: str) -> bool:
+def has_install_candidate(name: str) -> bool:
     """Return whether apt's lists have a version of the package to install."""
     process = subprocess.run(["apt-cache", "policy", name], capture_output=True, text=True, check=False)
     return "Candidate: " in process.stdout and "Candidate: (none)" not in process.stdout
 
 
-def apt(*arguments: str) -> None:
+def run_apt_get(*arguments: str) -> None:
     """Run apt-get; a failure carries its last lines."""
     environment = dict(os.environ, DEBIAN_FRONTEND="noninteractive", LC_ALL="C.UTF-8")
     try:
@@ -71,7 +71,7 @@ def apt(*arguments: str) -> None:
         raise Failure(f"apt-get {' '.join(arguments)} failed: {message}")
 
 
-def wait_for_lists() -> None:
+def wait_for_apt_lists_lock() -> None:
     """Wait for other package list updates. After LISTS_TIMEOUT, let apt report the lock holder."""
     deadline = time.monotonic() + LISTS_TIMEOUT
     with open(LISTS_LOCK, "a") as file:
@@ -83,7 +83,7 @@ def wait_for_lists() -> None:
                 time.sleep(0.5)
 
 
-def displaced(names: list[str]) -> list[str]:
+def conflicting_packages(names: list[str]) -> list[str]:
     """Return the packages that apt would remove to install these."""
     process = subprocess.run(
         ["apt-get", "--simulate", "install", "--no-install-recommends", *names],
@@ -114,7 +114,7 @@ def _block_service_starts() -> Iterator[None]:
     try:
         yield
     finally:
-        if os.path.exists(POLICY) and managed_files.written([POLICY]):
+        if os.path.exists(POLICY) and managed_files.find_managed_files([POLICY]):
             os.unlink(POLICY)
 
 
@@ -126,7 +126,7 @@ def _finish_transaction() -> None:
 
 @contextlib.contextmanager
 def transaction(names: list[str]) -> Iterator[None]:
-    """Surround runs of apt that may add `names`, so that `recover` can finish them after a power cut."""
+    """Surround runs of apt that may add `names`, so that they can be finished after a power cut."""
     with _installation_lock():
         atomic_write.write(PENDING, "\n".join(names).encode())
         try:
@@ -138,7 +138,7 @@ def transaction(names: list[str]) -> Iterator[None]:
         _finish_transaction()
 
 
-def recover() -> None:
+def finish_interrupted_transaction() -> None:
     """Finish an interrupted `transaction`. Until then, apt refuses to install or remove anything."""
     if not os.path.exists(PENDING):
         return
@@ -146,10 +146,10 @@ def recover() -> None:
         if not os.path.exists(PENDING):
             return
         # Downloads may be truncated, and apt does not verify them again.
-        apt("clean")
+        run_apt_get("clean")
         for path in glob.glob(f"{LISTS}/*_*"):
             os.unlink(path)
-        update_lists()
+        update_apt_lists()
         with _block_service_starts():
             # This fails for packages that are only half unpacked, which apt then installs again.
             configure_command = ["dpkg", "--force-confold", "--configure", "--pending"]
@@ -158,14 +158,14 @@ def recover() -> None:
             install([], "--fix-broken")
         with open(PENDING) as file:
             if names := file.read().split():
-                record(list(present(names)))
+                record_installed_packages(list(installed_versions(names)))
         _finish_transaction()
 
 
 def install(names: list[str], *options: str) -> None:
     """Install packages, within a `transaction`."""
     try:
-        apt(
+        run_apt_get(
             "-o",
             "Dpkg::Options::=--force-confold",
             "install",
@@ -175,7 +175,7 @@ def install(names: list[str], *options: str) -> None:
             *names,
         )
     except Failure as error:
-        removed_packages = displaced(names)
+        removed_packages = conflicting_packages(names)
         if not removed_packages or not names:
             raise
         raise Failure(
@@ -184,29 +184,31 @@ def install(names: list[str], *options: str) -> None:
         ) from error
 
 
-def update_lists() -> None:
-    wait_for_lists()
-    apt("update")
+def update_apt_lists() -> None:
+    wait_for_apt_lists_lock()
+    run_apt_get("update")
 
 
-def install_one_of_each(choices: list[list[str]]) -> list[str]:
+def install_first_alternatives(choices: list[list[str]]) -> list[str]:
     """Install the first known package of each choice, and return those."""
-    selected_packages = [next((name for name in names if known(name)), names[0]) for names in choices]
+    selected_packages = [
+        next((name for name in names if has_install_candidate(name)), names[0]) for names in choices
+    ]
     install(selected_packages)
     return selected_packages
 
 
 def install_missing(choices: list[list[str]]) -> list[str]:
-    """Like `install_one_of_each`, with the package lists updated when they turn out to be stale."""
-    if all(any(known(name) for name in names) for names in choices):
+    """Like `install_first_alternatives`, with the package lists updated when they turn out to be stale."""
+    if all(any(has_install_candidate(name) for name in names) for names in choices):
         # Old lists name versions that the mirror has deleted.
         with contextlib.suppress(Failure):
-            return install_one_of_each(choices)
-    update_lists()
-    return install_one_of_each(choices)
+            return install_first_alternatives(choices)
+    update_apt_lists()
+    return install_first_alternatives(choices)
 
 
-def record(names: list[str]) -> None:
+def record_installed_packages(names: list[str]) -> None:
     """Note which packages were installed for the cluster, so that a reset removes these and no others."""
     os.makedirs(os.path.dirname(RECORD), mode=0o755, exist_ok=True)
     with open(RECORD, "a") as file:
@@ -216,17 +218,17 @@ def record(names: list[str]) -> None:
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Install what is missing."""
     if not check:
-        recover()
+        finish_interrupted_transaction()
     choices = [name.split("|") for name in params["names"]]
     desired_packages = [name for names in choices for name in names]
-    installed_packages = present(desired_packages)
+    installed_packages = installed_versions(desired_packages)
     missing_packages = [names for names in choices if not installed_packages.keys() & set(names)]
     if params.get("service") and not check and len(missing_packages) < len(choices):
-        managed_files.note_service(params["service"])
+        managed_files.record_preexisting_service(params["service"])
     if missing_packages and not check:
         with transaction([name for names in missing_packages for name in names]):
-            record(install_missing(missing_packages))
-        installed_packages = present(desired_packages)
+            record_installed_packages(install_missing(missing_packages))
+        installed_packages = installed_versions(desired_packages)
     names = [names[0] for names in missing_packages]
     diff = {"prepared": "".join(f"package {name}: installed\n" for name in names)} if names else {}
     return {
@@ -235,3 +237,15 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         "versions": installed_packages,
         "diff": diff,
     }
+
+
+# Names from earlier releases.
+apt = run_apt_get
+displaced = conflicting_packages
+install_one_of_each = install_first_alternatives
+known = has_install_candidate
+present = installed_versions
+record = record_installed_packages
+recover = finish_interrupted_transaction
+update_lists = update_apt_lists
+wait_for_lists = wait_for_apt_lists_lock

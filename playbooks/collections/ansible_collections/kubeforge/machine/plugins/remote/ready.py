@@ -17,7 +17,7 @@ RESTARTS = 20
 """A service may restart while it waits for others, but one that exits this often will not come up."""
 
 
-def hopeless(before: dict[str, str], now: dict[str, str]) -> bool:
+def should_stop_waiting(before: dict[str, str], now: dict[str, str]) -> bool:
     """Return whether to stop waiting for a unit.
 
     A unit that was killed during a restart is briefly in the failed state, but its pending job starts it.
@@ -29,12 +29,12 @@ def hopeless(before: dict[str, str], now: dict[str, str]) -> bool:
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Wait for all units and record the release. Check mode skips this, as they may not exist."""
-    current_release, new_release = releases.current(), params["release"]
+    current_release, new_release = releases.current_release(), params["release"]
     has_changed = bool(new_release) and new_release != current_release
     if not check:
-        wait(params)
+        wait_for_units(params)
         if has_changed:
-            releases.note(releases.read() | {"release": new_release})
+            releases.write_identity(releases.read_identity() | {"release": new_release})
     diff = {
         "prepared": f"release {current_release} -> {new_release}\n"
         if current_release
@@ -43,7 +43,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     return {"changed": has_changed} | ({"diff": diff} if has_changed else {})
 
 
-def wait(params: dict[str, Any]) -> None:
+def wait_for_units(params: dict[str, Any]) -> None:
     """Wait for as long as units become active. A slow machine is polled less often.
 
     Raises: Failure with the last journal lines of the units that are not active.
@@ -59,7 +59,7 @@ def wait(params: dict[str, Any]) -> None:
         if cost > OVERLOADED_COST:
             timeout = 2 * params["timeout"]
         if stalled_seconds > timeout or any(
-            hopeless(initial_states[name], states[name]) for name in inactive_units
+            should_stop_waiting(initial_states[name], states[name]) for name in inactive_units
         ):
             reports = [
                 f"{name} is {states[name].get('ActiveState')} ({states[name].get('SubState')}, "
@@ -72,3 +72,8 @@ def wait(params: dict[str, Any]) -> None:
         start_time = time.monotonic()
         states = systemd.show_all(inactive_units)
         cost = time.monotonic() - start_time
+
+
+# Names from earlier releases.
+hopeless = should_stop_waiting
+wait = wait_for_units

@@ -44,7 +44,7 @@ WRITTEN = (
 UNSIGNED = ("/etc/kubernetes/cloud.conf",)
 
 
-def read(top: str = "") -> dict[str, Any]:
+def read_identity(top: str = "") -> dict[str, Any]:
     """Return IDENTITY's content; nothing for a machine that has none."""
     try:
         with open(f"{top}{IDENTITY}") as file:
@@ -53,13 +53,13 @@ def read(top: str = "") -> dict[str, Any]:
         return {}
 
 
-def current(top: str = "") -> str:
+def current_release(top: str = "") -> str:
     """Return the release that the machine runs; "" for one that has none yet."""
-    identity = read(top)
+    identity = read_identity(top)
     return str(identity.get("release", "")) if identity else FIRST if os.path.exists(f"{top}{MARK}") else ""
 
 
-def note(identity: dict[str, Any], top: str = "") -> bool:
+def write_identity(identity: dict[str, Any], top: str = "") -> bool:
     """Write IDENTITY and return whether it changed."""
     path = f"{top}{IDENTITY}"
     text = json.dumps(identity, indent=4, sort_keys=True) + "\n"
@@ -73,14 +73,14 @@ def note(identity: dict[str, Any], top: str = "") -> bool:
     return True
 
 
-def files(top: str = "") -> list[str]:
+def release_file_paths(top: str = "") -> list[str]:
     """Return the paths of the files that the roles wrote, without the `top` prefix."""
-    paths = managed_files.written([f"{top}{pattern}" for pattern in WRITTEN])
+    paths = managed_files.find_managed_files([f"{top}{pattern}" for pattern in WRITTEN])
     paths += [f"{top}{path}" for path in UNSIGNED if os.path.exists(f"{top}{path}")]
     return [path.removeprefix(top) for path in paths]
 
 
-def copy(source: str, target: str) -> None:
+def copy_file(source: str, target: str) -> None:
     """Copy a file atomically with its mode and owner, and a new modification time."""
     os.makedirs(os.path.dirname(target), exist_ok=True)
     info = os.stat(source)
@@ -88,7 +88,7 @@ def copy(source: str, target: str) -> None:
         atomic_write.write(target, file.read(), mode=info.st_mode & 0o7777, owner=(info.st_uid, info.st_gid))
 
 
-def kept(top: str = "") -> list[str]:
+def saved_release_names(top: str = "") -> list[str]:
     """Return the names of releases that the machine could go back to."""
     directory = f"{top}{ROOT}/releases"
     return (
@@ -96,31 +96,45 @@ def kept(top: str = "") -> list[str]:
     )
 
 
-def keep(name: str, top: str = "") -> None:
+def save_release(name: str, top: str = "") -> None:
     """Save the running release as `name`, and delete other saved releases.
 
     An existing copy is kept, because it predates an interrupted upgrade.
     """
     directory = f"{top}{ROOT}/releases"
     os.makedirs(directory, mode=0o700, exist_ok=True)
-    if name not in kept(top):
+    if name not in saved_release_names(top):
         partial_path = tempfile.mkdtemp(dir=directory, prefix=".partial-")
-        for path in files(top):
-            copy(f"{top}{path}", f"{partial_path}/files{path}")
+        for path in release_file_paths(top):
+            copy_file(f"{top}{path}", f"{partial_path}/files{path}")
         if os.path.islink(f"{top}{ROOT}/venv"):
             os.symlink(os.readlink(f"{top}{ROOT}/venv"), f"{partial_path}/venv")
         os.rename(partial_path, f"{directory}/{name}")
-    forget(*(other_release for other_release in os.listdir(directory) if other_release != name), top=top)
+    delete_saved_releases(
+        *(other_release for other_release in os.listdir(directory) if other_release != name), top=top
+    )
 
 
-def forget(*names: str, top: str = "") -> None:
+def delete_saved_releases(*names: str, top: str = "") -> None:
     """Delete saved releases. Their service trees are pruned at the next installation."""
     for name in names:
         shutil.rmtree(f"{top}{ROOT}/releases/{name}", ignore_errors=True)
 
 
-def trees(root: str = ROOT) -> set[str]:
+def referenced_service_directories(root: str = ROOT) -> set[str]:
     """Return the service directories that saved releases refer to."""
     directory = f"{root}/releases"
     names = os.listdir(directory) if os.path.isdir(directory) else []
     return {os.path.realpath(link) for name in names if os.path.islink(link := f"{directory}/{name}/venv")}
+
+
+# Names from earlier releases.
+copy = copy_file
+current = current_release
+files = release_file_paths
+forget = delete_saved_releases
+keep = save_release
+kept = saved_release_names
+note = write_identity
+read = read_identity
+trees = referenced_service_directories

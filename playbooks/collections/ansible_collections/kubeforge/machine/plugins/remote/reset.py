@@ -21,7 +21,7 @@ from ansible_collections.kubeforge.machine.plugins.remote import (
     systemd,
 )
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
-from ansible_collections.kubeforge.machine.plugins.remote.packages import recover
+from ansible_collections.kubeforge.machine.plugins.remote.packages import finish_interrupted_transaction
 
 _CONTAINERD_ENDPOINT = "unix:///run/containerd/containerd.sock"
 _REMOVE_PODS_COMMAND = (
@@ -44,14 +44,16 @@ class Ownership(NamedTuple):
     running: frozenset[str] = frozenset()
 
 
-def ownership(services: list[str], packages: list[str], needed: list[str], top: str = "") -> Ownership:
+def read_service_ownership(
+    services: list[str], packages: list[str], needed: list[str], top: str = ""
+) -> Ownership:
     """Read the machine's records. We installed `packages`, and other software needs those in `needed`."""
     root = f"{top}{managed_files.ROOT}"
     installed_services = {purge.SERVICES.get(name) for name in packages}
-    running_services = managed_files.services(root) | {
+    running_services = managed_files.preexisting_running_services(root) | {
         purge.SERVICES[name] for name in needed if name in purge.SERVICES
     }
-    shared_services = running_services | managed_files.stopped_services(root)
+    shared_services = running_services | managed_files.preexisting_stopped_services(root)
     foreign_services = {
         name
         for name in services
@@ -83,7 +85,7 @@ def mounts_under(prefixes: list[str], mountinfo: str) -> list[str]:
     )
 
 
-def resolved(prefix: str) -> str:
+def resolve_path_prefix(prefix: str) -> str:
     """Return a prefix of paths as mountinfo spells it, which is without symlinks."""
     directory, base_name = os.path.split(prefix)
     return os.path.join(os.path.realpath(directory), base_name)
@@ -104,7 +106,7 @@ def pod_processes(root: str = "/sys/fs/cgroup") -> set[int]:
     return pids
 
 
-def shims() -> set[int]:
+def containerd_shim_pids() -> set[int]:
     """Return the PIDs of the containerd shims of pods."""
     result = subprocess.run(
         ["pgrep", "--full", "containerd-shim.*-namespace k8s.io"], capture_output=True, text=True, check=False
@@ -122,7 +124,7 @@ def pod_network_namespaces(pods: set[int]) -> list[str]:
     return [path for path in glob.glob("/run/netns/cni-*") if os.stat(path).st_ino not in in_use]
 
 
-def kill(processes: set[int]) -> None:
+def kill_processes(processes: set[int]) -> None:
     """Kill processes, ignoring those that have already exited."""
     for process in processes:
         try:
@@ -131,7 +133,7 @@ def kill(processes: set[int]) -> None:
             continue
 
 
-def empty(path: str) -> None:
+def remove_path_or_contents(path: str) -> None:
     """Remove a path, or the contents of a mount point. Symlinks and mounts inside it are not followed."""
     try:
         safe_remove.remove_tree(path)
@@ -146,27 +148,27 @@ def remove_paths(paths: list[str]) -> None:
     failures = []
     for path in paths:
         try:
-            empty(path)
+            remove_path_or_contents(path)
         except OSError as error:
             failures.append(f"{error.filename or path}: {error.strerror}")
     if failures:
         raise Failure("; ".join(failures))
 
 
-def succeeds(*command: str) -> bool:
+def command_succeeds(*command: str) -> bool:
     """Run a command if it is installed, and return whether it succeeded."""
     if not shutil.which(command[0]):
         return False
     return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
-def in_use(name: str) -> bool:
+def is_unit_active_or_enabled(name: str) -> bool:
     """Return whether a unit runs, or would at boot."""
     properties = systemd.show(name)
     return properties.get("ActiveState") in systemd.RUNNING or properties.get("UnitFileState") == "enabled"
 
 
-def leave_containerd() -> None:
+def clean_up_shared_containerd() -> None:
     """Remove the pods' containers and images from a containerd that other software also uses."""
     ctr = ("ctr", "--namespace", "k8s.io")
     for object_type, remove_args in (
@@ -184,11 +186,13 @@ def leave_containerd() -> None:
         # one layer.
         names = [line.split()[0] for line in lines if line.strip()]
         while names:
-            remaining_names = [name for name in names if not succeeds(*ctr, object_type, *remove_args, name)]
+            remaining_names = [
+                name for name in names if not command_succeeds(*ctr, object_type, *remove_args, name)
+            ]
             if len(remaining_names) == len(names):
                 break
             names = remaining_names
-    succeeds("ctr", "namespaces", "remove", "k8s.io")
+    command_succeeds("ctr", "namespaces", "remove", "k8s.io")
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
@@ -197,21 +201,23 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     Services and files that were there before, and packages that others need, stay or come back as they were.
     """
     if not check:
-        recover()
-    packages, services = purge.recorded(), list(params["services"])
+        finish_interrupted_transaction()
+    packages, services = purge.recorded_packages(), list(params["services"])
     if check:
-        return _build_reset_result(_describe_changes(params, packages, ownership(services, packages, [])))
+        return _build_reset_result(
+            _describe_changes(params, packages, read_service_ownership(services, packages, []))
+        )
     with purge.Marked(packages) as marked_packages:
-        owners = ownership(services, packages, marked_packages.needed)
+        owners = read_service_ownership(services, packages, marked_packages.needed)
         changes = _describe_changes(
             params, [name for name in packages if name not in marked_packages.needed], owners
         )
         if changes:
             _uninstall_kubeforge(params, owners)
             # Before the packages are purged, so that their configuration files go with them.
-            managed_files.put_files_back()
+            managed_files.restore_original_files()
             # A repeated run would take the empty directories for a record that a service is still ours.
-            empty(f"{managed_files.ROOT}/originals")
+            remove_path_or_contents(f"{managed_files.ROOT}/originals")
             marked_packages.remove()
     if changes:
         _restore_machine(params, owners)
@@ -237,7 +243,11 @@ def _build_reset_result(changes: list[str]) -> dict[str, Any]:
 def _units_to_stop(params: dict[str, Any], owners: Ownership) -> list[str]:
     """Return the units to stop. The inventory may no longer list a service that we set up."""
     names = dict.fromkeys([*params["units"], *params["services"]])
-    return [name for name in names if name not in owners.foreign | owners.running and in_use(name)]
+    return [
+        name
+        for name in names
+        if name not in owners.foreign | owners.running and is_unit_active_or_enabled(name)
+    ]
 
 
 def _paths_to_remove(params: dict[str, Any], owners: Ownership) -> list[str]:
@@ -254,7 +264,7 @@ def _paths_to_remove(params: dict[str, Any], owners: Ownership) -> list[str]:
             to_remove += [entry for pattern in entries for entry in sorted(glob.glob(f"{path}/{pattern}"))]
         else:
             to_remove.append(path)
-    to_remove += managed_files.written(params["written"])
+    to_remove += managed_files.find_managed_files(params["written"])
     return [
         path
         for path in dict.fromkeys(to_remove)
@@ -273,21 +283,23 @@ def _describe_changes(params: dict[str, Any], packages: list[str], owners: Owner
 
 def _unmount_under_prefixes(prefixes: list[str]) -> None:
     with open("/proc/self/mountinfo", "rb") as file:
-        mount_points = mounts_under([resolved(prefix) for prefix in prefixes], os.fsdecode(file.read()))
+        mount_points = mounts_under(
+            [resolve_path_prefix(prefix) for prefix in prefixes], os.fsdecode(file.read())
+        )
     for mount_point in mount_points:
-        succeeds("umount", "--lazy", mount_point)
+        command_succeeds("umount", "--lazy", mount_point)
 
 
 def _remove_pods(params: dict[str, Any], owners: Ownership) -> None:
     """Remove the pods. A runtime that stays is asked to do it, so that its own records stay right."""
     is_shared, is_foreign = "containerd" in owners.shared, "containerd" in owners.foreign
     endpoint = params["container_runtime_endpoint"]
-    is_removed = bool(endpoint or is_shared) and succeeds(
+    is_removed = bool(endpoint or is_shared) and command_succeeds(
         *_REMOVE_PODS_COMMAND, endpoint or _CONTAINERD_ENDPOINT
     )
     pods = pod_processes()
     namespaces = pod_network_namespaces(pods)
-    kill(shims() | pods)
+    kill_processes(containerd_shim_pids() | pods)
     mounts = [*params["mounts"], *namespaces]
     if not (is_shared or is_foreign):
         mounts += ["/run/containerd/", "/var/lib/containerd/"]
@@ -299,8 +311,8 @@ def _remove_pods(params: dict[str, Any], owners: Ownership) -> None:
     _unmount_under_prefixes(mounts)
     remove_paths(namespaces)
     if is_shared and not endpoint:
-        leave_containerd()
-    succeeds("systemctl", "stop", "kubepods.slice")
+        clean_up_shared_containerd()
+    command_succeeds("systemctl", "stop", "kubepods.slice")
     for directory in pod_cgroups():
         with contextlib.suppress(OSError):  # systemd removes its own
             os.rmdir(directory)
@@ -317,13 +329,13 @@ def _uninstall_kubeforge(params: dict[str, Any], owners: Ownership) -> None:
     _remove_pods(params, owners)
     _stop_units([name for name in units if name in owners.shared])
     for command in params["cleanups"]:
-        succeeds(*command.split())
+        command_succeeds(*command.split())
     for name in params["links"]:
-        succeeds("ip", "link", "delete", name)
+        command_succeeds("ip", "link", "delete", name)
     for table in params["tables"]:
-        succeeds("nft", "delete", "table", *table.split())
+        command_succeeds("nft", "delete", "table", *table.split())
     paths = [path for path in _paths_to_remove(params, owners) if not _holds_identity(path)]
-    remove_paths([*paths, *cni_plugins.installed()])
+    remove_paths([*paths, *cni_plugins.installed_plugin_paths()])
     for pattern in params["unused_directories"]:
         for directory in glob.glob(pattern):
             if "containerd" not in directory or "containerd" not in owners.foreign:
@@ -335,14 +347,24 @@ def _restore_machine(params: dict[str, Any], owners: Ownership) -> None:
     for user in pwd.getpwall():
         # A user of the same name that was there before has a home directory.
         if user.pw_name in params["users"] and user.pw_dir == "/nonexistent":
-            succeeds("userdel", user.pw_name)
-    succeeds("groupdel", params["group"])
+            command_succeeds("userdel", user.pw_name)
+    command_succeeds("groupdel", params["group"])
     keeps_runtime = bool(params["container_runtime_endpoint"]) or "containerd" in owners.running
-    kernel.restore(keep_network=keeps_runtime)
+    kernel.restore_sysctls(keep_network=keeps_runtime)
     # The directory for volumes inside it may be a disk of its own, which is empty by now.
     with contextlib.suppress(safe_remove.MountPointError):
-        empty(managed_files.ROOT)
+        remove_path_or_contents(managed_files.ROOT)
     systemd.systemctl("daemon-reload")
     systemd.systemctl("reset-failed")
     for name in sorted(owners.running):
         systemd.systemctl("restart", name)
+
+
+# Names from earlier releases.
+empty = remove_path_or_contents
+in_use = is_unit_active_or_enabled
+kill = kill_processes
+leave_containerd = clean_up_shared_containerd
+resolved = resolve_path_prefix
+shims = containerd_shim_pids
+succeeds = command_succeeds

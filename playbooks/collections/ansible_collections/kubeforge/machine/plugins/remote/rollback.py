@@ -30,7 +30,7 @@ ENCRYPTION = "--encryption-provider-config="
 EMBEDDED = "--datastore=sqlite"
 
 
-def differs(path: str, kept: str) -> bool:
+def differs_from_saved_copy(path: str, kept: str) -> bool:
     """Return whether a file differs from its saved copy in content, mode or owner."""
     try:
         current_stat, saved_stat = os.stat(path), os.stat(kept)
@@ -46,7 +46,7 @@ def differs(path: str, kept: str) -> bool:
         return True
 
 
-def read(path: str) -> str:
+def read_text_or_empty(path: str) -> str:
     """Return a file's text, "" where there is none."""
     try:
         with open(path) as file:
@@ -55,7 +55,7 @@ def read(path: str) -> str:
         return ""
 
 
-def restore(place: str, top: str = "") -> tuple[list[str], list[str]]:
+def restore_saved_files(place: str, top: str = "") -> tuple[list[str], list[str]]:
     """Restore the saved files. Return their paths, and those that only the newer release has."""
     files = f"{place}/files"
     saved_paths = {
@@ -64,25 +64,31 @@ def restore(place: str, top: str = "") -> tuple[list[str], list[str]]:
         for name in names
     }
     if API_SERVER in saved_paths and os.path.exists(f"{top}{API_SERVER}"):
-        text = with_encryption(read(f"{files}{API_SERVER}"), read(f"{top}{API_SERVER}"))
+        text = with_current_encryption_flags(
+            read_text_or_empty(f"{files}{API_SERVER}"), read_text_or_empty(f"{top}{API_SERVER}")
+        )
         with open(f"{files}{API_SERVER}", "w") as file:
             file.write(text)
     # An older etcd or containerd may not read the newer one's data, so those from release archives stay.
     retained_paths = {
         path
         for name in ("etcd", "containerd")
-        if f"ExecStart={health.THIRD_PARTY}" in read(f"{top}{UNITS}{name}.service")
+        if f"ExecStart={health.THIRD_PARTY}" in read_text_or_empty(f"{top}{UNITS}{name}.service")
         for path in (f"{UNITS}{name}.service", *READS[name])
     }
     changed_paths = sorted(
-        path for path in saved_paths - retained_paths if differs(f"{top}{path}", f"{files}{path}")
+        path
+        for path in saved_paths - retained_paths
+        if differs_from_saved_copy(f"{top}{path}", f"{files}{path}")
     )
     for path in changed_paths:
-        releases.copy(f"{files}{path}", f"{top}{path}")
-    return changed_paths, [path for path in releases.files(top) if path not in saved_paths | retained_paths]
+        releases.copy_file(f"{files}{path}", f"{top}{path}")
+    return changed_paths, [
+        path for path in releases.release_file_paths(top) if path not in saved_paths | retained_paths
+    ]
 
 
-def with_encryption(kept: str, now: str) -> str:
+def with_current_encryption_flags(kept: str, now: str) -> str:
     """Return the API server's unit as it was, but able to read what was encrypted since."""
     flag = next((line for line in now.splitlines(True) if line.strip().startswith(ENCRYPTION)), "")
     if not flag or ENCRYPTION in kept:
@@ -92,7 +98,7 @@ def with_encryption(kept: str, now: str) -> str:
     return f"{text_before}{start}{program}{end}{flag.rstrip().rstrip(chr(92)).rstrip()} \\\n{text_after}"
 
 
-def remove(paths: list[str]) -> None:
+def remove_newer_release_files(paths: list[str]) -> None:
     """Remove the newer release's files, stopping its units first."""
     for path in paths:
         if path.startswith(UNITS) and path.count("/") == UNITS.count("/"):
@@ -100,7 +106,7 @@ def remove(paths: list[str]) -> None:
         os.unlink(path)
 
 
-def restart(name: str) -> None:
+def restart_unit_if_changed(name: str) -> None:
     """Restart a unit if its files changed, and wait for it if others depend on it."""
     unit.run(
         {
@@ -119,21 +125,23 @@ def restart(name: str) -> None:
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Restore files and services, restart and wait, and only then delete the saved release."""
-    current_release, names = releases.current(), releases.kept()
+    current_release, names = releases.current_release(), releases.saved_release_names()
     if not names:
         return {"changed": False, "release": current_release}
     # During an unfinished upgrade, the saved release is the one still recorded as current.
     name = names[0]
     release_dir = f"{releases.ROOT}/releases/{name}"
-    if EMBEDDED in read(f"{release_dir}/files{API_SERVER}") and EMBEDDED not in read(API_SERVER):
+    if EMBEDDED in read_text_or_empty(
+        f"{release_dir}/files{API_SERVER}"
+    ) and EMBEDDED not in read_text_or_empty(API_SERVER):
         raise Failure(
             f"the data has moved to etcd since release {name}, which would use its outdated SQLite data"
         )
     if not check:
-        _, newer_files = restore(release_dir)
-        remove(newer_files)
+        _, newer_files = restore_saved_files(release_dir)
+        remove_newer_release_files(newer_files)
         if os.path.islink(f"{release_dir}/venv"):
-            runtime.use(releases.ROOT, os.path.realpath(f"{release_dir}/venv"))
+            runtime.activate_services_tree(releases.ROOT, os.path.realpath(f"{release_dir}/venv"))
         systemd.systemctl("daemon-reload")
         units = [
             unit_name
@@ -141,8 +149,17 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
             if systemd.show(unit_name).get("LoadState") != "not-found"
         ]
         for unit_name in units:
-            restart(unit_name)
-        ready.wait({"names": units, "timeout": 120})
-        releases.note(releases.read() | {"release": name})
-        releases.forget(name)
+            restart_unit_if_changed(unit_name)
+        ready.wait_for_units({"names": units, "timeout": 120})
+        releases.write_identity(releases.read_identity() | {"release": name})
+        releases.delete_saved_releases(name)
     return {"changed": True, "release": name, "diff": {"prepared": f"release {current_release} -> {name}\n"}}
+
+
+# Names from earlier releases.
+differs = differs_from_saved_copy
+read = read_text_or_empty
+remove = remove_newer_release_files
+restart = restart_unit_if_changed
+restore = restore_saved_files
+with_encryption = with_current_encryption_flags

@@ -19,9 +19,9 @@ def revert(rollout: dict[str, Any] | None) -> bool:
         verb = "reload-or-restart" if action == "reload" else "restart"
         if error := systemd.systemctl(verb, "--no-block", name):
             raise Failure(error)
-    undo.forget()
+    undo.discard_undo_log()
     if rollout:
-        health.wait(list(units), rollout)
+        health.wait_until_healthy(list(units), rollout)
     return bool(paths or units)
 
 
@@ -29,18 +29,18 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Do the operation; check mode does nothing."""
     if check:
         return {"changed": False}
-    with undo.locked():
+    with undo.rollout_lock():
         log = undo.read()
         if params["operation"] == "finish":
             # etcd reloads its certificates without a restart.
             reloaded_units = ["etcd"] if f"{etcdctl.PKI}/server.crt" in log["files"] else []
-            health.wait([*log["units"], *reloaded_units], params["rollout"], health.STABLE)
+            health.wait_until_healthy([*log["units"], *reloaded_units], params["rollout"], health.STABLE)
             undo.write(log | {"healthy": True})
             return {"changed": False}
         if params["operation"] == "revert":
             return {"changed": revert(params["rollout"])}
         if log["healthy"]:
-            undo.forget()
+            undo.discard_undo_log()
             return {"changed": False}
         # A run was interrupted here. If the old configuration fails too, this run may be what repairs it.
         with suppress(Failure):

@@ -73,7 +73,7 @@ def unpack(archive: str, target: str, python: str) -> None:
         raise
 
 
-def switch(root: str, services: str, packages: str, python: str) -> None:
+def activate_virtualenv(root: str, services: str, packages: str, python: str) -> None:
     """Turn the services tree into a virtual environment that uses `packages`, and activate it."""
     os.makedirs(f"{services}/bin", exist_ok=True)
     interpreter = f"{services}/bin/python3"
@@ -83,10 +83,10 @@ def switch(root: str, services: str, packages: str, python: str) -> None:
     atomic_write.write(_packages_pth_path(services, python), f"{packages}\n".encode(), mode=0o644)
     settings = f"home = /usr/bin\ninclude-system-site-packages = false\nversion = {python}\n"
     atomic_write.write(f"{services}/pyvenv.cfg", settings.encode(), mode=0o644)
-    use(root, services)
+    activate_services_tree(root, services)
 
 
-def use(root: str, services: str) -> None:
+def activate_services_tree(root: str, services: str) -> None:
     """Make a tree the one in use."""
     # A newer modification time shows that running services use an outdated tree.
     os.utime(f"{services}/pyvenv.cfg")
@@ -97,7 +97,7 @@ def _packages_pth_path(services: str, python: str) -> str:
     return f"{services}/lib/python{python}/site-packages/packages.pth"
 
 
-def unreadable(root: str, services: str, python: str) -> dict[str, int]:
+def find_unreadable_paths(root: str, services: str, python: str) -> dict[str, int]:
     """Return the paths that a strict umask has closed to the services' users, with the modes they need."""
     modes = dict.fromkeys((root, f"{root}/services", f"{root}/packages", f"{services}/bin"), 0o755)
     modes |= dict.fromkeys((f"{services}/pyvenv.cfg", _packages_pth_path(services, python)), 0o644)
@@ -108,14 +108,14 @@ def unreadable(root: str, services: str, python: str) -> dict[str, int]:
     }
 
 
-def prune(folder: str, keep: set[str]) -> None:
+def prune_unused_trees(folder: str, keep: set[str]) -> None:
     """Remove trees no longer used, and what an interrupted run left."""
     for name in os.listdir(folder):
         if os.path.join(folder, name) not in keep:
             shutil.rmtree(os.path.join(folder, name), ignore_errors=True)
 
 
-def packages_of(services: str, python: str) -> str:
+def packages_tree_of(services: str, python: str) -> str:
     """Return the packages a tree of services uses."""
     try:
         with open(_packages_pth_path(services, python)) as file:
@@ -130,7 +130,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     desired_paths = {layer: f"{root}/{layer}/{params[layer]}" for layer in ("packages", "services")}
     missing_layers = [layer for layer, path in desired_paths.items() if not os.path.isdir(path)]
     current_venv = os.path.realpath(f"{root}/venv")
-    packages_path = packages_of(desired_paths["services"], python)
+    packages_path = packages_tree_of(desired_paths["services"], python)
     has_changed = (
         bool(missing_layers)
         or current_venv != desired_paths["services"]
@@ -141,13 +141,21 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
             raise Failure(f"/usr/bin/python{python} is missing, and the bundle was built for it")
         for layer in missing_layers:
             unpack(params[f"{layer}_archive"], desired_paths[layer], python)
-        switch(root, desired_paths["services"], desired_paths["packages"], python)
-        venv_dirs = {desired_paths["services"], current_venv} | releases.trees(root)
-        prune(f"{root}/services", venv_dirs)
-        prune(f"{root}/packages", {packages_of(tree, python) for tree in venv_dirs})
-    for path, mode in unreadable(root, desired_paths["services"], python).items():
+        activate_virtualenv(root, desired_paths["services"], desired_paths["packages"], python)
+        venv_dirs = {desired_paths["services"], current_venv} | releases.referenced_service_directories(root)
+        prune_unused_trees(f"{root}/services", venv_dirs)
+        prune_unused_trees(f"{root}/packages", {packages_tree_of(tree, python) for tree in venv_dirs})
+    for path, mode in find_unreadable_paths(root, desired_paths["services"], python).items():
         has_changed = True
         if not check:
             os.chmod(path, mode)
     diff = {"prepared": f"{root}/venv: services {params['services']}\n"} if has_changed else {}
     return {"changed": has_changed, "lacks": missing_layers, "diff": diff}
+
+
+# Names from earlier releases.
+packages_of = packages_tree_of
+prune = prune_unused_trees
+switch = activate_virtualenv
+unreadable = find_unreadable_paths
+use = activate_services_tree

@@ -395,7 +395,7 @@ def _has_unfinished_rollout() -> bool:
     return False
 
 
-def report(address: str, names: list[str], slowdown: float) -> dict[str, Any]:
+def check_installed_units(address: str, names: list[str], slowdown: float) -> dict[str, Any]:
     """Check the units that are installed on this machine."""
     property_names = "LoadState,ActiveState,MainPID,NRestarts,ActiveEnterTimestampMonotonic"
     blocks = _command_output("systemctl", "show", f"--property={property_names}", *names).split("\n\n")
@@ -416,4 +416,4 @@ def report(address: str, names: list[str], slowdown: float) -> dict[str, Any]:
 
 
 if __name__ == "__main__":
-    print(json.dumps(report(sys.argv[1], sys.argv[2:], slowdown_factor(time.process_time()))))
+    print(json.dumps(check_installed_units(sys.argv[1], sys.argv[2:], slowdown_factor(time.process_time()))))

@@ -59,7 +59,7 @@ def check_version(program: str, version: str) -> None:
         )
 
 
-def references(root: str) -> str:
+def collect_directory_references(root: str) -> str:
     """Return text that names every directory in use. Old containerd shims find runc through their PATH."""
     files = [path for tree in UNIT_TREES for path in glob.glob(f"{tree}/etc/systemd/system/*.service")]
     files += [path for tree in UNIT_TREES for path in glob.glob(f"{tree}/etc/containerd/config.toml")]
@@ -75,10 +75,10 @@ def references(root: str) -> str:
     return "\n".join(contents)
 
 
-def prune(directory: str) -> None:
+def prune_unused_versions(directory: str) -> None:
     """Remove the other versions of a package that nothing uses."""
     other_versions = set(glob.glob(f"{directory.rsplit('-', 2)[0]}-[0-9]*-*")) - {directory}
-    in_use_text = references(os.path.dirname(directory)) if other_versions else ""
+    in_use_text = collect_directory_references(os.path.dirname(directory)) if other_versions else ""
     for version_dir in other_versions:
         if version_dir not in in_use_text:
             safe_remove.remove_tree(version_dir)
@@ -92,11 +92,11 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         if not os.path.isdir(package["directory"])
     }
     if params["service"] and missing_packages and not check:
-        managed_files.note_service(params["service"])
+        managed_files.record_preexisting_service(params["service"])
     for directory, package in missing_packages.items():
         if directory in params["uploads"] and not check:
             install(package, params["uploads"][directory])
-            prune(directory)
+            prune_unused_versions(directory)
     lines = "".join(
         f"package {os.path.basename(directory).rpartition('-')[0]}: installed\n"
         for directory in missing_packages
@@ -106,3 +106,8 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         "installed": list(missing_packages),
         "diff": {"prepared": lines} if lines else {},
     }
+
+
+# Names from earlier releases.
+prune = prune_unused_versions
+references = collect_directory_references

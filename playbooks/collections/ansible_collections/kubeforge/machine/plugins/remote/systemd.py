@@ -41,10 +41,10 @@ def show_all(names: list[str]) -> dict[str, dict[str, str]]:
         check=False,
     )
     blocks = dict(zip(names, result.stdout.split("\n\n"), strict=False))
-    return {name: properties(name, blocks.get(name, "")) for name in names}
+    return {name: parse_unit_properties(name, blocks.get(name, "")) for name in names}
 
 
-def properties(name: str, text: str) -> dict[str, str]:
+def parse_unit_properties(name: str, text: str) -> dict[str, str]:
     """Parse the output of `systemctl show` for one unit."""
     values = dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
     if values.get("UnitFileState") in ("enabled", "disabled"):
@@ -69,7 +69,7 @@ def systemctl(*arguments: str, timeout: float = 120) -> str:
     )
 
 
-def happened_at(properties: dict[str, str], event: str) -> float:
+def unit_event_time(properties: dict[str, str], event: str) -> float:
     """Return the Unix time of an event, `InactiveExit` (began to start) or `StateChange`; 0 if it never
     happened.
     """
@@ -88,7 +88,7 @@ def journal(name: str, lines: int = 15) -> str:
     return result.stdout.strip()
 
 
-def own_journal(name: str, seconds: float) -> str:
+def service_output_since(name: str, seconds: float) -> str:
     """Return the last lines that the service itself has logged within `seconds`, without those of systemd."""
     # With --since, --lines selects the first lines instead of the last in some versions.
     result = subprocess.run(
@@ -98,3 +98,9 @@ def own_journal(name: str, seconds: float) -> str:
         check=False,
     )
     return "\n".join(result.stdout.strip().splitlines()[-15:])
+
+
+# Names from earlier releases.
+happened_at = unit_event_time
+own_journal = service_output_since
+properties = parse_unit_properties

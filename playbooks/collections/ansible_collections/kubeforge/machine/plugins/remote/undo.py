@@ -21,7 +21,7 @@ ROOT = "/run/kubeforge-rollout"
 
 
 @contextmanager
-def locked() -> Iterator[None]:
+def rollout_lock() -> Iterator[None]:
     """Take the rollout lock. A killed run's step may still hold it after its SSH connection closed."""
     with open(f"{ROOT}.lock", "w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -45,14 +45,14 @@ def write(log: dict[str, Any]) -> None:
     os.replace(f"{ROOT}/log.new", f"{ROOT}/log.json")
 
 
-def forget() -> None:
+def discard_undo_log() -> None:
     """Make the changes final."""
     with suppress(FileNotFoundError):
         os.unlink(f"{ROOT}/log.json")  # first: a log without its copies would delete the files
     shutil.rmtree(ROOT, ignore_errors=True)
 
 
-def content_of(path: str) -> bytes | None:
+def read_file_if_exists(path: str) -> bytes | None:
     try:
         with open(path, "rb") as file:
             return file.read()
@@ -60,7 +60,7 @@ def content_of(path: str) -> bytes | None:
         return None
 
 
-def saved(path: str) -> str:
+def backup_path(path: str) -> str:
     """Return where the previous version of a file is kept."""
     return f"{ROOT}/files{path}"
 
@@ -72,7 +72,7 @@ def _digest(content: bytes | None) -> str:
 def _copy_file(source: str, target: str) -> None:
     """Copy a file with its modification time, so that an unrestarted service does not look outdated."""
     source_stat = os.stat(source)
-    releases.copy(source, target)
+    releases.copy_file(source, target)
     os.utime(target, ns=(source_stat.st_atime_ns, source_stat.st_mtime_ns))
 
 
@@ -81,7 +81,7 @@ def record_file(path: str, content: bytes | None) -> None:
     log = read()
     if path not in log["files"] and os.path.isfile(path):
         os.makedirs(ROOT, mode=0o700, exist_ok=True)
-        _copy_file(path, saved(path))
+        _copy_file(path, backup_path(path))
     log["files"][path] = _digest(content)
     write(log)
 
@@ -95,10 +95,17 @@ def record_unit(name: str, action: str) -> None:
 
 def restore_files() -> list[str]:
     """Put the previous files back and return their paths. Files that were changed since then stay."""
-    paths = [path for path, digest in read()["files"].items() if _digest(content_of(path)) == digest]
+    paths = [path for path, digest in read()["files"].items() if _digest(read_file_if_exists(path)) == digest]
     for path in paths:
-        if os.path.exists(saved(path)):
-            _copy_file(saved(path), path)
+        if os.path.exists(backup_path(path)):
+            _copy_file(backup_path(path), path)
         elif os.path.exists(path):
             os.unlink(path)
     return paths
+
+
+# Names from earlier releases.
+content_of = read_file_if_exists
+forget = discard_undo_log
+locked = rollout_lock
+saved = backup_path

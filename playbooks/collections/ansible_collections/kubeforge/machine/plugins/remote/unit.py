@@ -20,7 +20,7 @@ from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 ENCRYPTION = "encryption-provider-config"
 
 
-def newest(patterns: list[str]) -> float:
+def latest_mtime(patterns: list[str]) -> float:
     """Return the files' latest modification time or 0, capped at now in case the clock was set back."""
     mtimes = [os.stat(path).st_mtime for pattern in patterns for path in glob.glob(pattern)]
     return min(max(mtimes, default=0.0), time.time())
@@ -39,7 +39,7 @@ def wait_for_guard(params: dict[str, Any]) -> None:
         time.sleep(1)
 
 
-def plan(state: str, found: dict[str, str], renew: str) -> list[str]:
+def plan_unit_actions(state: str, found: dict[str, str], renew: str) -> list[str]:
     """Return what to do; `renew` is what a running unit needs: restart, reload or nothing."""
     is_running = found.get("ActiveState") in systemd.RUNNING
     is_enabled = found.get("UnitFileState") in ("enabled", "static", "generated")
@@ -57,7 +57,7 @@ def unit_files(found: dict[str, str]) -> list[str]:
     return [path for path in (found.get("FragmentPath", ""), *found.get("DropInPaths", "").split()) if path]
 
 
-def own_drop_ins(name: str) -> list[str]:
+def drop_ins_on_disk(name: str) -> list[str]:
     """Return the unit's drop-ins that are on the disk."""
     return glob.glob(f"/etc/systemd/system/{name}.service.d/*.conf")
 
@@ -68,33 +68,33 @@ def files_differ(found: dict[str, str], drop_ins: list[str]) -> bool:
     return (
         not set(drop_ins) <= set(loaded_files)
         or not all(map(os.path.exists, loaded_files))
-        or newest(loaded_files) > systemd.happened_at(found, "InactiveExit")
+        or latest_mtime(loaded_files) > systemd.unit_event_time(found, "InactiveExit")
     )
 
 
-def for_itself(name: str, found: dict[str, str]) -> dict[str, str]:
+def with_per_unit_daemon_reload(name: str, found: dict[str, str]) -> dict[str, str]:
     """Return the properties with `NeedDaemonReload` computed for this unit alone.
 
     After any `enable --no-reload`, newer systemd reports it for all units, even those without a file.
     """
     if found.get("NeedDaemonReload") == "yes" == systemd.show("init.scope").get("NeedDaemonReload"):
-        return {**found, "NeedDaemonReload": "yes" if files_differ(found, own_drop_ins(name)) else "no"}
+        return {**found, "NeedDaemonReload": "yes" if files_differ(found, drop_ins_on_disk(name)) else "no"}
     return found
 
 
-def renewal(params: dict[str, Any], found: dict[str, str]) -> str:
+def needed_restart_or_reload(params: dict[str, Any], found: dict[str, str]) -> str:
     """Return what the unit needs if it runs: restart, reload or nothing."""
-    started_at = systemd.happened_at(found, "InactiveExit")
-    if found.get("NeedDaemonReload") == "yes" or newest(unit_files(found)) > started_at:
+    started_at = systemd.unit_event_time(found, "InactiveExit")
+    if found.get("NeedDaemonReload") == "yes" or latest_mtime(unit_files(found)) > started_at:
         return "restart"
     can_reload = params["reload"]
-    loaded_at = systemd.happened_at(found, "StateChange") if can_reload else started_at
-    if params["changed"] or newest(params["reads"]) > loaded_at:
+    loaded_at = systemd.unit_event_time(found, "StateChange") if can_reload else started_at
+    if params["changed"] or latest_mtime(params["reads"]) > loaded_at:
         return "reload" if can_reload else "restart"
     return ""
 
 
-def outdated(found: dict[str, str], drop_ins: list[str]) -> bool:
+def needs_daemon_reload(found: dict[str, str], drop_ins: list[str]) -> bool:
     """Return whether a daemon-reload is needed. It costs a third of a second, and new units skip it.
 
     systemd reports this for loaded units, but misses a drop-in in a new directory.
@@ -107,7 +107,7 @@ def outdated(found: dict[str, str], drop_ins: list[str]) -> bool:
     )
 
 
-def shadowed(found: dict[str, str], own: str) -> bool:
+def overrides_packaged_unit(found: dict[str, str], own: str) -> bool:
     """Return whether our unit file overrides a package's that systemd has already loaded.
 
     That happens when the package enables its unit. systemd misses it, because it checks only the loaded file.
@@ -115,13 +115,13 @@ def shadowed(found: dict[str, str], own: str) -> bool:
     return found.get("FragmentPath", own) not in ("", own) and os.path.isfile(own)
 
 
-def act(params: dict[str, Any], actions: list[str], found: dict[str, str]) -> None:
+def apply_unit_actions(params: dict[str, Any], actions: list[str], found: dict[str, str]) -> None:
     """Perform the actions. Only a rolling restart of an active unit is waited for."""
     name = params["name"]
     is_rolling = params["rolling"] and found.get("ActiveState") == "active"
     if is_rolling and params["guard"] and "restart" in actions:
         wait_for_guard(params)
-    if actions and outdated(found, own_drop_ins(name)):
+    if actions and needs_daemon_reload(found, drop_ins_on_disk(name)):
         systemd.systemctl("daemon-reload")
     if "start" in actions and found.get("ActiveState") == "failed":
         systemd.systemctl("reset-failed", name)
@@ -134,29 +134,29 @@ def act(params: dict[str, Any], actions: list[str], found: dict[str, str]) -> No
             raise Failure(f"{error}\n{systemd.journal(name)}".strip())
 
 
-def roll(params: dict[str, Any], actions: list[str], found: dict[str, str]) -> None:
+def restart_in_rollout(params: dict[str, Any], actions: list[str], found: dict[str, str]) -> None:
     """Restart a service in a wave of a rollout: validated, recorded, and waited for if others build on it."""
     name = params["name"]
-    health.validate(name)
+    health.validate_service_config(name)
     if params["guard"] and found.get("ActiveState") == "active":
         wait_for_guard(params)
     accepted_writes = name == "etcd" and not service_checks.etcd_write_problem()
     undo.record_unit(name, actions[-1])
-    act(params | {"rolling": False}, actions, found)
+    apply_unit_actions(params | {"rolling": False}, actions, found)
     if name in health.PROBED:
-        health.wait([name], params["rollout"])
+        health.wait_until_healthy([name], params["rollout"])
         if accepted_writes:
-            health.wait_for_writes()
+            health.wait_for_etcd_writes()
         # A healthy member is not restarted again for another service's failure, and an API server may have
         # written Secrets that its previous keys cannot read.
         if name == "etcd" or changes_encryption():
-            undo.forget()
+            undo.discard_undo_log()
 
 
 def changes_encryption() -> bool:
     """Return whether the rollout has given the API server another encryption configuration."""
-    path, files = command.of("kube-apiserver").flag(ENCRYPTION), undo.read()["files"]
-    unit_text = undo.content_of(undo.saved(f"{command.UNITS}/kube-apiserver.service"))
+    path, files = command.read_unit_command("kube-apiserver").flag(ENCRYPTION), undo.read()["files"]
+    unit_text = undo.read_file_if_exists(undo.backup_path(f"{command.UNITS}/kube-apiserver.service"))
     return path in files or (
         unit_text is not None and command.parse(unit_text.decode()).flag(ENCRYPTION) != path
     )
@@ -166,22 +166,36 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Compare the unit with the disk, and act."""
     name = params["name"]
     properties = systemd.show(name)
-    unit_properties = for_itself(name, properties)
-    if shadowed(properties, f"/etc/systemd/system/{name}.service"):
+    unit_properties = with_per_unit_daemon_reload(name, properties)
+    if overrides_packaged_unit(properties, f"/etc/systemd/system/{name}.service"):
         properties["NeedDaemonReload"] = unit_properties["NeedDaemonReload"] = "yes"
-    actions = plan(params["state"], properties, renewal(params, unit_properties))
+    actions = plan_unit_actions(
+        params["state"], properties, needed_restart_or_reload(params, unit_properties)
+    )
     restarts_service = bool({"restart", "reload"} & set(actions)) and health.is_service(name)
     rollout = params.get("rollout") if restarts_service and not check else None
     if rollout and rollout["step"] == "apply":
-        with undo.locked():
-            roll(params, actions, properties)
+        with undo.rollout_lock():
+            restart_in_rollout(params, actions, properties)
     elif rollout and health.is_working(name, rollout):
         return {"changed": False, "actions": [], "held": name}
     elif rollout:
         # One that is down may depend on a change that is held back, so it is not waited for.
-        health.validate(name)
-        act(params | {"rolling": health.is_serving(name, rollout)}, actions, properties)
+        health.validate_service_config(name)
+        apply_unit_actions(params | {"rolling": health.is_serving(name, rollout)}, actions, properties)
     elif not check:
-        act(params, actions, properties)
+        apply_unit_actions(params, actions, properties)
     diff = {"prepared": "".join(f"{name}: {action}\n" for action in actions)} if actions else {}
     return {"changed": bool(actions), "actions": actions, "diff": diff}
+
+
+# Names from earlier releases.
+act = apply_unit_actions
+for_itself = with_per_unit_daemon_reload
+newest = latest_mtime
+outdated = needs_daemon_reload
+own_drop_ins = drop_ins_on_disk
+plan = plan_unit_actions
+renewal = needed_restart_or_reload
+roll = restart_in_rollout
+shadowed = overrides_packaged_unit

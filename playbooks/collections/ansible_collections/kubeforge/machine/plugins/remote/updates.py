@@ -20,24 +20,24 @@ OTHERS = re.compile(r"runc|moby-runc|linux-image-.+")
 UPGRADE = ("--only-upgrade", "--no-install-recommends")
 
 
-def chosen(names: list[str]) -> list[str]:
+def updatable_packages(names: list[str]) -> list[str]:
     """Return the packages that are ours to update."""
     return [name for name in names if any(pattern.fullmatch(name) for pattern in (OTHERS, *UNITS.values()))]
 
 
-def outdated(simulated: str) -> list[str]:
+def parse_upgradable_packages(simulated: str) -> list[str]:
     """Return what apt would install: `Inst runc [1.1.5+ds1-1] (1.1.5+ds1-1+deb12u1 Debian:12.4 [amd64])`."""
     return [line.split()[1] for line in simulated.splitlines() if line.startswith("Inst ")]
 
 
-def restarts(updated: list[str], units: list[str]) -> list[str]:
+def units_to_restart(updated: list[str], units: list[str]) -> list[str]:
     """Return the units that must restart for the updated packages."""
     return [
         name for name in units if name in UNITS and any(UNITS[name].fullmatch(package) for package in updated)
     ]
 
 
-def installed() -> list[str]:
+def installed_packages() -> list[str]:
     result = subprocess.run(
         ["dpkg-query", "--show", "--showformat=${db:Status-Status} ${Package}\n"],
         capture_output=True,
@@ -47,7 +47,7 @@ def installed() -> list[str]:
     return [line.split()[1] for line in result.stdout.splitlines() if line.startswith("installed ")]
 
 
-def restart(name: str) -> None:
+def restart_unit(name: str) -> None:
     """Restart a unit and wait for it. etcd is restarted only while all members are healthy.
 
     HAProxy is reloaded instead, which re-executes its master and keeps existing connections.
@@ -61,23 +61,31 @@ def restart(name: str) -> None:
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """Install available updates and restart the affected units."""
     if not check:
-        packages.recover()
+        packages.finish_interrupted_transaction()
         with packages.transaction([]):
-            packages.update_lists()
-    names = chosen(installed())
+            packages.update_apt_lists()
+    names = updatable_packages(installed_packages())
     result = subprocess.run(
         ["apt-get", "--simulate", "install", *UPGRADE, *names], capture_output=True, text=True, check=False
     )
-    updated_packages = outdated(result.stdout) if names else []
+    updated_packages = parse_upgradable_packages(result.stdout) if names else []
     if updated_packages and not check:
         with packages.transaction([]):
             packages.install(names, *UPGRADE)
-        for name in restarts(updated_packages, params["units"]):
-            restart(name)
-        ready.wait({"names": params["units"], "timeout": 120})
+        for name in units_to_restart(updated_packages, params["units"]):
+            restart_unit(name)
+        ready.wait_for_units({"names": params["units"], "timeout": 120})
     diff = (
         {"prepared": "".join(f"package {name}: updated\n" for name in updated_packages)}
         if updated_packages
         else {}
     )
     return {"changed": bool(updated_packages), "updated": updated_packages, "diff": diff}
+
+
+# Names from earlier releases.
+chosen = updatable_packages
+installed = installed_packages
+outdated = parse_upgradable_packages
+restart = restart_unit
+restarts = units_to_restart

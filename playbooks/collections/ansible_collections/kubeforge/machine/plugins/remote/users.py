@@ -10,7 +10,7 @@ from typing import Any
 from ansible_collections.kubeforge.machine.plugins.remote.failure import Failure
 
 
-def members(group: str) -> list[str]:
+def list_group_members(group: str) -> list[str]:
     """Return the group's members, none for a group that is not there."""
     try:
         return grp.getgrnam(group).gr_mem
@@ -36,7 +36,7 @@ def group_exists(group: str) -> bool:
     return True
 
 
-def call(*command: str) -> None:
+def run_passwd_command(*command: str) -> None:
     """Run a command of the package passwd."""
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     if result.returncode:
@@ -49,7 +49,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     commands: list[tuple[str, ...]] = []
     if names and not group_exists(group):
         commands.append(("groupadd", "--system", group))
-    group_members = members(group)
+    group_members = list_group_members(group)
     for name in names:
         if not exists(name):
             options = ("--system", "--user-group", "--no-create-home", "--home-dir=/nonexistent")
@@ -58,7 +58,12 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
             commands.append(("usermod", "--append", f"--groups={group}", name))
     if not check:
         for command in commands:
-            call(*command)
+            run_passwd_command(*command)
     created_names = [command[-1] for command in commands]
     diff = {"prepared": "".join(f"user {name}: created\n" for name in created_names)} if created_names else {}
     return {"changed": bool(commands), "created": created_names, "diff": diff}
+
+
+# Names from earlier releases.
+call = run_passwd_command
+members = list_group_members
