@@ -15,12 +15,7 @@ _STORE = {"wait_until_fresh": "fresh", "is_registered": "registered"}
 _BACKEND = {"reclaim_space": "relieve", "pop_out_of_space_flag": "refused"}
 _TOKEN_SOURCE = {"invalidate_token": "reject"}
 _FRONT_PROXY = {"caller_from_headers": "caller", "is_front_proxy_only_certificate": "is_only_for_proxies"}
-_LOGIND = {
-    "request_inhibit_delay": "allow",
-    "acquire_inhibitor": "hold",
-    "release_inhibitor": "let_go",
-    "shutdown_events": "shutdowns",
-}
+_LOGIND = {"acquire_inhibitor": "hold", "release_inhibitor": "let_go", "shutdown_events": "shutdowns"}
 _GRPC_CALL = {"on_message": "message", "on_end": "ended", "is_buffer_full": "full"}
 
 

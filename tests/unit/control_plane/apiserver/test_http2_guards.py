@@ -289,7 +289,8 @@ async def test_memory_for_unread_responses_is_bounded(peer: Peer, size: str) -> 
         assert sum(map(len, peer.received(DATA))) == 50 * 200_000
 
 
-async def test_http2_client_may_finish_request_body_after_early_response(peer: Peer) -> None:
+async def test_http2_client_may_finish_request_body_after_early_response(peer: Peer, monkeypatch) -> None:
+    monkeypatch.setattr("control_plane.lib.http.core.http2.LINGER", 3600)
     await peer.send(request(1, "/", flags=END_HEADERS) + request(3, "/", flags=END_HEADERS))
     await peer.send(encode_frame(DATA, END_STREAM, 1, b"a"))
     assert not peer.errors(RST_STREAM)
