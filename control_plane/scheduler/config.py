@@ -142,7 +142,7 @@ def _check_plugin_names(profile: Profile, gangs: bool) -> None:
 
     Raises: UsageError.
     """
-    valid_names = {*FILTERS, *SCORES, *OTHER_PLUGINS, *custom_plugins.installed_plugins()}
+    valid_names = {*FILTERS, *SCORES, *OTHER_PLUGINS, *custom_plugins.found()}
     context = f"profile {profile.name}"
     for extension_point in msgspec.structs.fields(Plugins):
         plugin_set: PluginSet = getattr(profile.plugins, extension_point.name)
@@ -162,7 +162,7 @@ def _check_plugin_names(profile: Profile, gangs: bool) -> None:
 
 def _decode_plugin_args(profile: Profile, ignored_resources: Sequence[str]) -> Arguments:
     by_plugin: dict[str, Any] = {}
-    custom_names = set(custom_plugins.installed_plugins()) - {*FILTERS, *SCORES, *OTHER_PLUGINS}
+    custom_names = set(custom_plugins.found()) - {*FILTERS, *SCORES, *OTHER_PLUGINS}
     for item in profile.plugin_config:
         context = f"profile {profile.name}: pluginConfig {item.name}"
         if item.name in custom_names:

@@ -55,7 +55,7 @@ def add_import_path(path: str) -> None:
         sys.path.append(path)
 
 
-def installed_plugins() -> dict[str, importlib.metadata.EntryPoint]:
+def found() -> dict[str, importlib.metadata.EntryPoint]:
     """Returns the installed plugins by their names in KubeSchedulerConfiguration."""
     return {entry.name: entry for entry in importlib.metadata.entry_points(group=GROUP)}
 
@@ -66,7 +66,7 @@ def load(plugin: CustomPlugin) -> Any:
     Raises: PluginError.
     """
     try:
-        return installed_plugins()[plugin.name].load()(plugin.args)
+        return found()[plugin.name].load()(plugin.args)
     except (Exception, SystemExit) as error:
         raise PluginError(plugin.name, "loading", error) from error
 

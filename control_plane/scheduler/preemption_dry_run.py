@@ -60,7 +60,7 @@ class DryRun:
                 for name in self._other_filters
             )
 
-    def affects_preemptor(self, other: PodInfo) -> bool:
+    def matters(self, other: PodInfo) -> bool:
         """Returns whether another pod affects the preemptor beyond resources and ports."""
         info, namespace_labels = self.preemptor, self.cluster_view.namespace_labels
         if (info.claims and other.claims) or (info.disks and other.disks):
@@ -129,7 +129,7 @@ class NodeDryRun:
             node = table.node_of_pod(pod_info.uid)
             if node == self._node_name:
                 self._account_pod(pod_info, 1)
-            if self._dry_run.affects_preemptor(pod_info):
+            if self._dry_run.matters(pod_info):
                 table.remove_pod(pod_info.uid)
                 self._removed_pods[pod_info.uid] = pod_info, node
                 self._cached_reasons = None

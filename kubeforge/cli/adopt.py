@@ -86,7 +86,7 @@ def adopt(
         )
         return
     cluster_inventory, state = common.open_cluster(inventory)
-    with common.locked_session(cluster_inventory, state, "adopt") as active_session:
+    with common.working(cluster_inventory, state, "adopt") as active_session:
         saved_record = record.read(state)
         if not (undo or finish or (saved_record and saved_record.touched)):
             _begin_adoption(

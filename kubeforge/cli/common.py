@@ -180,7 +180,7 @@ def now() -> datetime.datetime:
 
 
 @contextlib.contextmanager
-def locked_session(
+def working(
     inventory: model.Inventory, state: states.ClusterState, what: str, *, fetch: bool = True
 ) -> Iterator[session.Session]:
     """Lock the cluster, update the local state and handle signals as `stoppable` does.

@@ -78,7 +78,7 @@ def down(
         prompt = f"Remove {', '.join(targets)} and the keys of cluster {settings.name}?"
         if not typer.confirm(f"{prompt} All its data will be lost{volumes}."):
             common.exit_declined("nothing was removed")
-    with common.locked_session(cluster_inventory, state, "down", fetch=False) as active_session:
+    with common.working(cluster_inventory, state, "down", fetch=False) as active_session:
         view = common.create_reporter()
         kept_disks: dict[str, int] | None = {}
         # etcd members on machines that are not deleted keep a snapshot.
@@ -95,7 +95,7 @@ def down(
         view.stage_started("down")
         try:
             if machines and state.super_admin_kubeconfig.exists():
-                _uninstall_from_machines(cluster_inventory, state, machines, view)
+                _clean(cluster_inventory, state, machines, view)
             if provider is not None:
                 if clouds.is_cloud_provider(cluster_inventory.settings):
                     cluster = cluster_inventory.settings
@@ -166,7 +166,7 @@ def _describe_remaining_resources(inventory: model.Inventory, kept_disks: dict[s
     return f"These disks were kept because their reclaim policy is Retain: {disk_list}; {cost}"
 
 
-def _uninstall_from_machines(
+def _clean(
     inventory: model.Inventory, state: states.ClusterState, machines: Sequence[model.Machine], view: Reporter
 ) -> None:
     """Uninstall KubeForge from `machines`.
@@ -189,9 +189,7 @@ def _uninstall_from_machines(
         raise errors.MachineError(problems, hint="nothing was removed")
     converge.write_ansible_inventory(inventory, state, {})
     limit = ("--limit", ",".join(machine.name for machine in machines))
-    converge.run_playbook(
-        inventory, state, view.step, playbook=membership.RESET, log_name="reset", arguments=limit
-    )
+    converge.play(inventory, state, view.step, playbook=membership.RESET, log_name="reset", arguments=limit)
 
 
 def _destroy_cloud_resources(provider: interface.Provider, view: Reporter, *, disks_stay: bool) -> None:

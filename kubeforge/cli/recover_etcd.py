@@ -35,7 +35,7 @@ def recover_etcd(
     if not cluster_inventory.etcd:
         raise errors.ConfigError(["this cluster has no etcd: its datastore is SQLite"])
     common.require_converged(cluster_inventory, state)
-    with common.locked_session(cluster_inventory, state, "recover-etcd"):
+    with common.working(cluster_inventory, state, "recover-etcd"):
         connected_inventory = provisioning.with_connections(cluster_inventory, state)
         with futures.ThreadPoolExecutor(max_workers=len(connected_inventory.machines)) as pool:
             status_futures = {

@@ -40,7 +40,7 @@ def remove(
         common.print_lines(volume_losses.data_loss_warnings(state, names))
         if not typer.confirm(f"Remove {', '.join(names)} from cluster {cluster_inventory.settings.name}?"):
             common.exit_declined("nothing was removed")
-    with common.locked_session(cluster_inventory, state, "remove") as active_session:
+    with common.working(cluster_inventory, state, "remove") as active_session:
         connected_inventory = provisioning.with_connections(cluster_inventory, state)
         to_remove = stage.find_members(connected_inventory, state, names)
         cloud_names = [member.name for member in to_remove if not member.own]

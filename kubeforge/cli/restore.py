@@ -110,7 +110,7 @@ def restore(
     ):
         if not yes and not typer.confirm(f"Replace all objects of cluster {name} with those in {file}?"):
             common.exit_declined("nothing was replaced")
-        with common.locked_session(cluster_inventory, state, "restore") as active_session:
+        with common.working(cluster_inventory, state, "restore") as active_session:
             view = common.create_reporter()
             try:
                 if _needs_installation(cluster_inventory, state):

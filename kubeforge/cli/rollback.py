@@ -22,7 +22,7 @@ def rollback(
     cluster_inventory, state = common.open_cluster(inventory)
     common.require_converged(cluster_inventory, state)
     connected_inventory = provisioning.with_connections(cluster_inventory, state)
-    with common.locked_session(cluster_inventory, state, "rollback"):
+    with common.working(cluster_inventory, state, "rollback"):
         view = common.create_reporter()
         try:
             view.stage_started("preflight")

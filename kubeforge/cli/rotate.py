@@ -65,7 +65,7 @@ def rotate(
     cluster_inventory, state = common.open_cluster(inventory)
     supplied_ca = _load_custom_ca(what, certificate, key, cluster_inventory)
     common.require_converged(cluster_inventory, state)
-    with common.locked_session(cluster_inventory, state, "rotate") as active_session:
+    with common.working(cluster_inventory, state, "rotate") as active_session:
         if to_remove := removal_plan.find_removals(cluster_inventory, members.read(state)).all_members:
             problems = [
                 f"{member.name} {removal_plan.describe_removal(member, cluster_inventory)}"

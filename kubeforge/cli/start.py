@@ -45,7 +45,7 @@ def start(
                     )
             except interface.ProvisionError as error:
                 raise provisioning.to_provision_failure(error) from error
-        with common.locked_session(cluster_inventory, state, "start"):
+        with common.working(cluster_inventory, state, "start"):
             for problem in shutdown.start(
                 provisioning.with_connections(cluster_inventory, state), state, view.step, force=force
             ):

@@ -30,7 +30,7 @@ Force = Annotated[
 def pull(inventory: common.InventoryOption = None, force: Force = False) -> None:
     """Fetch the state from the control plane. Other commands do this automatically when it is newer."""
     cluster_inventory, state = common.open_cluster(inventory)
-    with common.locked_session(cluster_inventory, state, "state pull", fetch=False) as active_session:
+    with common.working(cluster_inventory, state, "state pull", fetch=False) as active_session:
         connections = active_session.connections()
         if not connections or not exchange.has_remote_state(
             state, cluster_inventory.settings.name, connections
@@ -55,7 +55,7 @@ def push(inventory: common.InventoryOption = None, force: Force = False) -> None
         raise errors.StateError(
             f"{state.root} contains no keys", hint="fetch them with: kubeforge state pull"
         )
-    with common.locked_session(cluster_inventory, state, "state push", fetch=False) as active_session:
+    with common.working(cluster_inventory, state, "state push", fetch=False) as active_session:
         revision = active_session.publish(cluster_inventory.settings.name, new=False, force=force)
     if revision is None:
         raise errors.StateError(

@@ -36,7 +36,7 @@ def stop(
         else None
     )
     with (
-        common.locked_session(cluster_inventory, state, "stop") as active_session,
+        common.working(cluster_inventory, state, "stop") as active_session,
         contextlib.closing(common.create_reporter()) as view,
     ):
         view.stage_started("stop")

@@ -56,7 +56,7 @@ def up(
     stages = pipeline.stages_up_to(until) if until else pipeline.STAGES
     if until in pipeline.ALIASES:
         common.print_warnings([f"the stage {until} is now called {pipeline.ALIASES[until]}"])
-    with common.locked_session(cluster_inventory, state, "up") as active_session:
+    with common.working(cluster_inventory, state, "up") as active_session:
         if active_session.fetched_newer_state:
             cluster_inventory, _ = common.open_cluster(
                 inventory

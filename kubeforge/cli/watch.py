@@ -53,7 +53,7 @@ def _print_line(text: str) -> None:
 @contextlib.contextmanager
 def _pipeline_context(inventory: model.Inventory, state: states.ClusterState) -> Iterator[pipeline.Context]:
     common.offer_pulumi_install(inventory)
-    with common.locked_session(inventory, state, "watch") as active_session:
+    with common.working(inventory, state, "watch") as active_session:
         removal_prompt.confirm_removals(inventory, state, yes=True)
         yield pipeline.Context(
             state=state, reporter=progress.PlainReporter(sys.stdout), now=common.now(), held=active_session

@@ -159,7 +159,7 @@ def read(sources: model.Sources) -> PlainInventory | None:
         path.suffix not in (".yml", ".yaml")
         or not path.is_file()
         or os.access(path, os.X_OK)
-        or _has_ansible_config()
+        or _configured()
     ):
         return None
     if any((path.parent / name).exists() for name in ("group_vars", "host_vars")):
@@ -171,7 +171,7 @@ def read(sources: model.Sources) -> PlainInventory | None:
         return None
 
 
-def _has_ansible_config() -> bool:
+def _configured() -> bool:
     """Return whether the user has Ansible settings or plugins that could affect the inventory."""
     if any(name.startswith("ANSIBLE_") and name != "ANSIBLE_VAULT_PASSWORD_FILE" for name in os.environ):
         return True

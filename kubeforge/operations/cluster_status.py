@@ -105,7 +105,7 @@ def collect_status(inventory: model.Inventory, state: states.ClusterState, now: 
             for machine, result in zip(connected_inventory.machines, results, strict=True)
         }
     try:
-        api = asyncio.run(_query_api_status(inventory, state, now))
+        api = asyncio.run(_ask(inventory, state, now))
     except rest.Unavailable as error:
         api = ApiStatus(problem=f"is unavailable: {admin_client.failure_reason(error)}")
     except api_errors.StatusError as error:
@@ -186,9 +186,7 @@ def _check_services(
     return reports
 
 
-async def _query_api_status(
-    inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime
-) -> ApiStatus:
+async def _ask(inventory: model.Inventory, state: states.ClusterState, now: datetime.datetime) -> ApiStatus:
     async with admin_client.client(state) as api:
         credentials = await users.list_credentials(api, now)
         rows = await report.addon_statuses(api, inventory)

@@ -15,7 +15,7 @@ class MissingCredentials(Exception):
         self.hint = hint
 
 
-def is_running_in_cloud(vendor: str, dmi: Path = _DMI) -> bool:
+def runs_on(vendor: str, dmi: Path = _DMI) -> bool:
     """Return whether the admin host is an instance in this cloud, and so may have an identity."""
     for name in ("sys_vendor", "product_name", "bios_vendor"):
         try:

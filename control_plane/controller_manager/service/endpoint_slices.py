@@ -164,7 +164,7 @@ class EndpointSliceController(ServiceController[_Member]):
             family for family in pod_endpoints.ip_families(service) if pod_endpoints.pod_ips(pod, family)
         )
         endpoints = {family: pod_endpoints.pod_to_endpoint(service, pod, family, node) for family in families}
-        return _Member(uid_of(pod), pod_endpoints.endpoint_ports_for_pod(service, pod), endpoints)
+        return _Member(uid_of(pod), pod_endpoints.ports_for(service, pod), endpoints)
 
     def _apply_topology_hints(self, service: v1.Service, family: str, slots: list[Slot]) -> None:
         """Sets topology hints, with an Event when automatic hints are enabled, disabled or impossible."""

@@ -68,7 +68,7 @@ def resolve_target_port(target: int | str, protocol: str, pod: v1.Pod) -> int | 
     return None
 
 
-def endpoint_ports_for_pod(service: v1.Service, pod: v1.Pod) -> tuple[Port, ...]:
+def ports_for(service: v1.Service, pod: v1.Pod) -> tuple[Port, ...]:
     """The service's ports as this pod serves them."""
     ports: list[Port] = []
     for item in service["spec"].get("ports") or ():
@@ -187,7 +187,7 @@ class Address(NamedTuple):
 
 def pod_to_endpoint_address(service: v1.Service, pod: v1.Pod) -> Address | None:
     """Returns None if the pod has no address of the primary family, or none of the Service's ports."""
-    ips, ports = pod_ips(pod, ip_families(service)[0]), endpoint_ports_for_pod(service, pod)
+    ips, ports = pod_ips(pod, ip_families(service)[0]), ports_for(service, pod)
     if not ips or (not ports and service["spec"].get("ports")):
         return None
     spec = pod.get("spec") or {}

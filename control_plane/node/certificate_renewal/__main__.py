@@ -48,7 +48,7 @@ async def _request_certificate(
         Client(config, f"kubeforge-renewal/{GIT_VERSION}") as client,
         asyncio.timeout(_SIGNING_TIMEOUT),
     ):
-        return (await requests.request_certificate(client, requests.API_CLIENT_SIGNER, document)).encode()
+        return (await requests.obtain(client, requests.API_CLIENT_SIGNER, document)).encode()
 
 
 async def _restart_outdated_services(tree: Path) -> None:

@@ -46,9 +46,7 @@ async def _renew_certificate(client: Client, certificate_store: store.Certificat
     old_certificate = x509.load_pem_x509_certificate(Path(certificate_store.current_path).read_bytes())
     key = certificates.generate_key(certificates.algorithm_of(old_certificate.public_key()))
     request = certificates.create_csr(certificates.subject_of(old_certificate), key).decode()
-    certificate_store.save(
-        await requests.request_certificate(client, signer, request), certificates.key_pem(key).decode()
-    )
+    certificate_store.save(await requests.obtain(client, signer, request), certificates.key_pem(key).decode())
 
 
 def main() -> int:

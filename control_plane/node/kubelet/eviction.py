@@ -105,7 +105,7 @@ class EvictionManager:
         self._thresholds_past_grace: list[eviction_thresholds.Threshold] = []
         self._last_pressure_at: dict[str, float] = {}
         self.pressure_conditions: dict[str, bool] = {}
-        self.node_disk_capacity = machine.filesystem_stats(root_dir).capacity
+        self.node_disk_capacity = machine.disk(root_dir).capacity
         self._filesystem_device_ids = {
             name: os.stat(path).st_dev for name, path in self._filesystem_paths.items()
         }
@@ -167,7 +167,7 @@ class EvictionManager:
             await self._clock.sleep(_INTERVAL)
 
     def observe_signals(self) -> dict[str, eviction_thresholds.Observation]:
-        disk_stats = {name: machine.filesystem_stats(path) for name, path in self._filesystem_paths.items()}
+        disk_stats = {name: machine.disk(path) for name, path in self._filesystem_paths.items()}
         memory = machine.memory_stats()
         max_pids, process_count = machine.pid_stats()
         observation = eviction_thresholds.Observation

@@ -109,7 +109,7 @@ class GarbageCollector:
         )
         if high_threshold == 100 and not self._config.image_maximum_gc_age:
             return ""  # This setting disables the collection.
-        disk = machine.filesystem_stats(self._image_fs_path)
+        disk = machine.disk(self._image_fs_path)
         if not disk.capacity:
             text = "invalid capacity 0 on image filesystem"
             self._record_node_event("Warning", "InvalidDiskCapacity", text)

@@ -156,7 +156,7 @@ def _selinux_files_context() -> str | None:
     return selinux.container_file_context()
 
 
-def filesystem_stats(path: str) -> Disk:
+def disk(path: str) -> Disk:
     """Measures the filesystem that contains ``path``.
 
     Raises: OSError.

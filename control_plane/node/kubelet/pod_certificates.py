@@ -231,7 +231,7 @@ class PodCertificates:
         namespace = meta.namespace_of(pod)
         account = (pod.get("spec") or {}).get("serviceAccountName") or "default"
         service_account = await self._client.get(resources.SERVICE_ACCOUNTS, account, namespace)
-        pair = await keys.generate_key_and_stub_csr(source["keyType"])
+        pair = await keys.stub_request(source["keyType"])
         spec = {
             "signerName": source["signerName"],
             "podName": meta.name_of(pod),

@@ -116,7 +116,7 @@ class Shutdown:
 
     async def _negotiate_inhibit_delay(self, logind: Logind) -> None:
         requested_seconds = sum(period.shutdown_grace_period_seconds for period in self._grace_periods)
-        granted_seconds = await logind.request_inhibit_delay(requested_seconds) or requested_seconds
+        granted_seconds = await logind.allow(requested_seconds) or requested_seconds
         self._granted_delay_fraction = (
             granted_seconds / requested_seconds if granted_seconds < requested_seconds else 1.0
         )

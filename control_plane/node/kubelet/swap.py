@@ -44,7 +44,7 @@ def has_swap_accounting(root: str = "/sys/fs/cgroup", cgroup_file: str = "/proc/
     return os.path.exists(os.path.join(root, own_cgroup.lstrip("/"), "memory.swap.max"))
 
 
-def node_swap_usage() -> SwapUsage | None:
+def of_machine() -> SwapUsage | None:
     """Returns the node's swap usage, or None if it has no swap."""
     meminfo = machine.meminfo()
     total, free_bytes = meminfo.get("SwapTotal", 0), meminfo.get("SwapFree", 0)

@@ -172,7 +172,7 @@ class Adoption:
             json.dumps(variables),
         )
         log = "-".join(("adopt", tag, *names))
-        converge.run_playbook(
+        converge.play(
             self._inventory,
             self._cluster_state,
             self._report_step,

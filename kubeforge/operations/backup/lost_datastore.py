@@ -80,9 +80,7 @@ def allow_empty_datastore(
             converge.write_ansible_inventory(inventory, state, {})
         arguments: tuple[str, ...] = ("--limit", ",".join(installed), "--tags", "restart")
         arguments += ("--extra-vars", '{"kubeforge_restart_api_servers": true}')
-        converge.run_playbook(
-            inventory, state, progress, playbook=_RESTART, log_name="restart", arguments=arguments
-        )
+        converge.play(inventory, state, progress, playbook=_RESTART, log_name="restart", arguments=arguments)
     states.write_atomic(state.uninitialized_marker, "")
 
 

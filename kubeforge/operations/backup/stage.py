@@ -59,7 +59,7 @@ def save(inventory: model.Inventory, state: states.ClusterState, file: Path, pro
                 inventory, kubeforge_data_file=str(data), kubeforge_holder=machine.name
             )
             try:
-                converge.run_playbook(
+                converge.play(
                     inventory, state, progress, playbook=BACKUP, log_name="backup", arguments=arguments
                 )
                 progress(machine.name, "verifying the backup")
@@ -144,9 +144,7 @@ def restore_datastore(
             kubeforge_data_revision=revision_after_restore(),
             kubeforge_holders=names,
         )
-        converge.run_playbook(
-            inventory, state, progress, playbook=RESTORE, log_name="restore", arguments=arguments
-        )
+        converge.play(inventory, state, progress, playbook=RESTORE, log_name="restore", arguments=arguments)
 
 
 def recover_etcd_quorum(
@@ -162,6 +160,4 @@ def recover_etcd_quorum(
     """
     limit = ("--limit", ",".join({survivor, *running}))
     arguments = (*_playbook_arguments(inventory, kubeforge_survivor=survivor), *limit)
-    converge.run_playbook(
-        inventory, state, progress, playbook=RECOVER, log_name="recover", arguments=arguments
-    )
+    converge.play(inventory, state, progress, playbook=RECOVER, log_name="recover", arguments=arguments)

@@ -19,7 +19,7 @@ def lost_volume_warnings(
     if state.uninitialized_marker.exists():
         return
     try:
-        volumes = volume_losses.find_volumes_at_risk(state, new_machines)
+        volumes = volume_losses.find(state, new_machines)
     except volume_losses.VolumeListError:
         return  # the API server may be among what this run repairs; the kubelet reports the volumes later
     for machine in inventory.cluster:

@@ -185,9 +185,7 @@ def _reset_machines(
     converge.write_ansible_inventory(full_inventory, state, {})
     arguments = ("--limit", ",".join(sorted(names)), "--skip-tags", "save")
     try:
-        converge.run_playbook(
-            full_inventory, state, progress, playbook=RESET, log_name="reset", arguments=arguments
-        )
+        converge.play(full_inventory, state, progress, playbook=RESET, log_name="reset", arguments=arguments)
     except errors.ConvergeError as error:
         if not force:
             raise

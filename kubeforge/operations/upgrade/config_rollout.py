@@ -99,7 +99,7 @@ class _Rollout:
         self, playbook: str, log_name: str, variables: Mapping[str, object], *arguments: str
     ) -> None:
         arguments += ("--extra-vars", json.dumps(variables)) if variables else ()
-        result = converge.run_playbook(
+        result = converge.play(
             self._inventory,
             self._state,
             self._progress,

@@ -120,9 +120,7 @@ def run(
             variables["kubeforge_etcd_entries"] = _SNAPSHOT_COUNT + 2
         arguments = ("--limit", name, "--extra-vars", json.dumps(variables))
         log = f"etcd-{step.version}-{name}" if playbook == PLAYBOOK else f"revert-{name}"
-        converge.run_playbook(
-            inventory, state, reporter.step, playbook=playbook, log_name=log, arguments=arguments
-        )
+        converge.play(inventory, state, reporter.step, playbook=playbook, log_name=log, arguments=arguments)
 
     for step in steps:
         reporter.note(f"etcd {step.version}: {', '.join(step.members)}")

@@ -39,7 +39,7 @@ def run(
     changed_by_machine: dict[str, int] = {}
 
     def run_playbook(names: Sequence[str], tag: str) -> None:
-        result = converge.run_playbook(
+        result = converge.play(
             inventory,
             state,
             progress,

@@ -72,7 +72,7 @@ def run(
     """
 
     def run_playbook(name: str, *arguments: str) -> None:
-        converge.run_playbook(
+        converge.play(
             inventory, state, progress, playbook=PLAYBOOK, log_name=f"rollback-{name}", arguments=arguments
         )
 

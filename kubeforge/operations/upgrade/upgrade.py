@@ -125,7 +125,7 @@ def run(
             if should_drain
             else contextlib.nullcontext()
         ):
-            result = converge.run_playbook(
+            result = converge.play(
                 installed_inventory,
                 state,
                 reporter.step,

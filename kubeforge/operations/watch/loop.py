@@ -165,12 +165,12 @@ class Watch:
             return self._inventory_change_action(inventory, state)
         nodes = None
         try:
-            nodes = observations.health_by_node(inventory.settings, state)
+            nodes = observations.ready(inventory.settings, state)
             self._deduplicator.is_new_message("api", "")
             self._uncordon(state, tuple(name for name in self._cordoned_nodes if name in nodes))
         except errors.VerifyError as error:
             self._log_if_changed("api", f"{error.message}; waiting for it")
-        observed_machines = observations.observe_machines(inventory, state, nodes)
+        observed_machines = observations.machines_now(inventory, state, nodes)
         now = self._clock()
         self._down_since = repair_policy.update_down_since(observed_machines, self._down_since, now)
         self._repair_attempted_machines &= set(self._down_since)
@@ -194,7 +194,7 @@ class Watch:
                 else None
             )
             or self._check_expiry_and_drift(inventory, state)
-            or self._next_scaling_action(inventory, state)
+            or self._scaling(inventory, state)
         )
 
     def _inventory_change_action(
@@ -236,9 +236,7 @@ class Watch:
         """
         replaced_names, repaired_names = [], []
         for name in unresponsive_names:
-            if name not in self._repair_attempted_machines and observations.is_reachable_by_ssh(
-                inventory, state, name
-            ):
+            if name not in self._repair_attempted_machines and observations.answers(inventory, state, name):
                 repaired_names.append(name)
             elif reason := repair_policy.replacement_blocker(
                 observed_machines, name
@@ -284,7 +282,7 @@ class Watch:
         )
         return None
 
-    def _next_scaling_action(self, inventory: model.Inventory, state: states.ClusterState) -> Action | None:
+    def _scaling(self, inventory: model.Inventory, state: states.ClusterState) -> Action | None:
         if not pools.scalable_pools(inventory):
             return None
         now = self._clock()

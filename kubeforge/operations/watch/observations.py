@@ -33,7 +33,7 @@ def is_node_healthy(settings: schema.ClusterSettings, node: meta.Object) -> bool
     return info.ready or external_cni.is_waiting_for_cni(settings, {info.name: info.reason}, [info.name])
 
 
-def health_by_node(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, bool]:
+def ready(settings: schema.ClusterSettings, state: states.ClusterState) -> dict[str, bool]:
     """Return whether each node is healthy, by name.
 
     Raises: errors.VerifyError when the API does not answer.
@@ -68,7 +68,7 @@ def uncordon(state: states.ClusterState, names: tuple[str, ...]) -> bool:
     return True
 
 
-def observe_machines(
+def machines_now(
     inventory: model.Inventory, state: states.ClusterState, nodes: dict[str, bool] | None
 ) -> tuple[repair_policy.ObservedMachine, ...]:
     """Return each machine's state from its provider and `nodes`, which is None if the API is down.
@@ -104,7 +104,7 @@ def observe_machines(
     )
 
 
-def is_reachable_by_ssh(inventory: model.Inventory, state: states.ClusterState, name: str) -> bool:
+def answers(inventory: model.Inventory, state: states.ClusterState, name: str) -> bool:
     """Return whether a machine accepts an SSH login."""
     machine = provisioning.with_connections(inventory, state).find_machine(name)
     if machine is None:

@@ -66,9 +66,7 @@ def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
 
     Raises: credentials.MissingCredentials.
     """
-    if any(environment.get(name) for name in _CREDENTIAL_VARIABLES) or credentials.is_running_in_cloud(
-        "Amazon EC2"
-    ):
+    if any(environment.get(name) for name in _CREDENTIAL_VARIABLES) or credentials.runs_on("Amazon EC2"):
         return
     home_dir = Path(environment.get("HOME", "~")).expanduser() / ".aws"
     files = (

@@ -71,9 +71,7 @@ def check_credentials(environment: Mapping[str, str] = os.environ) -> None:
 
     Raises: credentials.MissingCredentials.
     """
-    if any(environment.get(name) for name in _CREDENTIAL_VARIABLES) or credentials.is_running_in_cloud(
-        "Google"
-    ):
+    if any(environment.get(name) for name in _CREDENTIAL_VARIABLES) or credentials.runs_on("Google"):
         return
     if key_file := environment.get("GOOGLE_APPLICATION_CREDENTIALS"):
         if Path(key_file).is_file():

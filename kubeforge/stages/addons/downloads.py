@@ -40,7 +40,7 @@ def fetch_manifests(download: addons.Download, root: Path | None = None) -> byte
     store = cache.Cache(root or cache.default_root())
 
     def download_into(directory: Path) -> None:
-        data = _download_url(download.url)
+        data = _ask(download.url)
         checksum = hashlib.sha256(data).hexdigest()
         if checksum != download.sha256:
             raise errors.ConfigError([f"{download.url}: its sha256 is {checksum}, not {download.sha256}"])
@@ -49,7 +49,7 @@ def fetch_manifests(download: addons.Download, root: Path | None = None) -> byte
     return (store.get_or_build("manifests", download.sha256, download_into) / "manifests").read_bytes()
 
 
-def _download_url(url: str) -> bytes:
+def _ask(url: str) -> bytes:
     opener = urllib.request.build_opener(
         _HttpsOnlyRedirectHandler, urllib.request.HTTPSHandler(context=tls_trust.client_context())
     )

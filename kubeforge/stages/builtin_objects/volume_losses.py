@@ -52,9 +52,7 @@ def volumes_at_risk(
     return sorted(at_risk_volumes)
 
 
-def find_volumes_at_risk(
-    state: states.ClusterState, nodes: Collection[str] | None, *, cloud: bool = False
-) -> list[Volume]:
+def find(state: states.ClusterState, nodes: Collection[str] | None, *, cloud: bool = False) -> list[Volume]:
     """List the cluster's volumes and filter them with `volumes_at_risk`. Raises: Unknown."""
 
     async def list_volumes() -> list[Object]:
@@ -76,7 +74,7 @@ def data_loss_warnings(
 ) -> Iterator[str]:
     """Return the lines that come before a confirmation prompt."""
     try:
-        volumes = find_volumes_at_risk(state, nodes, cloud=cloud)
+        volumes = find(state, nodes, cloud=cloud)
     except VolumeListError as error:
         yield f"Volumes on the machines' disks will be deleted. The API server could not list them: {error}"
         return

@@ -48,10 +48,10 @@ def run(
     Raises: errors.ConvergeError naming the first machine that failed.
     """
     write_ansible_inventory(inventory, state, bundle_of)
-    return run_playbook(inventory, state, progress, playbook=playbook, log_name=log_name)
+    return play(inventory, state, progress, playbook=playbook, log_name=log_name)
 
 
-def run_playbook(
+def play(
     inventory: model.Inventory,
     state: states.ClusterState,
     progress: Progress,

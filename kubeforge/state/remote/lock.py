@@ -36,7 +36,7 @@ fi
 """
 
 
-def lock_holder_command(file: str = FILE, lease: float = LEASE_SECONDS) -> str:
+def command(file: str = FILE, lease: float = LEASE_SECONDS) -> str:
     """Return the command that holds the lock. It needs bash, because POSIX `read` has no -t."""
     return f"bash -c {shlex.quote(_HOLD_SCRIPT.format(file=file, lease=lease))}"
 
@@ -68,7 +68,7 @@ class MachineLock:
 
         Raises: LockLost; errors.StateError when somebody else holds it.
         """
-        line, password = connection.wrap_as_root(machine, lock_holder_command())
+        line, password = connection.wrap_as_root(machine, command())
         try:
             self._remote_command = framing.Command(client, line, RESPONSE_TIMEOUT_SECONDS)
             self._remote_command.send(password + json.dumps(msgspec.to_builtins(holder)) + "\n")

@@ -40,7 +40,7 @@ def import_renewed_certificates(
         if not certs_due or not machine.address or example_addresses.has_example_address(inventory, machine):
             return
         try:
-            downloaded_files = _download_files(
+            downloaded_files = _read(
                 machine, state, [file for stored_cert in certs_due.values() for file in stored_cert.files]
             )
         except ssh.Unreachable:
@@ -65,7 +65,7 @@ def _is_renewal_of(
     return same_subject and new.certificate.not_valid_after_utc > old.certificate.not_valid_after_utc
 
 
-def _download_files(machine: model.Machine, state: states.ClusterState, files: list[str]) -> dict[str, bytes]:
+def _read(machine: model.Machine, state: states.ClusterState, files: list[str]) -> dict[str, bytes]:
     """Download files from a machine.
 
     Raises: ssh.Unreachable.

@@ -23,7 +23,7 @@ def take(tmp_path: Path) -> Iterator[Take]:
     processes = []
 
     def acquire(holder: lock.Holder) -> subprocess.Popen[str]:
-        command = shlex.split(lock.lock_holder_command(str(tmp_path / "lock"), lease=1))
+        command = shlex.split(lock.command(str(tmp_path / "lock"), lease=1))
         process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         processes.append(process)
         assert process.stdin is not None

@@ -56,7 +56,7 @@ def cluster(tmp_path, monkeypatch):
         states.write_atomic(path, f"content of {path.name}")
     monkeypatch.setattr(
         volume_losses,
-        "find_volumes_at_risk",
+        "find",
         lambda state, nodes, cloud=False: volume_losses.volumes_at_risk(VOLUMES, nodes),
     )
     return inventory, state
@@ -81,8 +81,8 @@ def test_pvcs_at_risk_are_listed_before_confirmation_prompt(cluster, command, mo
 
 def test_down_keeps_encryption_key_of_saved_snapshot(cluster, monkeypatch, capsys):
     inventory, state = cluster
-    monkeypatch.setattr(down, "_uninstall_from_machines", lambda *arguments: None)
-    monkeypatch.setattr(common, "locked_session", lambda *arguments, **options: contextlib.nullcontext())
+    monkeypatch.setattr(down, "_clean", lambda *arguments: None)
+    monkeypatch.setattr(common, "working", lambda *arguments, **options: contextlib.nullcontext())
     assert main.run(["down", "--yes", "-i", str(inventory.path)]) == 0
     (key,) = state.root.parent.glob("shop.encryption-*.yaml")
     assert (key.read_text(), key.stat().st_mode & 0o777) == ("content of encryption.yaml", 0o600)
@@ -119,7 +119,7 @@ def test_a_damaged_download_is_not_saved_as_a_backup(tmp_path, monkeypatch):
                 prefix + intact.read_bytes()
             )
 
-        monkeypatch.setattr(converge, "run_playbook", fake_playbook)
+        monkeypatch.setattr(converge, "play", fake_playbook)
         datastore.save(load.load(SINGLE), states.ClusterState(tmp_path), tmp_path / "b.tar", lambda *_: None)
 
     with pytest.raises(restore_preparation.InvalidBackup):

@@ -35,9 +35,9 @@ def playbooks(monkeypatch):
     played = []
     fingerprint = identity.Fingerprint(id="", authorities=frozenset({CA_CHECKSUM}))
     monkeypatch.setattr(identity, "cluster_fingerprint", lambda state: fingerprint)
-    monkeypatch.setattr(common, "locked_session", lambda *_, **__: contextlib.nullcontext())
+    monkeypatch.setattr(common, "working", lambda *_, **__: contextlib.nullcontext())
     monkeypatch.setattr(converge, "write_ansible_inventory", lambda *_: None)
-    monkeypatch.setattr(converge, "run_playbook", lambda *_, playbook, **__: played.append(playbook))
+    monkeypatch.setattr(converge, "play", lambda *_, playbook, **__: played.append(playbook))
     return played
 
 
@@ -77,7 +77,7 @@ def test_down_resets_the_clusters_own_machines(cluster, playbooks, monkeypatch, 
 
 
 def test_down_keeps_the_state_if_a_reset_fails(cluster, playbooks, monkeypatch):
-    monkeypatch.setattr(converge, "run_playbook", failing_playbook)
+    monkeypatch.setattr(converge, "play", failing_playbook)
     assert run_down(cluster, monkeypatch, MEMBER) != 0
     assert (cluster[1].pki / "ca.key").exists()
 
@@ -135,7 +135,7 @@ def test_remove_reports_an_unreachable_machine_as_still_installed(cluster, playb
 
 def test_remove_continues_after_a_failed_reset_only_with_force(cluster, playbooks, monkeypatch):
     monkeypatch.setattr(preflight, "gather_facts", lambda *_: facts.parse(MEMBER))
-    monkeypatch.setattr(converge, "run_playbook", failing_playbook)
+    monkeypatch.setattr(converge, "play", failing_playbook)
     with pytest.raises(errors.ConvergeError):
         reset_node(cluster)
     (note,) = reset_node(cluster, force=True)

@@ -36,7 +36,7 @@ TREES = group(st.recursive(st.none() | group(st.none()), group, max_leaves=6))
 @pytest.fixture(autouse=True)
 def without_settings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(fast_reader, "_has_ansible_config", lambda: False)
+    monkeypatch.setattr(fast_reader, "_configured", lambda: False)
 
 
 @hypothesis.settings(max_examples=50, deadline=None, suppress_health_check=list(hypothesis.HealthCheck))
@@ -69,7 +69,7 @@ def test_fast_reader_detects_ansible_configuration(tmp_path: Path, monkeypatch: 
     monkeypatch.chdir(tmp_path)
     for name in ("ANSIBLE_HASH_BEHAVIOUR", "ANSIBLE_CONFIG"):
         monkeypatch.setenv(name, "x")
-        assert fast_reader._has_ansible_config()
+        assert fast_reader._configured()
         monkeypatch.delenv(name)
     (tmp_path / "ansible.cfg").write_text("[defaults]\nhash_behaviour = merge\n")
-    assert fast_reader._has_ansible_config()
+    assert fast_reader._configured()

@@ -48,8 +48,8 @@ def test_command_output_excludes_login_shell_output(connect):
 
 
 def test_machine_lock_works_with_noisy_login_shell(connect, tmp_path, monkeypatch):
-    command = lock.lock_holder_command(str(tmp_path / "lock"))
-    monkeypatch.setattr(lock, "lock_holder_command", lambda: command)
+    command = lock.command(str(tmp_path / "lock"))
+    monkeypatch.setattr(lock, "command", lambda: command)
     machine, connection = connect(NOISY)
     with connection as client:
         machine_lock = lock.MachineLock(
@@ -103,8 +103,8 @@ def test_truncated_framed_output_is_marked_incomplete():
 def test_the_sudo_password_never_reaches_the_command(connect, tmp_path, monkeypatch, asks):
     (tmp_path / "sudo").write_text(f'#!/bin/sh\n{asks}\nshift 3\nexec "$@"\n')
     (tmp_path / "sudo").chmod(0o755)
-    command = lock.lock_holder_command(str(tmp_path / "lock"))
-    monkeypatch.setattr(lock, "lock_holder_command", lambda: command)
+    command = lock.command(str(tmp_path / "lock"))
+    monkeypatch.setattr(lock, "command", lambda: command)
     machine, connection = connect(user="admin")
     machine.variables["ansible_become_password"] = "s3 cret"
     with connection as client:

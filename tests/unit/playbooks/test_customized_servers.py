@@ -50,9 +50,9 @@ def test_failed_package_install_is_retried_once_after_apt_update(monkeypatch, fa
         if recorded.count("install") <= failures:
             raise Failure("404 Not Found")
 
-    monkeypatch.setattr(packages, "has_install_candidate", lambda name: True)
+    monkeypatch.setattr(packages, "known", lambda name: True)
     monkeypatch.setattr(packages, "install", install)
-    monkeypatch.setattr(packages, "update_apt_lists", lambda: recorded.append("update"))
+    monkeypatch.setattr(packages, "update_lists", lambda: recorded.append("update"))
     assert packages.install_missing([["haproxy"]]) == ["haproxy"]
     assert recorded == calls
     failures = 99

@@ -52,7 +52,7 @@ class Cluster:
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     fake = Cluster(tmp_path)
     monkeypatch.setattr(etcd_member, "etcdctl", fake.etcdctl)
-    monkeypatch.setattr(etcd_member, "is_port_open", lambda address, port: address in fake.views)
+    monkeypatch.setattr(etcd_member, "listens", lambda address, port: address in fake.views)
     monkeypatch.setattr(systemd, "systemctl", lambda *arguments, **options: "")
     return fake
 

@@ -256,5 +256,5 @@ def test_preexisting_file_is_backed_up_once_and_restored(tmp_path: Path) -> None
     path.write_text("# Written by KubeForge")
     managed_files.back_up_original_file(str(path), path.read_bytes(), root)
     path.unlink()
-    assert managed_files.restore_original_files(root) == [str(path)]
+    assert managed_files.put_files_back(root) == [str(path)]
     assert (path.read_text(), path.stat().st_mode & 0o777) == ("theirs", 0o640)

@@ -29,22 +29,22 @@ def files_below(top):
 def machine(tmp_path, monkeypatch):
     """An installed machine below `tmp_path`. The reset runs no programs and touches no processes."""
     root, commands = f"{tmp_path}/var/lib/kubeforge", []
-    put_files_back = managed_files.restore_original_files
+    put_files_back = managed_files.put_files_back
 
     def record(*command, **_):
         commands.append(" ".join(command))
 
     monkeypatch.setattr(subprocess, "Popen", lambda command, **_: pytest.fail(f"{command} was started"))
     monkeypatch.setattr(managed_files, "ROOT", root)
-    monkeypatch.setattr(managed_files, "restore_original_files", lambda: put_files_back(root))
+    monkeypatch.setattr(managed_files, "put_files_back", lambda: put_files_back(root))
     monkeypatch.setattr(releases, "IDENTITY", f"{tmp_path}/etc/kubeforge/machine.json")
-    monkeypatch.setattr(purge, "recorded_packages", list)
+    monkeypatch.setattr(purge, "recorded", list)
     for name, replacement in {
         "finish_interrupted_transaction": lambda: None,
         "read_service_ownership": lambda *_: reset.Ownership(),
         "is_unit_active_or_enabled": lambda name: False,
         "_remove_pods": lambda *_: None,
-        "command_succeeds": record,
+        "succeeds": record,
         "systemd": SimpleNamespace(systemctl=record),
         "kernel": SimpleNamespace(restore_sysctls=lambda **_: record("restore sysctls")),
         "cni_plugins": SimpleNamespace(installed_plugin_paths=list),
@@ -88,7 +88,7 @@ def test_interrupted_reset_still_restores_replaced_files_when_repeated(machine, 
         raise InterruptedError
 
     with monkeypatch.context() as patch:
-        patch.setattr(managed_files, "restore_original_files", interrupt)
+        patch.setattr(managed_files, "put_files_back", interrupt)
         with pytest.raises(InterruptedError):
             reset.run(machine.params, False)
     reset.run(machine.params, False)
@@ -140,7 +140,7 @@ def test_reset_unmounts_mount_points_with_unusual_names(name, tmp_path, monkeypa
     monkeypatch.setattr(
         reset, "open", lambda _, *args, **options: (tmp_path / "mountinfo").open(*args, **options), False
     )
-    monkeypatch.setattr(reset, "command_succeeds", lambda *command: commands.append(command))
+    monkeypatch.setattr(reset, "succeeds", lambda *command: commands.append(command))
     reset._unmount_under_prefixes([f"{tmp_path}/"])
     assert commands == [("umount", "--lazy", os.fsdecode(point))]
 
@@ -172,7 +172,7 @@ def test_purge_keeps_needed_packages_and_those_that_were_already_removable(monke
             installed.difference_update(removable)
         return "".join(f"Purg {name} [1.0]\n" for name in removable)
 
-    monkeypatch.setattr(purge, "_run_command", apt)
+    monkeypatch.setattr(purge, "_run", apt)
     with purge.Marked(["containerd", "haproxy"]) as marked:
         assert marked.needed == ["containerd"]
         marked.remove()

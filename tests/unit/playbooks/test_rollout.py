@@ -142,7 +142,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     monkeypatch.setattr(health, "SERVICES", str(tmp_path))
     monkeypatch.setattr(health, "POLL", 0)
     monkeypatch.setattr(health, "STABLE", 0)
-    monkeypatch.setattr(systemd, "service_output_since", lambda name, seconds: "starting\nError: port in use")
+    monkeypatch.setattr(systemd, "own_journal", lambda name, seconds: "starting\nError: port in use")
     monkeypatch.setattr(systemd, "show_all", fake.show_all)
     monkeypatch.setattr(systemd, "systemctl", fake.systemctl)
     return fake

@@ -43,7 +43,7 @@ async def generate_self_signed(
     )
 
 
-async def generate_key_and_stub_csr(key_type: str) -> KeyPair:
+async def stub_request(key_type: str) -> KeyPair:
     """Generates a pod's key, such as ECDSAP256, and an empty CSR as proof of possession."""
     return await _run_subprocess({"kind": "stub", "type": key_type})
 

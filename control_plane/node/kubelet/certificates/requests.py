@@ -29,7 +29,7 @@ class RequestDenied(Exception):
     """The request was denied or failed."""
 
 
-async def request_certificate(client: rest.Client, signer: str, request: str) -> str:
+async def obtain(client: rest.Client, signer: str, request: str) -> str:
     """Submits a PEM CSR and returns the PEM certificate. There is no timeout.
 
     Raises: RequestDenied, StatusError, Unavailable.

@@ -138,9 +138,7 @@ class Rotation:
                 pair = await keys.generate_key_and_csr(
                     f"system:node:{self._node_name}", "system:nodes", names, addresses
                 )
-                certificate = await requests.request_certificate(
-                    self._client, requests.SERVING_SIGNER, pair.document
-                )
+                certificate = await requests.obtain(self._client, requests.SERVING_SIGNER, pair.document)
                 certificates.save(certificate, pair.key)
 
             await retry_until_success(

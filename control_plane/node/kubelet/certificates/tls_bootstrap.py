@@ -112,7 +112,7 @@ async def _new_client_csr(node_name: str) -> keys.KeyPair:
 async def _obtain_client_certificate(
     client: rest.Client, certificates: store.CertificateStore, pair: keys.KeyPair
 ) -> None:
-    certificate = await requests.request_certificate(client, requests.CLIENT_SIGNER, pair.document)
+    certificate = await requests.obtain(client, requests.CLIENT_SIGNER, pair.document)
     certificates.save(certificate, pair.key)
     log.info("client certificate saved in %s", certificates.current_path)
 

@@ -48,7 +48,7 @@ class Logind:
         _, microseconds = response.values[0]
         return float(microseconds) / 1e6
 
-    async def request_inhibit_delay(self, seconds: float) -> float:
+    async def allow(self, seconds: float) -> float:
         """Asks logind to wait this long. Returns how long it will: less, if another file overrides ours."""
         if (max_delay := await self.max_inhibit_delay()) >= seconds:
             return max_delay

@@ -48,7 +48,7 @@ class References:
         if self._object_cache is not None:
             self._object_cache.stop_idle_informers()
 
-    async def fetch_referenced_objects(
+    async def all(
         self, pod: v1.Pod, references: Iterable[tuple[str, str]] | None = None
     ) -> dict[tuple[str, str], meta.Object | None]:
         """Returns the pod's ConfigMaps and Secrets, or only ``references``, by kind and name.

@@ -164,7 +164,7 @@ class PodServices:
         )
         try:
             async with asyncio.TaskGroup() as group:
-                references_task = group.create_task(self.references.fetch_referenced_objects(pod))
+                references_task = group.create_task(self.references.all(pod))
                 mount_task = group.create_task(self.volumes.mount(pod, downward_api))
                 group.create_task(self._wait_for_services_sync(pod))
         except BaseExceptionGroup as failures:
@@ -189,7 +189,7 @@ class PodServices:
             services = (
                 tuple(self._service_informer.lister.list()) if self._service_informer is not None else ()
             )
-            return services, await self.references.fetch_referenced_objects(pod, objects)
+            return services, await self.references.all(pod, objects)
 
         return containers.PodContext(
             facts=downward_api,

@@ -61,7 +61,7 @@ class Cadvisor:
         host_mounts = filesystem_stats.read_mounts()
         layers = _LayerFilesystem(filesystem_stats.device_for_path(self._container_fs_path, host_mounts))
         with contextlib.suppress(OSError):  # The runtime may create the directory with its first image.
-            layers = layers._replace(capacity=machine.filesystem_stats(self._container_fs_path).capacity)
+            layers = layers._replace(capacity=machine.disk(self._container_fs_path).capacity)
         for pod in pods:
             self._add_pod_samples(pod, by_pod.get(meta.uid_of(pod), ()), layers, families)
         self._add_node_samples(node_cpu, host_mounts, families)

@@ -84,7 +84,7 @@ def node_samples(mounted: Sequence[Mount], diskstats: str) -> Iterator[Sample]:
         ):
             continue
         try:
-            disk = machine.filesystem_stats(mount.path)
+            disk = machine.disk(mount.path)
         except OSError:  # It has been unmounted since.
             continue
         reported_devices.add(mount.device)

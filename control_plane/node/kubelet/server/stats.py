@@ -107,7 +107,7 @@ class StatsProvider:
         self, manager: cgroups.CgroupManager, usages: Sequence[Usage], pods: Mapping[str, v1.Pod]
     ) -> list[Usage]:
         """Adds what the runtime does not report."""
-        machine_swap = swap.node_swap_usage() if manager.v2 else None
+        machine_swap = swap.of_machine() if manager.v2 else None
         totals = {}
         for uid, pod in pods.items():
             read_file = functools.partial(manager.file, cgroups.pod_cgroup_name(pod))
@@ -183,8 +183,8 @@ class StatsProvider:
         usages = await self.containers()
         images = await self._image_fs_usage()
         now = meta.format_time(self._clock.now())
-        node_fs = _fs_summary(machine.filesystem_stats(self._root_dir), now)
-        layer_fs = _fs_summary(machine.filesystem_stats(self._container_fs_path), now)
+        node_fs = _fs_summary(machine.disk(self._root_dir), now)
+        layer_fs = _fs_summary(machine.disk(self._container_fs_path), now)
         memory = machine.memory_stats()
         total, rate = self.node_cpu_usage()
         max_pids, process_count = machine.pid_stats()
@@ -208,11 +208,11 @@ class StatsProvider:
                 **system_containers.page_faults(lambda *_: kernel_stats.read_proc_file("vmstat"), v2=True),
             },
             "io": {"time": now, **psi_stats(_read_node_pressure, "io")},
-            **_swap_summary([swap.node_swap_usage()], now),
+            **_swap_summary([swap.of_machine()], now),
             "network": _network_summary(kernel_stats.read_proc_file("net/dev"), _default_interface(), now),
             "fs": node_fs,
             "runtime": {
-                "imageFs": _fs_summary(machine.filesystem_stats(self._image_fs_path), now) | images,
+                "imageFs": _fs_summary(machine.disk(self._image_fs_path), now) | images,
                 "containerFs": layer_fs | (images if self._container_fs_path == self._image_fs_path else {}),
             },
             "rlimit": {"time": now, "maxpid": max_pids, "curproc": process_count},
@@ -516,7 +516,7 @@ def render_resource_metrics(usages: Sequence[Usage], node_cpu: int, node_memory:
         "Current working set of the pod in bytes",
         [(labels_, pod_cpu_and_memory_totals(pod_usages)[1]) for labels_, pod_usages in pods],
     )
-    node_swap = swap.node_swap_usage()
+    node_swap = swap.of_machine()
     if node_swap is not None:
         lines += _swap_metrics(
             node_swap, [(container_labels(usage), usage.swap) for usage in usages], pods, format_family

@@ -77,7 +77,7 @@ def make_shared(path: str) -> None:
 def _is_shared_mount(path: str) -> bool:
     """Whether the mount that holds ``path`` has peers."""
     best_mount_point, is_shared = "", False
-    for fields in _iter_mountinfo_rows():
+    for fields in _table():
         mount_point = _mount_point_of(fields)
         if (path == mount_point or path.startswith(mount_point.rstrip("/") + "/")) and len(
             mount_point
@@ -89,7 +89,7 @@ def _is_shared_mount(path: str) -> bool:
     return is_shared
 
 
-def _iter_mountinfo_rows() -> Iterator[list[str]]:
+def _table() -> Iterator[list[str]]:
     with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape", newline="\n") as table:
         for line in table:
             yield line.split(" ")
@@ -114,7 +114,7 @@ def _resolve_for_mount_table(path: str) -> str:
 
 def iter_mount_roots() -> Iterator[tuple[str, str]]:
     """Yields each mount's root within its filesystem, and its mount point."""
-    return ((_unescape(fields[3]), _mount_point_of(fields)) for fields in _iter_mountinfo_rows())
+    return ((_unescape(fields[3]), _mount_point_of(fields)) for fields in _table())
 
 
 def mount_points_below(path: str) -> list[str]:
@@ -123,17 +123,17 @@ def mount_points_below(path: str) -> list[str]:
     prefix = real_path.rstrip("/") + "/"
     mount_points = [
         path if mount_point == real_path else os.path.join(path, mount_point.removeprefix(prefix))
-        for mount_point in map(_mount_point_of, _iter_mountinfo_rows())
+        for mount_point in map(_mount_point_of, _table())
         if mount_point == real_path or mount_point.startswith(prefix)
     ]
     return sorted(mount_points, key=len, reverse=True)
 
 
-def mount_options_at(path: str) -> frozenset[str]:
+def options_at(path: str) -> frozenset[str]:
     """Returns the mount and superblock options of the mount at ``path``."""
     options: frozenset[str] = frozenset()
     real_path = _resolve_for_mount_table(path)
-    for fields in _iter_mountinfo_rows():
+    for fields in _table():
         if _mount_point_of(fields) == real_path:
             end = fields.index("-", 6)
             options = frozenset(f"{fields[5]},{fields[end + 3].strip()}".split(","))

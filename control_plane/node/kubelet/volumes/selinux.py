@@ -151,4 +151,4 @@ def is_labelled_by_runtime(kind: str, mounted: Any) -> bool:
     if mounted.csi is None and mounted.plugin not in _PERSISTENT and kind != "iscsi":
         return False
     # A mount with a context option has no per-file labels.
-    return "seclabel" in mounts.mount_options_at(mounted.path)
+    return "seclabel" in mounts.options_at(mounted.path)

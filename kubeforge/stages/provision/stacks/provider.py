@@ -52,7 +52,7 @@ class StackProvider:
         )
         self._wait_for_login = wait or wait_for_login
 
-    def _build_stack(self, machines: Sequence[cloud_layout.PlannedMachine]) -> automation.Stack:
+    def _stack(self, machines: Sequence[cloud_layout.PlannedMachine]) -> automation.Stack:
         """Return the stack for these machines.
 
         Raises: interface.ProvisionError if a prerequisite, such as the cloud's package, is missing.
@@ -176,7 +176,7 @@ class StackProvider:
         release: Sequence[str] = (),
     ) -> cloud.CloudOutputs:
         old_outputs = clouds.read_outputs(self.state)
-        stack = self._build_stack(machines)
+        stack = self._stack(machines)
         unprotected_resources = [
             (self._stack_module.INSTANCE, f"{self.cluster_name}-{name}") for name in release
         ]
@@ -218,7 +218,7 @@ class StackProvider:
             if planned_machine.group == "control_plane"
         ]
         changes = (
-            self._build_stack((*desired_machines, *retained_machines))
+            self._stack((*desired_machines, *retained_machines))
             .preview(self._progress_callback(progress))
             .changes
         )
@@ -309,7 +309,7 @@ class StackProvider:
 
         if self.exists():
             retained_type = getattr(self._stack_module, "HOLDS_DISKS", "") if marker.exists() else ""
-            self._build_stack(()).destroy(report_progress, stays=retained_type)
+            self._stack(()).destroy(report_progress, stays=retained_type)
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def power_off(self, name: str) -> None:

@@ -292,7 +292,7 @@ def test_missing_aws_credentials_fail_before_creating_stack(
     operator: AdminHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
-    monkeypatch.setattr(credentials, "is_running_in_cloud", lambda vendor: False)
+    monkeypatch.setattr(credentials, "runs_on", lambda vendor: False)
     monkeypatch.setenv("HOME", str(operator.path.parent))
     with pytest.raises(interface.ProvisionError, match="there are no credentials for AWS: profile default"):
         operator.up()

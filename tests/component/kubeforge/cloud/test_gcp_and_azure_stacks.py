@@ -204,6 +204,6 @@ def test_missing_cloud_credentials_give_one_line_error(
     inventory = load.load(path)
     stack_provider = provisioning.provider(inventory, states.ClusterState.for_inventory(path, "prod"))
     assert stack_provider is not None
-    monkeypatch.setattr("kubeforge.pulumi.credentials.is_running_in_cloud", lambda vendor: False)
+    monkeypatch.setattr("kubeforge.pulumi.credentials.runs_on", lambda vendor: False)
     with pytest.raises(interface.ProvisionError, match="there are no credentials for"):
         stack_provider.ensure(provisioning.machine_specs(inventory), lambda machine, message: None)

@@ -40,11 +40,11 @@ def pod(
 
 
 def test_named_target_ports_are_looked_up_in_each_pod() -> None:
-    assert pod_endpoints.endpoint_ports_for_pod(service(), pod(port=8080)) == (("http", "TCP", 8080, ""),)
-    assert pod_endpoints.endpoint_ports_for_pod(service(), pod(port=9090)) == (("http", "TCP", 9090, ""),)
+    assert pod_endpoints.ports_for(service(), pod(port=8080)) == (("http", "TCP", 8080, ""),)
+    assert pod_endpoints.ports_for(service(), pod(port=9090)) == (("http", "TCP", 9090, ""),)
     without_ports = pod()
     without_ports["spec"]["containers"] = [{}]
-    assert pod_endpoints.endpoint_ports_for_pod(service(), without_ports) == ()
+    assert pod_endpoints.ports_for(service(), without_ports) == ()
 
 
 @pytest.mark.parametrize(

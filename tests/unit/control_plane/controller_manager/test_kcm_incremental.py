@@ -77,12 +77,10 @@ async def test_endpoints_after_random_changes_equal_those_computed_from_scratch(
 
 @pytest.mark.parametrize(("controller", "resource"), CONTROLLERS)
 async def test_pod_change_recomputes_only_that_pods_endpoint(controller, resource, monkeypatch):
-    world, calls, ports_for = make_world(), [], pod_endpoints.endpoint_ports_for_pod
+    world, calls, ports_for = make_world(), [], pod_endpoints.ports_for
     async with world.running(controller):
         before = published_endpoints(world, resource)
-        monkeypatch.setattr(
-            pod_endpoints, "endpoint_ports_for_pod", lambda *args: calls.append(args) or ports_for(*args)
-        )
+        monkeypatch.setattr(pod_endpoints, "ports_for", lambda *args: calls.append(args) or ports_for(*args))
         await world.change(PODS, "p3", pod(3, ready=False))
         assert published_endpoints(world, resource) != before
     assert len(calls) == 1

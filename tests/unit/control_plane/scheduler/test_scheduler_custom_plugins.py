@@ -115,7 +115,7 @@ def installed(monkeypatch: pytest.MonkeyPatch) -> None:
         "Faulty": importlib.metadata.EntryPoint("Faulty", f"{__name__}:Faulty", custom_plugins.GROUP),
         "Gone": importlib.metadata.EntryPoint("Gone", "no_such_module:Gone", custom_plugins.GROUP),
     }
-    monkeypatch.setattr(custom_plugins, "installed_plugins", lambda: entries)
+    monkeypatch.setattr(custom_plugins, "found", lambda: entries)
 
 
 def plugin(name: str = "Faulty", *points: custom_plugins.Point, **args: Any) -> CustomPlugin:
@@ -197,7 +197,7 @@ async def test_invalid_custom_plugin_score_does_not_block_scheduling(score: obje
 async def test_example_plugin_keeps_racks_within_cpu_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(str(EXAMPLE))
     entry = importlib.metadata.EntryPoint("RackBudget", "rack_budget:RackBudget", custom_plugins.GROUP)
-    monkeypatch.setattr(custom_plugins, "installed_plugins", lambda: {"RackBudget": entry})
+    monkeypatch.setattr(custom_plugins, "found", lambda: {"RackBudget": entry})
     cluster = Cluster()
     for name, rack in (("n1", "a"), ("n2", "a"), ("n3", "b")):
         cluster.node(name, cpu="4", labels={"example.com/rack": rack})

@@ -299,7 +299,7 @@ def test_dry_run_preemption_matches_removing_pods_from_table(
     rival.nominated_node = "n1"
     result: FilterResult = filter_with_nominated_pods(view, new, FILTERS, [rival])
     dry_run = preemption.find_candidates(view, new, result, FILTERS, [], rivals=[rival])
-    monkeypatch.setattr(preemption_dry_run.DryRun, "affects_preemptor", lambda *_: True)
+    monkeypatch.setattr(preemption_dry_run.DryRun, "matters", lambda *_: True)
     assert preemption.find_candidates(view, new, result, FILTERS, [], rivals=[rival]) == dry_run
     for candidate in dry_run.candidates:
         for victim in candidate.victims:

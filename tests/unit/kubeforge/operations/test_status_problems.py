@@ -57,7 +57,7 @@ class Cluster:
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     cluster = Cluster(tmp_path)
-    monkeypatch.setattr(cluster_status, "_query_api_status", cluster.ask)
+    monkeypatch.setattr(cluster_status, "_ask", cluster.ask)
     monkeypatch.setattr(machine_status, "read", lambda _, machine, __: cluster.machines[machine.name])
     monkeypatch.setattr(service_health, "read", lambda _, machine, __: cluster.services[machine.name])
     return cluster

@@ -24,7 +24,7 @@ _CALL_TIMEOUT_SECONDS: Final = 5.0
 _UNMOUNT_SECONDS: Final = 60.0
 
 
-def require_tool(tool: str) -> None:
+def need(tool: str) -> None:
     """Checks that a tool is installed.
 
     Raises: VolumeError, which names the package to install.

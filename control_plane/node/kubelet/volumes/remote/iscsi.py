@@ -99,7 +99,7 @@ class IscsiVolumes:
         target = self._pod_mount_path(uid, name)
         async with self._target_lock(disk.iqn):
             if target not in self._path_by_mounted_target:
-                host.require_tool("iscsiadm")
+                host.need("iscsiadm")
                 try:
                     self._path_by_mounted_target[target] = await self._attach_and_mount_disk(
                         uid, name, disk, get_chap, settings

@@ -42,7 +42,7 @@ async def mount(
     """
     if target in mounts.mount_points_below(target):
         return
-    host.require_tool("mount.nfs")
+    host.need("mount.nfs")
     os.makedirs(target, mode=0o750, exist_ok=True)
     option_text = ",".join([*(["ro"] if read_only else []), *options])
     try:

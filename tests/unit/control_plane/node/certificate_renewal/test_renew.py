@@ -71,7 +71,7 @@ async def test_renewal_keeps_all_certificates_valid_for_five_years(
     def read_files(machine: model.Machine, state: states.ClusterState, files: list[str]) -> dict[str, bytes]:
         return {file: (machines / machine.name / file).read_bytes() for file in files}
 
-    monkeypatch.setattr(renewals, "_download_files", read_files)
+    monkeypatch.setattr(renewals, "_read", read_files)
     selected = tuple(machine for machine in inventory.machines if machine.name in ("cp1", "w1"))
     renewals.import_renewed_certificates(msgspec.structs.replace(inventory, machines=selected), state, now)
     changes = stage.run(inventory, state, now, joining=frozenset()).changes

@@ -54,7 +54,7 @@ async def test_node_address_change_renews_serving_certificate(
 
     year = der_parser.Validity(clock.now(), clock.now() + timedelta(days=365))
     monkeypatch.setattr(keys, "generate_key_and_csr", signing_request)
-    monkeypatch.setattr(requests, "request_certificate", obtain)
+    monkeypatch.setattr(requests, "obtain", obtain)
     monkeypatch.setattr(store.CertificateStore, "validity", lambda _: year if requested else None)
     manager = rotation_for(
         tmp_path, clock, identity=lambda: rotation.node_serving_identity(node(**addresses))
@@ -105,4 +105,4 @@ async def test_pending_csr_survives_api_server_outage(monkeypatch: pytest.Monkey
             return {"metadata": {}, "status": {"certificate": base64.b64encode(b"signed").decode()}}
 
     monkeypatch.setattr(requests, "_RETRY_SECONDS", 0)
-    assert await requests.request_certificate(Restarting(), requests.SERVING_SIGNER, "request") == "signed"
+    assert await requests.obtain(Restarting(), requests.SERVING_SIGNER, "request") == "signed"

@@ -79,7 +79,7 @@ async def test_image_gc_removes_images_past_maximum_age_without_disk_pressure() 
 def collector_for_full_disk(monkeypatch, **settings):
     """Returns a collector for a full disk, its runtime, its clock and the Events that it records."""
     disk = machine.Disk(capacity=10 << 30, available=0, used=10 << 30, inodes=1, inodes_free=1)
-    monkeypatch.setattr(machine, "filesystem_stats", lambda _: disk)
+    monkeypatch.setattr(machine, "disk", lambda _: disk)
     runtime, clock, events = Runtime(), FakeClock(), []
     collector = image_gc.GarbageCollector(
         runtime,
@@ -160,8 +160,6 @@ async def test_image_gc_removes_nothing_below_the_threshold_or_without_a_capacit
     monkeypatch, capacity, available
 ):
     collector, runtime, _, _ = collector_for_full_disk(monkeypatch, image_minimum_gc_age=0)
-    monkeypatch.setattr(
-        machine, "filesystem_stats", lambda _: SimpleNamespace(capacity=capacity, available=available)
-    )
+    monkeypatch.setattr(machine, "disk", lambda _: SimpleNamespace(capacity=capacity, available=available))
     await collector.garbage_collect_images()
     assert runtime.removed == []

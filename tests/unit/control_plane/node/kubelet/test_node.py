@@ -317,7 +317,7 @@ async def test_address_change_triggers_new_serving_certificate_request(
         async def sleep(self, seconds: float) -> None:
             raise _Waiting
 
-    monkeypatch.setattr(requests, "request_certificate", obtain)
+    monkeypatch.setattr(requests, "obtain", obtain)
     rotation = Rotation(
         rest.Client(ClientConfig(server="https://127.0.0.1")),
         Clock(),

@@ -36,9 +36,7 @@ def mount_table(monkeypatch):
         table.points.remove(target)
         table.unmounted.append(target)
 
-    monkeypatch.setattr(
-        mounts, "_iter_mountinfo_rows", lambda: [["1", "2", "0:1", "/", point] for point in table.points]
-    )
+    monkeypatch.setattr(mounts, "_table", lambda: [["1", "2", "0:1", "/", point] for point in table.points])
     monkeypatch.setattr(mounts, "unmount", unmount)
     monkeypatch.setattr(mounts, "mount", lambda source, target, *_: table.points.append(target))
     return table

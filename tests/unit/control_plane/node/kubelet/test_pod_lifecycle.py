@@ -342,7 +342,7 @@ async def test_slow_image_pull_publishes_sandbox_condition_and_rereads_env(node,
         settings["data"] = {"color": "new"}
 
     monkeypatch.setattr(worker, "_SLOW_START_SECONDS", 0)
-    monkeypatch.setattr(references.References, "fetch_referenced_objects", read)
+    monkeypatch.setattr(references.References, "all", read)
     node.before["PullImage"] = slow_pull
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)

@@ -82,7 +82,7 @@ def test_pod_certificate_files_use_paths_from_projection_source() -> None:
 
 @pytest.mark.parametrize("kind", ["RSA3072", "ECDSAP521", "ED25519"])
 async def test_stub_csr_has_empty_subject_and_valid_signature(kind: str) -> None:
-    request = x509.load_pem_x509_csr((await keys.generate_key_and_stub_csr(kind)).document.encode())
+    request = x509.load_pem_x509_csr((await keys.stub_request(kind)).document.encode())
     assert request.is_signature_valid
     assert list(request.subject) == []
 
@@ -168,7 +168,7 @@ async def kubelet(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Kubelet]:
     async def stub_request(kind: str) -> keys.KeyPair:
         return keys.KeyPair(f"key{next(key_numbers)} ", pem.encode_certificates([kind.encode()]))
 
-    monkeypatch.setattr(keys, "generate_key_and_stub_csr", stub_request)
+    monkeypatch.setattr(keys, "stub_request", stub_request)
 
     class Done(Exception):
         """Stops the task group's tasks."""

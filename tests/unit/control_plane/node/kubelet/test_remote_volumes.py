@@ -95,7 +95,7 @@ class Machine:
 @pytest.fixture
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     fake_machine = Machine(tmp_path)
-    monkeypatch.setattr(host, "require_tool", lambda tool: None)
+    monkeypatch.setattr(host, "need", lambda tool: None)
     monkeypatch.setattr(
         mounts,
         "mount_points_below",
@@ -276,7 +276,7 @@ def test_missing_mount_tool_error_names_its_package(monkeypatch: pytest.MonkeyPa
     with pytest.raises(
         VolumeError, match=r"mount\.nfs is not installed on this node; install the package nfs-common"
     ):
-        host.require_tool("mount.nfs")
+        host.need("mount.nfs")
 
 
 async def test_hung_nfs_server_has_only_one_pending_call(tmp_path: Path) -> None:

@@ -160,7 +160,7 @@ async def test_unreadable_pull_secret_does_not_hide_other_secrets():
         return {"name": name}
 
     pod_object = pod(imagePullSecrets=[{"name": "slow"}, {"name": "quick"}])
-    assert await References(None, SimpleNamespace(get=get), None).fetch_referenced_objects(pod_object) == {
+    assert await References(None, SimpleNamespace(get=get), None).all(pod_object) == {
         ("Secret", "quick"): {"name": "quick"}
     }
 

@@ -141,17 +141,17 @@ CSI: Any = SimpleNamespace()
 def test_runtime_relabels_only_volumes_without_selinux_label(
     kind: str, mounted: MountedVolume, found: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mounts, "mount_options_at", lambda _: {"rw", "seclabel"})
+    monkeypatch.setattr(mounts, "options_at", lambda _: {"rw", "seclabel"})
     assert selinux.is_labelled_by_runtime(kind, mounted) is found
 
 
 def test_mount_with_context_option_or_without_seclabel_is_not_relabeled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(mounts, "mount_options_at", lambda _: {"rw"})
+    monkeypatch.setattr(mounts, "options_at", lambda _: {"rw"})
     assert not selinux.is_labelled_by_runtime("csi", MountedVolume(path="/p", csi=CSI))
 
 
 def test_mount_options_are_looked_up_by_path() -> None:
-    assert "rw" in mounts.mount_options_at("/proc")
-    assert mounts.mount_options_at("/none") == frozenset()
+    assert "rw" in mounts.options_at("/proc")
+    assert mounts.options_at("/none") == frozenset()

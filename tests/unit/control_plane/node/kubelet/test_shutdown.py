@@ -83,7 +83,7 @@ class Machine:
     async def open(self) -> None:
         self.did.append("open")
 
-    async def request_inhibit_delay(self, seconds: float) -> None:
+    async def allow(self, seconds: float) -> None:
         self.did.append(f"allow {seconds:.0f}")
 
     async def acquire_inhibitor(self) -> None:
@@ -161,7 +161,7 @@ async def test_logind_inhibitor_lock_delays_shutdown_until_closed(tmp_path: Path
         async with asyncio.timeout(10):
             client = logind.Logind(RealClock(), bus=str(tmp_path / "bus"), drop_in=str(drop_in))
             await client.open()
-            await client.request_inhibit_delay(30)
+            await client.allow(30)
             await client.acquire_inhibitor()
             assert bus.held
             bus.tell(True)
@@ -194,7 +194,7 @@ async def test_shorter_logind_inhibit_delay_is_reported_and_used(monkeypatch: py
     async def allow(_: float) -> float:
         return 30.0
 
-    monkeypatch.setattr(machine, "request_inhibit_delay", allow)
+    monkeypatch.setattr(machine, "allow", allow)
     manager = shutdown.Shutdown(
         shutdown.shutdown_periods(kubelet_configuration.read({"shutdownGracePeriod": "60s"})),
         clock,

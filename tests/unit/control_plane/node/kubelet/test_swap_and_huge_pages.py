@@ -75,7 +75,7 @@ def test_container_swap_usage_is_reported(monkeypatch: pytest.MonkeyPatch) -> No
         pod_uid="u", pod="p", namespace="ns", name="c", id="i", started_at=1, cpu_total=1, cpu_rate=1,
         working_set=1, usage=1, rss=1, page_faults=0, layer_bytes=0, layer_inodes=0, swap=container_swap,
     )  # fmt: skip
-    monkeypatch.setattr(swap, "node_swap_usage", lambda: machine_swap)
+    monkeypatch.setattr(swap, "of_machine", lambda: machine_swap)
     text = stats.render_resource_metrics([usage], 1, 1, datetime(2026, 1, 1, tzinfo=UTC))
     lines = {
         line.split()[0]: line.split()[1] for line in text.splitlines() if "_swap_" in line and line[0] != "#"
@@ -87,7 +87,7 @@ def test_container_swap_usage_is_reported(monkeypatch: pytest.MonkeyPatch) -> No
         "node_swap_usage_bytes": "5",
         'pod_swap_usage_bytes{namespace="ns",pod="p"}': "3",
     }
-    monkeypatch.setattr(swap, "node_swap_usage", lambda: None)
+    monkeypatch.setattr(swap, "of_machine", lambda: None)
     assert "_swap_" not in stats.render_resource_metrics([usage], 1, 1, datetime(2026, 1, 1, tzinfo=UTC))
 
 

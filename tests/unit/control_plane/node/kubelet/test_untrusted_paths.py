@@ -113,7 +113,5 @@ def test_mount_points_are_found_below_symlinks_and_with_special_characters(
 ) -> None:
     (tmp_path / "link").symlink_to(tmp_path / "data")
     points = ("/mnt/数据", rf"{tmp_path}/data/pods/u/é\040x", f"{tmp_path}/data/pods/u2")
-    monkeypatch.setattr(
-        mounts, "_iter_mountinfo_rows", lambda: (["1", "1", "0:1", "/", point] for point in points)
-    )
+    monkeypatch.setattr(mounts, "_table", lambda: (["1", "1", "0:1", "/", point] for point in points))
     assert mounts.mount_points_below(f"{tmp_path}/link/pods/u") == [f"{tmp_path}/link/pods/u/é x"]

@@ -137,10 +137,10 @@ def test_deleted_cloud_machine_is_distinguished_from_unhealthy_one(tmp_path: Pat
     members.record_members(state, inventory)
     nodes = {machine.name: True for machine in inventory.cluster} | {"default-1": False}
     del nodes["default-2"]
-    observed = {machine.name: machine for machine in observations.observe_machines(inventory, state, nodes)}
+    observed = {machine.name: machine for machine in observations.machines_now(inventory, state, nodes)}
     assert (observed["default-1"].runs, observed["default-1"].ready) == (None, False)
     assert (observed["default-2"].runs, observed["default-2"].exists) == (False, False)
-    assert not any(machine.is_down for machine in observations.observe_machines(inventory, state, None))
+    assert not any(machine.is_down for machine in observations.machines_now(inventory, state, None))
 
 
 def test_unrenewed_certificates_are_overdue_and_expiring_cas_are_named() -> None:

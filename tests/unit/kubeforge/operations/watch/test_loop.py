@@ -36,9 +36,9 @@ class World:
         self.broken: tuple[repair_policy.ObservedMachine, ...] = ()
         self.messages: list[str] = []
         self.ups = 0
-        monkeypatch.setattr(observations, "health_by_node", self._ready)
-        monkeypatch.setattr(observations, "observe_machines", lambda *_: self.broken)
-        monkeypatch.setattr(observations, "is_reachable_by_ssh", lambda *_: False)
+        monkeypatch.setattr(observations, "ready", self._ready)
+        monkeypatch.setattr(observations, "machines_now", lambda *_: self.broken)
+        monkeypatch.setattr(observations, "answers", lambda *_: False)
         monkeypatch.setattr(pipeline, "run", self._up)
 
     def watch(self, *, report: bool = False) -> loop.Watch:
@@ -151,11 +151,11 @@ def test_node_of_aborted_scale_down_is_uncordoned_once_api_responds(
         return not world.is_unavailable
 
     monkeypatch.setattr(observations, "uncordon", uncordon)
-    monkeypatch.setattr(loop.Watch, "_next_scaling_action", lambda *_: None)
+    monkeypatch.setattr(loop.Watch, "_scaling", lambda *_: None)
     watch = world.watch()
     watch.reconcile_once()
     scale_down = loop.Action(key="scale down", text="w1 goes, unneeded", notes={}, removed=("w1",))
-    monkeypatch.setattr(loop.Watch, "_next_scaling_action", lambda *_: None if uncordoned else scale_down)
+    monkeypatch.setattr(loop.Watch, "_scaling", lambda *_: None if uncordoned else scale_down)
     world.failure, world.away_after = errors.VerifyError("the API is unavailable"), True
     watch.reconcile_once()
     watch.reconcile_once()
@@ -197,7 +197,7 @@ def test_watch_does_not_apply_inventory_that_removes_most_machines(world: World)
 def test_reachable_not_ready_machine_is_reconfigured_only_once(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(observations, "is_reachable_by_ssh", lambda *_: True)
+    monkeypatch.setattr(observations, "answers", lambda *_: True)
     watch = world.watch()
     watch.reconcile_once()
     healthy = repair_policy.ObservedMachine(name="cp1", control_plane=True, ready=True)

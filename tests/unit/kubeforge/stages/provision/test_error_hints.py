@@ -101,9 +101,9 @@ def test_cloud_error_becomes_one_line_with_hint(message: str, line: str, hint: s
 
 def test_cloud_vm_is_detected_by_sys_vendor(tmp_path: Path) -> None:
     (tmp_path / "sys_vendor").write_text("Amazon EC2\n")
-    assert credentials.is_running_in_cloud("Amazon EC2", tmp_path)
-    assert not credentials.is_running_in_cloud("Google", tmp_path)
-    assert not credentials.is_running_in_cloud("Google", tmp_path / "nowhere")
+    assert credentials.runs_on("Amazon EC2", tmp_path)
+    assert not credentials.runs_on("Google", tmp_path)
+    assert not credentials.runs_on("Google", tmp_path / "nowhere")
 
 
 def test_first_known_error_wins_and_raw_output_is_fallback() -> None:
@@ -134,7 +134,7 @@ def test_pulumi_output_labels_and_warnings_are_not_used_as_message(output: str, 
 def test_cloud_credentials_are_found_or_reported_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(credentials, "is_running_in_cloud", lambda vendor: False)
+    monkeypatch.setattr(credentials, "runs_on", lambda vendor: False)
     home = {"HOME": str(tmp_path)}
     for recipe, variable, message in (
         (aws, "AWS_ACCESS_KEY_ID", "no credentials for AWS: profile default"),

@@ -66,7 +66,7 @@ def stack(monkeypatch: pytest.MonkeyPatch) -> Stack:
         fake_stack.machines = machines
         return fake_stack
 
-    monkeypatch.setattr(provider.StackProvider, "_build_stack", open_fake_stack)
+    monkeypatch.setattr(provider.StackProvider, "_stack", open_fake_stack)
     return fake_stack
 
 

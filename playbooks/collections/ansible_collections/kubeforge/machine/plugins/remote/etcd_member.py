@@ -40,7 +40,7 @@ def bracket_ipv6(address: str) -> str:
     return f"[{address}]" if ":" in address else address
 
 
-def is_port_open(address: str, port: int) -> bool:
+def listens(address: str, port: int) -> bool:
     """Return whether the port accepts connections."""
     try:
         with socket.create_connection((address, port), CONNECT):
@@ -171,7 +171,7 @@ def member_lists_by_endpoint(params: dict[str, Any], urls: dict[str, str]) -> di
     """
     port, member_lists = params["client_port"], {}
     for member in params["members"]:
-        if member["name"] != params["name"] and is_port_open(member["address"], port):
+        if member["name"] != params["name"] and listens(member["address"], port):
             endpoint = f"https://{bracket_ipv6(member['address'])}:{port}"
             with suppress(Failure):  # it is waiting for this member to bootstrap the cluster
                 member_lists[endpoint] = (urls[member["name"]], member_list(endpoint))
@@ -192,7 +192,7 @@ def update_peer_url(params: dict[str, Any], url: str, check: bool) -> bool:
     try:
         members = (
             etcdctl_json(local_endpoints, "member", "list")["members"]
-            if is_port_open("127.0.0.1", params["client_port"])
+            if listens("127.0.0.1", params["client_port"])
             else []
         )
     except Failure:
@@ -255,7 +255,6 @@ def is_removed(name: str, url: str, found: dict[str, list[dict[str, Any]]]) -> b
 add = add_member
 follow_address = update_peer_url
 in_url = bracket_ipv6
-listens = is_port_open
 set_aside = archive_removed_member_data
 views = member_lists_by_endpoint
 write_start = write_initial_cluster_env

@@ -197,7 +197,7 @@ def wait_until_healthy(names: list[str], rollout: dict[str, Any], stable: float 
 
 def restart_failure(name: str, what: str, began: float) -> Failure:
     """Return the failure of a restart, with the service's last log lines."""
-    journal_text = systemd.service_output_since(name, time.monotonic() - began + 5) or systemd.journal(name)
+    journal_text = systemd.own_journal(name, time.monotonic() - began + 5) or systemd.journal(name)
     lines = journal_text.splitlines() or ["it has logged nothing"]
     return Failure("\n".join([f"{name} {what} with its new configuration: {lines[-1]}", *lines]))
 

@@ -37,7 +37,7 @@ def find_managed_files(patterns: list[str]) -> list[str]:
     return paths
 
 
-def restore_original_files(root: str = ROOT) -> list[str]:
+def put_files_back(root: str = ROOT) -> list[str]:
     """Move the files back to where they were; return their paths."""
     originals_dir = f"{root}/originals"
     paths = [f"{directory}/{name}" for directory, _, names in os.walk(originals_dir) for name in names]
@@ -92,6 +92,5 @@ def preexisting_stopped_services(root: str = ROOT) -> set[str]:
 # Names from earlier releases.
 keep_file = back_up_original_file
 note_service = record_preexisting_service
-put_files_back = restore_original_files
 services = preexisting_running_services
 written = find_managed_files

@@ -43,7 +43,7 @@ def installed_versions(names: list[str]) -> dict[str, str]:
     return {name: version for name, status, version in rows if status == "installed"}
 
 
-def has_install_candidate(name: str) -> bool:
+def known(name: str) -> bool:
     """Return whether apt's lists have a version of the package to install."""
     process = subprocess.run(["apt-cache", "policy", name], capture_output=True, text=True, check=False)
     return "Candidate: " in process.stdout and "Candidate: (none)" not in process.stdout
@@ -149,7 +149,7 @@ def finish_interrupted_transaction() -> None:
         run_apt_get("clean")
         for path in glob.glob(f"{LISTS}/*_*"):
             os.unlink(path)
-        update_apt_lists()
+        update_lists()
         with _block_service_starts():
             # This fails for packages that are only half unpacked, which apt then installs again.
             configure_command = ["dpkg", "--force-confold", "--configure", "--pending"]
@@ -184,27 +184,25 @@ def install(names: list[str], *options: str) -> None:
         ) from error
 
 
-def update_apt_lists() -> None:
+def update_lists() -> None:
     wait_for_apt_lists_lock()
     run_apt_get("update")
 
 
 def install_first_alternatives(choices: list[list[str]]) -> list[str]:
     """Install the first known package of each choice, and return those."""
-    selected_packages = [
-        next((name for name in names if has_install_candidate(name)), names[0]) for names in choices
-    ]
+    selected_packages = [next((name for name in names if known(name)), names[0]) for names in choices]
     install(selected_packages)
     return selected_packages
 
 
 def install_missing(choices: list[list[str]]) -> list[str]:
     """Like `install_first_alternatives`, with the package lists updated when they turn out to be stale."""
-    if all(any(has_install_candidate(name) for name in names) for names in choices):
+    if all(any(known(name) for name in names) for names in choices):
         # Old lists name versions that the mirror has deleted.
         with contextlib.suppress(Failure):
             return install_first_alternatives(choices)
-    update_apt_lists()
+    update_lists()
     return install_first_alternatives(choices)
 
 
@@ -243,9 +241,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
 apt = run_apt_get
 displaced = conflicting_packages
 install_one_of_each = install_first_alternatives
-known = has_install_candidate
 present = installed_versions
 record = record_installed_packages
 recover = finish_interrupted_transaction
-update_lists = update_apt_lists
 wait_for_lists = wait_for_apt_lists_lock

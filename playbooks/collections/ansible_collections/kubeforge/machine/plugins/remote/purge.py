@@ -29,7 +29,7 @@ _STRICT = (
 _AUTOREMOVE = ("apt-get", "-q", "-y", "-o", "DPkg::Lock::Timeout=300", *_STRICT, "autoremove", "--purge")
 
 
-def recorded_packages(path: str = RECORD) -> list[str]:
+def recorded(path: str = RECORD) -> list[str]:
     """Return the packages the roles installed."""
     try:
         with open(path) as file:
@@ -38,14 +38,14 @@ def recorded_packages(path: str = RECORD) -> list[str]:
         return []
 
 
-def _run_command(*command: str) -> str:
+def _run(*command: str) -> str:
     environment = dict(os.environ, DEBIAN_FRONTEND="noninteractive", LC_ALL="C.UTF-8")
     return subprocess.run(command, capture_output=True, text=True, check=False, env=environment).stdout
 
 
 def autoremovable_packages() -> list[str]:
     """Return the packages that apt would autoremove."""
-    lines = [line.split() for line in _run_command(*_AUTOREMOVE, "--simulate").splitlines()]
+    lines = [line.split() for line in _run(*_AUTOREMOVE, "--simulate").splitlines()]
     return [fields[1] for fields in lines if fields[:1] in (["Remv"], ["Purg"])]
 
 
@@ -61,21 +61,20 @@ class Marked:
         if self.packages:
             self._previously_removable = autoremovable_packages()
             if self._previously_removable:
-                _run_command("apt-mark", "manual", *self._previously_removable)
-            _run_command("apt-mark", "auto", *self.packages)
+                _run("apt-mark", "manual", *self._previously_removable)
+            _run("apt-mark", "auto", *self.packages)
             to_remove = set(autoremovable_packages())
             self.needed = [name for name in self.packages if name not in to_remove]
         return self
 
     def remove(self) -> None:
         if self.packages:
-            _run_command(*_AUTOREMOVE)
+            _run(*_AUTOREMOVE)
 
     def __exit__(self, *_: object) -> None:
         if self._previously_removable:
-            _run_command("apt-mark", "auto", *self._previously_removable)
+            _run("apt-mark", "auto", *self._previously_removable)
 
 
 # Names from earlier releases.
-recorded = recorded_packages
 removable = autoremovable_packages

@@ -155,7 +155,7 @@ def remove_paths(paths: list[str]) -> None:
         raise Failure("; ".join(failures))
 
 
-def command_succeeds(*command: str) -> bool:
+def succeeds(*command: str) -> bool:
     """Run a command if it is installed, and return whether it succeeded."""
     if not shutil.which(command[0]):
         return False
@@ -186,13 +186,11 @@ def clean_up_shared_containerd() -> None:
         # one layer.
         names = [line.split()[0] for line in lines if line.strip()]
         while names:
-            remaining_names = [
-                name for name in names if not command_succeeds(*ctr, object_type, *remove_args, name)
-            ]
+            remaining_names = [name for name in names if not succeeds(*ctr, object_type, *remove_args, name)]
             if len(remaining_names) == len(names):
                 break
             names = remaining_names
-    command_succeeds("ctr", "namespaces", "remove", "k8s.io")
+    succeeds("ctr", "namespaces", "remove", "k8s.io")
 
 
 def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
@@ -202,7 +200,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     """
     if not check:
         finish_interrupted_transaction()
-    packages, services = purge.recorded_packages(), list(params["services"])
+    packages, services = purge.recorded(), list(params["services"])
     if check:
         return _build_reset_result(
             _describe_changes(params, packages, read_service_ownership(services, packages, []))
@@ -215,7 +213,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
         if changes:
             _uninstall_kubeforge(params, owners)
             # Before the packages are purged, so that their configuration files go with them.
-            managed_files.restore_original_files()
+            managed_files.put_files_back()
             # A repeated run would take the empty directories for a record that a service is still ours.
             remove_path_or_contents(f"{managed_files.ROOT}/originals")
             marked_packages.remove()
@@ -287,14 +285,14 @@ def _unmount_under_prefixes(prefixes: list[str]) -> None:
             [resolve_path_prefix(prefix) for prefix in prefixes], os.fsdecode(file.read())
         )
     for mount_point in mount_points:
-        command_succeeds("umount", "--lazy", mount_point)
+        succeeds("umount", "--lazy", mount_point)
 
 
 def _remove_pods(params: dict[str, Any], owners: Ownership) -> None:
     """Remove the pods. A runtime that stays is asked to do it, so that its own records stay right."""
     is_shared, is_foreign = "containerd" in owners.shared, "containerd" in owners.foreign
     endpoint = params["container_runtime_endpoint"]
-    is_removed = bool(endpoint or is_shared) and command_succeeds(
+    is_removed = bool(endpoint or is_shared) and succeeds(
         *_REMOVE_PODS_COMMAND, endpoint or _CONTAINERD_ENDPOINT
     )
     pods = pod_processes()
@@ -312,7 +310,7 @@ def _remove_pods(params: dict[str, Any], owners: Ownership) -> None:
     remove_paths(namespaces)
     if is_shared and not endpoint:
         clean_up_shared_containerd()
-    command_succeeds("systemctl", "stop", "kubepods.slice")
+    succeeds("systemctl", "stop", "kubepods.slice")
     for directory in pod_cgroups():
         with contextlib.suppress(OSError):  # systemd removes its own
             os.rmdir(directory)
@@ -329,11 +327,11 @@ def _uninstall_kubeforge(params: dict[str, Any], owners: Ownership) -> None:
     _remove_pods(params, owners)
     _stop_units([name for name in units if name in owners.shared])
     for command in params["cleanups"]:
-        command_succeeds(*command.split())
+        succeeds(*command.split())
     for name in params["links"]:
-        command_succeeds("ip", "link", "delete", name)
+        succeeds("ip", "link", "delete", name)
     for table in params["tables"]:
-        command_succeeds("nft", "delete", "table", *table.split())
+        succeeds("nft", "delete", "table", *table.split())
     paths = [path for path in _paths_to_remove(params, owners) if not _holds_identity(path)]
     remove_paths([*paths, *cni_plugins.installed_plugin_paths()])
     for pattern in params["unused_directories"]:
@@ -347,8 +345,8 @@ def _restore_machine(params: dict[str, Any], owners: Ownership) -> None:
     for user in pwd.getpwall():
         # A user of the same name that was there before has a home directory.
         if user.pw_name in params["users"] and user.pw_dir == "/nonexistent":
-            command_succeeds("userdel", user.pw_name)
-    command_succeeds("groupdel", params["group"])
+            succeeds("userdel", user.pw_name)
+    succeeds("groupdel", params["group"])
     keeps_runtime = bool(params["container_runtime_endpoint"]) or "containerd" in owners.running
     kernel.restore_sysctls(keep_network=keeps_runtime)
     # The directory for volumes inside it may be a disk of its own, which is empty by now.
@@ -367,4 +365,3 @@ kill = kill_processes
 leave_containerd = clean_up_shared_containerd
 resolved = resolve_path_prefix
 shims = containerd_shim_pids
-succeeds = command_succeeds

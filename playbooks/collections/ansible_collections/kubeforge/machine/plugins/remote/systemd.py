@@ -88,7 +88,7 @@ def journal(name: str, lines: int = 15) -> str:
     return result.stdout.strip()
 
 
-def service_output_since(name: str, seconds: float) -> str:
+def own_journal(name: str, seconds: float) -> str:
     """Return the last lines that the service itself has logged within `seconds`, without those of systemd."""
     # With --since, --lines selects the first lines instead of the last in some versions.
     result = subprocess.run(
@@ -102,5 +102,4 @@ def service_output_since(name: str, seconds: float) -> str:
 
 # Names from earlier releases.
 happened_at = unit_event_time
-own_journal = service_output_since
 properties = parse_unit_properties

@@ -63,7 +63,7 @@ def run(params: dict[str, Any], check: bool) -> dict[str, Any]:
     if not check:
         packages.finish_interrupted_transaction()
         with packages.transaction([]):
-            packages.update_apt_lists()
+            packages.update_lists()
     names = updatable_packages(installed_packages())
     result = subprocess.run(
         ["apt-get", "--simulate", "install", *UPGRADE, *names], capture_output=True, text=True, check=False
