@@ -7,8 +7,7 @@ import shutil
 import time
 from pathlib import Path
 
-from cryptography import x509
-
+from control_plane.lib.tls import certificate_files
 from kubeforge.inventory import load
 from kubeforge.stages.provision import stage as provisioning
 from kubeforge.state import local as states
@@ -24,15 +23,32 @@ _RENEW = (
     "control_plane.node.certificate_renewal",
     "--renew-before=34560000",
 )
-# As clients do it: the token is read anew for each call.
-_ASK = """systemd-run --quiet --unit={unit} sh -c 'while sleep 0.5; do
-  curl -s -m 5 -o /dev/null -w "%{{http_code}}\\n" --cacert {authority} \\
-    -H "Authorization: Bearer $(cat {folder}/token)" {server}/apis
+# Like a client library, this reads the token again for each request.
+_REQUEST_LOOP = """systemd-run --quiet --unit={unit} sh -c 'while sleep 0.5; do
+  curl -s -m 5 -o /dev/null -w "%{{http_code}}\\n" --cacert {ca} \\
+    -H "Authorization: Bearer $(cat {directory}/token)" {server}/apis
 done >/run/{unit}'"""
 
 
 def test_machines_renew_certificates_and_up_imports_them(cluster: Cluster) -> None:
     paths = {"cp1": "/etc/kubernetes/pki/apiserver.crt", "w1": "/etc/kubernetes/kube-network.conf"}
+    state = states.ClusterState(cluster.state)
+    inventory = provisioning.with_connections(load.load(cluster.inventory), state)
+    pki = inventory.settings.pki
+    old_expiry = max(
+        stored.certificate.not_valid_after_utc
+        for machine in paths
+        for stored in certificate_files.find_certificates(state.machines_dir / machine)
+    )
+    # The CSR signer counts five minutes of backdating as part of the lifetime.
+    new_lifetime = pki.leaf_lifetime - datetime.timedelta(minutes=5, seconds=1)
+    earliest_new_expiry = eventually(
+        lambda: datetime.datetime.now(datetime.UTC) + new_lifetime,
+        lambda expiry: expiry > old_expiry,
+        seconds=330,
+        what="a renewed certificate outlasts the old ones",
+    )
+
     before = {machine: cluster.on(machine, "sha256sum", path) for machine, path in paths.items()}
     for machine in paths:
         cluster.on(machine, *_RENEW, seconds=300)
@@ -40,12 +56,8 @@ def test_machines_renew_certificates_and_up_imports_them(cluster: Cluster) -> No
         assert cluster.on(machine, "sha256sum", path) != before[machine]
     assert eventually(lambda: cluster.try_kubectl("get", "--raw", "/readyz").stdout, what="the API") == "ok"
 
-    state = states.ClusterState(cluster.state)
-    inventory = provisioning.with_connections(load.load(cluster.inventory), state)
-    # Just before the new ones are due, all that were there before are.
-    new = x509.load_pem_x509_certificate(cluster.on("cp1", "cat", paths["cp1"]).encode())
-    before_due = inventory.settings.pki.renew_before + datetime.timedelta(seconds=1)
-    renewals.import_renewed_certificates(inventory, state, new.not_valid_after_utc - before_due)
+    # At this time, all old certificates are due for renewal and none of the new ones are.
+    renewals.import_renewed_certificates(inventory, state, earliest_new_expiry - pki.renew_before)
     output = cluster.kubeforge("plan", seconds=300).stdout
     assert "pki/" not in output and ".conf" not in output, output
 
@@ -66,11 +78,11 @@ def test_rotate_all_replaces_keys_while_cluster_is_in_use(
     uid = cluster.get("pod", "client", namespace=namespace)["metadata"]["uid"]
     directory = f"/var/lib/kubelet/pods/{uid}/volumes/kubernetes.io~projected/*"
     server = cluster.client_settings["server"]
-    # Many programs read the authority once, when they start.
+    # Many programs read the CA once, when they start.
     cluster.on("w1", f"cp {directory}/ca.crt /run/known-before.crt")
     ca_by_unit = {"asks": f"{directory}/ca.crt", "asks-as-before": "/run/known-before.crt"}
     for unit, ca in ca_by_unit.items():
-        cluster.on("w1", _ASK.format(unit=unit, authority=ca, folder=directory, server=server))
+        cluster.on("w1", _REQUEST_LOOP.format(unit=unit, ca=ca, directory=directory, server=server))
     old = shutil.copy(cluster.kubeconfig, tmp_path)
 
     with Traffic(
@@ -98,7 +110,7 @@ def test_rotate_all_replaces_keys_while_cluster_is_in_use(
     eventually(
         lambda: cluster.get("configmap", "kube-root-ca.crt", namespace=namespace)["data"]["ca.crt"],
         lambda bundle: bundle == ca,
-        what="pods know the new authority alone",
+        what="pods trust only the new CA",
     )
     auth_config = cluster.get("configmap", "extension-apiserver-authentication", namespace="kube-system")[
         "data"
