@@ -18,6 +18,7 @@ import pytest
 from kubeforge.stages.bundle import release
 from tests.e2e import test_power_off, test_workloads
 from tests.e2e.cluster import (
+    ON_THIS_DISK,
     REPOSITORY,
     ROLLOUT_SECONDS,
     Cluster,
@@ -72,6 +73,11 @@ def cluster(commit: str, released: Path, tmp_path_factory: pytest.TempPathFactor
     if commit == FIRST:
         for unknown in ("gateway", "metal_load_balancer"):
             del inventory["all"]["vars"]["kubeforge"][unknown]
+        # Later releases set this for local machines, so that a nearly full disk of the host evicts no pods.
+        inventory["all"]["vars"]["kubelet_config"] = {
+            "evictionHard": ON_THIS_DISK["eviction_hard"],
+            "imageGCHighThresholdPercent": 100,
+        }
     cluster = Cluster(tmp_path_factory.mktemp("upgrade"), "e2e-upgrade", inventory, mirror=True)
     try:
         # The first release's load balancer takes slow API servers for dead ones, so it may need several runs.
