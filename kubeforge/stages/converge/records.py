@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import functools
 import hashlib
-import runpy
+import importlib.util
 import shlex
 from collections.abc import Collection, Mapping
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import msgspec
@@ -113,25 +114,32 @@ def are_source_files_unchanged(record: Record, state: states.ClusterState) -> bo
 
 
 @functools.cache
-def _load_protocol_module() -> dict[str, Any]:
-    """The collection's module, which is not on our import path."""
-    return runpy.run_path(str(resources.path(_PROTOCOL_MODULE_PATH)))
+def _load_protocol_module() -> ModuleType:
+    """Load the collection's module, which is not on our import path.
+
+    `runpy.run_path` fails once Ansible has read an inventory, because its import hook claims this path.
+    """
+    spec = importlib.util.spec_from_file_location("protocol", resources.path(_PROTOCOL_MODULE_PATH))
+    assert spec and spec.loader
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
 
 
 def detect_drift(record: Record, machine: model.Machine, known_hosts: Path) -> str:
     """Return how the machine differs from its record or why that is unknown, or else an empty string."""
     protocol = _load_protocol_module()
     programs = dict.fromkeys(name for task_call in record.calls for name in task_call.programs)
-    request = protocol["encode_request"](
+    request = protocol.encode_request(
         (*programs, "drift"), {"calls": msgspec.to_builtins(record.calls)}, check=True
     )
     python = str(machine.variables.get("ansible_python_interpreter") or "/usr/bin/python3")
     try:
         with ssh.connect(machine, known_hosts) as client:
             output = ssh.run_as_root(
-                client, machine, shlex.join([python, "-I", "-c", protocol["START"]]), f"{request.decode()}\n"
+                client, machine, shlex.join([python, "-I", "-c", protocol.START]), f"{request.decode()}\n"
             )
     except ssh.Unreachable as error:
         return str(error)
-    result = protocol["parse_result"](output) or {"msg": "it returned no result"}
+    result = protocol.parse_result(output) or {"msg": "it returned no result"}
     return str(result["drift"] if "drift" in result else result["msg"])
