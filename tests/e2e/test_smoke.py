@@ -64,6 +64,17 @@ def test_second_up_command_changes_nothing(cluster: Cluster) -> None:
     assert cluster.changes(cluster.up()) == {"node1": 0}
 
 
+def test_up_changes_nothing_when_ansible_reads_the_same_inventory(cluster: Cluster) -> None:
+    plain = cluster.inventory.read_text()
+    assert f"name: {_NAME}" in plain
+    # Our own reader leaves files with YAML tags to Ansible's.
+    cluster.inventory.write_text(plain.replace(f"name: {_NAME}", f"name: !unsafe {_NAME}"))
+    try:
+        assert cluster.changes(cluster.up()) == {"node1": 0}
+    finally:
+        cluster.inventory.write_text(plain)
+
+
 def test_node_container_runs_in_top_level_cgroup(cluster: Cluster) -> None:
     lines = Path(f"/proc/{cluster.init_pid('node1')}/cgroup").read_text().splitlines()
     paths = {controllers: path for _, controllers, path in (line.split(":", 2) for line in lines)}

@@ -30,7 +30,7 @@ _RESTARTS_OTHERS = "python_services"
 
 
 def _variable_names(text: str) -> set[str]:
-    # A machine's own groups are part of EVERYTHING, so only other uses of a group count.
+    # A machine's own groups are part of ALL_ROLES, so only other uses of a group count.
     return set(_VARIABLE_NAME_PATTERN.findall(_GROUP_MEMBERSHIP_TEST.sub("", text)))
 
 
@@ -40,7 +40,7 @@ def _variable_names_in_files(files: Iterable[Path]) -> set[str]:
 
 @functools.cache
 def role_variable_dependencies() -> dict[str, frozenset[str]]:
-    """Return the names that each role uses. Those of the playbook itself are under EVERYTHING."""
+    """Return the names that each role uses. Those of the playbook itself are under ALL_ROLES."""
     text = resources.path("playbooks/group_vars/all.yml").read_text()
     variable_definitions = {
         name: _variable_names(value) for name, value in _VARIABLE_DEFINITION_PATTERN.findall(text)
