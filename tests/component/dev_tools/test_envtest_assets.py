@@ -21,19 +21,19 @@ _SECONDS = 60
 
 
 @pytest.fixture
-def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def assets_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The assets directory on a computer without etcd and kubectl."""
     monkeypatch.setattr(shutil, "which", lambda name: None)
     return assets.create_envtest_assets(tmp_path)
 
 
 @pytest.fixture
-def start(folder: Path) -> Iterator[Any]:
+def start(assets_dir: Path) -> Iterator[Any]:
     running = []
 
     def start(name: str, **flags: Any) -> None:
         arguments = [f"--{flag.replace('_', '-')}={value}" for flag, value in flags.items()]
-        running.append(subprocess.Popen([folder / name, *arguments], stderr=subprocess.DEVNULL))
+        running.append(subprocess.Popen([assets_dir / name, *arguments], stderr=subprocess.DEVNULL))
 
     yield start
     for process in reversed(running):
@@ -76,7 +76,7 @@ def test_envtest_api_server_runs_without_real_etcd(start: Any, tmp_path: Path, l
     assert (tmp_path / "data/state.db").exists()
 
 
-def test_envtest_assets_directory_is_reused(folder: Path, tmp_path: Path) -> None:
-    assert assets.create_envtest_assets(tmp_path) == folder
-    result = subprocess.run([folder / "etcd", "--help"], capture_output=True, text=True, timeout=_SECONDS)
+def test_envtest_assets_directory_is_reused(assets_dir: Path, tmp_path: Path) -> None:
+    assert assets.create_envtest_assets(tmp_path) == assets_dir
+    result = subprocess.run([assets_dir / "etcd", "--help"], capture_output=True, text=True, timeout=_SECONDS)
     assert "--data-dir" in result.stdout
