@@ -422,9 +422,9 @@ class ApiServer:
             if values.get_string("authorization-config"):
                 parts.append(("authorization configuration", self.authorizer.run))
             parts.append(("admission manifests", self.admission_directories.run))
-            parts.append(("guards", self.filters.run))
+            parts.append(("request filters", self.filters.run))
             poll_interval = values.get_duration_seconds("etcd-db-metric-poll-interval")
-            parts.append(("size of the store", lambda: self.backend.run(poll_interval)))
+            parts.append(("datastore size metrics", lambda: self.backend.run(poll_interval)))
             if self._worker is not None:
                 serve_metrics = partial(self._worker.metrics.serve, self.metrics_endpoints.local_collectors)
                 parts.append(("metrics for the other workers", serve_metrics))
@@ -438,7 +438,7 @@ class ApiServer:
                 parts.append(("repair of service addresses and ports", self.registries.run))
                 migrator = storage_migration.Migrator(self.store, self.registries.catalog, RealClock())
                 parts.append(("storage version migration", migrator.run))
-                parts.append(("room in the store", self.quota_monitor.run))
+                parts.append(("datastore quota monitor", self.quota_monitor.run))
             # The server keeps serving if a background task fails, for example on a full datastore.
             restarting_tasks = [
                 (name, partial(tasks.run_with_restarts, name, run_task, RealClock()))

@@ -31,6 +31,16 @@ _DEBUG_VERBOSITY = 4
 _verbosity = 0
 
 
+def _format_message(record: logging.LogRecord) -> str:
+    """Formats the message. An error without a text, such as most timeouts, is shown by its type."""
+    if isinstance(record.args, tuple):
+        record.args = tuple(
+            type(argument).__name__ if isinstance(argument, BaseException) and not str(argument) else argument
+            for argument in record.args
+        )
+    return record.getMessage()
+
+
 class KlogFormatter(logging.Formatter):
     """Formats records with klog's text header."""
 
@@ -42,7 +52,7 @@ class KlogFormatter(logging.Formatter):
             f".{int(record.msecs * 1000):06} "
             f"{os.getpid():>7} {record.filename}:{record.lineno}] "
         )
-        text = log_prefix + record.getMessage()
+        text = log_prefix + _format_message(record)
         if record.exc_info:
             text += "\n" + self.formatException(record.exc_info)
         return text
@@ -52,14 +62,15 @@ class JsonFormatter(logging.Formatter):
     """Formats each record as one line of JSON."""
 
     def format(self, record: logging.LogRecord) -> str:
+        message = _format_message(record)
         entry: dict[str, object] = {
             "ts": record.created * 1000,
             "caller": f"{record.filename}:{record.lineno}",
-            "msg": record.getMessage(),
+            "msg": message,
             "v": 0,
         }
         if record.levelno >= logging.ERROR:
-            entry["err"] = self.formatException(record.exc_info) if record.exc_info else record.getMessage()
+            entry["err"] = self.formatException(record.exc_info) if record.exc_info else message
         return msgspec.json.encode(entry).decode()
 
 

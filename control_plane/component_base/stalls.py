@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import sys
 import threading
 import time
@@ -35,6 +36,9 @@ _BUSY: Final = 0.1
 _QUIET: Final = 0.01
 _QUIET_WINDOW_SECONDS: Final = 10.0
 _LOG_INTERVAL: Final = 1.0
+#: For stalls that the process mostly spent waiting. On an overloaded machine every service has those all the
+#: time, and logging them would add to the load.
+_WAITING_LOG_INTERVAL: Final = 30.0
 _MAX_LOGGED_FRAMES: Final = 4
 _BUCKETS: Final = (0.025, 0.05, 0.075, 0.1, 0.15, 0.25, 0.5, 1, 2.5, 5, 10)
 
@@ -68,7 +72,7 @@ class Monitor:
         self._is_quiet = False
         #: When the timer was due for which the watchdog recorded a cause, and that cause.
         self._stall_cause = (0.0, "")
-        self._next_log_at = 0.0
+        self._logged_at = -math.inf
         self._timer: asyncio.TimerHandle | None = None
 
     def record_heartbeat(self) -> float:
@@ -78,8 +82,9 @@ class Monitor:
         if delay >= MIN_COUNTED_SECONDS:
             STALLS.observe(delay)
             CPU_STALLS.observe(min(delay, cpu_seconds))
-        if delay >= MIN_LOGGED_SECONDS and now >= self._next_log_at:
-            self._next_log_at = now + _LOG_INTERVAL
+        log_interval = _LOG_INTERVAL if cpu_seconds >= MIN_LOGGED_SECONDS else _WAITING_LOG_INTERVAL
+        if delay >= MIN_LOGGED_SECONDS and now - self._logged_at >= log_interval:
+            self._logged_at = now
             cause_due_at, cause = self._stall_cause
             if cause_due_at != self._heartbeat_due_at or not cause:
                 # The watchdog could not run either.

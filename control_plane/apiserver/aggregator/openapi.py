@@ -239,7 +239,7 @@ class Documents:
             if response.status != 304:
                 raise ValueError(f"status {response.status}")
         except (transport.NoService, transport.Unreachable, OSError, TimeoutError, ValueError) as error:
-            log.warning("cannot get %s of APIService %s: %s", target, remote_server.name, error or "timeout")
+            log.warning("cannot get %s of APIService %s: %s", target, remote_server.name, error)
         return cached_body, etag
 
     # -- version 3

@@ -74,7 +74,7 @@ async def _restart_outdated_services(tree: Path) -> None:
             async with asyncio.timeout(_RESTART_LOCK_TIMEOUT):
                 await LeaderElector(client, _LEASE).run(restart)
         except (TimeoutError, LostLeadership) as error:
-            log.warning("restarting without the lease: %s", error or "timed out waiting for it")
+            log.warning("restarting without the lease: %s", str(error) or "timed out waiting for it")
             await restart()
 
 

@@ -112,7 +112,7 @@ class NodeFacts:
             async with asyncio.timeout(_IMAGES_SECONDS):
                 self._images = await _largest_images(self._runtime, max_images)
         except (cri_client.RuntimeCallError, TimeoutError) as error:
-            log.info("cannot update the images in the node's status: %s", error or "no response")
+            log.info("cannot update the images in the node's status: %s", error)
         return self._build_status_input(old_conditions)
 
 

@@ -100,7 +100,7 @@ def test_pprof_profile_does_not_block_server(apiserver: RunningServer) -> None:
     assert b"nanoseconds" in profile and b"control_plane/apiserver/app.py" in profile
     stacks = admin.get("/debug/pprof/profile?seconds=0.2&debug=1").body.decode()
     assert all(line.rpartition(" ")[2].isdigit() for line in stacks.splitlines())
-    assert b"guards" in admin.get("/debug/pprof/goroutine?debug=2").body
+    assert b"request filters" in admin.get("/debug/pprof/goroutine?debug=2").body
     assert b"maxrss" in admin.get("/debug/pprof/heap").body
     assert admin.get("/debug/pprof/profile?seconds=100").status == 400
     assert admin.get("/debug/pprof/nothing").status == 404

@@ -67,3 +67,28 @@ async def test_event_loop_monitor_wakes_a_quiet_service_less_often_until_it_has_
     assert interval_after(1, 0.5) == 0.01
     assert interval_after(1, 0.005) == 0.1
     assert interval_after(60, 0.03) == 0.1
+
+
+@pytest.mark.parametrize(("cpu_seconds", "lines"), [(0.1, 4), (1.9, 59)], ids=["overloaded machine", "busy"])
+async def test_stalls_with_little_cpu_time_are_logged_less_often(
+    caplog: pytest.LogCaptureFixture, cpu_seconds: float, lines: int
+) -> None:
+    clocks = Clocks()
+    monitor = clocks.monitor()
+    for _ in range(60):
+        monitor.record_heartbeat()
+        clocks.wall += 2
+        clocks.cpu += cpu_seconds
+    assert len(caplog.records) == lines
+
+
+async def test_stall_with_little_cpu_time_does_not_hide_an_expensive_one(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    clocks = Clocks()
+    monitor = clocks.monitor()
+    for cpu_seconds in (0.0, 0.3):
+        clocks.wall += 2
+        clocks.cpu += cpu_seconds
+        monitor.record_heartbeat()
+    assert "(0.300 s of CPU)" in caplog.records[1].getMessage()
