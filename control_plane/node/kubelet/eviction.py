@@ -38,6 +38,8 @@ log = logging.getLogger(__name__)
 _INTERVAL: Final = 10.0
 _POST_EVICTION_SECONDS: Final = 1.0
 _CLEANUP_TIMEOUT_SECONDS: Final = 30.0
+#: How long the disk space of an evicted pod may take to return before another pod is evicted.
+_DISK_RELEASE_SECONDS: Final = 120.0
 _MEASURE: Final = 10.0
 #: The grace period in seconds for a hard eviction. Source: immediateEvictionGracePeriodSeconds.
 _IMMEDIATE_GRACE_SECONDS: Final = 1
@@ -66,6 +68,14 @@ class EvictionCallbacks(msgspec.Struct, frozen=True, kw_only=True):
     """Removes the containers and logs of finished pods."""
     record_annotated: Callable[[v1.Pod, str, str, str, str, Mapping[str, str]], None] | None = None
     """Replaces ``record`` for Events with annotations."""
+
+
+class _PendingRelease(msgspec.Struct, frozen=True):
+    """An evicted pod used enough of a disk to end the pressure, once the runtime has deleted its files."""
+
+    deadline: float
+    min_available: int
+    """If less than this is available, something else is filling the disk too."""
 
 
 class EvictionManager:
@@ -103,6 +113,7 @@ class EvictionManager:
             self._thresholds += tuple(eviction_thresholds.allocatable_memory_thresholds(self._thresholds))
         self._threshold_first_met_at: dict[eviction_thresholds.Threshold, float] = {}
         self._thresholds_past_grace: list[eviction_thresholds.Threshold] = []
+        self._pending_releases: dict[eviction_thresholds.Threshold, _PendingRelease] = {}
         self._last_pressure_at: dict[str, float] = {}
         self.pressure_conditions: dict[str, bool] = {}
         self.node_disk_capacity = machine.disk(root_dir).capacity
@@ -211,13 +222,20 @@ class EvictionManager:
             for item, first_met_at in self._threshold_first_met_at.items()
             if now - first_met_at >= item.grace
         ]
+        self._pending_releases = {
+            threshold: release
+            for threshold, release in self._pending_releases.items()
+            if threshold in thresholds_met
+            and now < release.deadline
+            and observations[threshold.signal].available >= release.min_available
+        }
         self._update_pressure_conditions(thresholds_met, now)
         evicted_uids = self._evict_by_local_storage()
-        if evicted_uids or not self._thresholds_past_grace:
+        unresolved = [item for item in self._thresholds_past_grace if item not in self._pending_releases]
+        if evicted_uids or not unresolved:
             return evicted_uids
         first_threshold = min(
-            self._thresholds_past_grace,
-            key=lambda item: eviction_thresholds.SIGNALS[item.signal][1] != "memory",
+            unresolved, key=lambda item: eviction_thresholds.SIGNALS[item.signal][1] != "memory"
         )
         resource = eviction_thresholds.SIGNALS[first_threshold.signal][1]
         self._callbacks.record_node("Warning", "EvictionThresholdMet", f"Attempting to reclaim {resource}")
@@ -292,7 +310,20 @@ class EvictionManager:
             if pod_grace is None
             else min(max_grace, int(pod_grace))
         )
+        self._expect_disk_release(pod)
         return [self._evict_pod(pod, text, grace, threshold.signal, annotations)]
+
+    def _expect_disk_release(self, pod: v1.Pod) -> None:
+        """Notes each disk threshold that will no longer be met when the pod's files are gone."""
+        observations, deadline = self.observe_signals(), self._clock.monotonic() + _DISK_RELEASE_SECONDS
+        for threshold in self._thresholds_past_grace:
+            if eviction_thresholds.SIGNALS[threshold.signal][0] != "DiskPressure":
+                continue
+            current = observations[threshold.signal]
+            available = current.available + self._pod_usage(pod, threshold.signal)
+            expected = {threshold.signal: eviction_thresholds.Observation(available, current.capacity)}
+            if not eviction_thresholds.thresholds_met([threshold], expected, [threshold]):
+                self._pending_releases[threshold] = _PendingRelease(deadline, current.available // 2)
 
     def _pod_usage(self, pod: v1.Pod, signal: str) -> int:
         """Returns the pod's usage of the resource that a signal measures."""

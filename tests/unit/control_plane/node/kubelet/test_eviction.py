@@ -437,3 +437,31 @@ def test_disk_usage_counts_hard_links_once(tmp_path):
     before = local_storage.directory_usage(str(tmp_path))
     (tmp_path / "link").hardlink_to(tmp_path / "file")
     assert local_storage.directory_usage(str(tmp_path)) == before
+
+
+@pytest.mark.parametrize("signal", ["nodefs.available", "imagefs.available", "nodefs.inodesFree"])
+@pytest.mark.parametrize(
+    ("hog_usage", "seconds_later", "available", "evicted"),
+    [
+        pytest.param(8 * GIB, 60, [GIB], [], id="the space is still being freed"),
+        pytest.param(8 * GIB, 121, [GIB], ["bystander"], id="the space never returns"),
+        pytest.param(8 * GIB, 60, [GIB // 4], ["bystander"], id="the disk keeps filling"),
+        pytest.param(GIB // 2, 60, [GIB], ["bystander"], id="the pod did not use enough"),
+        pytest.param(8 * GIB, 60, [9 * GIB, GIB], ["bystander"], id="the disk fills a second time"),
+    ],
+)
+async def test_disk_eviction_waits_for_the_space_of_an_evicted_pod(
+    tmp_path, signal, hog_usage, seconds_later, available, evicted
+):
+    pods = [pod("hog"), pod("bystander")]
+    node = Node(tmp_path, pods, eviction_hard={signal: "2Gi"})
+    node.used = {"hog": {"container/main": DiskUsage(hog_usage, hog_usage)}}
+    node.observations = {signal: eviction_thresholds.Observation(GIB, 10 * GIB)}
+    assert await node.manager.check() == ["hog"]
+    del pods[0]
+    await node.clock.advance(seconds_later)
+    later = []
+    for amount in available:
+        node.observations = {signal: eviction_thresholds.Observation(amount, 10 * GIB)}
+        later += await node.manager.check()
+    assert later == evicted
