@@ -18,6 +18,12 @@ _TRANSIENT_UPSTREAM = (
     ("CronJob", "event.Warning.FailedDelete"),
     ("Endpoints", "event.Warning.FailedToUpdateEndpoint"),
 )
+#: Which of two Events a PVC gets depends on when the binder resyncs. Upstream's does so every second here.
+_PVC_EVENT_ALTERNATIVES = {
+    "event.Normal.WaitForFirstConsumer": "event.Normal.WaitForPodScheduled",
+    "event.Normal.WaitForPodScheduled": "event.Normal.WaitForFirstConsumer",
+    "event.Warning.ClaimLost": "event.Warning.ClaimMisbound",
+}
 _STATEFUL_SET = "StatefulSet/web"
 
 
@@ -81,6 +87,8 @@ def _explain_field(key: str, step: _Step) -> str | None:
         return "transient-events"
     if kind == "PersistentVolumeClaim" and path.startswith("event.") and key in step.ours:
         return "transient-events"  # Upstream's resync every second floods its queue and its rate limit.
+    if kind == "PersistentVolumeClaim" and f"{subject} {_PVC_EVENT_ALTERNATIVES.get(path)}" in step.ours:
+        return "transient-events"
     if kind in ("Job", "CronJob") and path.startswith("event.") and f"{subject} exists" not in upstream:
         # Its pods and finalizers disappear while a Job is deleted. Upstream waits a second before it looks.
         is_deleted = any(
