@@ -212,7 +212,12 @@ def test_an_oom_kill_stops_the_whole_container(vm: VmCluster) -> None:
     script = "sleep 5; dd if=/dev/zero of=/dev/null bs=200M count=1; sleep infinity"
     vm.apply(_script_pod("greedy", script, resources={"limits": {"memory": "32Mi"}}), namespace="default")
     stopped = vm.wait_for_pod_failure("greedy")["containerStatuses"][0]["state"]["terminated"]
-    assert (stopped["reason"], stopped["exitCode"]) == ("OOMKilled", 137)
+    assert stopped["exitCode"] == 137
+    container_id = stopped["containerID"].removeprefix("containerd://")
+    log = vm.run_shell(f"journalctl --boot --output=cat --grep={container_id}")
+    assert "are going to be killed due to memory.oom.group set" in log
+    # containerd misses the OOM kill if systemd removes the empty cgroup first (containerd issue 8893).
+    assert stopped["reason"] in (["OOMKilled"] if "TaskOOM event" in log else ["OOMKilled", "Error"])
 
 
 def test_project_quotas_enforce_the_size_of_a_pvc(vm: VmCluster) -> None:
