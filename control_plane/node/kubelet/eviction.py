@@ -245,7 +245,7 @@ class EvictionManager:
             observations = self.observe_signals()
             if not eviction_thresholds.thresholds_met([first_threshold], observations, [first_threshold]):
                 return []
-        return self._evict_one_pod(first_threshold, resource, observations[first_threshold.signal])
+        return self._evict_one_pod(first_threshold, resource, observations)
 
     async def _reclaim_disk(self, signal: str) -> None:
         """Removes finished pods' containers and then unused images, if they are on the disk that is low."""
@@ -286,7 +286,7 @@ class EvictionManager:
         self,
         threshold: eviction_thresholds.Threshold,
         resource: str,
-        observation: eviction_thresholds.Observation,
+        observations: Mapping[str, eviction_thresholds.Observation],
     ) -> list[str]:
         # Terminating pods are candidates too: eviction shortens their grace period.
         candidates = [pod for pod in self._callbacks.active() if not pod_util.is_critical(pod)]
@@ -296,7 +296,7 @@ class EvictionManager:
             log.warning("the node is low on %s and there is no pod to evict", resource)
             return []
         pod = ranked_pods[0]
-        text = eviction_thresholds.eviction_message(resource, threshold, observation)
+        text = eviction_thresholds.eviction_message(resource, threshold, observations[threshold.signal])
         pod_usage, by_container = usage[meta.uid_of(pod)], self._usage_by_container(pod, resource)
         text += eviction_thresholds.pod_consumption_message(pod, resource, pod_usage)
         text += eviction_thresholds.offending_containers_message(pod, resource, by_container)
@@ -310,12 +310,14 @@ class EvictionManager:
             if pod_grace is None
             else min(max_grace, int(pod_grace))
         )
-        self._expect_disk_release(pod)
+        self._expect_disk_release(pod, observations)
         return [self._evict_pod(pod, text, grace, threshold.signal, annotations)]
 
-    def _expect_disk_release(self, pod: v1.Pod) -> None:
-        """Notes each disk threshold that will no longer be met when the pod's files are gone."""
-        observations, deadline = self.observe_signals(), self._clock.monotonic() + _DISK_RELEASE_SECONDS
+    def _expect_disk_release(
+        self, pod: v1.Pod, observations: Mapping[str, eviction_thresholds.Observation]
+    ) -> None:
+        """Records each disk threshold that deleting the pod's files will resolve."""
+        deadline = self._clock.monotonic() + _DISK_RELEASE_SECONDS
         for threshold in self._thresholds_past_grace:
             if eviction_thresholds.SIGNALS[threshold.signal][0] != "DiskPressure":
                 continue
