@@ -118,6 +118,10 @@ Controllers and scheduler:
     ours: A nominated pod counts for anti-affinity and spread constraints in its node's whole topology domain.
     upstream: It counts only when that node is checked, and sometimes not at all.
     reason: A pod with a lower priority should not take away the place that preemption has freed.
+  - name: nominated-without-volume
+    ours: A pod loses its nominated node when one of its PVCs or PVs is deleted.
+    upstream: It keeps the nomination, because an internal error ends the attempt before preemption can clear it.
+    reason: A pod that cannot run should not keep other pods off the node.
   - name: scheduler-retries
     ours: An unschedulable pod is also retried when a pod that blocks it starts to terminate, or when that pod's node is deleted.
     upstream: It may wait for up to five minutes.

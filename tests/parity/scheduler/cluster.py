@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,6 +15,8 @@ from tests.parity.api_server import ApiServer, api_server
 from tests.parity.implementations import ROOT, Implementation, running_process
 from tests.parity.scheduler.pods import TAINTED_NODE
 from tests.parity.scheduler.sequences import DEVICES, DRIVER, STORAGE
+from tests.ports import free_port
+from tests.waiting import eventually
 
 _CONTENT_TYPES = {
     "PATCH": "application/strategic-merge-patch+json",
@@ -21,6 +24,7 @@ _CONTENT_TYPES = {
 }
 _BOUND = "pv.kubernetes.io/bind-completed"
 _SELECTED_NODE = "volume.kubernetes.io/selected-node"
+_QUEUED_PODS = re.compile(r'^scheduler_pending_pods\{queue="(?:active|backoff)"\} (\S+)$', re.MULTILINE)
 
 
 def _scheduler_profile(name: str, scoring_strategy: dict | None) -> dict:
@@ -89,7 +93,17 @@ class Cluster:
         config.write_text(
             json.dumps(_scheduler_configuration(server.kubeconfig("system:kube-scheduler", "")))
         )
-        self._command = [*scheduler.command("kube-scheduler"), f"--config={config}", "--secure-port=0"]
+        certificate_file, key_file = server.pki.issue("kube-scheduler", sans=("127.0.0.1",))
+        self._tls, self._port = server.pki.client_context(), free_port()
+        self._command = [
+            *scheduler.command("kube-scheduler"),
+            f"--config={config}",
+            "--bind-address=127.0.0.1",
+            f"--secure-port={self._port}",
+            f"--tls-cert-file={certificate_file}",
+            f"--tls-private-key-file={key_file}",
+            "--authorization-always-allow-paths=/metrics",
+        ]
         self._running = contextlib.ExitStack()
         self._serial = itertools.count()
 
@@ -123,6 +137,18 @@ class Cluster:
         except httpx.ReadTimeout:
             raise AssertionError(f"kube-scheduler is stuck:\n{self._log.read_text()[-3000:]}") from None
         self.send("DELETE", f"{path}/{name}").raise_for_status()
+
+    def wait_for_backoff(self) -> None:
+        """Waits until upstream's queues are empty. A marker pod would overtake the pods that back off."""
+
+        def is_empty() -> bool:
+            url = f"https://127.0.0.1:{self._port}/metrics"
+            response = httpx.get(url, verify=self._tls, trust_env=False, timeout=60)
+            counts = _QUEUED_PODS.findall(response.raise_for_status().text)
+            assert counts, "kube-scheduler does not report its queues"
+            return not any(map(float, counts))
+
+        eventually(is_empty, "empty scheduling queues")
 
     def _is_rejected_marker(self, event: dict, name: str) -> bool:
         """Applies a watch event to ``pods``, and returns whether it is the rejection of that marker pod."""

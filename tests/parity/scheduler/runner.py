@@ -28,7 +28,9 @@ _SHARED_REASONS = re.compile(
     r"\d+ (node\(s\) (had untolerated taint( \{.*?\}|\(s\))|were unschedulable"
     r"|didn't match Pod's node affinity/selector)|Preemption is not helpful for scheduling)"
     r"|0/\d+ nodes are available:|\d+ (?=node\(s\) didn't satisfy plugin)"
-    r"|no new claims to deallocate|still not schedulable|(?<=\[NodeAffinity)[^]]+"
+    r"|no new claims to deallocate|still not schedulable"
+    # Upstream also names the plugins that rejected the nominated node.
+    r"|(?<=\[NodeAffinity)[^]]+|(?<=\[)[^]]+(?=NodeAffinity)"
 )
 #: After these reasons, 1.34 reports a spurious error instead of the result of preemption.
 _NO_PREEMPTION = re.compile(r'(persistentvolume(claim)? "|pod has unbound).*?(?=\.)')
@@ -83,6 +85,7 @@ class _Run:
     def take(self, name: str, step: Step) -> None:
         pods = self.pods.get(name, ())
         gated = [pod for pod in pods if _is_pending(pod) and pod["spec"].get("schedulingGates")]
+        unbound_statuses = {f"{pod_api_path(pod)}/status" for pod in pods if not pod["spec"].get("nodeName")}
         targets = {
             "$GATED": gated,
             "$WAITING": self._pending_pods(name),
@@ -91,6 +94,8 @@ class _Run:
         for method, path, body in json.loads(json.dumps(step).replace("$S", name)):
             if path in targets and not targets[path]:
                 continue
+            if path in unbound_statuses and "containerStatuses" in body["status"]:
+                continue  # Only a kubelet reports containers.
             path = pod_api_path(targets[path][0]) if path in targets else path
             if method == "DELETE":
                 self._prepare_deletion(name, path)
@@ -142,6 +147,7 @@ class _Run:
             time.sleep(max(self.busy_until - time.monotonic(), 0))
             self.cluster.retry_pods()
             time.sleep(0.2)
+            self.cluster.wait_for_backoff()
             previous, states = states, self.observe()
             if states == previous and time.monotonic() > self.busy_until:
                 return states

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import json
+import re
 from functools import partial
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from tests.parity.scheduler.pods import REQUIRED
 
 RECORDING = Path(__file__).with_name("upstream.json")
 SAMPLE = sequences.generate_batch(seed=227, size=21)
+_NOMINATION_WITHOUT_VOLUME = re.compile(r" \$S-\w(?=: (persistentvolume|pod has unbound))")
 
 
 def find_accepted_difference(batch: sequences.Batch, name: str, upstream: dict, ours: dict) -> str | None:
@@ -32,6 +34,10 @@ def find_accepted_difference(batch: sequences.Batch, name: str, upstream: dict, 
         for pod in changes
     ):
         return "terminating-victims"
+    if ours[step] == {
+        pod: state and _NOMINATION_WITHOUT_VOLUME.sub("", state) for pod, state in changes.items()
+    }:
+        return "nominated-without-volume"
     requests = itertools.chain(*batch.sequences[name])
     specs = {pod["metadata"]["name"]: pod["spec"] for _, path, pod in requests if path.endswith("/pods")}
     differing = {
