@@ -50,7 +50,8 @@ class Soak(apiserver.Bench):
         await self.send_concurrently(
             "changed once",
             [
-                self._patch_request(index)
+                # The churn starts with the value `index`, and a patch that changes nothing causes no event.
+                self._patch_request(index + self.options.pods)
                 for index in range(self.options.pods)
                 if not _should_recreate_pod(index)
             ],

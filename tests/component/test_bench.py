@@ -1,4 +1,4 @@
-"""`make bench` at its smallest scale. No figure is compared with a limit."""
+"""Benchmarks at their smallest scale. No figure is compared with a limit."""
 
 from __future__ import annotations
 
@@ -38,6 +38,16 @@ def test_benchmark_with_missing_peer_fails_but_keeps_other_results(tmp_path):
 def test_bench_rejects_unknown_row_name():
     result = run_benchmark_comparison("--rows", "api", "dsn")
     assert result.returncode == 2 and "No row matches 'dsn'" in result.stderr
+
+
+def test_soak_counts_only_changes_that_watchers_receive():
+    options = ("--start=sqlite", "--pods=200", "--watchers=2", "--minutes=0.02")
+    result = subprocess.run(
+        [sys.executable, SCRIPT.with_name("soak.py"), *options], capture_output=True, text=True, timeout=900
+    )
+    assert result.returncode == 0, result.stderr
+    assert " events=0 " not in result.stdout
+    assert " watchers_that_differ=0 " in result.stdout
 
 
 @pytest.mark.tier3
