@@ -104,6 +104,7 @@ class Proxier:
         self._sync_requested_event = asyncio.Event()
         self._udp_frontends: dict[ObjectKey, stale_udp_flows.Frontends] = {}
         self._pending_udp_cleanup: stale_udp_flows.Frontends = {}
+        self._needs_full_udp_cleanup = False
         self._started_at = time.time()
         self._trigger_time_by_slice: dict[ObjectKey, str] = {}
         self._pending_trigger_times: list[float] = []
@@ -148,8 +149,13 @@ class Proxier:
         }
 
     def _force_full_sync(self) -> None:
-        self._rules_writer.force_full_sync()
+        self._mark_rules_lost()
         self._mark_all_dirty()
+
+    def _mark_rules_lost(self) -> None:
+        """Has all rules rewritten, and the UDP flows deleted that started while they were missing."""
+        self._rules_writer.force_full_sync()
+        self._needs_full_udp_cleanup = True
 
     def _mark_dirty(self, key: ObjectKey) -> None:
         self._dirty_services.add(key)
@@ -252,7 +258,11 @@ class Proxier:
         """
         start, is_full_sync = time.perf_counter(), self._needs_full_sync
         if self._has_written_rules and is_full_sync and not await self._rules_writer.is_installed():
-            self._rules_writer.force_full_sync()
+            self._mark_rules_lost()
+        if self._needs_full_udp_cleanup:
+            self._needs_full_udp_cleanup = False
+            for frontends in self._udp_frontends.values():
+                self._pending_udp_cleanup |= frontends
         dirty_keys = self._pop_dirty_services()
         trigger_times, self._pending_trigger_times = self._pending_trigger_times, []
         node = await self._recompute_services(dirty_keys)
@@ -313,7 +323,7 @@ class Proxier:
             ports, to_requeue = self._frontend_owners.resolve_conflicts(key, () if problem else ports)
             to_requeue |= over_quota_keys
             entries = self._build_port_entries(ports, slices, zone)
-            self._track_udp_frontends(key, stale_udp_flows.udp_frontends(entries, node_ports))
+            self._track_udp_frontends(key, entries, node_ports)
             dirty_keys |= to_requeue
             queue.extend(to_requeue)
             if entries:
@@ -349,18 +359,20 @@ class Proxier:
         service = self._service_informer.lister.get_by_key(key) or {}
         return str(metadata(service).get("creationTimestamp") or ""), key
 
-    def _track_udp_frontends(self, key: ObjectKey, new_frontends: stale_udp_flows.Frontends) -> None:
-        """Queues new UDP frontends, and those whose endpoints changed, for stale flow cleanup."""
+    def _track_udp_frontends(self, key: ObjectKey, entries: tuple[Entry, ...], node_ips: list[str]) -> None:
+        """Queues a Service's UDP frontends for stale flow cleanup if they or their rules change.
+
+        The serving endpoints may stay the same: iptables commits each table separately, so a packet that
+        arrives between the removal of a reject rule and the new DNAT rule starts an untranslated flow.
+        """
+        new_frontends = stale_udp_flows.udp_frontends(entries, node_ips)
         old_frontends = self._udp_frontends.pop(key, {})
         for peer in old_frontends.keys() - new_frontends.keys():
             self._pending_udp_cleanup.pop(peer, None)
-        self._pending_udp_cleanup |= {
-            peer: serving_endpoints
-            for peer, serving_endpoints in new_frontends.items()
-            if old_frontends.get(peer) != serving_endpoints
-        }
         if new_frontends:
             self._udp_frontends[key] = new_frontends
+            if new_frontends != old_frontends or entries != self._ports_by_service.get(key):
+                self._pending_udp_cleanup |= new_frontends
 
     def _pod_cidr(self) -> str:
         """Returns the cluster CIDR, or this node's pod CIDR if detectLocalMode is NodeCIDR."""

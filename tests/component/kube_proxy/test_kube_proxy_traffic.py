@@ -227,6 +227,47 @@ def test_udp_flow_follows_endpoint_changes(
         eventually(lambda expected=f"{pod}:{port}": request() == expected)
 
 
+def insert_untranslated_udp_flow(proxy_node: ProxyNode, service: str, source_port: int) -> None:
+    """Adds the conntrack entry that a packet to a node port creates while the Service has no rules."""
+    spec = proxy_node.server.admin.get(f"/api/v1/namespaces/default/services/{service}").json["spec"]
+    proxy_node.node.exec(
+        *("conntrack", "-I", "-p", "udp", "--timeout", "600"),
+        *("--src", proxy_node.external_address, "--sport", str(source_port)),
+        *("--dst", proxy_node.address, "--dport", str(spec["ports"][0]["nodePort"])),
+    )
+
+
+def serve_udp_and_wait_for_cleanup(proxy_node: ProxyNode, dns: tuple[str, Callable[..., str]]) -> None:
+    """Moves a flow from pod-b to pod-a. Once it has moved, kube-proxy has no cleanup left to do."""
+    name, request = dns
+    for pod in ("pod-b", "pod-a"):
+        proxy_node.set_endpoints(name, pod, port=5353, protocol="UDP")
+        eventually(lambda expected=f"{pod}:5353": request() == expected)
+
+
+@pytest.mark.parametrize("dns", ["node-port"], indirect=True)
+def test_untranslated_udp_flow_is_deleted_when_a_serving_endpoint_changes_its_state(
+    proxy_node: ProxyNode, dns: tuple[str, Callable[..., str]]
+) -> None:
+    name, request = dns
+    serve_udp_and_wait_for_cleanup(proxy_node, dns)
+    insert_untranslated_udp_flow(proxy_node, name, 20057)
+    terminating = {"ready": False, "serving": True, "terminating": True}
+    proxy_node.set_endpoints(name, "pod-a", port=5353, protocol="UDP", conditions=terminating)
+    eventually(lambda: request(20057) == "pod-a:5353")
+
+
+@pytest.mark.parametrize("dns", ["node-port"], indirect=True)
+def test_untranslated_udp_flow_is_deleted_when_flushed_rules_are_restored(
+    proxy_node: ProxyNode, dns: tuple[str, Callable[..., str]]
+) -> None:
+    name, request = dns
+    serve_udp_and_wait_for_cleanup(proxy_node, dns)
+    insert_untranslated_udp_flow(proxy_node, name, 20058)
+    proxy_node.node.exec("nft", "flush", "ruleset")
+    eventually(lambda: request(20058) == "pod-a:5353")
+
+
 @only_nftables
 @pytest.mark.parametrize("dns", ["cluster-ip"], indirect=True)
 def test_udp_flow_with_local_traffic_policy_waits_for_local_endpoint(
