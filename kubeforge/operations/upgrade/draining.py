@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Collection, Iterator
+import time
+from collections.abc import Callable, Collection, Coroutine, Iterator
+from http import HTTPStatus
+from typing import Any, TypeVar
 
 from control_plane.api import errors as api_errors
 from control_plane.api import meta
@@ -14,9 +17,14 @@ from kubeforge import errors
 from kubeforge.inventory import model
 from kubeforge.stages.builtin_objects import admin_client, drain
 from kubeforge.state import local as states
+from kubeforge.waiting import ProgressTimeout
 
 DRAINED_ANNOTATION = "kubeforge.io/emptied"
 """Marks nodes that we cordoned, so that a later run can tell them from those that users cordoned."""
+UNCORDON_SECONDS = 120.0
+"""Seconds that the API may be unavailable after a change, which can restart it or move its address."""
+
+_Result = TypeVar("_Result")
 
 
 @contextlib.contextmanager
@@ -32,8 +40,7 @@ def drain_nodes_during_block(
         schedulable_nodes = asyncio.run(_annotate_schedulable_nodes(state, names))
     drain.drain_nodes(inventory, state, schedulable_nodes, progress, control_plane=True)
     yield
-    with _convert_api_errors():
-        asyncio.run(uncordon(state, schedulable_nodes))
+    _retry_uncordon(lambda: uncordon(state, schedulable_nodes))
 
 
 def uncordon_drained_nodes(state: states.ClusterState) -> tuple[str, ...]:
@@ -49,8 +56,29 @@ def uncordon_drained_nodes(state: states.ClusterState) -> tuple[str, ...]:
         await uncordon(state, names)
         return names
 
-    with _convert_api_errors():
-        return asyncio.run(uncordon_annotated_nodes())
+    return _retry_uncordon(uncordon_annotated_nodes)
+
+
+def _retry_uncordon(attempt: Callable[[], Coroutine[Any, Any, _Result]]) -> _Result:
+    """Repeat `attempt` while the API is unavailable or overloaded.
+
+    Raises: errors.VerifyError.
+    """
+    timeout = ProgressTimeout(UNCORDON_SECONDS)
+    with _convert_api_errors(hint="drained nodes stay cordoned until you run the command again"):
+        while True:
+            try:
+                return asyncio.run(attempt())
+            except (rest.Unavailable, api_errors.StatusError) as error:
+                if timeout.is_expired or not _is_temporary(error):
+                    raise
+            time.sleep(timeout.poll_interval)
+
+
+def _is_temporary(error: Exception) -> bool:
+    if isinstance(error, api_errors.StatusError):
+        return error.code == HTTPStatus.TOO_MANY_REQUESTS or error.code >= HTTPStatus.INTERNAL_SERVER_ERROR
+    return True
 
 
 async def uncordon(state: states.ClusterState, names: Collection[str]) -> None:
@@ -79,11 +107,12 @@ async def _annotate_schedulable_nodes(state: states.ClusterState, names: Collect
 
 
 @contextlib.contextmanager
-def _convert_api_errors() -> Iterator[None]:
+def _convert_api_errors(hint: str = "") -> Iterator[None]:
     """Convert API errors to errors.VerifyError."""
     try:
         yield
     except rest.Unavailable as error:
-        raise errors.VerifyError(f"the API is unavailable: {admin_client.failure_reason(error)}") from error
+        reason = admin_client.failure_reason(error)
+        raise errors.VerifyError(f"the API is unavailable: {reason}", hint=hint) from error
     except api_errors.StatusError as error:
-        raise errors.VerifyError(f"the API rejected a request: {error.message}") from error
+        raise errors.VerifyError(f"the API rejected a request: {error.message}", hint=hint) from error

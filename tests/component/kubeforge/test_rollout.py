@@ -105,6 +105,32 @@ def test_next_run_uncordons_nodes_drained_by_failed_run(operator: AdminHost, tmp
     assert draining.uncordon_drained_nodes(operator.state) == ()
 
 
+def test_uncordon_waits_for_an_api_server_that_is_still_starting(
+    operator: AdminHost,
+    launcher: Any,  # noqa: F811
+    tmp_path: Path,
+) -> None:
+    inventory = load.load(write(tmp_path, "", host_group_yaml("control_plane", "192.0.2.11")))
+    server = launcher.servers[-1]
+    with draining.drain_nodes_during_block(inventory, operator.state, ("w1",), ignore_progress):
+        server.stop()
+        restarted = launcher(secure_port=server.port, wait=False)
+    assert operator.closed() == set()
+    restarted.stop()
+
+
+def test_uncordon_reports_an_api_server_that_stays_down(
+    operator: AdminHost,
+    launcher: Any,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(draining, "UNCORDON_SECONDS", 0.5)
+    launcher.servers[-1].stop()
+    with pytest.raises(errors.VerifyError, match="the API is unavailable") as raised:
+        draining.uncordon_drained_nodes(operator.state)
+    assert raised.value.hint == "drained nodes stay cordoned until you run the command again"
+
+
 def test_rollout_reverts_wave_whose_kubelet_stops_reporting_and_skips_rest(
     operator: AdminHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
