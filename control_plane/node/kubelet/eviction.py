@@ -31,6 +31,7 @@ from control_plane.node.kubelet import (
 from control_plane.node.kubelet.cri import client as cri_client
 from control_plane.node.kubelet.cri import state
 from control_plane.node.kubelet.ephemeral_storage_limits import has_storage_limit, storage_violation
+from control_plane.node.kubelet.eviction_disk_release import PendingReleases, is_disk_threshold
 from control_plane.node.kubelet.runtime import cgroups
 
 log = logging.getLogger(__name__)
@@ -38,8 +39,6 @@ log = logging.getLogger(__name__)
 _INTERVAL: Final = 10.0
 _POST_EVICTION_SECONDS: Final = 1.0
 _CLEANUP_TIMEOUT_SECONDS: Final = 30.0
-#: How long the disk space of an evicted pod may take to return before another pod is evicted.
-_DISK_RELEASE_SECONDS: Final = 120.0
 _MEASURE: Final = 10.0
 #: The grace period in seconds for a hard eviction. Source: immediateEvictionGracePeriodSeconds.
 _IMMEDIATE_GRACE_SECONDS: Final = 1
@@ -68,14 +67,6 @@ class EvictionCallbacks(msgspec.Struct, frozen=True, kw_only=True):
     """Removes the containers and logs of finished pods."""
     record_annotated: Callable[[v1.Pod, str, str, str, str, Mapping[str, str]], None] | None = None
     """Replaces ``record`` for Events with annotations."""
-
-
-class _PendingRelease(msgspec.Struct, frozen=True):
-    """An evicted pod used enough of a disk to end the pressure, once the runtime has deleted its files."""
-
-    deadline: float
-    min_available: int
-    """If less than this is available, something else is filling the disk too."""
 
 
 class EvictionManager:
@@ -113,7 +104,7 @@ class EvictionManager:
             self._thresholds += tuple(eviction_thresholds.allocatable_memory_thresholds(self._thresholds))
         self._threshold_first_met_at: dict[eviction_thresholds.Threshold, float] = {}
         self._thresholds_past_grace: list[eviction_thresholds.Threshold] = []
-        self._pending_releases: dict[eviction_thresholds.Threshold, _PendingRelease] = {}
+        self._pending_releases = PendingReleases()
         self._last_pressure_at: dict[str, float] = {}
         self.pressure_conditions: dict[str, bool] = {}
         self.node_disk_capacity = machine.disk(root_dir).capacity
@@ -222,20 +213,21 @@ class EvictionManager:
             for item, first_met_at in self._threshold_first_met_at.items()
             if now - first_met_at >= item.grace
         ]
-        self._pending_releases = {
-            threshold: release
-            for threshold, release in self._pending_releases.items()
-            if threshold in thresholds_met
-            and now < release.deadline
-            and observations[threshold.signal].available >= release.min_available
-        }
+        self._pending_releases.expire(thresholds_met, observations, now)
         self._update_pressure_conditions(thresholds_met, now)
         evicted_uids = self._evict_by_local_storage()
-        unresolved = [item for item in self._thresholds_past_grace if item not in self._pending_releases]
+        unresolved = [
+            item for item in self._thresholds_past_grace if not self._pending_releases.will_resolve(item)
+        ]
         if evicted_uids or not unresolved:
             return evicted_uids
+        # Memory comes first. Disks come last, because their evictions may wait.
         first_threshold = min(
-            unresolved, key=lambda item: eviction_thresholds.SIGNALS[item.signal][1] != "memory"
+            unresolved,
+            key=lambda item: (
+                eviction_thresholds.SIGNALS[item.signal][1] != "memory",
+                is_disk_threshold(item),
+            ),
         )
         resource = eviction_thresholds.SIGNALS[first_threshold.signal][1]
         self._callbacks.record_node("Warning", "EvictionThresholdMet", f"Attempting to reclaim {resource}")
@@ -295,6 +287,8 @@ class EvictionManager:
         if not ranked_pods:
             log.warning("the node is low on %s and there is no pod to evict", resource)
             return []
+        if self._pending_releases.is_negligible(threshold.signal, sum(usage.values())):
+            return []
         pod = ranked_pods[0]
         text = eviction_thresholds.eviction_message(resource, threshold, observations[threshold.signal])
         pod_usage, by_container = usage[meta.uid_of(pod)], self._usage_by_container(pod, resource)
@@ -316,16 +310,12 @@ class EvictionManager:
     def _expect_disk_release(
         self, pod: v1.Pod, observations: Mapping[str, eviction_thresholds.Observation]
     ) -> None:
-        """Records each disk threshold that deleting the pod's files will resolve."""
-        deadline = self._clock.monotonic() + _DISK_RELEASE_SECONDS
-        for threshold in self._thresholds_past_grace:
-            if eviction_thresholds.SIGNALS[threshold.signal][0] != "DiskPressure":
-                continue
-            current = observations[threshold.signal]
-            available = current.available + self._pod_usage(pod, threshold.signal)
-            expected = {threshold.signal: eviction_thresholds.Observation(available, current.capacity)}
-            if not eviction_thresholds.thresholds_met([threshold], expected, [threshold]):
-                self._pending_releases[threshold] = _PendingRelease(deadline, current.available // 2)
+        if any(map(is_disk_threshold, self._thresholds_past_grace)):
+            signals = {item.signal for item in self._thresholds if is_disk_threshold(item)}
+            usage_by_signal = {signal: self._pod_usage(pod, signal) for signal in signals}
+            self._pending_releases.record_eviction(
+                usage_by_signal, self._thresholds_past_grace, observations, self._clock.monotonic()
+            )
 
     def _pod_usage(self, pod: v1.Pod, signal: str) -> int:
         """Returns the pod's usage of the resource that a signal measures."""

@@ -455,7 +455,10 @@ async def test_disk_eviction_waits_for_the_space_of_an_evicted_pod(
 ):
     pods = [pod("hog"), pod("bystander")]
     node = Node(tmp_path, pods, eviction_hard={signal: "2Gi"})
-    node.used = {"hog": {"container/main": DiskUsage(hog_usage, hog_usage)}}
+    node.used = {
+        "hog": {"container/main": DiskUsage(hog_usage, hog_usage)},
+        "bystander": {"container/main": DiskUsage(hog_usage // 4, hog_usage // 4)},
+    }
     node.observations = {signal: eviction_thresholds.Observation(GIB, 10 * GIB)}
     assert await node.manager.check() == ["hog"]
     del pods[0]
@@ -465,3 +468,28 @@ async def test_disk_eviction_waits_for_the_space_of_an_evicted_pod(
         node.observations = {signal: eviction_thresholds.Observation(amount, 10 * GIB)}
         later += await node.manager.check()
     assert later == evicted
+
+
+@pytest.mark.parametrize(
+    ("bystander_usage", "seconds_later", "available", "evicted"),
+    [
+        pytest.param(28 << 10, 60, 3 * GIB, [], id="the layer was larger than the runtime reported"),
+        pytest.param(28 << 10, 60, GIB, [], id="the pod wrote more before it was killed"),
+        pytest.param(28 << 10, 121, GIB, ["bystander"], id="the space never returns"),
+        pytest.param(GIB // 4, 60, GIB, ["bystander"], id="the other pod has grown"),
+    ],
+)
+async def test_disk_eviction_spares_small_pods_while_a_large_pod_is_deleted(
+    tmp_path, bystander_usage, seconds_later, available, evicted
+):
+    thresholds = {"nodefs.available": "2Gi", "imagefs.available": "4Gi"}
+    pods = [pod("hog"), pod("bystander")]
+    node = Node(tmp_path, pods, eviction_hard=thresholds)
+    node.used = {"hog": {"container/main": DiskUsage(GIB // 2, 1)}}
+    node.observations = dict.fromkeys(thresholds, eviction_thresholds.Observation(3 * GIB, 30 * GIB))
+    assert await node.manager.check() == ["hog"]
+    del pods[0]
+    await node.clock.advance(seconds_later)
+    node.used = {"bystander": {"container/main": DiskUsage(bystander_usage, 1)}}
+    node.observations = dict.fromkeys(thresholds, eviction_thresholds.Observation(available, 30 * GIB))
+    assert await node.manager.check() == evicted
