@@ -54,16 +54,16 @@ async def measure_query_rate(options: argparse.Namespace, label: str, name: str,
     loop = asyncio.get_running_loop()
     start = time.perf_counter()
     deadline = start + options.seconds
-    askers = []
+    clients = []
     for _ in range(options.clients):
         _, client = await loop.create_datagram_endpoint(
             lambda: QueryClient(wire, deadline), remote_addr=(options.server, options.port)
         )
-        askers.append(client)
+        clients.append(client)
     async with asyncio.timeout(options.seconds + 5):
-        await asyncio.gather(*(client.done_future for client in askers))
+        await asyncio.gather(*(client.done_future for client in clients))
     seconds = time.perf_counter() - start
-    latencies = sorted(item for client in askers for item in client.latencies)
+    latencies = sorted(item for client in clients for item in client.latencies)
     count = len(latencies)
     print(
         f"{label:<12} {kind:<5} {count / seconds:>9.0f} answers/s   "

@@ -30,12 +30,12 @@ class Bird:
             self.process.wait(60)
             self.process = None
 
-    def ask(self, *arguments: str) -> str:
+    def birdc(self, *arguments: str) -> str:
         return self.space.exec("birdc", "-s", f"{self.folder}/bird.ctl", *arguments)
 
     def routes(self) -> dict[str, str]:
         """Next hop by network."""
-        lines = [line.split() for line in self.ask("show", "route").splitlines()]
+        lines = [line.split() for line in self.birdc("show", "route").splitlines()]
         next_hops, network = {}, ""
         for fields in lines:
             network = fields[0] if "/" in fields[0] else network

@@ -61,10 +61,10 @@ class Browser:
         self._count = 0
         self._buffer = b""
         self._session = ""
-        targets = self.ask("Target.getTargets")["targetInfos"]
+        targets = self.send_command("Target.getTargets")["targetInfos"]
         (target,) = [target["targetId"] for target in targets if target["type"] == "page"]
-        self._session = self.ask("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
-        self.ask(
+        self._session = self.send_command("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
+        self.send_command(
             "Emulation.setDeviceMetricsOverride",
             width=width,
             height=height,
@@ -72,9 +72,9 @@ class Browser:
             mobile=False,
         )
         scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
-        self.ask("Emulation.setEmulatedMedia", features=[scheme])
+        self.send_command("Emulation.setEmulatedMedia", features=[scheme])
 
-    def ask(self, method: str, **parameters: Any) -> dict[str, Any]:
+    def send_command(self, method: str, **parameters: Any) -> dict[str, Any]:
         """Raises: AssertionError with the browser's error message."""
         self._count += 1
         message = {"id": self._count, "method": method, "params": parameters}
@@ -100,11 +100,13 @@ class Browser:
         return dict(json.loads(message))
 
     def open(self, url: str) -> None:
-        self.ask("Page.navigate", url=url)
+        self.send_command("Page.navigate", url=url)
 
     def run(self, expression: str) -> Any:
         """Evaluates JavaScript on the page and returns the result, awaiting promises."""
-        response = self.ask("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
+        response = self.send_command(
+            "Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True
+        )
         assert "exceptionDetails" not in response, response["exceptionDetails"]
         return response["result"].get("value")
 
@@ -120,11 +122,11 @@ class Browser:
         codes = {"Tab": 9, "Enter": 13, "Escape": 27}
         text = {"text": "\r"} if key == "Enter" else {"text": key} if len(key) == 1 else {}
         key_fields = {"key": key, "windowsVirtualKeyCode": codes.get(key, ord(key[0].upper()))}
-        self.ask("Input.dispatchKeyEvent", type="keyDown", **key_fields, **text)
-        self.ask("Input.dispatchKeyEvent", type="keyUp", **key_fields)
+        self.send_command("Input.dispatchKeyEvent", type="keyDown", **key_fields, **text)
+        self.send_command("Input.dispatchKeyEvent", type="keyUp", **key_fields)
 
     def save_screenshot(self, path: Path) -> None:
-        path.write_bytes(base64.b64decode(self.ask("Page.captureScreenshot")["data"]))
+        path.write_bytes(base64.b64decode(self.send_command("Page.captureScreenshot")["data"]))
 
     def close(self) -> None:
         self._process.terminate()

@@ -31,7 +31,7 @@ class Store:
     def __init__(self, host: str = "127.0.0.1", port: int = 0, context: ssl.SSLContext | None = None) -> None:
         self.lines: list[tuple[str, dict[str, Any]]] = []
         self.requests: list[dict[str, str]] = []
-        self.trouble: Callable[[], Answer] | None = None
+        self.fault: Callable[[], Answer] | None = None
         self._server = self._serve(host, port)
         if context:
             self._server.socket = context.wrap_socket(self._server.socket, server_side=True)
@@ -50,7 +50,7 @@ class Store:
                 if self.headers.get("Content-Encoding") == "gzip":
                     body = gzip.decompress(body)
                 store.requests.append({**dict(self.headers), "path": self.path})
-                status, response = store.trouble() if store.trouble else store.take(self.path, body)
+                status, response = store.fault() if store.fault else store.take(self.path, body)
                 self.send_response(status)
                 if status != 204:
                     self.send_header("Content-Length", str(len(response)))

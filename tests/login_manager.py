@@ -36,13 +36,13 @@ class FakeLogind:
         if self.lock >= 0:
             os.close(self.lock)
 
-    def tell(self, down: bool) -> None:
+    def signal_shutdown(self, down: bool) -> None:
         """Signals that the machine is shutting down, or that the shutdown was cancelled."""
         fields = ((3, "s", "PrepareForShutdown"), (8, "g", "b"))
         self._client.sendall(dbus.encode(dbus.SIGNAL, 1, fields, struct.pack("<I", down)))
 
     @property
-    def held(self) -> bool:
+    def is_inhibited(self) -> bool:
         """Whether a shutdown would wait."""
         if self.lock < 0:
             return False

@@ -25,7 +25,7 @@ class Registry:
         self, port: int = 0, certificate: tuple[str, str] | None = None, *, address: str = "127.0.0.1"
     ) -> None:
         self.credentials: dict[str, tuple[str, str]] = {}
-        self.asked: list[str] = []
+        self.requested_paths: list[str] = []
         self._manifests: dict[tuple[str, str], bytes] = {}
         self._types: dict[bytes, str] = {}
         self._blobs: dict[str, bytes] = {}
@@ -79,7 +79,7 @@ class Registry:
         path = request.path.partition("?")[0]
         repository, _, reference = path.removeprefix("/v2/").rpartition("/")
         repository, _, kind = repository.rpartition("/")
-        self.asked.append(repository)
+        self.requested_paths.append(repository)
         expected_credentials = self.credentials.get(repository)
         expected = "Basic " + base64.b64encode(":".join(expected_credentials or ()).encode()).decode()
         headers, body, status = {}, None, 404

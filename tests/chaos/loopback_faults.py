@@ -58,14 +58,16 @@ class Faults:
     def _leader_processes(self) -> list[str]:
         """Returns the controller manager and the scheduler that acquired their Leases last."""
 
-        def leads(name: str) -> bool:
+        def is_leader(name: str) -> bool:
             return (
                 "successfully acquired"
                 in self._processes[name].log.read_text().rpartition("attempting to acquire")[2]
             )
 
         return [
-            name for name in self._processes if name.startswith(("controllers", "scheduler")) and leads(name)
+            name
+            for name in self._processes
+            if name.startswith(("controllers", "scheduler")) and is_leader(name)
         ]
 
     async def _apply_rules_for(self, seconds: float, *rules: Rule) -> None:

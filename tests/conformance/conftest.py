@@ -22,7 +22,7 @@ from tests.conformance.custom import CrdFactory
 from tests.e2e.cluster import IMAGE, eventually, kubectl_path
 
 
-def fresh(prefix: str) -> str:
+def unique_name(prefix: str) -> str:
     """A unique name."""
     return f"{prefix}-{uuid.uuid4().hex[:8]}"
 
@@ -172,11 +172,11 @@ def api(cluster: Cluster) -> Api:
 @pytest.fixture
 def new_namespace(cluster: Cluster) -> Iterator[NewNamespace]:
     """Creates namespaces, optionally with labels, and deletes them after the test."""
-    maker = NewNamespace(cluster)
+    factory = NewNamespace(cluster)
     try:
-        yield maker
+        yield factory
     finally:
-        for name in maker.names:
+        for name in factory.names:
             cluster.api.request("DELETE", f"/api/v1/namespaces/{name}")
 
 
@@ -206,11 +206,11 @@ def namespace(new_namespace: NewNamespace) -> Namespace:
 @pytest.fixture(scope="session")
 def shared(cluster: Cluster) -> Iterator[Namespace]:
     """One namespace for all tests that only create objects with unique names; see ``fresh``."""
-    maker = NewNamespace(cluster)
+    factory = NewNamespace(cluster)
     try:
-        yield maker()
+        yield factory()
     finally:
-        for name in maker.names:
+        for name in factory.names:
             cluster.api.request("DELETE", f"/api/v1/namespaces/{name}")
 
 

@@ -8,7 +8,7 @@ import copy
 from typing import Any
 
 from tests.conformance.api import Api, ApiError, Object
-from tests.conformance.conftest import fresh
+from tests.conformance.conftest import unique_name
 from tests.e2e.cluster import eventually
 
 #: Resources whose status subresource ignores changes to metadata.
@@ -38,10 +38,10 @@ def check_api_operations(
     """Runs every operation on objects like ``body``. ``status`` is what a patch of that subresource sets, and
     ``everywhere`` is the collection across all namespaces.
     """
-    label = fresh("lifecycle")
+    label = unique_name("lifecycle")
     selector = f"test={label}"
 
-    def like(name: str) -> Object:
+    def copy_named(name: str) -> Object:
         clone = copy.deepcopy(body)
         clone["metadata"] = {**clone.get("metadata", {}), "name": name, "labels": {"test": label}}
         return clone
@@ -52,7 +52,7 @@ def check_api_operations(
     first, second, third = (f"{label}-{number}" for number in (1, 2, 3))
     version = api.get(collection, labelSelector=selector)["metadata"]["resourceVersion"]
     with api.watch(collection, labelSelector=selector, resourceVersion=version) as watch:
-        created = api.create(collection, like(first))
+        created = api.create(collection, copy_named(first))
         path = f"{collection}/{first}"
         assert api.get(path)["metadata"]["uid"] == created["metadata"]["uid"]
         watch.event("ADDED", first)
@@ -67,8 +67,8 @@ def check_api_operations(
         assert _has_annotation(updated, "updated")
         if status is not None:
             _check_status_subresource(api, path, status)
-        api.create(collection, like(second))
-        api.create(collection, like(third))
+        api.create(collection, copy_named(second))
+        api.create(collection, copy_named(third))
         assert list_names() == [first, second, third]
         if everywhere:
             assert list_names(everywhere) == [first, second, third]

@@ -80,13 +80,13 @@ def test_cluster_trust_bundles_are_mounted_by_name_and_by_signer(
     namespace: Namespace, publish: Publish
 ) -> None:
     signer = f"{namespace.name}.example.com/one"
-    nobodys = publish("nobodys")
+    bundle_without_signer = publish("nobodys")
     first, second = publish("first", signer, alive="true"), publish("second", signer, alive="true")
     retired = publish("dead", signer, alive="false")
     publish("other", f"{namespace.name}.example.com/two", alive="true")
     no_match = {"matchLabels": {"matches": "nothing"}}
     sources = {
-        "name": _trust_bundle_source(name=nobodys["metadata"]["name"]),
+        "name": _trust_bundle_source(name=bundle_without_signer["metadata"]["name"]),
         "missing": _trust_bundle_source(name="does-not-exist.at.all", optional=True),
         "labels": _trust_bundle_source(signerName=signer, labelSelector={"matchLabels": {"alive": "true"}}),
         "all": _trust_bundle_source(signerName=signer, labelSelector={}),
@@ -99,7 +99,7 @@ def test_cluster_trust_bundles_are_mounted_by_name_and_by_signer(
     )
     assert {text.split("\n", 1)[0] for text in printed.values()} == {"644"}
     assert {name: _pem_blocks(text) for name, text in printed.items()} == {
-        "name": _bundle_pem_blocks(nobodys),
+        "name": _bundle_pem_blocks(bundle_without_signer),
         "missing": [],
         "labels": _bundle_pem_blocks(first, second),
         "all": _bundle_pem_blocks(first, second, retired),
@@ -138,11 +138,11 @@ def test_missing_cluster_trust_bundle_blocks_pod_start(
     namespace.create(waiting)
     events = namespace.path("v1", "events")
 
-    def complained() -> bool:
+    def has_failed_mount_event() -> bool:
         mount_events = namespace.api.get(events, fieldSelector="reason=FailedMount")["items"]
         return any(message in event["message"] for event in mount_events)
 
-    eventually(complained, what="the event")
+    eventually(has_failed_mount_event, what="the event")
     status = namespace.pod("waiting")["status"]
     ready = next(item for item in status["conditions"] if item["type"] == "Ready")
     assert (status["phase"], ready["reason"]) == ("Pending", "ContainersNotReady")
@@ -209,8 +209,8 @@ def test_pod_certificate_honors_max_expiration_and_user_annotations(namespace: N
     for name in sources:
         issued = x509.load_pem_x509_certificate(namespace.log("asking", name).encode())
         names = issued.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        life = issued.not_valid_after_utc - issued.not_valid_before_utc
-        certificates_by_name[name] = life, names.get_values_for_type(x509.UniformResourceIdentifier)
+        lifetime = issued.not_valid_after_utc - issued.not_valid_before_utc
+        certificates_by_name[name] = lifetime, names.get_values_for_type(x509.UniformResourceIdentifier)
     spiffe_id = f"spiffe://cluster.local/ns/{namespace.name}/sa/default"
     assert certificates_by_name == {
         "default": (timedelta(days=1), [spiffe_id]),

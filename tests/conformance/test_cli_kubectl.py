@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.conftest import Cluster, Namespace, fresh, shell
+from tests.conformance.conftest import Cluster, Namespace, shell, unique_name
 from tests.e2e.cluster import IMAGE, Object, container, eventually, idle_pod, kubectl_path, pod
 
 conformance = pytest.mark.conformance
@@ -112,7 +112,7 @@ def test_kubectl_creates_scales_describes_exposes_and_deletes_rc(namespace: Name
     f"{_KUBECTL} Kubectl diff should check if kubectl diff finds a difference for Deployments",
 )
 def test_kubectl_runs_labels_and_replaces_pod(shared: Namespace) -> None:
-    name = fresh("run")
+    name = unique_name("run")
     shared.kubectl(
         "run", name, "--restart=Never", f"--image={IMAGE}", "--labels=run=one", "--", "sleep", "600"
     )
@@ -178,7 +178,7 @@ def test_kubectl_proxy_listens_on_port_and_unix_socket(cluster: Cluster, tmp_pat
 
 @conformance("[sig-cli] Kubectl logs logs should be able to retrieve and filter logs")
 def test_kubectl_logs_filters_by_lines_bytes_and_time(shared: Namespace) -> None:
-    name = fresh("logs")
+    name = unique_name("logs")
     shared.run(pod(name, shell("for i in $(seq 10); do echo line $i; done; exec sleep 600")))
     # The log is written a moment after the container has started.
     eventually(lambda: shared.kubectl("logs", name), lambda text: "line 10" in text, what="all lines")

@@ -13,15 +13,15 @@ from tests.conformance.test_api_status import IDLE
 from tests.e2e.cluster import eventually, workload
 
 GROUP = "admissionregistration.k8s.io/v1"
-Enact = Callable[..., None]
+BindPolicy = Callable[..., None]
 
 
 @pytest.fixture
-def enact(namespace: Namespace) -> Iterator[Enact]:
+def bind_policy(namespace: Namespace) -> Iterator[BindPolicy]:
     """Binds a policy for Deployments to the test's namespace. ``kind``: Validating or Mutating."""
     created: list[str] = []
 
-    def enact(kind: str, binding: Object | None = None, **spec: Any) -> None:
+    def bind_policy(kind: str, binding: Object | None = None, **spec: Any) -> None:
         name = f"{namespace.name}.example.com"
         deployments = {
             "apiGroups": ["apps"],
@@ -40,7 +40,7 @@ def enact(namespace: Namespace) -> Iterator[Enact]:
             namespace.api.make({**meta, "spec": body})
             created.append(namespace.api.path_of(meta))
 
-    yield enact
+    yield bind_policy
     for path in reversed(created):
         namespace.api.delete(path)
 
@@ -84,9 +84,9 @@ VALIDATIONS = [
 
 @pytest.mark.parametrize("spec", VALIDATIONS)
 def test_validating_admission_policy_rejects_deployments(
-    namespace: Namespace, enact: Enact, spec: Object
+    namespace: Namespace, bind_policy: BindPolicy, spec: Object
 ) -> None:
-    enact("Validating", {"validationActions": ["Deny"]}, **spec)
+    bind_policy("Validating", {"validationActions": ["Deny"]}, **spec)
     code, refusal = eventually(
         lambda: _dry_run_deployment(namespace, 1),
         lambda response: response[0] >= 400,
@@ -119,8 +119,8 @@ MUTATIONS = [
 
 @pytest.mark.parametrize(("expression", "changed"), MUTATIONS)
 def test_mutating_admission_policy_mutates_deployments(
-    namespace: Namespace, enact: Enact, expression: str, changed: Callable[[Object], bool]
+    namespace: Namespace, bind_policy: BindPolicy, expression: str, changed: Callable[[Object], bool]
 ) -> None:
     mutation = {"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}}
-    enact("Mutating", reinvocationPolicy="Never", mutations=[mutation])
+    bind_policy("Mutating", reinvocationPolicy="Never", mutations=[mutation])
     eventually(lambda: changed(_dry_run_deployment(namespace, 1)[1]), what="a Deployment changed")

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.conformance.api import Api, api_path
-from tests.conformance.conftest import Namespace, fresh
+from tests.conformance.conftest import Namespace, unique_name
 from tests.conformance.lifecycle import assert_discoverable, check_api_operations
 from tests.e2e.cluster import eventually, service
 
@@ -65,7 +65,7 @@ def test_endpoints_api_supports_crud(shared: Namespace) -> None:
     check_api_operations(
         shared.api, shared.path("v1", "endpoints"), body, everywhere=api_path("v1", "endpoints")
     )
-    name = fresh("endpoints")
+    name = unique_name("endpoints")
     shared.make("v1", "endpoints", {**body, "metadata": {"name": name}})
     changed_subset = {**subset, "addresses": [{"ip": "10.0.0.25"}]}
     patched = shared.api.patch(shared.path("v1", "endpoints", name), {"subsets": [changed_subset]})
@@ -92,7 +92,7 @@ def test_service_cidr_api_supports_crud(api: Api) -> None:
 def test_ip_address_api_supports_crud(api: Api) -> None:
     assert_discoverable(api, _NETWORKING, "ipaddresses")
     collection = api_path(_NETWORKING, "ipaddresses")
-    label = fresh("address")
+    label = unique_name("address")
     parent = {"group": "", "resource": "services", "namespace": "default", "name": "does-not-exist"}
     # The name is the address: these lie outside of the Services' network, so no controller minds them.
     addresses = ["192.168.200.5", "192.168.200.6"]
@@ -155,7 +155,7 @@ def test_kubernetes_service_endpoints_point_to_api_servers(api: Api) -> None:
 @conformance("[sig-network] Service endpoints latency should not be very high")
 def test_service_endpoints_latency_is_low(shared: Namespace) -> None:
     # Upstream's limit, 50 seconds for nine of ten, is far above what any cluster needs: what counts is that all come.
-    prefix = fresh("latency")
+    prefix = unique_name("latency")
     for number in range(20):
         shared.make("v1", "services", service(f"{prefix}-{number}", selector={"app": prefix}))
 

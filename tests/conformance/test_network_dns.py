@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.conformance.conftest import Namespace, fresh, shell
+from tests.conformance.conftest import Namespace, shell, unique_name
 from tests.e2e.cluster import Object, eventually, pod, service
 
 conformance = pytest.mark.conformance
@@ -47,7 +47,7 @@ def _run_client_pod(namespace: Namespace, name: str, app: str = "", **spec: obje
     f"{_DNS} provide DNS for pods for Subdomain",
 )
 def test_dns_resolves_cluster_names_and_pod_hostnames(shared: Namespace) -> None:
-    name = fresh("subdomain")
+    name = unique_name("subdomain")
     shared.make("v1", "services", service(name, clusterIP="None", ports=[{"port": 1234, "name": "http"}]))
     address = _run_client_pod(shared, name, hostname="querier", subdomain=name)["status"]["podIP"]
     api = shared.api.get("/api/v1/namespaces/default/services/kubernetes")["spec"]["clusterIP"]
@@ -65,7 +65,7 @@ def test_dns_resolves_cluster_names_and_pod_hostnames(shared: Namespace) -> None
     f"{_DNS} provide DNS for services", f"{_DNS} resolve DNS of partial qualified names for services"
 )
 def test_dns_resolves_service_addresses_and_srv_records(shared: Namespace) -> None:
-    name, client = fresh("named"), fresh("client")
+    name, client = unique_name("named"), unique_name("client")
     ports = [{"name": "http", "port": 80}]
     headless = f"{name}-headless"
     shared.make("v1", "services", service(headless, selector={"app": name}, clusterIP="None", ports=ports))
@@ -84,7 +84,7 @@ def test_dns_resolves_service_addresses_and_srv_records(shared: Namespace) -> No
 
 @conformance(f"{_DNS} provide DNS for ExternalName services")
 def test_external_name_service_resolves_to_cname_until_changed_to_cluster_ip(shared: Namespace) -> None:
-    name = fresh("external")
+    name = unique_name("external")
     _run_client_pod(shared, name)
     body = {"metadata": {"name": name}, "spec": {"type": "ExternalName", "externalName": "foo.example.com"}}
     shared.make("v1", "services", body)
@@ -103,7 +103,7 @@ def test_external_name_service_resolves_to_cname_until_changed_to_cluster_ip(sha
 
 @conformance(f"{_DNS} support configurable pod DNS nameservers")
 def test_pod_dns_config_sets_custom_nameservers(shared: Namespace) -> None:
-    name = fresh("custom")
+    name = unique_name("custom")
     config = {"nameservers": ["1.1.1.1"], "searches": ["resolv.conf.local"]}
     options = [{"name": "ndots", "value": "2"}, {"name": "edns0"}]
     _run_client_pod(shared, name, dnsPolicy="None", dnsConfig={**config, "options": options})

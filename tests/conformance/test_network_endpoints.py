@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.conformance.conftest import Namespace, fresh
+from tests.conformance.conftest import Namespace, unique_name
 from tests.e2e.cluster import Object, container, eventually, pod, service
 
 conformance = pytest.mark.conformance
@@ -79,7 +79,7 @@ def _wait_for_endpoints(namespace: Namespace, name: str, expected_value: Found |
     "[sig-network] EndpointsController should create and delete Endpoints for a Service with a selector that matches no pods",
 )
 def test_endpoints_track_ready_pods_matching_service_selector(shared: Namespace) -> None:
-    name = fresh("endpoints")
+    name = unique_name("endpoints")
     ports = [
         {"name": "first", "port": 80, "targetPort": "named"},
         {"name": "second", "port": 81, "targetPort": 8101},
@@ -114,7 +114,7 @@ def test_endpoints_track_ready_pods_matching_service_selector(shared: Namespace)
     "[sig-network] EndpointSliceMirroring should mirror a custom Endpoints resource through create update and delete"
 )
 def test_custom_endpoints_are_mirrored_to_endpoint_slices(shared: Namespace) -> None:
-    name = fresh("mirrored")
+    name = unique_name("mirrored")
     body = service(name)
     del body["spec"]["selector"]
     shared.make("v1", "services", body)
@@ -150,7 +150,7 @@ def test_custom_endpoints_are_mirrored_to_endpoint_slices(shared: Namespace) -> 
     "[sig-network] EndpointSlice should support a Service with multiple ports specified in multiple EndpointSlices",
 )
 def test_custom_endpoint_slices_route_service_traffic(shared: Namespace) -> None:
-    name = fresh("slices")
+    name = unique_name("slices")
     first_ip = shared.run(_server_pod(f"{name}-1", 8090, 9090))["status"]["podIP"]
     second_ip = shared.run(_server_pod(f"{name}-2", 9090))["status"]["podIP"]
     for kind, targets in (

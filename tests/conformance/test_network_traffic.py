@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.conformance.conftest import Cluster, Namespace, fresh, shell
+from tests.conformance.conftest import Cluster, Namespace, shell, unique_name
 from tests.e2e.cluster import Object, container, eventually, pod, service
 
 conformance = pytest.mark.conformance
@@ -63,7 +63,7 @@ _CHECKS = "[sig-network] Networking Granular Checks: Pods should function for"
     f"{_CHECKS} node-pod communication: udp",
 )
 def test_pods_and_nodes_reach_pods_on_every_node(shared: Namespace, cluster: Cluster) -> None:
-    prefix = fresh("net")
+    prefix = unique_name("net")
     servers = {f"{prefix}-{number}": node["metadata"]["name"] for number, node in enumerate(cluster.nodes())}
     for name, node in servers.items():
         shared.make("v1", "pods", _server_pod(name, node))
@@ -96,7 +96,7 @@ def _node_addresses(cluster: Cluster) -> list[str]:
     f"{_SERVICES} be able to create a functioning NodePort service",
 )
 def test_service_keeps_working_after_type_change(shared: Namespace, cluster: Cluster) -> None:
-    name, server = fresh("changing"), fresh("server")
+    name, server = unique_name("changing"), unique_name("server")
     target = f"{server}-target"
     shared.run(_server_pod(server, app=name))
     ports = [{"port": 80, "targetPort": 8080}]
@@ -106,7 +106,7 @@ def test_service_keeps_working_after_type_change(shared: Namespace, cluster: Clu
     external = {"type": "ExternalName", "externalName": cname}
     shared.make("v1", "services", {"metadata": {"name": name}, "spec": external})
 
-    def become(kind: str) -> Object:
+    def change_service_type(kind: str) -> Object:
         def edit(obj: Object) -> None:
             if kind == "ExternalName":
                 obj["spec"] = {**external, "selector": {"app": name}}
@@ -118,7 +118,7 @@ def test_service_keeps_working_after_type_change(shared: Namespace, cluster: Clu
         return changed
 
     for kind in ("ClusterIP", "ExternalName", "NodePort", "ExternalName"):
-        spec = become(kind)
+        spec = change_service_type(kind)
         if kind == "ExternalName":
             assert not spec.get("clusterIP")
             assert not any(port.get("nodePort") for port in spec.get("ports") or ())
@@ -145,7 +145,7 @@ def test_service_keeps_working_after_type_change(shared: Namespace, cluster: Clu
     f"{_SERVICES} be able to switch session affinity for NodePort service",
 )
 def test_session_affinity_pins_client_to_one_pod(shared: Namespace, cluster: Cluster) -> None:
-    name = fresh("affinity")
+    name = unique_name("affinity")
     servers = {f"{name}-{number}" for number in range(3)}
     for server in servers:
         shared.make("v1", "pods", _server_pod(server, app=name))
@@ -178,7 +178,7 @@ def test_session_affinity_pins_client_to_one_pod(shared: Namespace, cluster: Clu
 
 @conformance(f"{_SERVICES} serve endpoints on same port and different protocols")
 def test_service_serves_tcp_and_udp_on_same_port(shared: Namespace) -> None:
-    name = fresh("protocols")
+    name = unique_name("protocols")
     shared.run(_server_pod(name))
     ports_by_protocol = {
         protocol: {"name": protocol.lower(), "port": 80, "targetPort": 8080, "protocol": protocol}
@@ -203,7 +203,7 @@ def test_same_host_port_with_different_host_ip_or_protocol_does_not_conflict(
 ) -> None:
     node = cluster.nodes()[0]
     address = next(item["address"] for item in node["status"]["addresses"] if item["type"] == "InternalIP")
-    prefix = fresh("hostport")
+    prefix = unique_name("hostport")
     selector = {"kubernetes.io/hostname": node["metadata"]["labels"]["kubernetes.io/hostname"]}
     bindings = (("127.0.0.1", "TCP"), (address, "TCP"), (address, "UDP"))
     for number, (host, protocol) in enumerate(bindings):
@@ -230,7 +230,7 @@ _PROXY = "[sig-network] Proxy version v1"
     f"{_PROXY} should proxy through a service and a pod",
 )
 def test_api_server_proxies_requests_to_pods_and_services(shared: Namespace) -> None:
-    name = fresh("proxied")
+    name = unique_name("proxied")
     api = shared.api
     shared.run(_server_pod(name))
     ports = [

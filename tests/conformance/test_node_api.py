@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.conformance.api import Api, ApiError, api_path
-from tests.conformance.conftest import Namespace, fresh
+from tests.conformance.conftest import Namespace, unique_name
 from tests.conformance.lifecycle import assert_discoverable, check_api_operations
 from tests.e2e.cluster import Object, idle_pod
 
@@ -33,7 +33,7 @@ def test_lease_api_supports_crud(shared: Namespace) -> None:
     }
     group = "coordination.k8s.io/v1"
     assert_discoverable(shared.api, group, "leases")
-    body = _make_object(group, "Lease", metadata={"name": fresh("lease")}, spec=spec)
+    body = _make_object(group, "Lease", metadata={"name": unique_name("lease")}, spec=spec)
     created = shared.make(group, "leases", body)
     assert created["spec"] == spec
     url = shared.path(group, "leases", created["metadata"]["name"])
@@ -65,7 +65,7 @@ def test_pod_template_api_supports_crud(shared: Namespace) -> None:
 def test_configmap_and_secret_apis_support_crud(shared: Namespace, kind: str, resource: str) -> None:
     body = _make_object("v1", kind, data={"key": "dmFsdWU="})
     check_api_operations(shared.api, shared.path("v1", resource), body, everywhere=f"/api/v1/{resource}")
-    name = fresh("data")
+    name = unique_name("data")
     shared.make("v1", resource, {**body, "metadata": {"name": name}})
     url = shared.path("v1", resource, name)
     shared.api.patch(url, {"data": {"key": "b3RoZXI=", "more": "bW9yZQ=="}})
@@ -80,7 +80,7 @@ def test_configmap_and_secret_apis_support_crud(shared: Namespace, kind: str, re
 )
 @pytest.mark.parametrize(("kind", "resource"), [("ConfigMap", "configmaps"), ("Secret", "secrets")])
 def test_configmap_or_secret_with_empty_key_is_rejected(shared: Namespace, kind: str, resource: str) -> None:
-    body = _make_object("v1", kind, metadata={"name": fresh("empty")}, data={"": "dmFsdWU="})
+    body = _make_object("v1", kind, metadata={"name": unique_name("empty")}, data={"": "dmFsdWU="})
     with pytest.raises(ApiError) as raised:
         shared.make("v1", resource, body)
     assert (raised.value.status, raised.value.reason) == (422, "Invalid")

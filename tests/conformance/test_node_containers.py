@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from kubeforge.stages.bundle.images import PAUSE
-from tests.conformance.conftest import Namespace, fresh, shell
+from tests.conformance.conftest import Namespace, shell, unique_name
 from tests.e2e.cluster import Object, container, eventually, idle_pod, pod
 
 conformance = pytest.mark.conformance
@@ -35,7 +35,7 @@ def test_command_and_args_override_image_defaults(shared: Namespace) -> None:
         "both": ({"command": ["/pause"], "args": ["override", "all"]}, "/pause override all"),
     }
     containers = [{"name": name, "image": PAUSE, **fields} for name, (fields, _) in variants.items()]
-    name = fresh("commands")
+    name = unique_name("commands")
     shared.run(pod(name, *containers, container("sleep", "600"), shareProcessNamespace=True))
     lines = shared.execute(
         name, "sh", "-c", "for f in /proc/[0-9]*/cmdline; do tr '\\0' ' ' <$f; echo; done", container="main"
@@ -57,7 +57,7 @@ def test_termination_message_comes_from_file_or_falls_back_to_logs_on_error(shar
     fallback = {"terminationMessagePolicy": "FallbackToLogsOnError"}
     log_path = "/dev/termination-custom-log"
     body = pod(
-        fresh("messages"),
+        unique_name("messages"),
         shell("printf DONE", "quiet", **fallback),
         shell("printf OK >/dev/termination-log; echo DONE", "file", **fallback),
         shell("printf DONE; exit 1", "log", **fallback),
@@ -107,7 +107,7 @@ def test_restart_policy_determines_status_after_container_exit(
         "echo x >>/state/runs; case $(wc -l </state/runs) in 1) exit 1;; 2) exit 0;; esac; exec sleep 600"
     )
     body = pod(
-        fresh(f"ends-{policy.lower()}"),
+        unique_name(f"ends-{policy.lower()}"),
         shell(script, volumeMounts=[{"name": "state", "mountPath": "/state"}]),
         volumes=[{"name": "state", "emptyDir": {}}],
         restartPolicy=policy,
@@ -141,7 +141,7 @@ def test_kubelet_supports_logs_read_only_rootfs_and_host_aliases(shared: Namespa
     aliases = [{"ip": "123.45.67.89", "hostnames": ["foo", "bar"]}]
     outputs = shared.outputs(
         pod(
-            fresh("kubelet"),
+            unique_name("kubelet"),
             shell("echo Hello World; echo error >&2", "logs"),
             shell(
                 "touch /file 2>/dev/null || echo refused",
@@ -166,7 +166,7 @@ def test_kubelet_supports_logs_read_only_rootfs_and_host_aliases(shared: Namespa
     "[sig-node] Kubelet when scheduling a busybox command that always fails in a pod should be possible to delete"
 )
 def test_always_failing_pod_has_terminated_reason_and_can_be_deleted(shared: Namespace) -> None:
-    name = fresh("false")
+    name = unique_name("false")
     shared.make("v1", "pods", pod(name, container("/bin/false")))
 
     def terminated_state() -> Object | None:
@@ -187,7 +187,7 @@ def test_kubelet_manages_etc_hosts_unless_pod_mounts_it(shared: Namespace) -> No
     managed, host = "# Kubernetes-managed hosts file.", "# Kubernetes-managed hosts file (host network)."
     pod_network = shared.outputs(
         pod(
-            fresh("hosts"),
+            unique_name("hosts"),
             shell("cat /etc/hosts", "managed"),
             shell("cat /etc/hosts", "mounted", volumeMounts=[hosts_mount]),
             volumes=volumes,
@@ -197,14 +197,14 @@ def test_kubelet_manages_etc_hosts_unless_pod_mounts_it(shared: Namespace) -> No
     assert pod_network["managed"].startswith(managed)
     assert "# Kubernetes-managed" not in pod_network["mounted"]
     host_network = shared.outputs(
-        pod(fresh("hosts"), shell("cat /etc/hosts"), hostNetwork=True, restartPolicy="Never")
+        pod(unique_name("hosts"), shell("cat /etc/hosts"), hostNetwork=True, restartPolicy="Never")
     )
     assert not host_network["main"].startswith(managed), host
 
 
 def _pod_with_init_containers(policy: str, *inits: str) -> Object:
     return pod(
-        fresh("init"),
+        unique_name("init"),
         shell("exec sleep 600" if policy == "Always" else "true", "run1"),
         initContainers=[shell(script, f"init{number}") for number, script in enumerate(inits, 1)],
         restartPolicy=policy,
@@ -265,7 +265,7 @@ def test_failing_init_container_is_retried_and_blocks_app_containers(shared: Nam
 @conformance(f"{_HOOK} prestop http hook properly")
 @conformance("[sig-node] PreStop should call prestop when killing a pod")
 def test_post_start_and_pre_stop_hooks_run(shared: Namespace) -> None:
-    server, name = fresh("hook-server"), fresh("hooked")
+    server, name = unique_name("hook-server"), unique_name("hooked")
     address = shared.run(pod(server, container("testserver", "http", "8080")))["status"]["podIP"]
 
     def exec_hook(event: str) -> Object:
@@ -305,7 +305,7 @@ def test_post_start_and_pre_stop_hooks_run(shared: Namespace) -> None:
 @conformance("[sig-node] Ephemeral Containers will start an ephemeral container in an existing pod")
 @conformance("[sig-node] Ephemeral Containers should update the ephemeral containers in an existing pod")
 def test_ephemeral_containers_start_in_running_pod(shared: Namespace) -> None:
-    name = fresh("debugged")
+    name = unique_name("debugged")
     shared.run(idle_pod(name))
     path = shared.path("v1", "pods", name, "ephemeralcontainers")
     for number in (1, 2):

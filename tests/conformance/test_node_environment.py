@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.conformance.conftest import Namespace, fresh, shell
+from tests.conformance.conftest import Namespace, shell, unique_name
 from tests.e2e.cluster import Object, container, eventually, pod, service
 
 conformance = pytest.mark.conformance
@@ -49,7 +49,7 @@ def test_downward_api_exposes_pod_fields_and_resources_as_env_vars(shared: Names
     env = [{"name": name, **source} for name, source in sources.items()]
     limits = {"cpu": "1250m", "memory": "64Mi"}
     body = pod(
-        fresh("downward"),
+        unique_name("downward"),
         shell(
             "env", "set", env=env, resources={"requests": {"cpu": "50m", "memory": "32Mi"}, "limits": limits}
         ),
@@ -84,7 +84,7 @@ def test_downward_api_exposes_pod_fields_and_resources_as_env_vars(shared: Names
 )
 @pytest.mark.parametrize("kind", ["configMap", "secret"])
 def test_env_vars_are_set_from_configmaps_and_secrets(shared: Namespace, kind: str) -> None:
-    name = fresh("values")
+    name = unique_name("values")
     data = {"data-1": "value-1", "data_2": "value-2"}
     if kind == "secret":
         shared.make("v1", "secrets", {"metadata": {"name": name}, "stringData": data})
@@ -111,7 +111,7 @@ def test_containers_get_env_vars_for_existing_services(namespace: Namespace) -> 
     address = created["spec"]["clusterIP"]
 
     def variables() -> dict[str, str]:
-        env_pod = pod(fresh("asking"), shell("env"), restartPolicy="Never")
+        env_pod = pod(unique_name("asking"), shell("env"), restartPolicy="Never")
         return _parse_env_output(namespace.outputs(env_pod)["main"])
 
     # The kubelet's list of Services may be a moment behind.
@@ -140,7 +140,7 @@ _EXPANSION = "[sig-node] Variable Expansion should"
     f"{_EXPANSION} succeed in writing subpaths in container",
 )
 def test_env_var_references_are_expanded(shared: Namespace) -> None:
-    name = fresh("expansion")
+    name = unique_name("expansion")
     env = [
         {"name": "FOO", "value": "foo-value"},
         {"name": "BAR", "value": "bar-value"},
@@ -185,7 +185,7 @@ def _waiting_reason(shared: Namespace, name: str) -> str:
 )
 @pytest.mark.parametrize("place", ["..", "/tmp"], ids=["upwards", "absolute"])
 def test_subpath_expr_outside_volume_is_rejected(shared: Namespace, place: str) -> None:
-    name = fresh("outside")
+    name = unique_name("outside")
     shared.make("v1", "pods", _sub_path_expr_pod(name, {"value": place}))
     eventually(
         lambda: _waiting_reason(shared, name),
@@ -198,7 +198,7 @@ def test_subpath_expr_outside_volume_is_rejected(shared: Namespace, place: str) 
     f"{_EXPANSION} verify that a failing subpath expansion can be modified during the lifecycle of a container"
 )
 def test_container_starts_once_subpath_expr_can_be_expanded(shared: Namespace) -> None:
-    name = fresh("later")
+    name = unique_name("later")
     body = _sub_path_expr_pod(name, _field_ref("metadata.annotations['mysubpath']"))
     body["spec"]["containers"][0]["volumeMounts"][0]["subPathExpr"] = "$(PLACE)"
     body["metadata"]["annotations"] = {"mysubpath": "/absolute"}

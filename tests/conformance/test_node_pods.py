@@ -12,7 +12,7 @@ import pytest
 import websocket
 
 from tests.conformance.api import Object
-from tests.conformance.conftest import Namespace, fresh, shell
+from tests.conformance.conftest import Namespace, shell, unique_name
 from tests.e2e.cluster import eventually, idle_pod, pod
 
 conformance = pytest.mark.conformance
@@ -20,7 +20,7 @@ conformance = pytest.mark.conformance
 
 @conformance("[sig-node] Pods should be submitted and removed")
 def test_watch_reports_pod_from_creation_to_deletion(shared: Namespace) -> None:
-    name = fresh("submitted")
+    name = unique_name("submitted")
     body = idle_pod(name)
     body["metadata"]["labels"] = {"time": name}
     body["spec"]["terminationGracePeriodSeconds"] = 30
@@ -41,7 +41,7 @@ def test_watch_reports_pod_from_creation_to_deletion(shared: Namespace) -> None:
 
 @conformance("[sig-node] Pods should be updated", "[sig-node] Pods should get a host IP")
 def test_running_pod_labels_can_be_updated(shared: Namespace) -> None:
-    name = fresh("updated")
+    name = unique_name("updated")
     live_pod = shared.run(idle_pod(name))
     nodes = shared.api.get(f"/api/v1/nodes/{live_pod['spec']['nodeName']}")["status"]["addresses"]
     assert {"type": "InternalIP", "address": live_pod["status"]["hostIP"]} in nodes
@@ -54,7 +54,7 @@ def test_running_pod_labels_can_be_updated(shared: Namespace) -> None:
 
 @conformance("[sig-node] Pods should allow activeDeadlineSeconds to be updated")
 def test_updated_active_deadline_seconds_terminates_pod(shared: Namespace) -> None:
-    name = fresh("deadline")
+    name = unique_name("deadline")
     shared.run(idle_pod(name))
     shared.api.update_with_retry(
         shared.path("v1", "pods", name), lambda obj: obj["spec"].update(activeDeadlineSeconds=1)
@@ -66,7 +66,7 @@ def test_updated_active_deadline_seconds_terminates_pod(shared: Namespace) -> No
 
 @conformance("[sig-node] Pods should delete a collection of pods")
 def test_pods_are_deleted_by_label(shared: Namespace) -> None:
-    label = fresh("collection")
+    label = unique_name("collection")
     path = shared.path("v1", "pods")
     for number in range(3):
         shared.api.create(path, pod(f"{label}-{number}", shell("exec sleep 600"), labels={"type": label}))
@@ -84,7 +84,7 @@ def test_pods_are_deleted_by_label(shared: Namespace) -> None:
     "[sig-node] Pods should patch a pod status",
 )
 def test_pod_status_subresource_can_be_read_and_patched(shared: Namespace) -> None:
-    name = fresh("status")
+    name = unique_name("status")
     path, status = shared.path("v1", "pods", name), shared.path("v1", "pods", name, "status")
     shared.run(idle_pod(name))
     patched = shared.api.patch(
@@ -134,7 +134,7 @@ def _open_websocket(namespace: Namespace, path: str, protocol: str):
     "[sig-node] Pods should support retrieving logs from the container over websockets",
 )
 def test_exec_and_logs_work_over_websocket(shared: Namespace) -> None:
-    name = fresh("socket")
+    name = unique_name("socket")
     shared.run(pod(name, shell("echo container is alive; exec sleep 600")))
     query = "stderr=1&stdout=1&container=main&command=echo&command=remote+execution+test"
     with _open_websocket(
@@ -161,7 +161,7 @@ def test_exec_and_logs_work_over_websocket(shared: Namespace) -> None:
 def test_equal_requests_and_limits_give_guaranteed_qos_class(shared: Namespace) -> None:
     sizes = {"cpu": "100m", "memory": "100Mi"}
     main = shell("exec sleep 600", resources={"requests": sizes, "limits": sizes})
-    assert shared.make("v1", "pods", pod(fresh("qos"), main))["status"]["qosClass"] == "Guaranteed"
+    assert shared.make("v1", "pods", pod(unique_name("qos"), main))["status"]["qosClass"] == "Guaranteed"
 
 
 _GENERATION = "[sig-node] Pods Extended (pod generation) Pod Generation"
@@ -173,7 +173,7 @@ _GENERATION = "[sig-node] Pods Extended (pod generation) Pod Generation"
     f"{_GENERATION} issue 500 podspec updates and verify generation and observedGeneration eventually converge",
 )
 def test_pod_generation_increments_on_spec_change(shared: Namespace) -> None:
-    name = fresh("generation")
+    name = unique_name("generation")
     path = shared.path("v1", "pods", name)
     body = pod(name, shell("trap '' TERM; sleep 600"), activeDeadlineSeconds=5000)
     body["metadata"]["generation"] = 100  # not the client's to set

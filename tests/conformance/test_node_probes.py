@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.conformance.conftest import Namespace, fresh, shell
+from tests.conformance.conftest import Namespace, shell, unique_name
 from tests.e2e.cluster import Object, eventually, pod
 
 _OFTEN = {"periodSeconds": 1, "failureThreshold": 1}
@@ -49,7 +49,7 @@ def test_containers_with_passing_liveness_probes_are_not_restarted(shared: Names
         # Its health is bad from the start, its socket is open.
         "tcp": ("exec testserver http 8080 0", {"tcpSocket": {"port": 8080}}),
     }
-    name = fresh("healthy")
+    name = unique_name("healthy")
     containers = [
         shell(script, container, livenessProbe={**probe, **_OFTEN, "initialDelaySeconds": 1})
         for container, (script, probe) in probes.items()
@@ -80,7 +80,7 @@ def test_containers_that_fail_their_liveness_probe_are_restarted(shared: Namespa
             {"exec": {"command": ["cat", "/tmp/health"]}},
         ),
     }
-    name = fresh("ill")
+    name = unique_name("ill")
     containers = [
         shell(script, container, livenessProbe={**probe, **_OFTEN, "initialDelaySeconds": 1})
         for container, (script, probe) in probes.items()
@@ -107,7 +107,7 @@ def test_containers_that_fail_their_liveness_probe_are_restarted(shared: Namespa
 
 @pytest.mark.conformance("[sig-node] Probing container should have monotonically increasing restart count")
 def test_restart_count_increases_monotonically(shared: Namespace) -> None:
-    name = fresh("failing")
+    name = unique_name("failing")
     probe = {"exec": {"command": ["false"]}, **_OFTEN}
     # Upstream waits for five; the third comes after 10 seconds of back-off, and two are enough to see.
     shared.make("v1", "pods", pod(name, shell("exec sleep 600", livenessProbe=probe)))
@@ -131,7 +131,7 @@ def test_restart_count_increases_monotonically(shared: Namespace) -> None:
     "[sig-node] Probing container with readiness probe that fails should never be ready and never restart"
 )
 def test_readiness_requires_initial_delay_and_successful_probe(shared: Namespace) -> None:
-    delayed_pod, unready_pod = fresh("late"), fresh("never")
+    delayed_pod, unready_pod = unique_name("late"), unique_name("never")
     delayed = {"exec": {"command": ["true"]}, "initialDelaySeconds": 3, "periodSeconds": 1}
     failing = {"exec": {"command": ["false"]}, "periodSeconds": 1}
     shared.make("v1", "pods", pod(unready_pod, shell("exec sleep 600", readinessProbe=failing)))

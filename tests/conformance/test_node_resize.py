@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.conformance.api import ApiError
-from tests.conformance.conftest import Namespace, fresh, shell
+from tests.conformance.conftest import Namespace, shell, unique_name
 from tests.e2e.cluster import Object, eventually, pod
 
 conformance = pytest.mark.conformance
@@ -23,7 +23,7 @@ def _resource_requirements(
 
 
 def _start_pod(namespace: Namespace, sizes: Sizes, **container: object) -> str:
-    name = fresh("resize")
+    name = unique_name("resize")
     containers = [
         shell("exec sleep 600", container_name, resources=resources, **container)
         for container_name, resources in sizes.items()
@@ -42,7 +42,7 @@ def _wait_for_resize(namespace: Namespace, name: str, sizes: Sizes, restarts: in
     """Waits until the containers have these resources and the resize is complete."""
     generation = namespace.pod(name)["metadata"]["generation"]
 
-    def arrived(obj: Object) -> bool:
+    def is_resized(obj: Object) -> bool:
         status = obj["status"]
         resizing = [entry for entry in status["conditions"] if entry["type"].startswith("PodResize")]
         actual = {
@@ -51,7 +51,7 @@ def _wait_for_resize(namespace: Namespace, name: str, sizes: Sizes, restarts: in
         }
         return actual == sizes and not resizing and status["observedGeneration"] == generation
 
-    live_pod = eventually(lambda: namespace.pod(name), arrived, what=f"resources {sizes}")
+    live_pod = eventually(lambda: namespace.pod(name), is_resized, what=f"resources {sizes}")
     for status in live_pod["status"]["containerStatuses"]:
         assert status["allocatedResources"] == sizes[status["name"]]["requests"]
         assert status["restartCount"] == restarts

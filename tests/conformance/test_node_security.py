@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from tests.conformance.api import ApiError
-from tests.conformance.conftest import Namespace, fresh, shell
+from tests.conformance.conftest import Namespace, shell, unique_name
 from tests.e2e.cluster import Object, eventually, idle_pod, pod
 
 conformance = pytest.mark.conformance
@@ -27,7 +27,7 @@ def test_security_context_sets_container_user_and_privileges(shared: Namespace) 
     identity = "echo $(id -u) $(id -g)"
     privileges = "grep NoNewPrivs /proc/self/status"
     body = pod(
-        fresh("context"),
+        unique_name("context"),
         shell(identity, "pod"),
         shell(identity, "own", securityContext={"runAsUser": 65534, "runAsGroup": 2003}),
         shell(
@@ -58,7 +58,7 @@ def test_security_context_sets_container_user_and_privileges(shared: Namespace) 
 def _pod_with_sysctls(**values: str) -> Object:
     sysctls = [{"name": name.replace("__", "."), "value": value} for name, value in values.items()]
     main = shell("cat /proc/sys/kernel/shm_rmid_forced")
-    return pod(fresh("sysctl"), main, securityContext={"sysctls": sysctls}, restartPolicy="Never")
+    return pod(unique_name("sysctl"), main, securityContext={"sysctls": sysctls}, restartPolicy="Never")
 
 
 @conformance("[sig-node] Sysctls [LinuxOnly] should support sysctls")
@@ -90,7 +90,7 @@ _CLASSES = "/apis/node.k8s.io/v1/runtimeclasses"
 def test_runtime_class_sets_pod_overhead_and_pods_are_rejected_once_it_is_deleted(
     shared: Namespace, overhead: Object | None
 ) -> None:
-    name = fresh("class")
+    name = unique_name("class")
     body = {"metadata": {"name": name}, "handler": "not-there"}
     shared.api.create(_CLASSES, body | ({"overhead": {"podFixed": overhead}} if overhead else {}))
     created = shared.make("v1", "pods", idle_pod(name, runtimeClassName=name))
@@ -100,6 +100,6 @@ def test_runtime_class_sets_pod_overhead_and_pods_are_rejected_once_it_is_delete
     shared.api.delete(f"{_CLASSES}/{name}")
     shared.wait_for_deletion(f"{_CLASSES}/{name}")
     with pytest.raises(ApiError) as raised:
-        shared.make("v1", "pods", idle_pod(fresh("classless"), runtimeClassName=name))
+        shared.make("v1", "pods", idle_pod(unique_name("classless"), runtimeClassName=name))
     assert raised.value.status == 403
     assert f'RuntimeClass "{name}" not found' in str(raised.value)

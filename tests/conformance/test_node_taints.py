@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.conformance.conftest import Cluster, Namespace, fresh
+from tests.conformance.conftest import Cluster, Namespace, unique_name
 from tests.e2e.cluster import Object, idle_pod
 
 pytestmark = pytest.mark.serial
@@ -42,7 +42,7 @@ def test_pods_are_evicted_after_toleration_seconds_unless_taint_is_removed(
     shared: Namespace, cluster: Cluster
 ) -> None:
     node = cluster.nodes()[0]["metadata"]["name"]
-    short_lived, long_lived, saved = (fresh(name) for name in ("soon", "later", "saved"))
+    short_lived, long_lived, saved = (unique_name(name) for name in ("soon", "later", "saved"))
     for name, seconds in ((short_lived, 1), (long_lived, 2), (saved, 6)):
         shared.make("v1", "pods", _tolerating_pod(name, node, seconds))
     for name in (short_lived, long_lived, saved):
@@ -52,6 +52,6 @@ def test_pods_are_evicted_after_toleration_seconds_unless_taint_is_removed(
         shared.wait_for_deletion(shared.path("v1", "pods", long_lived))
         assert "deletionTimestamp" not in shared.pod(saved)["metadata"]
     # A deadline of a pod is the clock: when it is over, so would be the toleration.
-    shared.run(idle_pod(fresh("clock"), activeDeadlineSeconds=6), "Failed")
+    shared.run(idle_pod(unique_name("clock"), activeDeadlineSeconds=6), "Failed")
     assert "deletionTimestamp" not in shared.pod(saved)["metadata"]
     assert shared.pod(saved)["status"]["phase"] == "Running"

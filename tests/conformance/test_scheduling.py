@@ -124,15 +124,15 @@ def test_wildcard_host_port_conflicts_with_same_port_on_specific_host_ip(
 ) -> None:
     node, selector = label
 
-    def using(name: str, address: str) -> Object:
+    def pod_with_host_port(name: str, address: str) -> Object:
         port = {"containerPort": 8080, "hostPort": 54322, "protocol": "TCP", "hostIP": address}
         body = idle_pod(name, nodeSelector=selector)
         body["spec"]["containers"][0]["ports"] = [port]
         return body
 
     address = namespace.api.get(f"/api/v1/nodes/{node}")["status"]["addresses"][0]["address"]
-    namespace.run(using("all", "0.0.0.0"))
-    assert "didn't have free ports" in _unschedulable_message(namespace, using("one", address))
+    namespace.run(pod_with_host_port("all", "0.0.0.0"))
+    assert "didn't have free ports" in _unschedulable_message(namespace, pod_with_host_port("one", address))
 
 
 # -- priorities

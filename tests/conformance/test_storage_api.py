@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.conformance.api import api_path
-from tests.conformance.conftest import Namespace, fresh
+from tests.conformance.conftest import Namespace, unique_name
 from tests.conformance.lifecycle import assert_discoverable, check_api_operations
 from tests.e2e.cluster import Object, eventually, idle_pod
 
@@ -91,7 +91,9 @@ def test_pv_and_pvc_apis_support_crud(shared: Namespace) -> None:
     claim = {"resources": {"requests": {"storage": "1Gi"}}, "volumeName": "none", **common}
     body = {"apiVersion": "v1", "kind": "PersistentVolume", "spec": volume}
     check_api_operations(shared.api, api_path("v1", "persistentvolumes"), body)
-    created = shared.api.create("/api/v1/persistentvolumes", {**body, "metadata": {"name": fresh("volume")}})
+    created = shared.api.create(
+        "/api/v1/persistentvolumes", {**body, "metadata": {"name": unique_name("volume")}}
+    )
     url = api_path("v1", "persistentvolumes", name=created["metadata"]["name"])
     eventually(
         lambda: shared.api.get(f"{url}/status")["status"],

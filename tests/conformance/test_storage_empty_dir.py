@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from tests.conformance.conftest import Namespace, fresh, shell
+from tests.conformance.conftest import Namespace, shell, unique_name
 from tests.e2e.cluster import pod
 
 conformance = pytest.mark.conformance
@@ -37,7 +37,7 @@ def test_empty_dir_files_and_directory_have_expected_modes(shared: Namespace) ->
         directory = "1777" if medium == "tmpfs" else "777"  # Upstream keeps the sticky bit of a tmpfs.
         expected[name] = f"{directory}\n{mode[1:]} {uid} content\n{medium}"
     volumes = [{"name": "default", "emptyDir": {}}, {"name": "tmpfs", "emptyDir": {"medium": "Memory"}}]
-    body = pod(fresh("modes"), *containers, volumes=volumes, restartPolicy="Never")
+    body = pod(unique_name("modes"), *containers, volumes=volumes, restartPolicy="Never")
     assert shared.outputs(body) == expected
 
 
@@ -45,7 +45,7 @@ def test_empty_dir_files_and_directory_have_expected_modes(shared: Namespace) ->
 def test_containers_share_empty_dir_volume(shared: Namespace) -> None:
     mounts = [{"name": "shared", "mountPath": "/data"}]
     body = pod(
-        fresh("share"),
+        unique_name("share"),
         shell("until cat /data/file 2>/dev/null; do sleep 0.1; done", "reads", volumeMounts=mounts),
         shell("echo hello >/data/new; mv /data/new /data/file", "writes", volumeMounts=mounts),
         volumes=[{"name": "shared", "emptyDir": {}}],

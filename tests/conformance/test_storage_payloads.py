@@ -11,7 +11,7 @@ import re
 import pytest
 
 from tests.conformance.api import ApiError
-from tests.conformance.conftest import Namespace, NewNamespace, fresh, shell
+from tests.conformance.conftest import Namespace, NewNamespace, shell, unique_name
 from tests.e2e.cluster import Object, eventually, pod
 
 conformance = pytest.mark.conformance
@@ -68,7 +68,7 @@ def _upstream_test_names(kind: str) -> list[str]:
     "kind", [pytest.param(source, marks=conformance(*_upstream_test_names(source))) for source in _SOURCES]
 )
 def test_configmap_and_secret_volumes_honor_file_modes_and_item_paths(shared: Namespace, kind: str) -> None:
-    source = fresh("payload")
+    source = unique_name("payload")
     _create_source(shared, kind, source, {f"data-{number}": f"value-{number}" for number in (1, 2, 3)})
     item = {"key": "data-2", "path": "path/to/data-2"}
     user = {"securityContext": {"runAsUser": 1000}}
@@ -111,7 +111,7 @@ def test_configmap_and_secret_volumes_honor_file_modes_and_item_paths(shared: Na
 def test_secret_volume_honors_fs_group_and_pod_namespace(
     shared: Namespace, new_namespace: NewNamespace
 ) -> None:
-    source = fresh("group")
+    source = unique_name("group")
     _create_source(shared, "secret", source, {"data-1": "value-1"})
     _create_source(new_namespace(), "secret", source, {"data-1": "another"})
     body = pod(
@@ -137,7 +137,7 @@ def test_secret_volume_honors_fs_group_and_pod_namespace(
     "[sig-storage] Projected secret optional updates should be reflected in volume",
 )
 def test_optional_configmap_and_secret_updates_are_reflected_in_volumes(shared: Namespace) -> None:
-    prefix = fresh("updates")
+    prefix = unique_name("updates")
     data = {"data-1": "value-1"}
     for kind in ("configMap", "secret"):
         _create_source(shared, kind, f"{prefix}-deleted", data)
@@ -171,7 +171,7 @@ def test_optional_configmap_and_secret_updates_are_reflected_in_volumes(shared: 
 
 @conformance("[sig-storage] ConfigMap binary data should be reflected in volume")
 def test_configmap_binary_data_is_mounted_unchanged(shared: Namespace) -> None:
-    source = fresh("binary")
+    source = unique_name("binary")
     body = {
         "metadata": {"name": source},
         "data": {"text": "text"},
@@ -194,7 +194,7 @@ def test_configmap_binary_data_is_mounted_unchanged(shared: Namespace) -> None:
 )
 @pytest.mark.parametrize("resource", ["configmaps", "secrets"])
 def test_immutable_configmap_or_secret_rejects_updates(shared: Namespace, resource: str) -> None:
-    name = fresh("immutable")
+    name = unique_name("immutable")
     path = shared.path("v1", resource, name)
     shared.make("v1", resource, {"metadata": {"name": name}, "data": {"key": "b25l"}})
     shared.api.patch(path, {"data": {"key": "dHdv"}})
@@ -237,7 +237,7 @@ def _downward_api_test_names(title: str) -> list[str]:
     ],
 )
 def test_downward_api_volume_exposes_pod_fields(shared: Namespace, kind: str) -> None:
-    name = fresh("downward")
+    name = unique_name("downward")
 
     def field(file: str, path: str) -> Object:
         return {"path": file, "fieldRef": {"fieldPath": path}}
@@ -296,7 +296,7 @@ def test_downward_api_volume_exposes_pod_fields(shared: Namespace, kind: str) ->
     "[sig-storage] EmptyDir wrapper volumes should not conflict",
 )
 def test_projected_volume_combines_multiple_sources(shared: Namespace) -> None:
-    source = fresh("combined")
+    source = unique_name("combined")
     _create_source(shared, "configMap", source, {"configmap-data": "configmap-value"})
     _create_source(shared, "secret", source, {"secret-data": "secret-value"})
     podname = {"path": "podname", "fieldRef": {"fieldPath": "metadata.name"}}
@@ -318,7 +318,7 @@ def test_projected_volume_combines_multiple_sources(shared: Namespace) -> None:
     "[sig-storage] EmptyDir wrapper volumes should not cause race condition when used for configmaps"
 )
 def test_pods_with_many_configmap_volumes_start(shared: Namespace) -> None:
-    prefix = fresh("many")
+    prefix = unique_name("many")
     for number in range(50):
         _create_source(shared, "configMap", f"{prefix}-{number}", {"data-1": "value-1"})
     volumes = [_source_volume("configMap", f"{prefix}-{number}", f"volume-{number}") for number in range(50)]
@@ -343,7 +343,7 @@ _ATOMIC = "[sig-storage] Subpath Atomic writer volumes should support subpaths w
     f"{_ATOMIC} secret pod",
 )
 def test_subpath_mounts_work_for_atomic_writer_volumes(shared: Namespace) -> None:
-    source = fresh("subpath")
+    source = unique_name("subpath")
     for kind in ("configMap", "secret"):
         _create_source(shared, kind, source, {"file": "inside"})
     name = [{"path": "file", "fieldRef": {"fieldPath": "metadata.name"}}]

@@ -38,7 +38,7 @@ class NodeDriver:
         self._dry = dry
         self.calls: list[tuple[str, Any]] = []
         self.refuse: dict[str, grpc.StatusCode] = {}
-        self.told: list[registration.RegistrationStatus] = []
+        self.registration_statuses: list[registration.RegistrationStatus] = []
         self.node = node
         self._enter = ("nsenter", "--target", str(pid), "--mount") if pid else ()
         self._mounts = f"/proc/{'1' if pid else 'self'}/mountinfo"
@@ -112,7 +112,7 @@ class NodeDriver:
         )
 
     def _NotifyRegistrationStatus(self, status: Any) -> registration.RegistrationStatusResponse:
-        self.told.append(status)
+        self.registration_statuses.append(status)
         return registration.RegistrationStatusResponse()
 
     # ---- the node service

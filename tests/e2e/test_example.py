@@ -57,12 +57,12 @@ def test_example_application_runs_after_kubectl_apply(
         status = cluster.get("gateway", "shop", namespace=namespace).get("status") or {}
         return str((status.get("addresses") or [{}])[0].get("value", ""))
 
-    entrance = eventually(assigned_address, what="an address of the Gateway")
+    gateway_address = eventually(assigned_address, what="an address of the Gateway")
     context = ssl.create_default_context(cafile=str(tmp_path / "ca.crt"))
 
     def page() -> str:
         try:
-            return test_ingresses.https_get(entrance, context, HOST)
+            return test_ingresses.https_get(gateway_address, context, HOST)
         except (OSError, http.client.HTTPException) as error:
             return repr(error)
 

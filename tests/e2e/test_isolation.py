@@ -121,15 +121,15 @@ def test_kubelet_can_access_only_its_own_node_and_pods(
 def test_unauthenticated_clients_reach_only_health_and_version(
     cluster: Cluster, authority: Path, tmp_path: Path
 ) -> None:
-    trusting = ssl.create_default_context(cafile=str(authority))
-    status, body = request(trusting, "/api/v1/secrets")
+    verified_context = ssl.create_default_context(cafile=str(authority))
+    status, body = request(verified_context, "/api/v1/secrets")
     assert status == 403 and 'User \\"system:anonymous\\" cannot list resource' in body
-    status, body = request(trusting, "/api/v1/secrets", token="made.up.token")
+    status, body = request(verified_context, "/api/v1/secrets", token="made.up.token")
     assert status == 401 and json.loads(body)["reason"] == "Unauthorized"
     forged = forged_certificate(tmp_path)
-    trusting.load_cert_chain(forged)
+    verified_context.load_cert_chain(forged)
     try:
-        status, _ = request(trusting, "/api/v1/secrets")
+        status, _ = request(verified_context, "/api/v1/secrets")
     except (ssl.SSLError, ConnectionError):
         status = 401
     assert status == 401
@@ -151,17 +151,19 @@ def test_plain_http_is_rejected(cluster: Cluster) -> None:
 def test_etcd_and_kubelet_reject_clients_without_certificate(cluster: Cluster) -> None:
     for machine, port in (("cp1", 2379), ("cp1", 2380)):
         with pytest.raises((ssl.SSLError, ConnectionError)):
-            blind = ssl._create_unverified_context()
+            unverified_context = ssl._create_unverified_context()
             connection = http.client.HTTPSConnection(
-                cluster.addresses[machine], port, context=blind, timeout=10
+                cluster.addresses[machine], port, context=unverified_context, timeout=10
             )
             try:
                 connection.request("GET", "/version")
                 connection.getresponse()
             finally:
                 connection.close()
-    blind = ssl._create_unverified_context()
-    connection = http.client.HTTPSConnection(cluster.addresses["w1"], 10250, context=blind, timeout=10)
+    unverified_context = ssl._create_unverified_context()
+    connection = http.client.HTTPSConnection(
+        cluster.addresses["w1"], 10250, context=unverified_context, timeout=10
+    )
     try:
         connection.request("GET", "/pods")
         assert connection.getresponse().status == 401

@@ -87,17 +87,17 @@ def test_rotate_all_replaces_keys_while_cluster_is_in_use(
 
     with Traffic(
         cluster.kubeconfig, namespace, cluster.addresses["w1"], port, writes=WRITES, questions=QUESTIONS
-    ) as use:
+    ) as generator:
         start_time = time.monotonic()
         output = cluster.kubeforge("rotate", "all", seconds=2 * ROLLOUT_SECONDS).stdout
         duration = time.monotonic() - start_time
     summary = (
-        f"{duration:.0f} s: {len(use.written)} writes, {use.longest_write_gap:.2f} s without; "
-        f"{use.response_count} answers"
+        f"{duration:.0f} s: {len(generator.written)} writes, {generator.longest_write_gap:.2f} s without; "
+        f"{generator.response_count} answers"
     )
-    print(summary, dict(use.errors))
-    assert use.written and not use.lost, summary
-    assert use.response_count and not use.unanswered, summary
+    print(summary, dict(generator.errors))
+    assert generator.written and not generator.lost, summary
+    assert generator.response_count and not generator.unanswered, summary
     for unit in ca_by_unit:
         responses = cluster.on("w1", f"systemctl stop {unit}; cat /run/{unit}").split()
         assert "401" not in responses and responses[-1] == "200", (unit, responses)

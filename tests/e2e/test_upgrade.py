@@ -174,16 +174,16 @@ def run_command_under_traffic(
 ) -> str:
     """Run a command while the cluster is in use, check that nothing is lost, and return the figures."""
     before = running_containers(cluster)
-    with build_traffic_generator(cluster, writes, questions) as use:
+    with build_traffic_generator(cluster, writes, questions) as load:
         started_at = time.monotonic()
         cluster.kubeforge(verb, *options, seconds=ROLLOUT_SECONDS)
         elapsed = time.monotonic() - started_at
     summary = (
-        f"{len(use.written)} writes, {use.longest_write_gap:.2f} s without; {use.response_count} answers"
+        f"{len(load.written)} writes, {load.longest_write_gap:.2f} s without; {load.response_count} answers"
     )
     figures = f"{verb}, {elapsed:.0f} s: {summary}"
-    assert use.written and not use.lost, figures
-    assert use.response_count and not use.unanswered, figures
+    assert load.written and not load.lost, figures
+    assert load.response_count and not load.unanswered, figures
     assert running_containers(cluster) == before
     return figures
 

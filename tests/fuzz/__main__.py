@@ -71,7 +71,7 @@ def fuzz(name: str, seconds: int, directory: Path) -> None:
         (corpus / f"seed-{index}").write_bytes(seed)
     gc.freeze()
 
-    def one(data: bytes) -> None:
+    def run_one_input(data: bytes) -> None:
         try:
             check(target.run, data)
             if data and zlib.crc32(data) % INFLATE_EVERY == 0:
@@ -82,7 +82,7 @@ def fuzz(name: str, seconds: int, directory: Path) -> None:
 
     flags = [f"-max_total_time={seconds}", "-max_len=4096", "-timeout=20", "-rss_limit_mb=1024"]
     flags += ["-print_final_stats=1", f"-artifact_prefix={directory}/findings/"]
-    atheris.Setup([sys.argv[0], *flags, str(corpus)], one)
+    atheris.Setup([sys.argv[0], *flags, str(corpus)], run_one_input)
     atheris.Fuzz()
 
 

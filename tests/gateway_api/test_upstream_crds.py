@@ -13,9 +13,9 @@ from pathlib import Path
 from control_plane.client import config, rest
 from kubeforge.stages.builtin_objects import stage
 from kubeforge.stages.builtin_objects.gateway_api import crds
-from tests.component.gateway.conftest import ways  # noqa: F401  (a fixture)
+from tests.component.gateway.conftest import ingress_env  # noqa: F401  (a fixture)
+from tests.component.gateway.ingress_environment import GATEWAY_API, IngressEnvironment
 from tests.component.gateway.test_gateways import condition_states, gateway, route
-from tests.component.gateway.ways_in import GATEWAY_API, IngressEnvironment
 from tests.component.live_apiserver import launcher  # noqa: F401  (a fixture)
 from tests.waiting import eventually
 
@@ -68,22 +68,24 @@ def assert_reference_grant_takes_effect(node: IngressEnvironment) -> None:
 
 
 def test_upstream_gateway_crds_replace_bundled_crds_and_become_unmanaged(
-    ways: IngressEnvironment,  # noqa: F811
+    ingress_env: IngressEnvironment,  # noqa: F811
     upstream_crd_directory: Path,
 ) -> None:
-    kubeconfig = ways.server.kubeconfig("administrator", "system:masters")
-    ways.create_service("backend", ways.pod("backend"))
-    ways.make(gateway("web", {"name": "http", "port": 80, "protocol": "HTTP"}))
-    assert_new_route_is_served(ways, "before")
+    kubeconfig = ingress_env.server.kubeconfig("administrator", "system:masters")
+    ingress_env.create_service("backend", ingress_env.pod("backend"))
+    ingress_env.make(gateway("web", {"name": "http", "port": 80, "protocol": "HTTP"}))
+    assert_new_route_is_served(ingress_env, "before")
     assert asyncio.run(planned_changes(kubeconfig)) == []
 
     applied = server_side_apply(kubeconfig, upstream_crd_directory / "standard")
     assert applied.returncode == 0, applied.stderr
     assert asyncio.run(planned_changes(kubeconfig)) is None
     for crd in crds.build_crds():
-        assert not crds.is_managed_by_kubeforge(ways.admin.get(f"{_CRDS}/{crd['metadata']['name']}").json)
-    assert_new_route_is_served(ways, "after")
-    ways.wait_for_response_from("before.example", "/", "backend")
+        assert not crds.is_managed_by_kubeforge(
+            ingress_env.admin.get(f"{_CRDS}/{crd['metadata']['name']}").json
+        )
+    assert_new_route_is_served(ingress_env, "after")
+    ingress_env.wait_for_response_from("before.example", "/", "backend")
 
     # The standard channel includes the safe-upgrades policy.
     experimental = upstream_crd_directory / "experimental/gateway.networking.k8s.io_referencegrants.yaml"
@@ -96,10 +98,10 @@ def test_upstream_gateway_crds_replace_bundled_crds_and_become_unmanaged(
     grants = f"{_CRDS}/referencegrants.gateway.networking.k8s.io"
     versions = [
         {**version, "served": version["name"] == "v1", "storage": version["name"] == "v1"}
-        for version in ways.admin.get(grants).json["spec"]["versions"]
+        for version in ingress_env.admin.get(grants).json["spec"]["versions"]
     ]
     metadata = {"annotations": {"gateway.networking.k8s.io/bundle-version": "v1.99.0"}}
-    patched = ways.admin.merge_patch(grants, {"metadata": metadata, "spec": {"versions": versions}})
+    patched = ingress_env.admin.merge_patch(grants, {"metadata": metadata, "spec": {"versions": versions}})
     assert patched.status == 200, patched.body
     assert asyncio.run(planned_changes(kubeconfig)) is None
-    assert_reference_grant_takes_effect(ways)
+    assert_reference_grant_takes_effect(ingress_env)

@@ -172,9 +172,9 @@ class Client:
         with contextlib.suppress(IndexError):  # another thread was faster
             while self._idle:
                 connection = self._idle.pop()
-                news = select.poll()
-                news.register(connection.sock, select.POLLIN)
-                if not news.poll(0):
+                poller = select.poll()
+                poller.register(connection.sock, select.POLLIN)
+                if not poller.poll(0):
                     return connection
                 connection.close()
         return None

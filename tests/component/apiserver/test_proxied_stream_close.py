@@ -193,14 +193,14 @@ def test_reset_of_upgraded_connection_raises_client_error(
 def test_exec_fails_when_kubelet_disconnects_before_exit_code(
     apiserver: RunningServer, namespace: str, scheduled: str, kubelet: Backend
 ) -> None:
-    def half(connection: ssl.SSLSocket) -> None:
+    def half_close(connection: ssl.SSLSocket) -> None:
         connection.sendall(UPGRADED)
         session, stream_count = spdy.Session(first_stream=2), 0
         while stream_count < 3:
             stream_count += len(list(session.receive(connection.recv(1 << 16))))
         send_and_close(connection, session.data_frame(3, b"half"))
 
-    kubelet.run(half)
+    kubelet.run(half_close)
     result = kubectl(apiserver, namespace, "exec", "p", "--", "cat")
     assert result.returncode != 0
     assert "the connection to the kubelet was lost" in result.stderr

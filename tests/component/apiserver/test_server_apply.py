@@ -359,11 +359,11 @@ def test_managed_fields_may_be_omitted_replaced_reset_or_invalid(admin: Client, 
         ("maker", "Update", ""): {"f:data": {".": {}, "f:a": {}}},
         ("other", "Update", ""): {"f:data": {"f:b": {}}},
     }
-    spoiled = {
+    invalid_object = {
         **preserved,
         "metadata": {**preserved["metadata"], "managedFields": [{"operation": "Eat", "manager": "x"}]},
     }
-    unchanged = admin.request("PUT", path, spoiled)
+    unchanged = admin.request("PUT", path, invalid_object)
     assert unchanged.json == preserved
     custom_entries = [{**preserved["metadata"]["managedFields"][0], "manager": "renamed"}]
     renamed = admin.request(

@@ -25,19 +25,19 @@ _COMPLETED = ("pods", "nodes", "devicetaintrules")
 _SYSTEM = frozenset(("managedFields", "resourceVersion", "uid", "name", "namespace", "generateName"))
 
 
-def add_zero_values(value: Any, type_: schema.Type, chance: random.Random) -> Any:
+def add_zero_values(value: Any, type_: schema.Type, rng: random.Random) -> Any:
     """Adds zero values to omitempty fields, which gives an object that is equal to a Go client."""
     if type_.form in ("list", "map") and type_.element is not None and value:
         if type_.form == "list":
-            return [add_zero_values(item, type_.element, chance) for item in value]
-        return {key: add_zero_values(item, type_.element, chance) for key, item in value.items()}
+            return [add_zero_values(item, type_.element, rng) for item in value]
+        return {key: add_zero_values(item, type_.element, rng) for key, item in value.items()}
     if type_.form != "object" or not isinstance(value, dict):
         return value
     result = {}
     for name, field in schema.fields_of_definition(type_.definition).items():
         if name in value:
-            result[name] = add_zero_values(value[name], field.type, chance)
-        elif _can_add_zero_value(field) and chance.random() < _LIKELY:
+            result[name] = add_zero_values(value[name], field.type, rng)
+        elif _can_add_zero_value(field) and rng.random() < _LIKELY:
             result[name] = copy.deepcopy(_ZEROS[field.type.form])
     return result
 
@@ -69,7 +69,7 @@ def read_and_write_back(
 def test_read_and_write_back_is_no_op_for_every_kind(
     apiserver: RunningServer, namespace: str, resource: scheme.Resource
 ) -> None:
-    chance = random.Random(f"{resource.group_resource}/{resource.version}")
+    rng = random.Random(f"{resource.group_resource}/{resource.version}")
     kind = meta.GroupVersionKind(resource.group, resource.version, resource.kind)
     type_definition = schema.definition_of(kind)
     assert type_definition is not None
@@ -89,15 +89,15 @@ def test_read_and_write_back_is_no_op_for_every_kind(
     base_path += resource.resource
     path = f"{base_path}/{sample['metadata']['name']}"
     try:
-        created = admin.post(base_path, add_zero_values(sample, type_, chance))
+        created = admin.post(base_path, add_zero_values(sample, type_, rng))
         assert created.status == 201, created.body
         for method, headers in (("PUT", JSON), ("PATCH", MERGE)):
-            for change in (lambda obj: obj, lambda obj: add_zero_values(obj, type_, chance)):
+            for change in (lambda obj: obj, lambda obj: add_zero_values(obj, type_, rng)):
                 fetched, written = read_and_write_back(admin, path, method, headers, change)
                 assert codec.check(fetched, kind).obj == fetched, "stored as the type writes it"
                 assert version_and_generation(written) == version_and_generation(fetched)
         is_complete = resource.resource not in _COMPLETED
-        config = json.dumps(add_zero_values(sample, type_, chance) if is_complete else sample).encode()
+        config = json.dumps(add_zero_values(sample, type_, rng) if is_complete else sample).encode()
         responses = [admin.request("PATCH", f"{path}?fieldManager=rmw&force=true", config, APPLY)]
         if is_complete:
             current = admin.get(path).json["metadata"]["resourceVersion"]

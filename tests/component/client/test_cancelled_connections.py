@@ -56,9 +56,11 @@ async def test_cancel_right_after_tls_handshake_closes_connection(make: Callable
         protocol.connection_made = connection_made
         return protocol
 
-    trusting = ssl.create_default_context(cafile=pki.cafile)
+    tls_context = ssl.create_default_context(cafile=pki.cafile)
     task = asyncio.create_task(
-        sockets.connect(interrupting, host="127.0.0.1", port=port, ssl=trusting, server_hostname="localhost")
+        sockets.connect(
+            interrupting, host="127.0.0.1", port=port, ssl=tls_context, server_hostname="localhost"
+        )
     )
     with pytest.raises(asyncio.CancelledError):
         await task
@@ -72,26 +74,26 @@ async def test_cancel_right_after_tls_handshake_closes_connection(make: Callable
 async def test_tls_handshake_timeout_grows_with_each_retry(pki: Pki, monkeypatch: pytest.MonkeyPatch) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(pki.certfile, pki.keyfile)
-    trusting = ssl.create_default_context(cafile=pki.cafile)
+    tls_context = ssl.create_default_context(cafile=pki.cafile)
     granted: list[float] = []
     is_silent = True
     timeout = asyncio.timeout
 
-    def hurried(seconds: float) -> asyncio.Timeout:
+    def short_timeout(seconds: float) -> asyncio.Timeout:
         granted.append(seconds)
         return timeout(0.01 if is_silent and len(granted) % 2 == 0 else 60)
 
-    monkeypatch.setattr(asyncio, "timeout", hurried)
+    monkeypatch.setattr(asyncio, "timeout", short_timeout)
     with socket.create_server(("127.0.0.1", 0)) as listening:
-        pool = http11.Pool("127.0.0.1", listening.getsockname()[1], trusting, "localhost")
+        pool = http11.Pool("127.0.0.1", listening.getsockname()[1], tls_context, "localhost")
         for _ in range(4):
             with pytest.raises(TimeoutError):
-                await pool.connect(http11.Connection, trusting)
+                await pool.connect(http11.Connection, tls_context)
         is_silent = False
         async with await asyncio.get_running_loop().create_server(
             asyncio.Protocol, sock=listening, ssl=context
         ):
             for _ in range(2):
-                (await pool.connect(http11.Connection, trusting)).abort()
+                (await pool.connect(http11.Connection, tls_context)).abort()
     assert set(granted[::2]) == {5}, "a machine that is gone is noticed as soon as before"
     assert granted[1::2] == [5, 10, 20, 30, 30, 5]

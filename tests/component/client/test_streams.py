@@ -124,7 +124,7 @@ class Balancer:
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         age = self._age
 
-        async def carry(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
+        async def forward_bytes(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
             with contextlib.closing(sink), contextlib.suppress(OSError):
                 while data := await source.read(1 << 16):
                     if age == self._age:
@@ -133,7 +133,7 @@ class Balancer:
         with contextlib.closing(writer):
             responses, requests = await asyncio.open_connection("127.0.0.1", self._port)
             with contextlib.closing(requests):
-                await asyncio.gather(carry(reader, requests), carry(responses, writer))
+                await asyncio.gather(forward_bytes(reader, requests), forward_bytes(responses, writer))
 
 
 async def test_client_abandons_connection_blackholed_by_load_balancer(

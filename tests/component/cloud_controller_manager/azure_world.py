@@ -229,18 +229,18 @@ class SimulatedAzure:
         view = self.resources[identity.lower()]["properties"].setdefault("instanceView", {})
         view["statuses"] = [{"code": f"PowerState/{state}"}]
 
-    def of(self, kind: str) -> list[Any]:
+    def resources_of(self, kind: str) -> list[Any]:
         with self._lock:
             matches = [value for key, value in self.resources.items() if key.split("/")[-2] == kind.lower()]
             return copy.deepcopy(matches)
 
     def rules(self) -> dict[str, Any]:
         """The security group's rules, by name."""
-        (group,) = self.of("networkSecurityGroups")
+        (group,) = self.resources_of("networkSecurityGroups")
         return {rule["name"]: rule["properties"] for rule in group["properties"]["securityRules"]}
 
     def routes(self) -> dict[str, str]:
-        tables = self.of("routeTables")
+        tables = self.resources_of("routeTables")
         return {
             route["properties"]["addressPrefix"]: route["properties"]["nextHopIpAddress"]
             for table in tables

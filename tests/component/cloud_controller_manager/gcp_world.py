@@ -118,14 +118,14 @@ class SimulatedGcp:
         path = next(path for path in self.resources if path.endswith(f"/instances/{name}"))
         del self.resources[path]
 
-    def of(self, collection: str) -> list[dict[str, Any]]:
+    def resources_of(self, collection: str) -> list[dict[str, Any]]:
         return [value for path, value in self.resources.items() if path.split("/")[-2] == collection]
 
     def targets(self) -> set[tuple[str, str]]:
         """Zones and names of the instances behind all backend services."""
         groups = [
             entry["group"]
-            for backend_service in self.of("backendServices")
+            for backend_service in self.resources_of("backendServices")
             for entry in backend_service.get("backends", ())
         ]
         return {

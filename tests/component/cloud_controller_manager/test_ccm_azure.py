@@ -40,7 +40,7 @@ def _balancer_entries(balancer: Any, kind: str) -> dict[str, Any]:
 def _backend_pool_members(cloud: Cloud) -> set[tuple[str, str]]:
     members = {
         (entry["name"], entry["properties"]["ipAddress"])
-        for balancer in cloud.world.of("loadBalancers")
+        for balancer in cloud.world.resources_of("loadBalancers")
         for pool in _balancer_entries(balancer, "backendAddressPools").values()
         for entry in pool.get("loadBalancerBackendAddresses", ())
     }
@@ -114,9 +114,9 @@ async def test_services_share_load_balancer_until_last_one_is_deleted(
     created = await azure.client.get(SERVICES, "web", "default")
     name = ("a" + created["metadata"]["uid"].replace("-", ""))[:32]
     assert created["metadata"]["finalizers"] == [FINALIZER]
-    (balancer,) = world.of("loadBalancers")
+    (balancer,) = world.resources_of("loadBalancers")
     assert (balancer["name"], balancer["sku"]) == ("testing", {"name": "Standard"})
-    public = next(ip for ip in world.of("publicIPAddresses") if ip["name"] == f"testing-{name}")
+    public = next(ip for ip in world.resources_of("publicIPAddresses") if ip["name"] == f"testing-{name}")
     assert public["properties"]["ipAddress"] == lb_address
     frontend = _balancer_entries(balancer, "frontendIPConfigurations")[name]
     assert frontend["publicIPAddress"]["id"] == public["id"]
@@ -133,7 +133,7 @@ async def test_services_share_load_balancer_until_last_one_is_deleted(
     # Another Service, a node more, a node that wants no traffic.
     await azure.client.create(SERVICES, service("other"), "default")
     await azure.wait_for_object(SERVICES, "other", load_balancer_address, "default")
-    (balancer,) = world.of("loadBalancers")
+    (balancer,) = world.resources_of("loadBalancers")
     assert len(_balancer_entries(balancer, "frontendIPConfigurations")) == 2
     assert {entry["priority"] for entry in world.rules().values()} == {500, 501}
     await _add_workers(azure, "w2")
@@ -152,12 +152,12 @@ async def test_services_share_load_balancer_until_last_one_is_deleted(
     changed = await azure.client.patch(SERVICES, "web", {"spec": change}, "default")
 
     def rules() -> bool:
-        (balancer,) = world.of("loadBalancers")
+        (balancer,) = world.resources_of("loadBalancers")
         own_rules = {key for key in _balancer_entries(balancer, "loadBalancingRules") if key.startswith(name)}
         return own_rules == {f"{name}-TCP-53", f"{name}-UDP-53"}
 
     await azure.eventually(rules, "both rules")
-    (balancer,) = world.of("loadBalancers")
+    (balancer,) = world.resources_of("loadBalancers")
     probe = _balancer_entries(balancer, "probes")[f"{name}-local"]
     assert (probe["port"], probe["requestPath"]) == (changed["spec"]["healthCheckNodePort"], "/healthz")
     names = {f"{name}-TCP-Internet", f"{name}-UDP-Internet"}
@@ -167,8 +167,8 @@ async def test_services_share_load_balancer_until_last_one_is_deleted(
     for service_name in ("web", "other"):
         await azure.client.delete(SERVICES, service_name, "default")
         await azure.wait_for_object(SERVICES, service_name, lambda obj: obj is None, "default")
-    assert world.of("loadBalancers") == [] and world.rules() == {}
-    assert not any(ip["name"].startswith("testing-") for ip in world.of("publicIPAddresses"))
+    assert world.resources_of("loadBalancers") == [] and world.rules() == {}
+    assert not any(ip["name"].startswith("testing-") for ip in world.resources_of("publicIPAddresses"))
 
 
 async def test_load_balancer_turns_internal_reports_bad_annotation_and_is_removed(azure: Cloud) -> None:
@@ -183,7 +183,7 @@ async def test_load_balancer_turns_internal_reports_bad_annotation_and_is_remove
         "default",
     )
     assert second.startswith("10.80.9.")
-    (balancer,) = azure.world.of("loadBalancers")
+    (balancer,) = azure.world.resources_of("loadBalancers")
     assert balancer["name"] == "testing-internal"
     (allowed,) = azure.world.rules().values()
     assert (allowed["sourceAddressPrefix"], allowed["destinationAddressPrefix"]) == ("VirtualNetwork", second)
@@ -198,7 +198,7 @@ async def test_load_balancer_turns_internal_reports_bad_annotation_and_is_remove
     await azure.wait_for_object(
         SERVICES, "web", lambda obj: obj and not obj["metadata"].get("finalizers"), "default"
     )
-    assert azure.world.of("loadBalancers") == []
+    assert azure.world.resources_of("loadBalancers") == []
 
 
 @pytest.mark.parametrize(

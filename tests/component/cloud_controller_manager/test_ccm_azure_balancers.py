@@ -78,12 +78,12 @@ async def test_existing_public_ip_is_used_and_kept_after_service_deletion(
     # The own one, which is there first, is given back.
     await balancers.ensure_load_balancer("testing", service(), NODES)
     assert await balancers.ensure_load_balancer("testing", asked, NODES) == (Ingress(ip="192.0.2.7"),)
-    assert [ip["name"] for ip in world.of("publicIPAddresses")] == ["mine"]
+    assert [ip["name"] for ip in world.resources_of("publicIPAddresses")] == ["mine"]
     (rule,) = world.rules().values()
     assert rule["destinationAddressPrefix"] == "192.0.2.7"
     await balancers.delete("testing", asked)
     assert await balancers.get_load_balancer("testing", asked) is None
-    assert [ip["name"] for ip in world.of("publicIPAddresses")] == ["mine"] and world.problems == []
+    assert [ip["name"] for ip in world.resources_of("publicIPAddresses")] == ["mine"] and world.problems == []
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,7 @@ async def test_internal_load_balancer_uses_requested_subnet_and_ip(
     internal = {"load-balancer-internal": "true", "load-balancer-internal-subnet": "balancers"}
     desired = service(internal, loadBalancerIP="10.80.7.7")
     assert await balancers.ensure_load_balancer("testing", desired, NODES) == (Ingress(ip="10.80.7.7"),)
-    (balancer,) = world.of("loadBalancers")
+    (balancer,) = world.resources_of("loadBalancers")
     (frontend,) = balancer["properties"]["frontendIPConfigurations"]
     assert frontend["properties"]["privateIPAllocationMethod"] == "Static"
     assert frontend["properties"]["subnet"]["id"].endswith("/virtualNetworks/nodes/subnets/balancers")
@@ -134,7 +134,7 @@ async def test_control_plane_nodes_are_not_in_backend_pool(
     await balancers.ensure_load_balancer(
         "testing", service(), [*NODES, node("cp", "10.80.0.9", control_plane=True)]
     )
-    (balancer,) = world.of("loadBalancers")
+    (balancer,) = world.resources_of("loadBalancers")
     (pool,) = balancer["properties"]["backendAddressPools"]
     assert [member["name"] for member in pool["properties"]["loadBalancerBackendAddresses"]] == ["w0"]
 

@@ -46,7 +46,7 @@ async def test_nodes_are_initialized_deleted_or_tainted_with_their_instances(gcp
         ZONES[0],
         REGION,
     )
-    interface = gcp.world.of("instances")[0]["networkInterfaces"][0]
+    interface = gcp.world.resources_of("instances")[0]["networkInterfaces"][0]
     addresses = {(entry["type"], entry["address"]) for entry in node["status"]["addresses"]}
     assert addresses == {
         ("InternalIP", interface["networkIP"]),
@@ -56,7 +56,7 @@ async def test_nodes_are_initialized_deleted_or_tainted_with_their_instances(gcp
     for name in ("gone", "stopped"):
         await set_ready(gcp, name, "True")
     gcp.world.delete_instance("gone")
-    next(vm for vm in gcp.world.of("instances") if vm["name"] == "stopped")["status"] = "TERMINATED"
+    next(vm for vm in gcp.world.resources_of("instances") if vm["name"] == "stopped")["status"] = "TERMINATED"
     for name in ("gone", "stopped"):
         await set_ready(gcp, name, "Unknown")
     await gcp.wait_for_object(NODES, "gone", lambda node: node is None)
@@ -76,7 +76,7 @@ async def test_pod_cidr_routes_sync_and_missing_ip_forwarding_is_reported(gcp: C
         await register_node(gcp, name, f"10.244.{number}.0/24")
 
     def routes() -> dict[str, str]:
-        return {route["destRange"]: route["nextHopInstance"] for route in gcp.world.of("routes")}
+        return {route["destRange"]: route["nextHopInstance"] for route in gcp.world.resources_of("routes")}
 
     zones_path = f"projects/{PROJECT}/zones"
     expected = {
@@ -84,7 +84,7 @@ async def test_pod_cidr_routes_sync_and_missing_ip_forwarding_is_reported(gcp: C
         "10.244.1.0/24": f"{zones_path}/{ZONES[1]}/instances/b",
     }
     await gcp.eventually(lambda: routes() == expected, "both routes")
-    (first, _) = gcp.world.of("routes")
+    (first, _) = gcp.world.resources_of("routes")
     assert (first["description"], first["priority"]) == ("k8s-node-route", 1000)
     assert first["name"].startswith("testing-")
 
@@ -109,7 +109,7 @@ async def test_load_balancer_tracks_nodes_and_ports_and_is_deleted_with_service(
     created = await gcp.client.get(SERVICES, "web", "default")
     name = ("a" + created["metadata"]["uid"].replace("-", ""))[:32]
     assert created["metadata"]["finalizers"] == [FINALIZER]
-    (rule,) = world.of("forwardingRules")
+    (rule,) = world.resources_of("forwardingRules")
     assert (rule["name"], rule["IPAddress"], rule["IPProtocol"], rule["ports"]) == (
         name,
         lb_address,
@@ -118,12 +118,12 @@ async def test_load_balancer_tracks_nodes_and_ports_and_is_deleted_with_service(
     )
     assert (rule["loadBalancingScheme"], rule["networkTier"]) == ("EXTERNAL", "PREMIUM")
     assert rule["labels"] == {"team": "one"}
-    (backend,) = world.of("backendServices")
+    (backend,) = world.resources_of("backendServices")
     assert (backend["selfLink"], backend["sessionAffinity"]) == (rule["backendService"], "CLIENT_IP")
-    (check,) = world.of("healthChecks")
+    (check,) = world.resources_of("healthChecks")
     assert check["httpHealthCheck"] == {"port": 10256, "requestPath": "/healthz"}
     assert world.targets() == {(ZONES[0], "w0"), (ZONES[1], "w1")}
-    firewalls = {fw["name"]: fw for fw in world.of("firewalls")}
+    firewalls = {fw["name"]: fw for fw in world.resources_of("firewalls")}
     clients = firewalls[f"k8s-fw-{name}"]
     assert (clients["sourceRanges"], clients["destinationRanges"]) == (ranges, [lb_address])
     assert clients["allowed"] == [{"IPProtocol": "tcp", "ports": ["80"]}]
@@ -139,7 +139,9 @@ async def test_load_balancer_tracks_nodes_and_ports_and_is_deleted_with_service(
     await gcp.client.patch(NODES, "w0", label)
     targets = {(ZONES[1], "w1"), (ZONES[1], "w2")}
     await gcp.eventually(lambda: world.targets() == targets, "other targets")
-    await gcp.eventually(lambda: len(world.of("networkEndpointGroups")) == 1, "the empty group's end")
+    await gcp.eventually(
+        lambda: len(world.resources_of("networkEndpointGroups")) == 1, "the empty group's end"
+    )
 
     # Other ports, of both protocols; local traffic.
     change: Object = {
@@ -154,22 +156,22 @@ async def test_load_balancer_tracks_nodes_and_ports_and_is_deleted_with_service(
     changed = await gcp.client.patch(SERVICES, "web", {"spec": change}, "default")
 
     def rules() -> Any:
-        existing = {entry["IPProtocol"]: entry for entry in world.of("forwardingRules")}
+        existing = {entry["IPProtocol"]: entry for entry in world.resources_of("forwardingRules")}
         return existing if set(existing) == {"TCP", "UDP"} else None
 
     forwarding = await gcp.eventually(rules, "both rules")
     assert forwarding["TCP"]["portRange"] == "53-8005" and forwarding["UDP"]["ports"] == ["53"]
     assert {entry["IPAddress"] for entry in forwarding.values()} == {lb_address}
-    (check,) = world.of("healthChecks")
+    (check,) = world.resources_of("healthChecks")
     assert check["httpHealthCheck"]["port"] == changed["spec"]["healthCheckNodePort"]
-    clients = next(fw for fw in world.of("firewalls") if fw["name"] == f"k8s-fw-{name}")
+    clients = next(fw for fw in world.resources_of("firewalls") if fw["name"] == f"k8s-fw-{name}")
     assert clients["sourceRanges"] == ["0.0.0.0/0"]
     assert {entry["IPProtocol"] for entry in clients["allowed"]} == {"tcp", "udp"}
 
     await gcp.client.delete(SERVICES, "web", "default")
     await gcp.wait_for_object(SERVICES, "web", lambda obj: obj is None, "default")
     collections = ("forwardingRules", "backendServices", "networkEndpointGroups", "healthChecks", "firewalls")
-    assert [item for kind in (*collections, "addresses") for item in world.of(kind)] == []
+    assert [item for kind in (*collections, "addresses") for item in world.resources_of(kind)] == []
 
 
 async def test_load_balancer_turns_internal_reports_bad_annotation_and_is_removed(gcp: Cloud) -> None:
@@ -184,7 +186,7 @@ async def test_load_balancer_turns_internal_reports_bad_annotation_and_is_remove
         "default",
     )
     assert second.startswith("10.80.9.")
-    (rule,) = gcp.world.of("forwardingRules")
+    (rule,) = gcp.world.resources_of("forwardingRules")
     assert (rule["loadBalancingScheme"], rule["subnetwork"]) == ("INTERNAL", gcp.world.subnetwork)
     unsupported = {"networking.gke.io/weighted-load-balancing": "pods-per-node"}
     await gcp.client.create(SERVICES, service("wrong", unsupported), "default")
@@ -197,7 +199,7 @@ async def test_load_balancer_turns_internal_reports_bad_annotation_and_is_remove
     await gcp.wait_for_object(
         SERVICES, "web", lambda obj: obj and not obj["metadata"].get("finalizers"), "default"
     )
-    assert gcp.world.of("forwardingRules") == [] and gcp.world.of("addresses") == []
+    assert gcp.world.resources_of("forwardingRules") == [] and gcp.world.resources_of("addresses") == []
 
 
 @pytest.mark.parametrize(

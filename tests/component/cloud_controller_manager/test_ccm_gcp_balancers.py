@@ -57,15 +57,15 @@ async def test_reserved_address_is_used_and_kept_after_service_deletion(
     reserve_address(world, "mine", "192.0.2.7")
     desired = service(loadBalancerIP="192.0.2.7")
     assert await balancers.ensure_load_balancer("testing", desired, NODES) == (Ingress(ip="192.0.2.7"),)
-    assert [ip["name"] for ip in world.of("addresses")] == ["mine"]
+    assert [ip["name"] for ip in world.resources_of("addresses")] == ["mine"]
     assert await balancers.get_load_balancer("testing", desired) == (Ingress(ip="192.0.2.7"),)
     await balancers.delete("testing", desired)
     assert await balancers.get_load_balancer("testing", desired) is None
-    assert [ip["name"] for ip in world.of("addresses")] == ["mine"]
+    assert [ip["name"] for ip in world.resources_of("addresses")] == ["mine"]
     with pytest.raises(CloudError, match="neither static nor assigned"):
         await balancers.ensure_load_balancer("testing", service(loadBalancerIP="192.0.2.8"), NODES)
     await balancers.delete("testing", desired)
-    assert [item for kind in MADE for item in world.of(kind)] == [] and world.problems == []
+    assert [item for kind in MADE for item in world.resources_of(kind)] == [] and world.problems == []
 
 
 async def test_auto_allocated_address_is_replaced_by_reserved_one_or_new_tier(
@@ -74,16 +74,16 @@ async def test_auto_allocated_address_is_replaced_by_reserved_one_or_new_tier(
     (first,) = await balancers.ensure_load_balancer("testing", service(), NODES)
     standard = {"cloud.google.com/network-tier": "Standard"}
     (second,) = await balancers.ensure_load_balancer("testing", service(standard), NODES)
-    (rule,) = world.of("forwardingRules")
+    (rule,) = world.resources_of("forwardingRules")
     assert second != first and (rule["networkTier"], rule["IPAddress"]) == ("STANDARD", second.ip)
     await balancers.ensure_load_balancer("testing", service(), NODES)
     reserve_address(world, "mine", "192.0.2.7")
     assert await balancers.ensure_load_balancer("testing", service(loadBalancerIP="192.0.2.7"), NODES) == (
         Ingress(ip="192.0.2.7"),
     )
-    assert "192.0.2.7" in {entry["IPAddress"] for entry in world.of("forwardingRules")}
+    assert "192.0.2.7" in {entry["IPAddress"] for entry in world.resources_of("forwardingRules")}
     await balancers.delete("testing", service())
-    assert [ip["name"] for ip in world.of("addresses")] == ["mine"] and world.problems == []
+    assert [ip["name"] for ip in world.resources_of("addresses")] == ["mine"] and world.problems == []
 
 
 async def test_unchanged_load_balancer_is_not_written(
@@ -100,7 +100,7 @@ async def test_load_balancer_survives_having_no_nodes(
 ) -> None:
     created = await balancers.ensure_load_balancer("testing", service(), NODES)
     await balancers.update_nodes("testing", service(), [])
-    assert world.targets() == set() and world.of("networkEndpointGroups") == []
+    assert world.targets() == set() and world.resources_of("networkEndpointGroups") == []
     assert await balancers.get_load_balancer("testing", service()) == created
     await balancers.update_nodes("testing", service(), NODES)
     assert world.targets() == {(ZONES[0], "w0")} and world.problems == []
@@ -118,9 +118,11 @@ async def test_partially_created_load_balancer_is_completed_and_deleted(
             await balancers.ensure_load_balancer("testing", service(), NODES)
     assert await balancers.get_load_balancer("testing", service()) == ()
     await balancers.ensure_load_balancer("testing", service(), NODES)
-    assert [entry["name"] for entry in world.of("forwardingRules")] == [NAME]
+    assert [entry["name"] for entry in world.resources_of("forwardingRules")] == [NAME]
     await balancers.delete("testing", service())
-    assert [item for kind in (*MADE, "addresses") for item in world.of(kind)] == [] and world.problems == []
+    assert [
+        item for kind in (*MADE, "addresses") for item in world.resources_of(kind)
+    ] == [] and world.problems == []
 
 
 async def test_failed_async_operation_is_reported(world: SimulatedGcp, balancers: GcpLoadBalancers) -> None:

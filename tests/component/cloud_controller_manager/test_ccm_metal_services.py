@@ -82,7 +82,7 @@ class Cluster:
             return error.code == 404
         return False
 
-    async def told(self, name: str, text: str) -> bool:
+    async def has_event(self, name: str, text: str) -> bool:
         return any(
             item["involvedObject"]["name"] == name and text in item["message"]
             for item in (await self.client.list(EVENTS)).items
@@ -125,8 +125,8 @@ async def test_service_addresses_are_assigned_kept_across_restart_and_released(c
         await cluster.create("other", loadBalancerClass="example.com/other")
         await cluster.create("three")
         full = "no address is left in pool default (all 2 in use)"
-        await eventually(lambda: cluster.told("three", f"Error syncing load balancer: {full}"), full)
-        assert not await cluster.told("one", "There are no available nodes")
+        await eventually(lambda: cluster.has_event("three", f"Error syncing load balancer: {full}"), full)
+        assert not await cluster.has_event("one", "There are no available nodes")
         service = await cluster.client.get(SERVICES, "one", "default")
         assert service["metadata"]["finalizers"] == [FINALIZER]
     # Of two that are there before the manager is, each keeps its own, whoever is looked at first.
@@ -146,7 +146,7 @@ async def test_service_requests_address_or_pool_and_releases_it_on_type_change(c
         in_use_message = (
             "the address 198.51.100.1 is in use by Service default/pool; addresses are not shared"
         )
-        await eventually(lambda: cluster.told("same", in_use_message), in_use_message)
+        await eventually(lambda: cluster.has_event("same", in_use_message), in_use_message)
         change = {"spec": {"type": "ClusterIP"}}
         await cluster.client.patch(SERVICES, "pool", change, "default")
 

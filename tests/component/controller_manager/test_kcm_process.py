@@ -299,7 +299,7 @@ async def test_kubelet_client_csr_is_auto_approved_and_signed(cluster: Cluster) 
 
 
 async def test_nodes_get_distinct_pod_cidrs_and_condition_taints(cluster: Cluster) -> None:
-    async def become(name: str, ready: str) -> None:
+    async def set_ready_condition(name: str, ready: str) -> None:
         conditions = [{"type": "Ready", "status": ready}]
         patch = {"status": {"conditions": conditions}}
         await cluster.client.patch(NODES, name, patch, patch_type=STRATEGIC, subresource="status")
@@ -310,7 +310,7 @@ async def test_nodes_get_distinct_pod_cidrs_and_condition_taints(cluster: Cluste
 
     for name in ("n1", "n2"):
         await cluster.client.create(NODES, {"metadata": {"name": name}})
-        await become(name, "True")
+        await set_ready_condition(name, "True")
     nodes = [
         await cluster.wait_for_object(NODES, name, lambda node: node["spec"].get("podCIDR"))
         for name in ("n1", "n2")
@@ -321,12 +321,12 @@ async def test_nodes_get_distinct_pod_cidrs_and_condition_taints(cluster: Cluste
     evictable["metadata"] |= {"name": "leaving", "namespace": "default"}
     await cluster.client.create(PODS, evictable)
     await cluster.wait_for_object(PODS, "leaving", lambda pod: pod["status"]["phase"] == "Running")
-    await become("n2", "False")
+    await set_ready_condition("n2", "False")
     await cluster.wait_for_object(
         NODES, "n2", lambda node: no_execute(node) == {"node.kubernetes.io/not-ready"}
     )
     await cluster.wait_until_deleted(PODS, "leaving")
-    await become("n2", "True")
+    await set_ready_condition("n2", "True")
     untainted = await cluster.wait_for_object(NODES, "n2", lambda node: not node["spec"].get("taints"))
     assert untainted["metadata"]["annotations"]["node.alpha.kubernetes.io/ttl"] == "0"
     await cluster.client.delete(NODES, "n2")
@@ -441,10 +441,10 @@ async def test_cron_job_creates_jobs_and_prunes_history(cluster: Cluster) -> Non
     assert cron_job["status"]["lastScheduleTime"]
     await cluster.client.patch(CRON_JOBS, "tick", {"spec": {"suspend": True}}, "default")
 
-    async def tidy() -> bool:
+    async def has_no_tick_jobs() -> bool:
         return not any(item["metadata"]["name"].startswith("tick-") for item in await cluster.objects(JOBS))
 
-    await cluster.eventually(tidy, "the end of finished jobs")
+    await cluster.eventually(has_no_tick_jobs, "the end of finished jobs")
 
 
 async def test_pdb_status_computes_disruptions_allowed(cluster: Cluster) -> None:

@@ -21,7 +21,7 @@ _MAP = {"metadata": {"name": "a"}, "data": {"a": "b"}}
 
 
 @pytest.fixture(autouse=True)
-def noted(kube_cluster: Any) -> None:
+def record_worker_server(kube_cluster: Any) -> None:
     """Records which API server each pytest worker uses."""
     Path(__file__).with_name(f"{os.environ['PYTEST_XDIST_WORKER']}.server").write_text(kube_cluster.server)
 

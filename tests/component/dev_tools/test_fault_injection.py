@@ -29,16 +29,16 @@ def maps(namespace: str) -> str:
 @pytest.fixture
 def order(apiserver: Any, namespace: str) -> Iterator[Order]:
     """Sets fault injection rules for the test's namespace, and returns the server's report of them."""
-    door = f"/debug/accidents/{namespace}"
+    fault_path = f"/debug/accidents/{namespace}"
 
     def order(*rules: dict[str, Any], **extra: Any) -> Any:
         scoped_rules = [{"namespaces": [namespace], **rule} for rule in rules]
-        response = apiserver.admin.request("PUT", door, {"rules": scoped_rules, **extra})
+        response = apiserver.admin.request("PUT", fault_path, {"rules": scoped_rules, **extra})
         assert response.status == 200, response.body
         return response.json
 
     yield order
-    assert apiserver.admin.request("DELETE", door).status in (200, 404)
+    assert apiserver.admin.request("DELETE", fault_path).status in (200, 404)
 
 
 def _config_map(name: str) -> dict[str, Any]:
@@ -178,9 +178,9 @@ def test_same_seed_injects_same_faults(apiserver: Any, maps: str, order: Order) 
 
 
 def test_only_administrators_can_inject_faults(apiserver: Any, namespace: str) -> None:
-    door = f"/debug/accidents/{namespace}"
+    fault_path = f"/debug/accidents/{namespace}"
     somebody = apiserver.user("somebody")
-    assert somebody.request("PUT", door, {"rules": [{"refuse": 500}]}).status == 403
+    assert somebody.request("PUT", fault_path, {"rules": [{"refuse": 500}]}).status == 403
     assert somebody.get("/debug/accidents").status == 403
     assert namespace not in apiserver.admin.get("/debug/accidents").json
 

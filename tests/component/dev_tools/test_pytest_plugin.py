@@ -18,7 +18,7 @@ _MAP = {"metadata": {"name": "a"}, "data": {"a": "b"}}
 
 
 @pytest.fixture
-def official(kubeconfig: Path) -> Iterator[Any]:
+def official_client(kubeconfig: Path) -> Iterator[Any]:
     with kubernetes.config.new_client_from_config(str(kubeconfig)) as client:
         yield client
 
@@ -50,7 +50,7 @@ def test_writes_outside_test_namespace_are_reverted(kube_cluster: Any) -> None:
 
 @pytest.mark.parametrize("_time", ["first", "second"])
 def test_crds_and_finalizer_blocked_objects_are_removed_after_test(
-    _time: str, official: Any, kube_namespace: str
+    _time: str, official_client: Any, kube_namespace: str
 ) -> None:
     """Runs twice, because leftovers from the first run would break the second."""
     names = {"plural": "shelves", "singular": "shelf", "kind": "Shelf"}
@@ -58,13 +58,13 @@ def test_crds_and_finalizer_blocked_objects_are_removed_after_test(
     version = {"name": "v1", "served": True, "storage": True, "schema": schema}
     spec = {"group": "example.com", "scope": "Namespaced", "names": names, "versions": [version]}
     crd = {"metadata": {"name": "shelves.example.com"}, "spec": spec}
-    extensions = kubernetes.client.ApiextensionsV1Api(official)
+    extensions = kubernetes.client.ApiextensionsV1Api(official_client)
     extensions.create_custom_resource_definition(crd)
     watch = kubernetes.watch.Watch()
     for event in watch.stream(extensions.list_custom_resource_definition, timeout_seconds=30):
         if any(condition.type == "Established" for condition in event["object"].status.conditions or ()):
             watch.stop()
-    api = kubernetes.client.CustomObjectsApi(official)
+    api = kubernetes.client.CustomObjectsApi(official_client)
     shelf = {
         "apiVersion": "example.com/v1",
         "kind": "Shelf",
@@ -76,9 +76,9 @@ def test_crds_and_finalizer_blocked_objects_are_removed_after_test(
 
 
 def test_fault_fixture_injects_faults_for_current_test(
-    official: Any, kube_namespace: str, kube_accidents: Any
+    official_client: Any, kube_namespace: str, kube_accidents: Any
 ) -> None:
-    core = kubernetes.client.CoreV1Api(official)
+    core = kubernetes.client.CoreV1Api(official_client)
     order = kube_accidents(refuse=409, verbs=["patch"], count=1)
     core.create_namespaced_config_map(kube_namespace, _MAP)
     with pytest.raises(kubernetes.client.ApiException, match="the object has been modified"):
@@ -90,9 +90,9 @@ def test_fault_fixture_injects_faults_for_current_test(
 
 
 def test_lost_node_becomes_not_ready_after_advancing_time(
-    official: Any, kube_cluster: Any, kube_accidents: Any
+    official_client: Any, kube_cluster: Any, kube_accidents: Any
 ) -> None:
-    core = kubernetes.client.CoreV1Api(official)
+    core = kubernetes.client.CoreV1Api(official_client)
     kube_accidents.lose_node("node-1")
     kube_cluster.advance_clock("2m")
     watch = kubernetes.watch.Watch()

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
+from tests.component.gateway.ingress_environment import IngressEnvironment
 from tests.component.gateway.proxy import Proxy
-from tests.component.gateway.ways_in import IngressEnvironment
 from tests.component.live_apiserver import launcher  # noqa: F401  (a fixture)
 
 
 @pytest.fixture(scope="module")
-def ways(launcher: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[IngressEnvironment]:  # noqa: F811
+def ingress_env(launcher: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[IngressEnvironment]:  # noqa: F811
     server = launcher()
     ingress = IngressEnvironment(server, tmp_path_factory.mktemp("gateway"))
     try:

@@ -127,7 +127,7 @@ class Proxy:
         sock = socket.create_connection(("127.0.0.1", self._ports["web", port]), 10)
         return context.wrap_socket(sock, server_hostname=host, session=session) if context else sock
 
-    def ask(
+    def send_request(
         self,
         path: str = "/",
         host: str = "h.example",
@@ -153,7 +153,7 @@ class Proxy:
 
     def pod(self, *arguments: Any, **options: Any) -> str:
         """Returns the name of the pod that responds, or else the status."""
-        status, echoed = self.ask(*arguments, **options)
+        status, echoed = self.send_request(*arguments, **options)
         return str(echoed["pod"] if status == 200 else status)
 
     def close(self) -> None:

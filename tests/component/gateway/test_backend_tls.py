@@ -6,8 +6,8 @@ import ssl
 from pathlib import Path
 from typing import Any
 
+from tests.component.gateway.ingress_environment import GATEWAY_API, IngressEnvironment
 from tests.component.gateway.test_gateways import condition_states, gateway, route
-from tests.component.gateway.ways_in import GATEWAY_API, IngressEnvironment
 from tests.waiting import eventually
 
 
@@ -20,17 +20,18 @@ def backend_tls_policy(name: str, service: str, config_map: str, **validation: A
     return {"kind": "BackendTLSPolicy", "metadata": {"name": name}, "spec": spec}
 
 
-def test_backend_tls_policy_verifies_pod_certificate_ca_and_hostname(ways: IngressEnvironment) -> None:
-    ca = ways.server.authority
+def test_backend_tls_policy_verifies_pod_certificate_ca_and_hostname(ingress_env: IngressEnvironment) -> None:
+    ca = ingress_env.server.authority
     server_names: list[str | None] = []
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*ca.issue("in", usage="server", names=("in.example", "other.example")))
     context.sni_callback = lambda _, name, __: server_names.append(name)
-    pod = ways.pod("secure", context=context)
+    pod = ingress_env.pod("secure", context=context)
     config_maps = "/api/v1/namespaces/default/configmaps"
     trusted = Path(ca.cafile).read_text()
     assert (
-        ways.admin.post(config_maps, {"metadata": {"name": "ca"}, "data": {"ca.crt": trusted}}).status == 201
+        ingress_env.admin.post(config_maps, {"metadata": {"name": "ca"}, "data": {"ca.crt": trusted}}).status
+        == 201
     )
     policies = {
         "proved": backend_tls_policy("proved", "proved", "ca"),
@@ -39,21 +40,23 @@ def test_backend_tls_policy_verifies_pod_certificate_ca_and_hostname(ways: Ingre
         "unknown": backend_tls_policy("unknown", "unknown", "none"),
     }
     for name in policies:
-        ways.create_service(name, pod)
-    ways.make(
+        ingress_env.create_service(name, pod)
+    ingress_env.make(
         gateway("tls", {"name": "http", "port": 80, "protocol": "HTTP"}),
         *(route(name, f"{name}.example", name, "tls") for name in policies),
     )
-    eventually(lambda: ways.status("httproute", "unknown").get("parents"), "a status")
-    ways.make(*policies.values())
-    ways.wait_for_response_from("proved.example", "/", "secure")
-    ways.wait_for_response_from("named.example", "/", "secure")
+    eventually(lambda: ingress_env.status("httproute", "unknown").get("parents"), "a status")
+    ingress_env.make(*policies.values())
+    ingress_env.wait_for_response_from("proved.example", "/", "secure")
+    ingress_env.wait_for_response_from("named.example", "/", "secure")
     assert {"in.example", "other.example"} <= set(server_names)
-    eventually(lambda: ways.ask("unknown.example")[0] == 500, "an error instead of plain text")
-    assert ways.ask("strange.example")[0] == 503
+    eventually(
+        lambda: ingress_env.send_request("unknown.example")[0] == 500, "an error instead of plain text"
+    )
+    assert ingress_env.send_request("strange.example")[0] == 503
 
     def policy_conditions(name: str) -> dict[str, str]:
-        stored = ways.admin.get(f"{GATEWAY_API}/namespaces/default/backendtlspolicies/{name}").json
+        stored = ingress_env.admin.get(f"{GATEWAY_API}/namespaces/default/backendtlspolicies/{name}").json
         ancestors = (stored.get("status") or {}).get("ancestors") or [{"conditions": []}]
         return condition_states(ancestors[0]["conditions"])
 
@@ -61,19 +64,19 @@ def test_backend_tls_policy_verifies_pod_certificate_ca_and_hostname(ways: Ingre
     rejected = {"Accepted": "False NoValidCACertificate", "ResolvedRefs": "False InvalidCACertificateRef"}
     eventually(lambda: policy_conditions("proved") == accepted, "the status")
     eventually(lambda: policy_conditions("unknown") == rejected, "the status of one without authorities")
-    created = ways.admin.post(config_maps, {"metadata": {"name": "none"}, "data": {"ca.crt": trusted}})
+    created = ingress_env.admin.post(config_maps, {"metadata": {"name": "none"}, "data": {"ca.crt": trusted}})
     assert created.status == 201, created.body
-    ways.wait_for_response_from("unknown.example", "/", "secure")
+    ingress_env.wait_for_response_from("unknown.example", "/", "secure")
 
 
-def test_gateway_presents_client_certificate_to_backends(ways: IngressEnvironment) -> None:
-    ca = ways.server.authority
+def test_gateway_presents_client_certificate_to_backends(ingress_env: IngressEnvironment) -> None:
+    ca = ingress_env.server.authority
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(ca.cafile))
     context.load_cert_chain(*ca.issue("asking", usage="server", names=("in.example",)))
     context.verify_mode = ssl.CERT_REQUIRED
-    ways.create_service("asking", ways.pod("asking", context=context))
+    ingress_env.create_service("asking", ingress_env.pod("asking", context=context))
     trusted = {"metadata": {"name": "asking"}, "data": {"ca.crt": Path(ca.cafile).read_text()}}
-    assert ways.admin.post("/api/v1/namespaces/default/configmaps", trusted).status == 201
+    assert ingress_env.admin.post("/api/v1/namespaces/default/configmaps", trusted).status == 201
     with_certificate = gateway(
         "known", {"name": "http", "port": 80, "protocol": "HTTP", "hostname": "known.example"}
     )
@@ -81,7 +84,7 @@ def test_gateway_presents_client_certificate_to_backends(ways: IngressEnvironmen
     without_certificate = gateway(
         "other", {"name": "http", "port": 80, "protocol": "HTTP", "hostname": "other.example"}
     )
-    ways.make(
+    ingress_env.make(
         with_certificate,
         without_certificate,
         route("known", "known.example", "asking", "known"),
@@ -90,10 +93,12 @@ def test_gateway_presents_client_certificate_to_backends(ways: IngressEnvironmen
     )
 
     def resolved_refs_condition() -> str | None:
-        return condition_states(ways.status("gateway", "known").get("conditions", [])).get("ResolvedRefs")
+        return condition_states(ingress_env.status("gateway", "known").get("conditions", [])).get(
+            "ResolvedRefs"
+        )
 
     eventually(lambda: resolved_refs_condition() == "False InvalidClientCertificateRef", "the status")
-    ways.secret("proof", *ca.issue("gateway"))
-    ways.wait_for_response_from("known.example", "/", "asking")
+    ingress_env.secret("proof", *ca.issue("gateway"))
+    ingress_env.wait_for_response_from("known.example", "/", "asking")
     eventually(lambda: resolved_refs_condition() == "True ResolvedRefs", "the status with the certificate")
-    assert ways.ask("other.example")[0] in (502, 503)
+    assert ingress_env.send_request("other.example")[0] in (502, 503)

@@ -13,8 +13,8 @@ import pytest
 from control_plane.api.meta import Object, ObjectKey
 from control_plane.lib.tls import certificates
 from tests.component.gateway import test_gateways
+from tests.component.gateway.ingress_environment import IngressEnvironment
 from tests.component.gateway.proxy import Proxy
-from tests.component.gateway.ways_in import IngressEnvironment
 from tests.gateways import ca_config_map, create_ca, gateway, listener, route, rule, tls_secret
 from tests.waiting import eventually
 
@@ -109,23 +109,23 @@ def test_tls_session_of_open_port_cannot_be_resumed_on_mtls_port(
         proxy.dial(8443, context, session=session)
 
 
-def test_mtls_listener_serves_once_its_ca_config_map_exists(ways: IngressEnvironment) -> None:
-    ca = ways.server.authority
-    ways.secret("client-asked", *ca.issue("asked", usage="server", names=("asked.example",)))
+def test_mtls_listener_serves_once_its_ca_config_map_exists(ingress_env: IngressEnvironment) -> None:
+    ca = ingress_env.server.authority
+    ingress_env.secret("client-asked", *ca.issue("asked", usage="server", names=("asked.example",)))
     tls = {"certificateRefs": [{"name": "client-asked"}]}
     item = test_gateways.gateway("asking", {"name": "https", "port": 8443, "protocol": "HTTPS", "tls": tls})
     item["spec"]["tls"] = {"frontend": {"default": frontend_validation("clients")}}
-    ways.create_service("asked", ways.pod("asked"))
-    ways.make(item, test_gateways.route("asked", "asked.example", "asked", "asking"))
+    ingress_env.create_service("asked", ingress_env.pod("asked"))
+    ingress_env.make(item, test_gateways.route("asked", "asked.example", "asked", "asking"))
 
     def listener_conditions() -> dict[str, str]:
-        (listener,) = ways.status("gateway", "asking").get("listeners") or [{"conditions": []}]
+        (listener,) = ingress_env.status("gateway", "asking").get("listeners") or [{"conditions": []}]
         return test_gateways.condition_states(listener["conditions"])
 
     eventually(lambda: listener_conditions().get("Accepted") == "False NoValidCACertificate", "the status")
     assert listener_conditions()["ResolvedRefs"] == "False InvalidCACertificateRef"
     trusted = {"metadata": {"name": "clients"}, "data": {"ca.crt": Path(ca.cafile).read_text()}}
-    assert ways.admin.post("/api/v1/namespaces/default/configmaps", trusted).status == 201
+    assert ingress_env.admin.post("/api/v1/namespaces/default/configmaps", trusted).status == 201
     eventually(
         lambda: listener_conditions().get("Programmed") == "True Programmed", "the status with authorities"
     )
@@ -134,7 +134,7 @@ def test_mtls_listener_serves_once_its_ca_config_map_exists(ways: IngressEnviron
 
     def is_served() -> bool:
         connection = http.client.HTTPConnection("asked.example", timeout=10)
-        connection.sock = context.wrap_socket(ways.dial(8443), server_hostname="asked.example")
+        connection.sock = context.wrap_socket(ingress_env.dial(8443), server_hostname="asked.example")
         try:
             connection.request("GET", "/")
             return connection.getresponse().status == 200
@@ -156,7 +156,7 @@ def test_client_cert_header_is_set_by_gateway_and_cannot_be_forged(
         """Returns the Client-Cert header that the pod gets. A large body leaves little room for headers."""
         context, body = client.context if client else None, b"x" * 100_000
         forged = {"Client_Cert": ":YQ==:", "Client_Cert_Chain": ":YQ==:"}
-        status, response = proxy.ask(port=port, context=context, method="POST", body=body, **forged)
+        status, response = proxy.send_request(port=port, context=context, method="POST", body=body, **forged)
         assert status == 200 and "client-cert-chain" not in response["headers"]
         value: str | None = response["headers"].get("client-cert")
         return value

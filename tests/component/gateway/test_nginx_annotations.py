@@ -21,7 +21,7 @@ from control_plane.lib.gateway.ingress import CONTROLLER
 from control_plane.lib.gateway.nginx.options import PREFIX
 from tests.component.cluster_dns.name_server import name_server
 from tests.component.gateway.answering import EchoPod, ReceivedRequest
-from tests.component.gateway.ways_in import NODE_ADDRESS, IngressEnvironment, ingress_path
+from tests.component.gateway.ingress_environment import NODE_ADDRESS, IngressEnvironment, ingress_path
 from tests.waiting import eventually
 
 OTHER_CLIENT = "10.93.0.39"
@@ -107,10 +107,12 @@ def _basic_auth_header(credentials: str) -> str:
 
 
 @pytest.fixture(scope="module")
-def gateway(ways: IngressEnvironment) -> Iterator[Gateway]:
-    fixture = Gateway(ways)
+def gateway(ingress_env: IngressEnvironment) -> Iterator[Gateway]:
+    fixture = Gateway(ingress_env)
     with contextlib.ExitStack() as stack:
-        ways.space.call(lambda: stack.enter_context(name_server(fixture.pods["auth"].address, port=53)))
+        ingress_env.space.call(
+            lambda: stack.enter_context(name_server(fixture.pods["auth"].address, port=53))
+        )
         yield fixture
 
 

@@ -37,7 +37,7 @@ def serve_ingresses(proxy, *ingresses):
 
 
 def received_headers(proxy, *arguments, **headers):
-    status, _ = proxy.ask(*arguments, **headers)
+    status, _ = proxy.send_request(*arguments, **headers)
     assert status == 200
     return proxy.pods["a"].received_requests[-1].headers
 
@@ -79,7 +79,7 @@ def test_snippet_changes_response_headers(proxy):
     assert (headers.get_all("X-Old"), headers["Server"], headers["Cache-Control"]) == (["new"], None, None)
     assert received_headers(proxy, "/a.JS", X_Request_ID="mine")["x-request-id"] == ["mine"]
     assert proxy.answer.headers["Cache-Control"] == "public"
-    assert proxy.ask(X_Fail="a")[0] == 503
+    assert proxy.send_request(X_Fail="a")[0] == 503
     assert (proxy.answer.headers["X-Always"], proxy.answer.headers["Content-Security-Policy"]) == (
         "yes",
         None,
@@ -98,12 +98,12 @@ def test_snippet_rewrites_and_redirects_in_order(proxy):
     serve_ingresses(
         proxy, *(ingress(host, configuration_snippet=snippet) for host in ("h.example", "www.h.example"))
     )
-    assert proxy.ask("/app?a=b") == (302, "/app/?a=b")
-    assert proxy.ask("/old/a%20b?a=b") == (301, "https://new.example/a%20b")
-    assert proxy.ask("/x/api/a%0D%0Ab?q")[1]["path"] == "/v2/a%0D%0Ab?from=api&q"
-    assert proxy.ask("/a?b", "www.h.example") == (308, "http://h.example/a?b")
-    assert (proxy.ask(method="POST")[0], proxy.answer.headers["X-Why"]) == (204, "posted")
-    assert proxy.ask("/other", X_Device="tv")[1]["path"] == "/other"
+    assert proxy.send_request("/app?a=b") == (302, "/app/?a=b")
+    assert proxy.send_request("/old/a%20b?a=b") == (301, "https://new.example/a%20b")
+    assert proxy.send_request("/x/api/a%0D%0Ab?q")[1]["path"] == "/v2/a%0D%0Ab?from=api&q"
+    assert proxy.send_request("/a?b", "www.h.example") == (308, "http://h.example/a?b")
+    assert (proxy.send_request(method="POST")[0], proxy.answer.headers["X-Why"]) == (204, "posted")
+    assert proxy.send_request("/other", X_Device="tv")[1]["path"] == "/other"
     with contextlib.closing(http.client.HTTPConnection("h.example")) as connection:
         connection.sock = proxy.dial(80)
         connection.request("GET", "/")
@@ -125,11 +125,11 @@ def test_server_snippet_protects_every_path_encoding_across_namespace(proxy):
         ingress("open.example"),
     )
     closed = ("/admin", "/%61dmin/x", "//admin", "/app/../admin", "/realms/a/METRICS", "/realms/a/%6detrics")
-    assert {proxy.ask(path)[0] for path in closed} == {403}
-    assert proxy.ask("/admin", "h.example.")[0] == 403
-    assert proxy.ask("/app/a%0Ab/x.php")[0] == 404
-    assert proxy.ask(f"/app/{'a' * 8000}%0A/x.php")[0] in (400, 404)
-    assert proxy.ask("/.well-known/carddav") == (301, "http://h.example/dav")
+    assert {proxy.send_request(path)[0] for path in closed} == {403}
+    assert proxy.send_request("/admin", "h.example.")[0] == 403
+    assert proxy.send_request("/app/a%0Ab/x.php")[0] == 404
+    assert proxy.send_request(f"/app/{'a' * 8000}%0A/x.php")[0] in (400, 404)
+    assert proxy.send_request("/.well-known/carddav") == (301, "http://h.example/dav")
     assert [proxy.pod(path) for path in ("/app", "/realms/a", "/none")] == ["a", "b", "404"]
     assert proxy.pod("/admin", "open.example.:80") == "a"
 
@@ -149,14 +149,14 @@ def test_custom_http_errors_come_from_the_default_backend(proxy):
     proxy.pods["b"].respond = lambda request: (int(request.headers["x-code"][0]), [("Content-Type", "a/b")])
     main = ingress("h.example", custom_http_errors="404, 503", default_backend="b")
     serve_ingresses(proxy, main, ingress("bare.example", custom_http_errors="503"))
-    status, body = proxy.ask("/x?y", X_Fail="a", Accept="text/html")
+    status, body = proxy.send_request("/x?y", X_Fail="a", Accept="text/html")
     assert (status, b'"pod": "b"' in body, proxy.answer.headers["Content-Type"]) == (503, True, "a/b")
     request = proxy.pods["b"].received_requests[-1]
     names = ("x-format", "x-original-uri", "x-namespace", "x-ingress-name", "x-service-name", "host")
     expected = ["text/html", "/x?y", "default", main["metadata"]["name"], "a", "h.example"]
     assert (request.path, [request.headers[name][0] for name in names]) == ("/", expected)
     assert proxy.pod() == "a"
-    assert proxy.ask("/", "bare.example", X_Fail="a") == (503, b"")
+    assert proxy.send_request("/", "bare.example", X_Fail="a") == (503, b"")
 
 
 def test_default_backend_replaces_a_missing_service_and_keeps_access_restrictions(proxy):
@@ -222,4 +222,4 @@ def test_proxy_redirect_annotation_rewrites_location_header_prefix(proxy):
     serve_ingresses(
         proxy, ingress("h.example", proxy_redirect_from="http://inner:8080/", proxy_redirect_to="/app/")
     )
-    assert proxy.ask() == (302, "/app/a?b")
+    assert proxy.send_request() == (302, "/app/a?b")

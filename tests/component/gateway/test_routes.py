@@ -123,13 +123,13 @@ def test_http_route_filters_modify_requests_and_responses(proxy: Proxy) -> None:
             rule("a", path="/full", filters=[{"type": "URLRewrite", "urlRewrite": full}]),
         ),
     )
-    status, echoed = proxy.ask("/old/x?y=1", X_Gone="1", X_Add="1", X_Set="1")
+    status, echoed = proxy.send_request("/old/x?y=1", X_Gone="1", X_Add="1", X_Set="1")
     headers = echoed["headers"]
     assert status == 200 and echoed["path"] == "/new/x?y=1" and headers["host"] == "in.example"
     assert headers["x-set"].encode("latin-1").decode() == value and "x-gone" not in headers
     assert proxy.answer.getheader("X-Old") == "new"
     assert (proxy.answer.getheader("X-New") or "").encode("latin-1").decode() == value
-    assert [proxy.ask(path)[1]["path"] for path in ("/old", "/gone", "/gone/x", "/full/x?z")] == [
+    assert [proxy.send_request(path)[1]["path"] for path in ("/old", "/gone", "/gone/x", "/full/x?z")] == [
         "/new",
         "/",
         "/x",
@@ -153,12 +153,12 @@ def test_request_redirect_changes_given_fields_and_omits_default_port(proxy: Pro
             redirect_rule("/both", scheme="https", port=443, path=prefix),
         ),
     )
-    assert proxy.ask("/host/x?y") == (301, "http://o.example/host/x?y")
-    assert proxy.ask("/host", port=8080) == (301, "http://o.example:8080/host")
-    assert proxy.ask("/secure", port=8080) == (302, "https://h.example/secure")
-    assert proxy.ask("/port") == (302, "http://h.example:8443/port")
-    assert proxy.ask("/known", port=8080) == (302, "http://h.example/known")
-    assert proxy.ask("/both/x?y") == (302, "https://h.example/p/x?y")
+    assert proxy.send_request("/host/x?y") == (301, "http://o.example/host/x?y")
+    assert proxy.send_request("/host", port=8080) == (301, "http://o.example:8080/host")
+    assert proxy.send_request("/secure", port=8080) == (302, "https://h.example/secure")
+    assert proxy.send_request("/port") == (302, "http://h.example:8443/port")
+    assert proxy.send_request("/known", port=8080) == (302, "http://h.example/known")
+    assert proxy.send_request("/both/x?y") == (302, "https://h.example/p/x?y")
 
 
 def test_cors_filter_allows_only_listed_origins(proxy: Proxy) -> None:
@@ -171,7 +171,7 @@ def test_cors_filter_allows_only_listed_origins(proxy: Proxy) -> None:
     proxy.serve(gateway(listener()), route("one", rule("a", filters=[{"type": "CORS", "cors": allowed}])))
 
     def cors_headers(method: str, origin: str) -> list[str | None]:
-        status, _ = proxy.ask(method=method, Origin=origin, Access_Control_Request_Method="PUT")
+        status, _ = proxy.send_request(method=method, Origin=origin, Access_Control_Request_Method="PUT")
         assert status == (204 if method == "OPTIONS" else 200)
         names = ("Origin", "Methods", "Headers", "Credentials")
         return [proxy.answer.getheader(f"Access-Control-Allow-{name}") for name in names]
@@ -222,9 +222,9 @@ def test_session_persistence_keeps_client_on_same_pod(proxy: Proxy) -> None:
             assert {proxy.pod(path, Cookie=pod_cookie) for _ in range(5)} == {pod}
             # Every four seconds, HAProxy renews the time after the first bar.
             assert cookie().partition("|")[0] in ("", pod_cookie.partition("|")[0])
-    proxy.ask("/")
+    proxy.send_request("/")
     assert cookie().startswith("session-") and "Max-Age" not in cookie()
-    proxy.ask("/named")
+    proxy.send_request("/named")
     assert cookie().startswith("mine=") and "Max-Age=5400" in cookie()
 
 
@@ -263,7 +263,7 @@ def test_request_mirror_copies_requests_without_waiting(proxy: Proxy) -> None:
     assert proxy.pod("/all", method="PATCH", body=b"some") == "a"
     # Longer than what HAProxy holds at a time: it goes where it should, and nowhere else.
     assert proxy.pod("/all", method="POST", body=b"x" * 100_000) == "a"
-    assert proxy.ask("/moved")[0] == 302
+    assert proxy.send_request("/moved")[0] == 302
     for name, count in (("b", 2), ("c", 3)):
         eventually(lambda name=name, count=count: len(received[name]) == count, f"copies for {name}")
     first, second = sorted(received["b"], key=lambda request: request.method)

@@ -16,8 +16,8 @@ from control_plane.lib.gateway import ingress_backends, limits
 from control_plane.lib.gateway.nginx.options import PREFIX
 from control_plane.lib.tls import certificates
 from tests import gateways
+from tests.component.gateway.ingress_environment import IngressEnvironment
 from tests.component.gateway.proxy import Proxy
-from tests.component.gateway.ways_in import IngressEnvironment
 from tests.gateways import gateway, listener, route, rule
 from tests.unit.control_plane.lib.gateway.test_ingress_plan import ingress_path
 from tests.waiting import eventually
@@ -115,13 +115,13 @@ def test_access_restricted_ingress_fails_closed_after_unexpected_error(
     assert [error.reason for error in plan.faults] == ["Refused"]
 
 
-def test_objects_that_only_haproxy_rejects_fail_closed(ways: IngressEnvironment) -> None:
+def test_objects_that_only_haproxy_rejects_fail_closed(ingress_env: IngressEnvironment) -> None:
     """PCRE2 writes out repeated groups, so this pattern is too large for it."""
     pattern = "(){9999}(){9999}"
-    ways.create_service("open", ways.pod("open"))
+    ingress_env.create_service("open", ingress_env.pod("open"))
     rejected = ingress("rejected", ingress_path("open", f"/admin{pattern}", "ImplementationSpecific"))
-    ways.create_ingress("rejected", rejected["spec"], **PROTECTED, **{f"{PREFIX}use-regex": "true"})
-    ways.create_ingress("open", ingress("open", ingress_path("open"))["spec"])
+    ingress_env.create_ingress("rejected", rejected["spec"], **PROTECTED, **{f"{PREFIX}use-regex": "true"})
+    ingress_env.create_ingress("open", ingress("open", ingress_path("open"))["spec"])
     header = {"headers": [{"name": "a", "type": "RegularExpression", "value": pattern}]}
     objects = (
         gateway(listener()),
@@ -130,12 +130,14 @@ def test_objects_that_only_haproxy_rejects_fail_closed(ways: IngressEnvironment)
             "broken", rule("open", path="/admin"), rule("open", matches=[header]), hosts=("route.example",)
         ),
     )
-    ways.make(*({**obj, "metadata": {"name": obj["metadata"]["name"]}} for obj in objects))
+    ingress_env.make(*({**obj, "metadata": {"name": obj["metadata"]["name"]}} for obj in objects))
     for name in ("rejected", "broken"):
-        eventually(lambda name=name: "Refused" in ways.events(name), f"an Event for {name}")
+        eventually(lambda name=name: "Refused" in ingress_env.events(name), f"an Event for {name}")
     for host, status in ((HOST, 403), ("route.example", 500)):
-        ways.wait_for_response_from(host, "/", "open")
-        eventually(lambda host=host, status=status: ways.ask(host, "/admin")[0] == status, host)
+        ingress_env.wait_for_response_from(host, "/", "open")
+        eventually(
+            lambda host=host, status=status: ingress_env.send_request(host, "/admin")[0] == status, host
+        )
 
 
 def test_dropped_route_rule_fails_closed(proxy: Proxy) -> None:

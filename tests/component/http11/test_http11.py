@@ -78,10 +78,10 @@ async def test_client_pool_shares_few_connections_for_request_burst(monkeypatch:
 
 
 async def test_client_pool_opens_connections_for_concurrent_slow_requests() -> None:
-    everyone = asyncio.Barrier(12)
+    barrier = asyncio.Barrier(12)
 
     async def slow(request: http.Request) -> http.Response:
-        await everyone.wait()
+        await barrier.wait()
         return await echo(request)
 
     async with run_server(slow) as (server, pool, _), asyncio.timeout(60):
@@ -319,12 +319,12 @@ async def test_server_rejects_oversized_header_early_with_431(start: bytes) -> N
 
 @ENDLESS
 async def test_client_rejects_oversized_header_early(start: bytes) -> None:
-    async def endless(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def send_endless_response(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await read_head(reader)
         writer.write(b"HTTP/1.1 200 OK\r\n" + start)
         await flood(writer, b"a" * 65536, 1 << 20)
 
-    async with scripted_server(endless) as pool:
+    async with scripted_server(send_endless_response) as pool:
         with pytest.raises(ConnectionBroken, match="too large"):
             await send_request(pool, "GET", "/")
 

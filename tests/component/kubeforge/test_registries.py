@@ -81,7 +81,7 @@ def mirror() -> Iterator[Registry]:
 
 
 @pytest.fixture(scope="module")
-def stranger(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
+def untrusted_registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
     """A registry with an untrusted certificate."""
     unknown = Authority(tmp_path_factory.mktemp("stranger"))
     registry = Registry(certificate=unknown.issue("registry", usage="server"))
@@ -95,7 +95,7 @@ def runtime(
     authority: Authority,
     origin: Registry,
     mirror: Registry,
-    stranger: Registry,
+    untrusted_registry: Registry,
 ) -> Iterator[str]:
     """The socket of a containerd that is configured for all these registries."""
     (image,) = [image for image in images.IMAGES if image.name == images.PAUSE]
@@ -104,11 +104,11 @@ def runtime(
     )
     origin.add("team/app", "1", archive)
     origin.credentials["team/app"] = ("me", 'se"cret')
-    for registry in (mirror, stranger):
+    for registry in (mirror, untrusted_registry):
         registry.add("team/copy", "1", archive)
     settings = {
         mirror.host: Settings(insecure=True),
-        stranger.host: Settings(insecure=True),
+        untrusted_registry.host: Settings(insecure=True),
         origin.host: Settings(
             mirrors=(f"http://{mirror.host}",),
             username="me",
@@ -156,7 +156,7 @@ def test_pull_falls_back_from_mirror_to_registry_with_credentials_and_ca(
     runtime: str, origin: Registry, mirror: Registry
 ) -> None:
     assert pull_image(runtime, f"{origin.host}/team/app:1")
-    assert "team/app" in mirror.asked
+    assert "team/app" in mirror.requested_paths
 
 
 def test_containerd_config_has_no_unknown_keys(runtime: str) -> None:
@@ -165,9 +165,9 @@ def test_containerd_config_has_no_unknown_keys(runtime: str) -> None:
 
 
 def test_mirror_is_tried_before_registry(runtime: str, origin: Registry, mirror: Registry) -> None:
-    origin.asked.clear()
+    origin.requested_paths.clear()
     assert pull_image(runtime, f"{origin.host}/team/copy:1")
-    assert not origin.asked
+    assert not origin.requested_paths
 
 
 def test_registry_without_fallback_is_served_only_by_mirrors(runtime: str) -> None:
@@ -185,7 +185,7 @@ def test_a_single_mirror_replaces_its_registry(runtime: str) -> None:
 
 
 def test_insecure_registries_allow_untrusted_tls_and_plain_http(
-    runtime: str, mirror: Registry, stranger: Registry
+    runtime: str, mirror: Registry, untrusted_registry: Registry
 ) -> None:
-    assert pull_image(runtime, f"{stranger.host}/team/copy:1")
+    assert pull_image(runtime, f"{untrusted_registry.host}/team/copy:1")
     assert pull_image(runtime, f"{mirror.host}/team/copy:1")

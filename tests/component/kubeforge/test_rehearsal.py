@@ -152,7 +152,7 @@ def healthy(cluster, listener, tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def damaged(cluster, healthy):
+def report_with_problems(cluster, healthy):
     """The report after one problem of each kind has been planted."""
     cluster.put("configmaps/default/garbled", b"k8s\0" + rehearsals.PASSWORD.encode())
     cluster.put("secrets/default/lost-key", b"k8s:enc:aescbc:v1:lost:0123456789abcdef")
@@ -216,16 +216,16 @@ def test_rehearsal_report_lists_skipped_objects(healthy):
     }
 
 
-def test_rehearsal_contacts_no_webhook_or_aggregated_api(healthy, damaged, listener):
+def test_rehearsal_contacts_no_webhook_or_aggregated_api(healthy, report_with_problems, listener):
     assert select.select([listener], [], [], 0)[0] == []
 
 
-def test_rehearsal_leaks_no_secret_or_key_to_files_or_report(cluster, healthy, damaged):
+def test_rehearsal_leaks_no_secret_or_key_to_files_or_report(cluster, healthy, report_with_problems):
     _, files = healthy
     assert files, "the copy's own certificates were not found"
     password = rehearsals.PASSWORD.encode()
     private = (password, base64.b64encode(password), cluster.encryption_key.secret.encode(), b"/registry/")
-    for content in (*files, msgspec.json.encode(damaged)):
+    for content in (*files, msgspec.json.encode(report_with_problems)):
         assert not [text for text in private if text in content]
 
 
@@ -248,18 +248,20 @@ def test_rehearsal_leaks_no_secret_or_key_to_files_or_report(cluster, healthy, d
         ("DaemonSet default/agent", "would replace all its pods"),
     ],
 )
-def test_rehearsal_detects_destructive_changes(damaged, name, text):
-    assert text in findings_by_object(damaged, "destructive").get(name, ""), "\n".join(
-        report.format_report(damaged)
+def test_rehearsal_detects_destructive_changes(report_with_problems, name, text):
+    assert text in findings_by_object(report_with_problems, "destructive").get(name, ""), "\n".join(
+        report.format_report(report_with_problems)
     )
 
 
-def test_harmless_changes_are_reported_but_not_destructive(damaged):
-    changed = findings_by_object(damaged, "change")
+def test_harmless_changes_are_reported_but_not_destructive(report_with_problems):
+    changed = findings_by_object(report_with_problems, "change")
     assert "disruption-controller (status.expectedPods" in changed["PodDisruptionBudget default/web"]
     assert "cleaned up" in changed["Pod default/finished"]
     assert "restart once" in changed["Pod default/static"]
-    assert "ConfigMap default/of-unreadable" not in changed | findings_by_object(damaged, "destructive")
+    assert "ConfigMap default/of-unreadable" not in changed | findings_by_object(
+        report_with_problems, "destructive"
+    )
 
 
 def test_rehearsal_skips_unusable_etcd_member_or_machine(cluster):
@@ -283,7 +285,9 @@ def test_rehearsal_skips_unusable_etcd_member_or_machine(cluster):
     assert len(body) == json.loads(header)["size"] + 32
 
 
-def test_plan_rehearses_a_sqlite_cluster_and_exits_with_12(cluster, damaged, tmp_path, monkeypatch, capsys):
+def test_plan_rehearses_a_sqlite_cluster_and_exits_with_12(
+    cluster, report_with_problems, tmp_path, monkeypatch, capsys
+):
     with contextlib.closing(sqlite_table.Table(tmp_path / "state.db")) as table:
         for key, value in cluster.get("").items():
             table.create(f"/registry/{key}", value, 0.0)
@@ -347,7 +351,7 @@ def adoption(cluster, tmp_path, monkeypatch):
     return begin
 
 
-def test_yes_flag_does_not_confirm_destructive_changes(adoption, damaged, capsys):
+def test_yes_flag_does_not_confirm_destructive_changes(adoption, report_with_problems, capsys):
     with pytest.raises(errors.UnconfirmedChange) as raised:
         adoption()
     assert "--accept-destructive" in raised.value.hint

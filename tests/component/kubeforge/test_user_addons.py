@@ -75,7 +75,7 @@ class InventoryDirectory:
         self.state = states.ClusterState(directory / "state")
         self.state.root.mkdir()
         shutil.copy(kubeconfig, self.state.super_admin_kubeconfig)
-        self.told: list[str] = []
+        self.messages: list[str] = []
 
     def write(self, name: str, *objects: Any) -> str:
         path = self.folder / name
@@ -95,7 +95,7 @@ class InventoryDirectory:
 
     def up(self, *addons: dict[str, Any]) -> tuple[list[str], tuple[str, ...]]:
         """Returns what was changed and what is reported to the administrator."""
-        result = stage.run(self.read(*addons), self.state, lambda name, text: self.told.append(text))
+        result = stage.run(self.read(*addons), self.state, lambda name, text: self.messages.append(text))
         return [f"{change.action} {change.key}" for change in result.changes], result.notes
 
     def plan(self, *addons: dict[str, Any]) -> dict[str, str]:

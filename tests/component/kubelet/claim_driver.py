@@ -14,7 +14,7 @@ import grpc
 
 from control_plane.node.kubelet.resource_claims.proto import dra_pb2 as dra
 from control_plane.node.kubelet.volumes.csi.proto import registration_pb2 as registration
-from tests.component.kubelet.news import ChangeNotifier
+from tests.component.kubelet.change_notifier import ChangeNotifier
 
 NAME = "cards.test"
 
@@ -25,17 +25,17 @@ class ClaimDriver:
         self._root = root
         self.calls: list[tuple[str, str]] = []
         self.registration_statuses: list[registration.RegistrationStatus] = []
-        self.refuses = ""
+        self.error_message = ""
         self.versions = ["v1.DRAPlugin", "v1beta1.DRAPlugin", "v1.DRAResourceHealth"]
         self._healths: dict[str, dra.DeviceHealth] = {}
-        self._news = ChangeNotifier()
+        self._notifier = ChangeNotifier()
         self.cdi: list[str] = []
         self._socket = kubelet / "plugins" / NAME / "dra.sock"
         self._registration = kubelet / "plugins_registry" / f"{NAME}-reg.sock"
         self._servers: list[grpc.Server] = []
 
     def start(self) -> None:
-        self._news = ChangeNotifier()
+        self._notifier = ChangeNotifier()
         self._serve(
             self._socket,
             "k8s.io.kubelet.pkg.apis.dra.v1.DRAPlugin",
@@ -58,7 +58,7 @@ class ClaimDriver:
         )
 
     def stop(self) -> None:
-        self._news.end()
+        self._notifier.end()
         for server in self._servers:
             server.stop(0).wait()
         self._servers = []
@@ -66,14 +66,14 @@ class ClaimDriver:
             Path(f"{self._root}{socket}").unlink(missing_ok=True)
 
     def _watch_resources(self, _: bytes, context: Any) -> Iterator[dra.NodeWatchResourcesResponse]:
-        for _change in self._news.changes(context):
+        for _change in self._notifier.changes(context):
             yield dra.NodeWatchResourcesResponse(devices=list(self._healths.values()))
 
-    def tell(self, device: str, health: int, message: str = "") -> None:
+    def report_health(self, device: str, health: int, message: str = "") -> None:
         """Reports a device's health: 1 is healthy, 2 is unhealthy."""
         identifier = {"pool_name": "p", "device_name": device}
         self._healths[device] = dra.DeviceHealth(device=identifier, health=health, message=message)
-        self._news.tell()
+        self._notifier.notify()
 
     def _serve(
         self,
@@ -117,7 +117,7 @@ class ClaimDriver:
         for claim in request.claims:
             self.calls.append(("prepare", claim.name))
             claim_result = response.claims[claim.uid]
-            claim_result.error = self.refuses
+            claim_result.error = self.error_message
             for request_name, device in (("big", "card0"), ("small", "card1")):
                 claim_result.devices.add(
                     request_names=[request_name], pool_name="p", device_name=device, cdi_device_ids=self.cdi
@@ -128,5 +128,5 @@ class ClaimDriver:
         response = dra.NodeUnprepareResourcesResponse()
         for claim in request.claims:
             self.calls.append(("unprepare", claim.name))
-            response.claims[claim.uid].error = self.refuses
+            response.claims[claim.uid].error = self.error_message
         return response

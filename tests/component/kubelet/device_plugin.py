@@ -13,7 +13,7 @@ from typing import Any
 import grpc
 
 from control_plane.node.kubelet.devices.proto import device_plugin_pb2 as api
-from tests.component.kubelet.news import ChangeNotifier
+from tests.component.kubelet.change_notifier import ChangeNotifier
 
 RESOURCE = "gpu.test/card"
 VARIABLE = "VISIBLE_CARDS"
@@ -23,10 +23,10 @@ class DevicePlugin:
     def __init__(self, directory: Path, devices: dict[str, str], tools: Path) -> None:
         self.devices = devices
         self.calls: list[tuple[str, Any]] = []
-        self.refuses = ""
+        self.error_message = ""
         self.cdi: list[str] = []
         self._folder, self._tools = directory, tools
-        self._news = ChangeNotifier()
+        self._notifier = ChangeNotifier()
         self._server: grpc.Server | None = None
 
     def start(self, **overrides: str) -> None:
@@ -62,7 +62,7 @@ class DevicePlugin:
                 api.PreStartContainerResponse.SerializeToString,
             ),
         }
-        self._news = ChangeNotifier()
+        self._notifier = ChangeNotifier()
         self._server = grpc.server(futures.ThreadPoolExecutor(4))
         handler = grpc.method_handlers_generic_handler("v1beta1.DevicePlugin", methods)
         self._server.add_generic_rpc_handlers((handler,))
@@ -73,26 +73,26 @@ class DevicePlugin:
 
     def stop(self) -> None:
         assert self._server is not None
-        self._news.end()
+        self._notifier.end()
         self._server.stop(0).wait()
 
     def set_device_health(self, device: str, health: str) -> None:
         self.devices[device] = health
-        self._news.tell()
+        self._notifier.notify()
 
     def _get_options(self, _: Any, __: Any) -> api.DevicePluginOptions:
         return api.DevicePluginOptions(pre_start_required=True, get_preferred_allocation_available=True)
 
     def _list_and_watch(self, _: Any, context: grpc.ServicerContext) -> Iterator[api.ListAndWatchResponse]:
-        for _change in self._news.changes(context):
+        for _change in self._notifier.changes(context):
             device_list = [api.Device(ID=name, health=health) for name, health in self.devices.items()]
             yield api.ListAndWatchResponse(devices=device_list)
 
     def _allocate(self, request: Any, context: grpc.ServicerContext) -> api.AllocateResponse:
         devices = list(request.container_requests[0].devices_ids)
         self.calls.append(("Allocate", devices))
-        if self.refuses:
-            context.abort(grpc.StatusCode.INTERNAL, self.refuses)
+        if self.error_message:
+            context.abort(grpc.StatusCode.INTERNAL, self.error_message)
         response = api.ContainerAllocateResponse(
             envs={VARIABLE: ",".join(devices)},
             mounts=[api.Mount(container_path="/tools", host_path=str(self._tools), read_only=True)],

@@ -19,7 +19,7 @@ FACTS = environment.DownwardApiValues(node_name="n", host_ips=(), pod_ips=(), al
 
 
 @pytest.fixture
-def photos(tmp_path: Path) -> Iterator[Path]:
+def photos_directory(tmp_path: Path) -> Iterator[Path]:
     (tmp_path / "mine/photos").mkdir(parents=True)
     (tmp_path / "mine/photos/file").write_text("x")
     yield tmp_path / "mine/photos"
@@ -28,23 +28,23 @@ def photos(tmp_path: Path) -> Iterator[Path]:
 
 @pytest.mark.parametrize("source", ["", "file"], ids=["directory", "file"])
 def test_pod_directory_removal_does_not_descend_into_same_device_bind_mount(
-    tmp_path: Path, photos: Path, source: str
+    tmp_path: Path, photos_directory: Path, source: str
 ) -> None:
     tree = tmp_path / "tree"
     tree.mkdir()
     (tree / "other").touch()
-    point = sub_path.bind_mount(str(photos), source, str(tree / "sub/point"), "c")
+    point = sub_path.bind_mount(str(photos_directory), source, str(tree / "sub/point"), "c")
     for path in (tree, point):
         with pytest.raises(safe_remove.MountPointError) as caught:
             safe_remove.remove_tree(path)
         assert caught.value.filename == point
-    assert (photos / "file").exists()
+    assert (photos_directory / "file").exists()
     assert not (tree / "other").exists()
 
 
 @pytest.mark.parametrize("link", ["kubelet", "kubelet/pods"])
 async def test_pod_directory_behind_symlink_is_removed_and_volume_data_kept(
-    tmp_path: Path, photos: Path, link: str
+    tmp_path: Path, photos_directory: Path, link: str
 ) -> None:
     (tmp_path / "data").mkdir()
     (tmp_path / link).parent.mkdir(exist_ok=True)
@@ -59,11 +59,11 @@ async def test_pod_directory_behind_symlink_is_removed_and_volume_data_kept(
     assert stat.S_IMODE(os.stat(mounted["memory"].path).st_mode) == 0o1777
     for _ in range(2):
         sub_path.bind_mount(
-            str(photos.parent), "photos", f"{volumes.pod_dir('u')}/volume-subpaths/v/c/0", "c"
+            str(photos_directory.parent), "photos", f"{volumes.pod_dir('u')}/volume-subpaths/v/c/0", "c"
         )
     assert len(mounts.mount_points_below(volumes.pod_dir("u"))) == 2
     await volumes.unmount_pod("u")
-    assert (photos / "file").exists()
+    assert (photos_directory / "file").exists()
     assert volumes.pods_on_disk() == []
 
 

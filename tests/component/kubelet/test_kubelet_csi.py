@@ -106,7 +106,10 @@ def driver(node: Node) -> Iterator[drivers.NodeDriver]:
     body = {"metadata": {"name": drivers.NAME}, "spec": spec}
     assert node.server.admin.post(f"{STORAGE}/csidrivers", body).status == 201
     new_driver.start()
-    eventually(lambda: new_driver.told and new_driver.told[-1].plugin_registered, "the driver is registered")
+    eventually(
+        lambda: new_driver.registration_statuses and new_driver.registration_statuses[-1].plugin_registered,
+        "the driver is registered",
+    )
     yield new_driver
     new_driver.stop()
 

@@ -110,7 +110,7 @@ def test_devices_are_exclusive_and_pod_is_rejected_when_none_is_left(
     assert f"requested number of devices unavailable for {RESOURCE}" in rejected["status"]["message"]
     node.delete("pair")
     node.wait_until_deleted("pair")
-    plugin.refuses = "the card is on fire"
+    plugin.error_message = "the card is on fire"
     node.create("unlucky", {"containers": [container_with_devices(1)]})
     unlucky = node.wait("unlucky", lambda pod: pod["status"].get("phase") == "Failed", "it is refused")
     assert unlucky["status"]["reason"] == "UnexpectedAdmissionError"
@@ -118,7 +118,7 @@ def test_devices_are_exclusive_and_pod_is_rejected_when_none_is_left(
         "Pod was rejected: Allocate failed due to rpc error: code = Internal desc = the card is on fire, "
         "which is unexpected"
     )
-    plugin.refuses = ""
+    plugin.error_message = ""
     node.create("lucky", {"containers": [container_with_devices(2)]})
     node.wait_ready("lucky")
 

@@ -52,10 +52,10 @@ def test_private_image_requires_matching_pull_secret(node: Node, registry: Regis
     image = f"{registry.host}/team/app:1"
     create(node, "insider", image, imagePullSecrets=[{"name": "login"}])
     node.wait_ready("insider")
-    registry.asked.clear()
+    registry.requested_paths.clear()
     create(node, "colleague", image, imagePullSecrets=[{"name": "login"}])
     node.wait_ready("colleague")
-    assert not registry.asked
+    assert not registry.requested_paths
     create(node, "outsider", image)
     node.wait(
         "outsider",

@@ -40,7 +40,7 @@ def container_cpuset(node: Node, name: str, container: str = "c") -> str:
 
 
 @pytest.fixture(scope="module")
-def parted(node: Node) -> Iterator[Node]:
+def node_with_reserved_cpus(node: Node) -> Iterator[Node]:
     """A node with all CPUs except the last reserved for the system."""
     before = dict(node.config)
     cpus = sorted(os.sched_getaffinity(0))
@@ -64,8 +64,8 @@ def parted(node: Node) -> Iterator[Node]:
     node.start()
 
 
-def test_exclusive_cpu_assignment_survives_kubelet_restart(parted: Node) -> None:
-    node = parted
+def test_exclusive_cpu_assignment_survives_kubelet_restart(node_with_reserved_cpus: Node) -> None:
+    node = node_with_reserved_cpus
     node.create("shared", {"containers": [{"name": "c", "command": SLEEP}]})
     node.wait_ready("shared")
     all_cpus = container_cpuset(node, "shared")
@@ -119,8 +119,8 @@ def pod_condition(pod: dict[str, Any], kind: str) -> dict[str, Any]:
     return next((entry for entry in pod["status"].get("conditions", ()) if entry["type"] == kind), {})
 
 
-def test_cpu_manager_policy_change_requires_drained_node(parted: Node) -> None:
-    node = parted
+def test_cpu_manager_policy_change_requires_drained_node(node_with_reserved_cpus: Node) -> None:
+    node = node_with_reserved_cpus
     node.stop()
     node.config["cpuManagerPolicy"] = "none"
     node.start()

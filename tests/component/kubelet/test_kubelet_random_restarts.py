@@ -49,7 +49,7 @@ class InvariantChecker:
         self._node = node
         self._versions: set[str] = set()
         self._check_count = 0
-        self._refusal = ""
+        self._last_error = ""
         self._violation = ""
         self._stop_event = threading.Event()
         self._thread = threading.Thread(target=self._check_continuously, name="ledger")
@@ -83,8 +83,8 @@ class InvariantChecker:
     def _check_invariants(self) -> None:
         before = running_containers()
         response = self._node.server.admin.get("/api/v1/namespaces/default/pods")
-        self._refusal = "" if response.status == 200 else f"{response.status} {response.body!r}"
-        if self._refusal:
+        self._last_error = "" if response.status == 200 else f"{response.status} {response.body!r}"
+        if self._last_error:
             return
         items = response.json["items"]
         pods = {pod["metadata"]["name"]: pod for pod in items}
@@ -116,7 +116,7 @@ class InvariantChecker:
         except AssertionError as error:
             states = {name: pod["status"] for name, pod in self.pods.items()}
             raise AssertionError(
-                f"{error}\n{self._check_count=} {min_checks=} {self._refusal}\n"
+                f"{error}\n{self._check_count=} {min_checks=} {self._last_error}\n"
                 f"{states}\n{self._node.log[-9000:]}"
             ) from error
 
@@ -133,12 +133,12 @@ def all_pods_in_desired_state(pods: dict[str, dict[str, Any]]) -> bool:
 def test_pods_survive_random_kubelet_runtime_and_api_server_outages(
     node: Node, containerd: Containerd, seed: str
 ) -> None:
-    dice, ledger = random.Random(seed), InvariantChecker(node, seed)
+    rng, ledger = random.Random(seed), InvariantChecker(node, seed)
     unsure: list[str] = []
 
     def kubelet() -> None:
         assert node.process is not None
-        node.process.send_signal(dice.choice((signal.SIGTERM, signal.SIGKILL)))
+        node.process.send_signal(rng.choice((signal.SIGTERM, signal.SIGKILL)))
         node.process.wait(60)
         node.start()
 
@@ -150,15 +150,15 @@ def test_pods_survive_random_kubelet_runtime_and_api_server_outages(
         containerd.process.wait(60)
         containerd.start()
 
-    def silence() -> None:
+    def pause_api_server() -> None:
         """Pauses the API server while the kubelet or the runtime is stopped too."""
         node.server.process.send_signal(signal.SIGSTOP)
         try:
-            dice.choice((kubelet, runtime))()
+            rng.choice((kubelet, runtime))()
         finally:
             node.server.process.send_signal(signal.SIGCONT)
 
-    def life(pod: str) -> None:
+    def run_pod_lifecycle(pod: str) -> None:
         work = ledger.container(pod, "work", "sleep 0.5")
         main_container = ledger.container(pod, "main", _LASTING)
         sidecar = {**ledger.container(pod, "side", _LASTING), "restartPolicy": "Always"}
@@ -170,16 +170,16 @@ def test_pods_survive_random_kubelet_runtime_and_api_server_outages(
         }[pod]
         node.create(pod, {**spec, "volumes": ledger.volumes(), "terminationGracePeriodSeconds": 5})
 
-    steps = [*(functools.partial(life, pod) for pod in ("goes", "late", "stays", "once"))]
+    steps = [*(functools.partial(run_pod_lifecycle, pod) for pod in ("goes", "late", "stays", "once"))]
     steps.append(functools.partial(node.delete, "goes", 5))
-    faults = [kubelet, runtime, silence]
-    dice.shuffle(faults)
+    faults = [kubelet, runtime, pause_api_server]
+    rng.shuffle(faults)
     for fault in faults:
-        steps.insert(dice.randint(1, len(steps)), functools.partial(fault))
+        steps.insert(rng.randint(1, len(steps)), functools.partial(fault))
     with ledger:
         for step in steps:
             step()
-            ledger.wait(dice.randint(0, 6))
+            ledger.wait(rng.randint(0, 6))
         ledger.wait()
         assert ledger.pods.keys() == {"once", "late", "stays"}
         assert sorted(name for name, _ in running_containers()) == ["faults/stays/main", "faults/stays/side"]

@@ -70,7 +70,7 @@ def test_dra_devices_are_prepared_before_start_and_unprepared_after_exit(
     eventually(
         lambda: "is not allowed to use ResourceClaim mine" in event_messages(node, "painter"), "it waits"
     )
-    driver.refuses = "the card is cold"
+    driver.error_message = "the card is cold"
     allocate_claim(node, "mine", "painter")
     eventually(
         lambda: (
@@ -79,7 +79,7 @@ def test_dra_devices_are_prepared_before_start_and_unprepared_after_exit(
         ),
         "the driver's reason is told",
     )
-    driver.refuses = ""
+    driver.error_message = ""
     node.wait_ready("painter")
     pod_resources = call_pod_resources_api(
         node, "List", api.ListPodResourcesRequest(), api.ListPodResourcesResponse
@@ -112,10 +112,10 @@ def test_pod_status_reports_claimed_device_health(node: Node, driver: ClaimDrive
         return [{"name": "claim:gpu/big", "resources": [{"resourceID": f"{NAME}/p/card0", **health_fields}]}]
 
     eventually(lambda: resource_statuses() == expected(health="Unknown"), "nobody has told yet")
-    driver.tell("card1", 2)
-    driver.tell("card0", 1)
+    driver.report_health("card1", 2)
+    driver.report_health("card0", 1)
     eventually(lambda: resource_statuses() == expected(health="Healthy"), "the driver has told")
-    driver.tell("card0", 2, "97 degrees")
+    driver.report_health("card0", 2, "97 degrees")
     eventually(
         lambda: resource_statuses() == expected(health="Unhealthy", message="97 degrees"), "it got worse"
     )

@@ -22,7 +22,7 @@ def logind(node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Itera
         patched.setenv("DBUS_SYSTEM_BUS_ADDRESS", f"unix:path={tmp_path}/bus")
         node.config |= {"shutdownGracePeriod": "40s", "shutdownGracePeriodCriticalPods": "20s"}
         node.start()
-        eventually(lambda: bus.held, "the kubelet holds up shutdowns")
+        eventually(lambda: bus.is_inhibited, "the kubelet holds up shutdowns")
         yield bus
         node.stop()
     node.config = before
@@ -40,14 +40,14 @@ def test_graceful_node_shutdown_waits_for_pods_to_terminate(node: Node, logind: 
     node.create("web", {"containers": [{"name": "c", "command": SLEEP}], "terminationGracePeriodSeconds": 1})
     node.wait_ready("web")
 
-    logind.tell(True)
+    logind.signal_shutdown(True)
     status = node.wait("web", lambda pod: pod["status"]["phase"] == "Failed", "ends")["status"]
     assert (status["reason"], status["message"]) == (
         "Terminated",
         "Pod was terminated in response to imminent node shutdown.",
     )
     assert any(entry["type"] == "DisruptionTarget" for entry in status["conditions"])
-    eventually(lambda: not logind.held, "the machine may go down")
+    eventually(lambda: not logind.is_inhibited, "the machine may go down")
     not_ready = eventually(
         lambda: (entry := node_ready_condition(node))["status"] == "False" and entry, "the node is not ready"
     )
@@ -59,8 +59,8 @@ def test_graceful_node_shutdown_waits_for_pods_to_terminate(node: Node, logind: 
         "NodeShutdown",
         "Pod was rejected: Pod was rejected as the node is shutting down.",
     )
-    logind.tell(False)
+    logind.signal_shutdown(False)
     eventually(
-        lambda: logind.held and node_ready_condition(node)["status"] == "True",
+        lambda: logind.is_inhibited and node_ready_condition(node)["status"] == "True",
         "the machine stays, and is held again",
     )

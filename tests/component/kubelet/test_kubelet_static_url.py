@@ -33,7 +33,7 @@ class ManifestHandler(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def asking(node: Node) -> Iterator[Node]:
+def polling_node(node: Node) -> Iterator[Node]:
     """A kubelet that polls ``ManifestHandler`` every second."""
     before = dict(node.config)
     with HTTPServer(("127.0.0.1", 0), ManifestHandler) as server:
@@ -56,8 +56,8 @@ def asking(node: Node) -> Iterator[Node]:
             thread.join()
 
 
-def test_url_static_pods_run_and_are_mirrored_alongside_file_pods(asking: Node) -> None:
-    node, manifest = asking, asking.manifests / "file.yaml"
+def test_url_static_pods_run_and_are_mirrored_alongside_file_pods(polling_node: Node) -> None:
+    node, manifest = polling_node, polling_node.manifests / "file.yaml"
     container = {"name": "c", "image": BUSYBOX, "imagePullPolicy": "Never", "command": SLEEP}
     spec = {"containers": [container], "terminationGracePeriodSeconds": 1}
     pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "file"}, "spec": spec}

@@ -212,11 +212,11 @@ class PolicyNode(ProxyNode):
         results: list[bool] = []
         is_over = threading.Event()
 
-        def knock() -> None:
+        def keep_connecting() -> None:
             while not is_over.is_set():
                 results.append(self.can_reach(source, target, timeout=0.02))
 
-        thread = threading.Thread(target=knock)
+        thread = threading.Thread(target=keep_connecting)
         thread.start()
         try:
             yield results
@@ -225,21 +225,21 @@ class PolicyNode(ProxyNode):
             thread.join(10)
 
     def reachable_paths(
-        self, ways: dict[str, tuple[str, str]], expected: set[str], port: int = 8080, **options: Any
+        self, paths: dict[str, tuple[str, str]], expected: set[str], port: int = 8080, **options: Any
     ) -> set[str]:
-        """``ways`` maps names to a client and a target address. Expected connections get time to retransmit a
+        """``paths`` maps names to a client and a target address. Expected connections may retransmit a
         lost packet, which takes a second. The others time out after one second.
         """
 
         def is_through(name: str) -> bool:
             return bool(
-                self.connect_from(*ways[name], port, timeout=10 if name in expected else 1, **options)
+                self.connect_from(*paths[name], port, timeout=10 if name in expected else 1, **options)
             )
 
-        with ThreadPoolExecutor(len(ways)) as threads:
+        with ThreadPoolExecutor(len(paths)) as threads:
             return {
                 name
-                for name, is_reachable in zip(ways, threads.map(is_through, ways), strict=True)
+                for name, is_reachable in zip(paths, threads.map(is_through, paths), strict=True)
                 if is_reachable
             }
 

@@ -62,7 +62,7 @@ class Machine:
     async def run(self, *argv: str, **options: Any) -> bytes:
         match argv:
             case ["systemctl", "reload-or-restart", bgp_speaker.UNIT] if self.bird.process:
-                assert "Reconfigured" in self.bird.ask("configure")
+                assert "Reconfigured" in self.bird.birdc("configure")
             case ["systemctl", "start" | "reload-or-restart", bgp_speaker.UNIT]:
                 self.bird.start()
             case ["systemctl", "stop", bgp_speaker.UNIT]:
@@ -86,7 +86,7 @@ class Machine:
 
 
 @pytest.fixture
-def birds(tmp_path: Path) -> Iterator[tuple[Bird, Bird]]:
+def bgp_routers(tmp_path: Path) -> Iterator[tuple[Bird, Bird]]:
     if shutil.which("bird") is None:
         pytest.fail("BIRD is not installed (Debian package bird2)")
     spaces = Namespaces()
@@ -110,7 +110,7 @@ def birds(tmp_path: Path) -> Iterator[tuple[Bird, Bird]]:
 
 def bgp_session_endpoints(router: Bird) -> list[str]:
     """Both endpoints of the BGP session. (The start time that BIRD reports varies by a millisecond.)"""
-    assert "Established" in router.ask("show", "protocols", "node")
+    assert "Established" in router.birdc("show", "protocols", "node")
     return eventually(
         lambda: (
             len(columns := router.space.exec("ss", "-Htn", "state", "established").split()) == 4
@@ -121,9 +121,9 @@ def bgp_session_endpoints(router: Bird) -> list[str]:
 
 
 def test_bgp_routes_are_announced_and_withdrawn_without_session_reset(
-    birds: tuple[Bird, Bird], monkeypatch: pytest.MonkeyPatch
+    bgp_routers: tuple[Bird, Bird], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node, router = birds
+    node, router = bgp_routers
     machine = Machine(node)
     monkeypatch.setattr(subprocesses, "run", machine.run)
     machine.serve("198.51.100.7")

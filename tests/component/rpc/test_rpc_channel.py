@@ -264,11 +264,11 @@ async def test_malformed_grpc_responses_raise_errors(sent: bytes, code: Code) ->
 
 
 async def test_each_grpc_call_has_its_own_deadline(channel: Channel) -> None:
-    patient, later, first = (channel.unary("/t.T/Wait", b"", seconds) for seconds in (600, 0.2, 0.05))
+    long_call, later, first = (channel.unary("/t.T/Wait", b"", seconds) for seconds in (600, 0.2, 0.05))
     errors = await asyncio.gather(later, first, return_exceptions=True)
     assert [error.details for error in errors] == ["no response within 0.2 s", "no response within 0.05 s"]
-    assert not patient.done()
-    patient.cancel()
+    assert not long_call.done()
+    long_call.cancel()
 
 
 async def test_idle_channel_acknowledges_http2_ping() -> None:

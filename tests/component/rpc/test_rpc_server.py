@@ -109,14 +109,14 @@ async def test_failed_server_stream_reports_its_error(tmp_path: Path) -> None:
 async def test_server_stream_stops_when_client_disconnects(tmp_path: Path) -> None:
     ended = asyncio.Event()
 
-    async def forever(_: bytes) -> AsyncGenerator[bytes]:
+    async def endless_stream(_: bytes) -> AsyncGenerator[bytes]:
         try:
             yield b"first"
             await asyncio.Event().wait()
         finally:
             ended.set()
 
-    server = Server({}, {"/t.T/Forever": forever})
+    server = Server({}, {"/t.T/Forever": endless_stream})
     await server.start(str(tmp_path / "s.sock"))
     async with grpc.aio.insecure_channel(f"unix://{tmp_path}/s.sock") as channel:
         call = channel.unary_stream("/t.T/Forever")(b"")

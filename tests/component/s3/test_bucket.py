@@ -68,9 +68,9 @@ def test_s3_errors_are_reported_in_one_line(place: bucket.Location, tmp_path: Pa
     missing = bucket.Bucket(msgspec.structs.replace(place, url="s3://missing"))
     with pytest.raises(bucket.StoreError, match=r"^s3://missing: 404 NoSuchBucket: .+$"):
         missing.list_names()
-    untrusting = bucket.Bucket(msgspec.structs.replace(place, ca=""))
+    bucket_without_ca = bucket.Bucket(msgspec.structs.replace(place, ca=""))
     with pytest.raises(bucket.StoreError, match="certificate verify failed"):
-        untrusting.list_names()
+        bucket_without_ca.list_names()
 
 
 def test_unreachable_s3_endpoint_is_tried_three_times(place: bucket.Location) -> None:

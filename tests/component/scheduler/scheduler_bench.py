@@ -118,7 +118,7 @@ class Bench:
     def get(self, name: str) -> Any:
         return self.admin.get(f"{PODS}/{name}").json
 
-    def where(self, name: str) -> str:
+    def scheduled_node(self, name: str) -> str:
         """Waits until a pod is scheduled and returns its node."""
         return str(eventually(lambda: self.get(name)["spec"].get("nodeName")))
 

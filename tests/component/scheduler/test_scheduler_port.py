@@ -29,7 +29,7 @@ def test_configz_and_resource_metrics_require_authorization(bench: Bench) -> Non
     admin = ("kubernetes-admin", "system:masters")
     bench.node("n1")
     bench.pod("p", cpu="250m")
-    assert bench.where("p") == "n1"
+    assert bench.scheduled_node("p") == "n1"
     for path in ("/configz", "/metrics/resources"):
         assert (get_from_scheduler(bench, path), get_from_scheduler(bench, path, "nobody")) == (401, 403)
     component_config = json.loads(str(get_from_scheduler(bench, "/configz", *admin)))["componentconfig"]

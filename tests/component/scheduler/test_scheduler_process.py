@@ -22,7 +22,7 @@ def required_affinity(labels: dict[str, str], key: str = "kubernetes.io/hostname
 def test_scheduled_pod_gets_binding_condition_and_event(bench: Bench) -> None:
     bench.node("n1")
     bench.pod("p")
-    assert bench.where("p") == "n1"
+    assert bench.scheduled_node("p") == "n1"
     eventually(lambda: bench.wait_for_scheduled_condition("p")["status"] == "True")
     events = eventually(bench.events)
     assert [(item["reason"], item["message"]) for item in events] == [
@@ -88,17 +88,17 @@ def test_restart_all_containers_pod_needs_node_with_declared_feature(bench: Benc
     assert "1 node(s) didn't match Pod's required features" in bench.message("p")
     declared = {"status": {"declaredFeatures": ["RestartAllContainersOnContainerExits"]}}
     assert bench.admin.merge_patch("/api/v1/nodes/old/status", declared).status == 200
-    assert bench.where("p") == "old"
+    assert bench.scheduled_node("p") == "old"
 
 
 def test_host_port_is_used_only_once_per_node(bench: Bench) -> None:
     bench.node("n1")
     bench.pod("first", ports=[{"containerPort": 80, "hostPort": 8080}])
-    assert bench.where("first") == "n1"
+    assert bench.scheduled_node("first") == "n1"
     bench.pod("second", ports=[{"containerPort": 80, "hostPort": 8080}])
     assert "didn't have free ports for the requested pod ports" in bench.message("second")
     bench.delete("first")
-    assert bench.where("second") == "n1"
+    assert bench.scheduled_node("second") == "n1"
 
 
 def test_pod_anti_affinity_and_topology_spread_distribute_pods(bench: Bench) -> None:
@@ -107,7 +107,7 @@ def test_pod_anti_affinity_and_topology_spread_distribute_pods(bench: Bench) -> 
     for number in range(4):
         affinity = {"podAntiAffinity": required_affinity({"app": "apart"})}
         bench.pod(f"apart-{number}", labels={"app": "apart"}, affinity=affinity)
-    assert len({bench.where(f"apart-{number}") for number in range(4)}) == 4
+    assert len({bench.scheduled_node(f"apart-{number}") for number in range(4)}) == 4
     constraint = {
         "maxSkew": 1,
         "topologyKey": "zone",
@@ -116,7 +116,7 @@ def test_pod_anti_affinity_and_topology_spread_distribute_pods(bench: Bench) -> 
     }
     for number in range(6):
         bench.pod(f"even-{number}", labels={"app": "even"}, topologySpreadConstraints=[constraint])
-    zones = [int(bench.where(f"even-{number}")[1:]) % 2 for number in range(6)]
+    zones = [int(bench.scheduled_node(f"even-{number}")[1:]) % 2 for number in range(6)]
     assert sorted(zones) == [0, 0, 0, 1, 1, 1]
 
 
@@ -126,7 +126,7 @@ def test_pod_affinity_waits_for_matching_pod(bench: Bench) -> None:
     bench.pod("follower", affinity={"podAffinity": required_affinity({"app": "leader"})})
     bench.message("follower")
     bench.pod("leader", labels={"app": "leader"})
-    assert bench.where("follower") == bench.where("leader")
+    assert bench.scheduled_node("follower") == bench.scheduled_node("leader")
 
 
 def test_pods_of_a_replica_set_spread_by_default(bench: Bench) -> None:
@@ -156,7 +156,7 @@ def test_pods_of_a_replica_set_spread_by_default(bench: Bench) -> None:
             "spec": {"containers": [{"name": "c", "image": "x"}]},
         }
         assert bench.admin.post(PODS, body).status == 201
-    nodes = [bench.where(f"rs-{number}") for number in range(6)]
+    nodes = [bench.scheduled_node(f"rs-{number}") for number in range(6)]
     bench.admin.request("DELETE", f"{path}/rs?propagationPolicy=Orphan")
     assert {nodes.count(f"n{number}") for number in range(3)} == {2}
 
@@ -165,30 +165,30 @@ def test_pods_wait_until_scheduling_gates_are_removed(bench: Bench) -> None:
     bench.node("n1")
     bench.pod("gated", schedulingGates=[{"name": "example.com/gate"}])
     bench.pod("free")
-    assert bench.where("free") == "n1"
+    assert bench.scheduled_node("free") == "n1"
     assert bench.wait_for_scheduled_condition("gated")["reason"] == "SchedulingGated"
     response = bench.admin.merge_patch(f"{PODS}/gated", {"spec": {"schedulingGates": None}})
     assert response.status == 200
-    assert bench.where("gated") == "n1"
+    assert bench.scheduled_node("gated") == "n1"
 
 
 def test_unschedulable_pods_are_retried_when_cluster_changes(bench: Bench) -> None:
     bench.node("n1", cpu="1")
     bench.pod("first", cpu="800m")
-    assert bench.where("first") == "n1"
+    assert bench.scheduled_node("first") == "n1"
     bench.pod("second", cpu="800m")
     bench.message("second")
     bench.delete("first")
-    assert bench.where("second") == "n1"
+    assert bench.scheduled_node("second") == "n1"
     bench.pod("third", cpu="800m")
     bench.message("third")
     bench.node("n2")
-    assert bench.where("third") == "n2"
+    assert bench.scheduled_node("third") == "n2"
     bench.server.kubectl("cordon", "n2")
     bench.pod("fourth", cpu="800m")
     bench.message("fourth")
     bench.server.kubectl("uncordon", "n2")
-    assert bench.where("fourth") == "n2"
+    assert bench.scheduled_node("fourth") == "n2"
 
 
 def test_higher_priority_pod_preempts_lower_priority_pod(bench: Bench) -> None:
@@ -196,13 +196,13 @@ def test_higher_priority_pod_preempts_lower_priority_pod(bench: Bench) -> None:
     bench.node("n2", cpu="1")
     bench.pod("low-1", cpu="600m", priorityClassName="low")
     bench.pod("low-2", cpu="600m", priorityClassName="low")
-    bench.where("low-1")
-    bench.where("low-2")
+    bench.scheduled_node("low-1")
+    bench.scheduled_node("low-2")
     bench.pod("never", cpu="600m", priorityClassName="polite")
     assert bench.message("never").endswith("preemption: not eligible due to preemptionPolicy=Never.")
     bench.delete("never")
     bench.pod("high", cpu="600m", priorityClassName="high")
-    node = bench.where("high")
+    node = bench.scheduled_node("high")
     remaining = {
         item["metadata"]["name"]: item["spec"]["nodeName"] for item in bench.admin.get(PODS).json["items"]
     }
@@ -222,7 +222,7 @@ def test_pods_of_other_schedulers_are_not_scheduled_but_use_capacity(bench: Benc
 def test_restarted_scheduler_counts_existing_pods_and_standby_takes_over(bench: Bench) -> None:
     bench.node("n1", cpu="1")
     bench.pod("first", cpu="600m")
-    bench.where("first")
+    bench.scheduled_node("first")
     standby = bench.start()
     eventually(lambda: bench.log.count("attempting to acquire leader lease") >= 2)
     leader = bench.processes[0]
@@ -232,7 +232,7 @@ def test_restarted_scheduler_counts_existing_pods_and_standby_takes_over(bench: 
     bench.pod("second", cpu="600m")
     assert "1 Insufficient cpu" in bench.message("second")
     bench.delete("first")
-    assert bench.where("second") == "n1"
+    assert bench.scheduled_node("second") == "n1"
     assert standby.poll() is None
 
 
@@ -248,11 +248,11 @@ def test_standby_takes_over_when_killed_leaders_lease_expires(bench: Bench) -> N
     first = bench.start(*short_lease_flags)
     bench.node("n1")
     bench.pod("p1")
-    bench.where("p1")
+    bench.scheduled_node("p1")
     bench.start(*short_lease_flags)
     bench.stop(first, signal.SIGKILL)
     bench.pod("p2")
-    assert bench.where("p2") == "n1"
+    assert bench.scheduled_node("p2") == "n1"
 
 
 def test_official_python_client_sees_scheduling_results(bench: Bench) -> None:
@@ -298,11 +298,11 @@ profiles:
     for name in ("n1", "n2", "n3"):
         bench.node(name)
     bench.pod("first", cpu="1", nodeSelector={"kubernetes.io/hostname": "n2"})
-    assert bench.where("first") == "n2"
+    assert bench.scheduled_node("first") == "n2"
     bench.pod("close", cpu="1", schedulerName="packed")
-    assert bench.where("close") == "n2"
+    assert bench.scheduled_node("close") == "n2"
     bench.pod("apart", cpu="1")
-    assert bench.where("apart") in ("n1", "n3")
+    assert bench.scheduled_node("apart") in ("n1", "n3")
 
     def speakers() -> dict[str, str]:
         return {item["involvedObject"]["name"]: item["source"]["component"] for item in bench.events()}

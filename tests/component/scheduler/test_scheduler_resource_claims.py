@@ -56,7 +56,7 @@ def test_pod_is_scheduled_where_resource_claim_gets_a_device(devices: Bench) -> 
     create_resource_claim(devices, "mine")
     eventually(lambda: "2 cannot allocate all claims" in devices.message("p"))
     publish_devices(devices, "with", "only")
-    assert devices.where("p") == "with"
+    assert devices.scheduled_node("p") == "with"
     actual = claim_status(devices, "mine")
     assert actual["allocation"]["devices"]["results"][0]["device"] == "only"
     assert [user["name"] for user in actual["reservedFor"]] == ["p"]
@@ -64,13 +64,13 @@ def test_pod_is_scheduled_where_resource_claim_gets_a_device(devices: Bench) -> 
 
     # A second pod shares the claim; another claim gets nothing until the device is free.
     devices.pod("sharing", **pod_spec_with_claim("mine"))
-    assert devices.where("sharing") == "with"
+    assert devices.scheduled_node("sharing") == "with"
     create_resource_claim(devices, "late")
     devices.pod("waiting", **pod_spec_with_claim("late"))
     assert "2 cannot allocate all claims" in devices.message("waiting")
     free = {"status": {"allocation": None, "reservedFor": None}}
     assert devices.admin.merge_patch(f"{CLAIMS}/mine/status", free).status == 200
-    assert devices.where("waiting") == "with"
+    assert devices.scheduled_node("waiting") == "with"
 
 
 def test_unreserved_resource_claim_is_reallocated_when_node_is_unusable(devices: Bench) -> None:
@@ -79,11 +79,11 @@ def test_unreserved_resource_claim_is_reallocated_when_node_is_unusable(devices:
         publish_devices(devices, name, "x")
     create_resource_claim(devices, "moves")
     devices.pod("p", nodeSelector={"kubernetes.io/hostname": "first"}, **pod_spec_with_claim("moves"))
-    assert devices.where("p") == "first"
+    assert devices.scheduled_node("p") == "first"
     unreserve = {"status": {"reservedFor": None}}
     assert devices.admin.merge_patch(f"{CLAIMS}/moves/status", unreserve).status == 200
     devices.pod("q", nodeSelector={"kubernetes.io/hostname": "second"}, **pod_spec_with_claim("moves"))
-    assert devices.where("q") == "second"
+    assert devices.scheduled_node("q") == "second"
     assert claim_status(devices, "moves")["allocation"]["devices"]["results"][0]["pool"] == "second"
 
 
@@ -96,7 +96,7 @@ def test_extended_resource_request_is_allocated_a_dra_device(devices: Bench) -> 
     publish_devices(devices, "n", "x")
     spec = {"spec": {"extendedResourceName": "test.example/gpu"}}
     assert devices.admin.merge_patch(f"{API}/deviceclasses/gpu", spec).status == 200
-    assert devices.where("p") == "n"
+    assert devices.scheduled_node("p") == "n"
     extended = devices.admin.get("/api/v1/namespaces/default/pods/p").json["status"][
         "extendedResourceClaimStatus"
     ]
@@ -138,5 +138,5 @@ def test_resource_claim_from_earlier_scheduling_attempt_is_deleted(devices: Benc
     assert devices.admin.merge_patch(f"{CLAIMS}/left/status", allocated).status == 200
     open_ = {"spec": {"schedulingGates": None}}
     assert devices.admin.merge_patch("/api/v1/namespaces/default/pods/p", open_).status == 200
-    assert devices.where("p") == "n"
+    assert devices.scheduled_node("p") == "n"
     assert devices.admin.get(f"{CLAIMS}/left").status == 404

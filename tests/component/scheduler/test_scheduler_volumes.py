@@ -75,7 +75,7 @@ def test_wait_for_first_consumer_volume_is_provisioned_on_selected_node(bench: B
     eventually(lambda: selected_node(bench, "made") == "in-c")
     add_volume(bench, "made", "zonal")
     bind_pvc(bench, "made", "made")
-    assert bench.where("p") == "in-c"
+    assert bench.scheduled_node("p") == "in-c"
 
 
 def test_pod_is_scheduled_to_node_with_available_pv(bench: Bench) -> None:
@@ -91,7 +91,7 @@ def test_pod_is_scheduled_to_node_with_available_pv(bench: Bench) -> None:
     reference = eventually(lambda: bench.admin.get(f"{VOLUMES}/disk").json["spec"].get("claimRef"))
     assert reference["name"] == "found"
     bind_pvc(bench, "found", "disk")
-    assert bench.where("p") == "with"
+    assert bench.scheduled_node("p") == "with"
 
 
 def test_read_write_once_pod_and_volume_limits_block_other_pods(bench: Bench) -> None:
@@ -104,11 +104,11 @@ def test_read_write_once_pod_and_volume_limits_block_other_pods(bench: Bench) ->
         add_volume(bench, name, "plain")
         bind_pvc(bench, name, name)
     bench.pod("first", **pod_spec_with_pvcs("mine"))
-    assert bench.where("first") == "n"
+    assert bench.scheduled_node("first") == "n"
     bench.pod("second", **pod_spec_with_pvcs("mine"))
     assert "ReadWriteOncePod access mode" in bench.message("second")
     bench.pod("third", **pod_spec_with_pvcs("other"))
     assert "1 node(s) exceed max volume count" in bench.message("third")
     bench.delete("second")
     bench.delete("first")
-    assert bench.where("third") == "n"
+    assert bench.scheduled_node("third") == "n"

@@ -65,10 +65,10 @@ def test_gang_pods_wait_for_min_count_and_other_pods_do_not(bench: Bench) -> Non
     create_pod_group(bench, "free", 0)
     bench.pod("first", **pod_group_member_spec("gang"))
     bench.pod("any", **pod_group_member_spec("free"))
-    assert bench.where("any") == "n1"
+    assert bench.scheduled_node("any") == "n1"
     assert "nodeName" not in bench.get("first")["spec"]
     bench.pod("second", **pod_group_member_spec("gang"))
-    assert (bench.where("first"), bench.where("second")) == ("n1", "n1")
+    assert (bench.scheduled_node("first"), bench.scheduled_node("second")) == ("n1", "n1")
     assert (pod_group_condition(bench, "gang")["status"], pod_group_condition(bench, "free")["status"]) == (
         "True",
         "True",
@@ -85,13 +85,13 @@ def test_pod_group_is_preempted_according_to_disruption_mode(
     create_pod_group(bench, "victim", 2, mode, priorityClassName="low")
     for name in ("a", "b"):
         bench.pod(name, cpu="1", priorityClassName="low", **pod_group_member_spec("victim"))
-    assert (bench.where("a"), bench.where("b")) == ("n1", "n1")
+    assert (bench.scheduled_node("a"), bench.scheduled_node("b")) == ("n1", "n1")
     if by_group:
         create_pod_group(bench, "strong", 1, priorityClassName="high")
     bench.pod(
         "high", cpu="1", priorityClassName="high", **(pod_group_member_spec("strong") if by_group else {})
     )
-    assert bench.where("high") == "n1"
+    assert bench.scheduled_node("high") == "n1"
     assert len(bench.admin.get(PODS).json["items"]) == 1 + left
 
 
@@ -102,7 +102,7 @@ def test_preemption_retries_victims_whose_deletion_failed(bench: Bench, by_group
     binding = {"policyName": "stay", "validationActions": ["Deny"]}
     bench.node("n1", cpu="1")
     bench.pod("low", cpu="1", priorityClassName="low")
-    assert bench.where("low") == "n1"
+    assert bench.scheduled_node("low") == "n1"
     objects = {
         f"{ADMISSION}/validatingadmissionpolicies": refusal,
         f"{ADMISSION}/validatingadmissionpolicybindings": binding,
@@ -121,4 +121,4 @@ def test_preemption_retries_victims_whose_deletion_failed(bench: Bench, by_group
     finally:
         for path in objects:
             bench.admin.request("DELETE", f"{path}/stay")
-    assert bench.where("high") == "n1"
+    assert bench.scheduled_node("high") == "n1"

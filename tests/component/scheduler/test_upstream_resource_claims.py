@@ -68,7 +68,7 @@ def test_device_class_and_claim_config_reach_allocation(claims: Bench) -> None:
     claims.node("n1")
     publish_devices(claims, "n1", "x")
     claims.pod("p", **pod_spec_with_claim_template())
-    assert claims.where("p") == "n1"
+    assert claims.scheduled_node("p") == "n1"
     configs = claim_status(claims, generated_claim_name(claims, "p"))["allocation"]["devices"]["config"]
     assert configs == [{"source": "FromClass", **FROM_CLASS}, {"source": "FromClaim", **FROM_CLAIM}]
 
@@ -97,7 +97,7 @@ def test_shared_resource_claim_is_deallocated_after_last_pod(claims: Bench) -> N
     for name in names:
         claims.pod(name, **pod_spec_with_claim("shared"))
     for name in names:
-        assert claims.where(name) == "n1"
+        assert claims.scheduled_node(name) == "n1"
     assert len(claim_status(claims, "shared")["reservedFor"]) == 4
     for name in names:
         assert "allocation" in claim_status(claims, "shared")
@@ -115,7 +115,7 @@ def test_pod_is_retried_when_device_class_is_created_or_changed(claims: Bench) -
     eventually(lambda: "1 cannot allocate all claims" in claims.message("p"))
     response = claims.admin.merge_patch(f"{CLASSES}/late", {"spec": {"selectors": None}})
     assert response.status == 200, response.body
-    assert claims.where("p") == "n1"
+    assert claims.scheduled_node("p") == "n1"
 
 
 def test_pod_is_scheduled_when_status_says_no_resource_claim_is_needed(claims: Bench) -> None:
@@ -123,20 +123,20 @@ def test_pod_is_scheduled_when_status_says_no_resource_claim_is_needed(claims: B
     claims.pod("p", **pod_spec_with_claim_template("nobody-made-it"))
     status_patch = {"status": {"resourceClaimStatuses": [{"name": "mine"}]}}
     assert claims.admin.merge_patch(f"{PODS}/p/status", status_patch).status == 200
-    assert claims.where("p") == "n1"
+    assert claims.scheduled_node("p") == "n1"
 
 
 def test_pod_can_use_allocated_and_new_resource_claims_together(claims: Bench) -> None:
     claims.node("n1")
     publish_devices(claims, "n1", "x", "y")
     claims.pod("first", **pod_spec_with_claim("shared"))
-    assert claims.where("first") == "n1"
+    assert claims.scheduled_node("first") == "n1"
     resource_claims = [
         *pod_spec_with_claim("shared")["resourceClaims"],
         *pod_spec_with_claim_template()["resourceClaims"],
     ]
     claims.pod("second", resourceClaims=resource_claims)
-    assert claims.where("second") == "n1"
+    assert claims.scheduled_node("second") == "n1"
     assert claim_status(claims, generated_claim_name(claims, "second"))["allocation"]["devices"]["results"]
 
 
@@ -147,7 +147,7 @@ def test_dra_pods_are_scheduled_across_all_nodes_with_devices(claims: Bench) -> 
         publish_devices(claims, name, "x")
     for name in nodes:
         claims.pod(f"on-{name}", **pod_spec_with_claim_template())
-    assert {claims.where(f"on-{name}") for name in nodes} == nodes
+    assert {claims.scheduled_node(f"on-{name}") for name in nodes} == nodes
 
 
 def test_cel_selector_error_on_one_node_fails_scheduling(claims: Bench) -> None:
@@ -179,18 +179,18 @@ def test_extended_resource_device_is_freed_when_pod_terminates(claims: Bench, en
     limits = {"deviceclass.resource.kubernetes.io/gpu": "1"}
     container = {"name": "c", "image": "i", "resources": {"limits": limits}}
     claims.pod("first", containers=[container], restartPolicy="Never")
-    assert claims.where("first") == "n1"
+    assert claims.scheduled_node("first") == "n1"
     claims.pod("second", containers=[container])
     assert "1 cannot allocate all claims" in claims.message("second")
     assert claims.admin.merge_patch(f"{PODS}/first/status", {"status": {"phase": end}}).status == 200
-    assert claims.where("second") == "n1"
+    assert claims.scheduled_node("second") == "n1"
 
 
 def test_device_taint_evicts_pod_and_blocks_new_pods(claims: Bench) -> None:
     claims.node("n1")
     publish_devices(claims, "n1", "x")
     claims.pod("p", **pod_spec_with_claim("shared"))
-    assert claims.where("p") == "n1"
+    assert claims.scheduled_node("p") == "n1"
     rules = f"{API}/devicetaintrules"
     taint = {"key": "broken", "effect": "NoExecute"}
     post(claims, rules, "x-is-broken", {"deviceSelector": {"driver": "gpu.io"}, "taint": taint})
@@ -200,5 +200,5 @@ def test_device_taint_evicts_pod_and_blocks_new_pods(claims: Bench) -> None:
     tolerated = {"key": "broken", "operator": "Exists", "effect": "NoExecute"}
     post(claims, TEMPLATES, "brave", {"spec": claim_spec("gpu", tolerations=[tolerated])})
     claims.pod("guest", **pod_spec_with_claim_template("brave"))
-    assert claims.where("guest") == "n1"
+    assert claims.scheduled_node("guest") == "n1"
     assert claims.admin.request("DELETE", f"{rules}/x-is-broken").status == 200

@@ -59,7 +59,7 @@ def test_ephemeral_storage_requests_limit_scheduling(bench: Bench) -> None:
     bench.node("n1", **{"ephemeral-storage": "10Gi"})
     for name in ("first", "second"):
         bench.pod(name, **pod_spec_requesting(ephemeral_storage="4Gi"))
-        assert bench.where(name) == "n1"
+        assert bench.scheduled_node(name) == "n1"
     bench.pod("more", **pod_spec_requesting(ephemeral_storage="4Gi"))
     assert "1 Insufficient ephemeral-storage" in bench.message("more")
 
@@ -71,7 +71,7 @@ def test_runtime_class_overhead_is_counted(bench: Bench) -> None:
     assert bench.admin.post(path, body).status == 201
     bench.node("n1", cpu="1")
     bench.pod("sandbox", cpu="300m", runtimeClassName="costly")
-    assert bench.where("sandbox") == "n1"
+    assert bench.scheduled_node("sandbox") == "n1"
     bench.pod("plain", cpu="300m")
     assert "1 Insufficient cpu" in bench.message("plain")
     assert bench.admin.request("DELETE", f"{path}/costly").status == 200
@@ -87,7 +87,7 @@ def test_pod_needs_both_matching_node_affinity_and_tolerations(bench: Bench) -> 
     assert "1 node(s) had untolerated taint(s)" in bench.message("stranger")
     toleration = {"key": "for", "value": "tests", "effect": "NoSchedule"}
     bench.pod("guest", tolerations=[toleration], **node_affinity("disk", "fast"))
-    assert bench.where("guest") == "n1"
+    assert bench.scheduled_node("guest") == "n1"
 
 
 def test_host_ports_conflict_only_on_same_ip_and_protocol(bench: Bench) -> None:
@@ -99,7 +99,7 @@ def test_host_ports_conflict_only_on_same_ip_and_protocol(bench: Bench) -> None:
     ):
         port = {"containerPort": 80, "hostPort": 54321, "hostIP": address, "protocol": protocol}
         bench.pod(name, ports=[port])
-        assert bench.where(name) == "n1"
+        assert bench.scheduled_node(name) == "n1"
 
 
 def test_pv_node_affinity_may_name_nonexistent_nodes(bench: Bench) -> None:
@@ -111,7 +111,7 @@ def test_pv_node_affinity_may_name_nonexistent_nodes(bench: Bench) -> None:
     add_pvc(bench, "c", "none")
     bind_pvc(bench, "c", "local")
     bench.pod("p", **pod_spec_with_pvcs("c"))
-    assert bench.where("p") == "n2"
+    assert bench.scheduled_node("p") == "n2"
     bench.delete("p")
     for path in (f"{CLAIMS}/c", f"{VOLUMES}/local"):
         bench.admin.merge_patch(path, {"metadata": {"finalizers": None}})
@@ -123,10 +123,10 @@ def test_preemption_evicts_enough_pods_for_topology_spread(bench: Bench) -> None
         bench.node(name, labels={"half": name}, **{GPU: "10"})
     label = {"spread": ""}
     bench.pod("high", labels=label, priorityClassName="high", **pod_spec_with_gpus(9))
-    bench.where("high")
+    bench.scheduled_node("high")
     for number in range(3):
         bench.pod(f"low-{number}", labels=label, priorityClassName="low", **pod_spec_with_gpus(3))
-        bench.where(f"low-{number}")
+        bench.scheduled_node(f"low-{number}")
     # There is room for it when one is gone, but then three would be beside one.
     bench.pod(
         "middle",
@@ -135,7 +135,7 @@ def test_preemption_evicts_enough_pods_for_topology_spread(bench: Bench) -> None
         **pod_spec_with_gpus(3),
         **topology_spread("half", "spread", "DoNotSchedule"),
     )
-    assert bench.where("middle") != bench.where("high")
+    assert bench.scheduled_node("middle") != bench.scheduled_node("high")
     remaining = eventually(
         lambda: len(bench.admin.get(PODS).json["items"]) == 3 and bench.admin.get(PODS).json["items"]
     )
@@ -164,9 +164,9 @@ def test_scheduler_prefers_nodes_matching_soft_constraints(bench: Bench, wish: s
     }
     if wish != "tolerable":
         bench.pod("there", labels={"security": "S1"}, nodeSelector={"half": "n1"})
-        assert bench.where("there") == "n1"
+        assert bench.scheduled_node("there") == "n1"
     bench.pod("p", **preferences[wish])
-    assert bench.where("p") == "n2"
+    assert bench.scheduled_node("p") == "n2"
 
 
 def test_pods_of_a_service_spread_over_zones(bench: Bench) -> None:
@@ -178,6 +178,6 @@ def test_pods_of_a_service_spread_over_zones(bench: Bench) -> None:
     assert bench.admin.post(services, {"metadata": {"name": "s"}, "spec": spec}).status == 201
     for number in range(7):
         bench.pod(f"s-{number}", labels={"service": "s"})
-    zones = Counter("abc"[int(bench.where(f"s-{number}")[1:]) % 3] for number in range(7))
+    zones = Counter("abc"[int(bench.scheduled_node(f"s-{number}")[1:]) % 3] for number in range(7))
     bench.admin.request("DELETE", f"{services}/s")
     assert sorted(zones.values()) == [2, 2, 3]

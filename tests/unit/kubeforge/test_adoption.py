@@ -49,7 +49,7 @@ FLAGS = {
 
 
 @pytest.fixture
-def survey(tmp_path, monkeypatch):
+def read_static_pods(tmp_path, monkeypatch):
     """Reads static pods whose mount /m is `tmp_path`."""
     validity = ("ecdsa-p256", datetime.timedelta(days=1), datetime.datetime.now(datetime.UTC))
     ca = certificates.create_ca("ca", *validity)
@@ -131,10 +131,12 @@ def load_derived_inventory(assessed, tmp_path):
     return load.load(tmp_path / "inventory.yml")
 
 
-def test_derived_inventory_describes_running_cluster(survey, tmp_path):
+def test_derived_inventory_describes_running_cluster(read_static_pods, tmp_path):
     kubelet = "{clusterDNS: [169.254.25.10], maxPods: 9, syncFrequency: 0s, serializeImagePulls: false}"
     assessed = assess(
-        survey("--service-account-issuer=https://a --service-account-issuer=https://b", kubelet=kubelet),
+        read_static_pods(
+            "--service-account-issuer=https://a --service-account-issuer=https://b", kubelet=kubelet
+        ),
         kubeadm={"controlPlaneEndpoint": "api.test:8443", "clusterName": "cluster.local"},
         proxy={"mode": "", "iptables": {"masqueradeAll": True, "syncPeriod": "0s"}},
     )
@@ -150,11 +152,11 @@ def test_derived_inventory_describes_running_cluster(survey, tmp_path):
     assert assessed.pki["ca.key"] == (tmp_path / "ca.key").read_bytes() and "hidden" not in assessed.inventory
 
 
-def test_adoption_copies_config_files_and_files_they_reference(survey, tmp_path):
+def test_adoption_copies_config_files_and_files_they_reference(read_static_pods, tmp_path):
     (tmp_path / "admission.yaml").write_text("plugins: [{path: /m/a.yaml}, {path: b.yaml}]")
     (tmp_path / "a.yaml").write_text("path: /m/admission.yaml")
     (tmp_path / "b.yaml").write_text("b")
-    files = assess(survey("--admission-control-config-file=/m/admission.yaml")).pki
+    files = assess(read_static_pods("--admission-control-config-file=/m/admission.yaml")).pki
     assert (
         files["adopted/m/admission.yaml"]
         == b"plugins: [{path: /etc/kubernetes/pki/adopted/m/a.yaml}, {path: b.yaml}]"
@@ -166,11 +168,11 @@ def test_adoption_copies_config_files_and_files_they_reference(survey, tmp_path)
     ("provider", "size", "setting"),
     [("aescbc", 32, "aescbc"), ("aescbc", 16, "none"), ("aesgcm", 32, "none")],
 )
-def test_adoption_always_keeps_encryption_keys(survey, tmp_path, provider, size, setting):
+def test_adoption_always_keeps_encryption_keys(read_static_pods, tmp_path, provider, size, setting):
     key = {"name": "prod", "secret": base64.b64encode(b"k" * size).decode()}
     config = {"resources": [{"resources": ["secrets"], "providers": [{provider: {"keys": [key]}}]}]}
     (tmp_path / "keys.yaml").write_text(yaml.safe_dump(config))
-    assessed = assess(survey("--encryption-provider-config=/m/keys.yaml"))
+    assessed = assess(read_static_pods("--encryption-provider-config=/m/keys.yaml"))
     assert (
         load_derived_inventory(assessed, tmp_path).settings.encryption_at_rest == setting
         and key["secret"] not in assessed.inventory
@@ -230,8 +232,10 @@ def test_adoption_always_keeps_encryption_keys(survey, tmp_path, provider, size,
         ({}, {"volumes": {"fc": "PersistentVolume data"}}, "in-tree fc volume", "move it to a CSI driver"),
     ],
 )
-def test_each_adoption_blocker_has_one_reason_and_remedy(survey, tmp_path, machine, cluster, reason, remedy):
-    lines = blockers(assess(survey(**machine), **cluster), tmp_path)
+def test_each_adoption_blocker_has_one_reason_and_remedy(
+    read_static_pods, tmp_path, machine, cluster, reason, remedy
+):
+    lines = blockers(assess(read_static_pods(**machine), **cluster), tmp_path)
     assert lines and all(reason in line and remedy in line for line in lines), lines
 
 
@@ -252,45 +256,45 @@ def test_each_adoption_blocker_has_one_reason_and_remedy(survey, tmp_path, machi
         pytest.param({"api": "--service-cluster-ip-range=10.96.0.0/16,fd00::/112"}, {}, id="no-pod-subnet"),
     ],
 )
-def test_common_cluster_configurations_can_be_adopted(survey, tmp_path, machine, cluster):
-    assert blockers(assess(survey(**machine), **cluster), tmp_path) == []
+def test_common_cluster_configurations_can_be_adopted(read_static_pods, tmp_path, machine, cluster):
+    assert blockers(assess(read_static_pods(**machine), **cluster), tmp_path) == []
 
 
 @pytest.mark.parametrize("version", ["3.5.99", "3.6.99", "3.7.3"])
-def test_newer_etcd_adoption_blocker_is_resolved_by_suggested_setting(survey, tmp_path, version):
-    assessed = assess(survey(etcd_version=version))
+def test_newer_etcd_adoption_blocker_is_resolved_by_suggested_setting(read_static_pods, tmp_path, version):
+    assessed = assess(read_static_pods(etcd_version=version))
     (hint,) = blockers(assessed, tmp_path)
     etcd_release, key = re.search(r"versions.etcd to (\S+), and software.checksums.(\S+)", hint).groups()
     software = {"source": "upstream", "versions": {"etcd": etcd_release}, "checksums": {key: "0" * 64}}
     assert blockers(assessed, tmp_path, edit_inventory(assessed, tmp_path, software=software)) == []
 
 
-def test_edited_setting_adoption_blocker_is_resolved_by_suggested_value(survey, tmp_path):
-    assessed = assess(survey())
+def test_edited_setting_adoption_blocker_is_resolved_by_suggested_value(read_static_pods, tmp_path):
+    assessed = assess(read_static_pods())
     (hint,) = blockers(assessed, tmp_path, edit_inventory(assessed, tmp_path, service_cidr="10.1.0.0/16"))
     value = yaml.safe_load(hint.partition("set it to ")[2])
     assert blockers(assessed, tmp_path, edit_inventory(assessed, tmp_path, service_cidr=value)) == []
 
 
-def test_editing_derived_inventory_resolves_its_adoption_blocker(survey, tmp_path):
-    assessed = assess(survey(controllers="--cluster-cidr=10.1.0.0/25 --allocate-node-cidrs"))
+def test_editing_derived_inventory_resolves_its_adoption_blocker(read_static_pods, tmp_path):
+    assessed = assess(read_static_pods(controllers="--cluster-cidr=10.1.0.0/25 --allocate-node-cidrs"))
     assert "node_cidr_mask_size" in blockers(assessed, tmp_path)[0]
     assert blockers(assessed, tmp_path, edit_inventory(assessed, tmp_path, node_cidr_mask_size=26)) == []
 
 
-def test_adoption_links_custom_etcd_data_dir_unless_default_dir_is_in_use(survey, tmp_path):
+def test_adoption_links_custom_etcd_data_dir_unless_default_dir_is_in_use(read_static_pods, tmp_path):
     (tmp_path / "etcd/member").mkdir(parents=True)
-    (hint,) = assess(survey(etcd="--data-dir=/data/etcd")).blockers
+    (hint,) = assess(read_static_pods(etcd="--data-dir=/data/etcd")).blockers
     assert "move away" in hint
     (tmp_path / "etcd").rename(tmp_path / "old")
-    assessed = assess(survey(etcd="--data-dir=/data/etcd"))
+    assessed = assess(read_static_pods(etcd="--data-dir=/data/etcd"))
     assert (assessed.blockers, assessed.etcd_directories) == ([], {"cp1": "/data/etcd"})
 
 
-def test_adopted_extra_service_account_keys_stay_trusted_until_rotation(survey, tmp_path):
+def test_adopted_extra_service_account_keys_stay_trusted_until_rotation(read_static_pods, tmp_path):
     extra_key = certificates.public_key_pem(certificates.generate_key("ecdsa-p256"))
     (tmp_path / "old.pub").write_bytes(extra_key)
-    assessed = assess(survey("--service-account-key-file=/m/old.pub"))
+    assessed = assess(read_static_pods("--service-account-key-file=/m/old.pub"))
     inventory, state = load_derived_inventory(assessed, tmp_path), states.ClusterState(tmp_path / "state")
     now = datetime.datetime.now(datetime.UTC)
     steps.begin_adoption(inventory, state, assessed.pki, now)
@@ -310,21 +314,24 @@ def assess_with_worker(first, second):
     return assessment.assess_cluster([first, second], objects.Objects(nodes=(NODE, node)))
 
 
-def test_adopted_flag_of_one_kubelet_stays_on_that_machine(survey, tmp_path):
-    first, second = survey(kubelet_flags="--v=2"), survey(kubelet_flags="--v=2 --cloud-provider=external")
+def test_adopted_flag_of_one_kubelet_stays_on_that_machine(read_static_pods, tmp_path):
+    first, second = (
+        read_static_pods(kubelet_flags="--v=2"),
+        read_static_pods(kubelet_flags="--v=2 --cloud-provider=external"),
+    )
     inventory = load_derived_inventory(assess_with_worker(first, second), tmp_path)
     assert inventory.settings.component_flags["kubelet"] == {"v": "2"}
     assert [machine.kubelet.flags for machine in inventory.machines] == [{}, {"cloud-provider": "external"}]
 
 
-def test_adoption_disables_allocate_node_cidrs_if_pod_subnet_is_too_small(survey, tmp_path):
-    machine = survey(controllers="--cluster-cidr=10.244.0.0/24 --allocate-node-cidrs=true")
+def test_adoption_disables_allocate_node_cidrs_if_pod_subnet_is_too_small(read_static_pods, tmp_path):
+    machine = read_static_pods(controllers="--cluster-cidr=10.244.0.0/24 --allocate-node-cidrs=true")
     assert "allocate-node-cidrs" not in assess(machine).inventory
     flags = load_derived_inventory(assess_with_worker(machine, machine), tmp_path).settings.component_flags
     assert flags["kube-controller-manager"] == {"allocate-node-cidrs": "false"}
 
 
-def test_adoption_keeps_kubelet_config_fields_as_flags_if_same_on_all_nodes(survey, tmp_path):
+def test_adoption_keeps_kubelet_config_fields_as_flags_if_same_on_all_nodes(read_static_pods, tmp_path):
     suite = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
     config = {
         "clusterDNS": ["10.0.0.3", "10.0.0.4"],
@@ -332,26 +339,26 @@ def test_adoption_keeps_kubelet_config_fields_as_flags_if_same_on_all_nodes(surv
         "tlsCipherSuites": [suite],
         "tlsMinVersion": "VersionTLS13",
     }
-    machine = survey(kubelet=yaml.safe_dump(config))
+    machine = read_static_pods(kubelet=yaml.safe_dump(config))
     assert load_derived_inventory(assess(machine), tmp_path).settings.component_flags["kubelet"] == {
         "cluster-dns": "10.0.0.3,10.0.0.4",
         "resolv-conf": "",
         "tls-cipher-suites": suite,
         "tls-min-version": "VersionTLS13",
     }
-    mixed = assess_with_worker(machine, survey(kubelet="clusterDNS: [10.0.0.3]"))
+    mixed = assess_with_worker(machine, read_static_pods(kubelet="clusterDNS: [10.0.0.3]"))
     assert "kubelet" not in load_derived_inventory(mixed, tmp_path).settings.component_flags
     assert any(note.startswith("cp1: the kubelet's resolvConf") for note in mixed.notes)
 
 
-def test_adoption_keeps_empty_kubelet_values_that_disable_features(survey, tmp_path):
-    assessed = assess(survey(kubelet="{evictionHard: {}, enforceNodeAllocatable: []}"))
+def test_adoption_keeps_empty_kubelet_values_that_disable_features(read_static_pods, tmp_path):
+    assessed = assess(read_static_pods(kubelet="{evictionHard: {}, enforceNodeAllocatable: []}"))
     kubelet = load_derived_inventory(assessed, tmp_path).machines[0].kubelet
     assert set(kubelet.eviction_hard.values()) == {"0%"}
     assert kubelet.config == {"enforceNodeAllocatable": []}
 
 
-def test_adoption_keeps_non_default_false_and_zero_kube_proxy_values(survey, tmp_path):
+def test_adoption_keeps_non_default_false_and_zero_kube_proxy_values(read_static_pods, tmp_path):
     expected = {
         "conntrack": {"min": 0, "tcpEstablishedTimeout": "0s"},
         "iptables": {"localhostNodePorts": False},
@@ -359,20 +366,20 @@ def test_adoption_keeps_non_default_false_and_zero_kube_proxy_values(survey, tmp
         "oomScoreAdj": 0,
     }
     proxy = expected | {"mode": "ipvs", "clusterCIDR": "10.1.0.1/16", "nftables": {"masqueradeBit": None}}
-    assessed = assess(survey(controllers="--cluster-cidr=10.1.0.0/16"), proxy=proxy)
+    assessed = assess(read_static_pods(controllers="--cluster-cidr=10.1.0.0/16"), proxy=proxy)
     assert load_derived_inventory(assessed, tmp_path).settings.proxy_config == expected
 
 
-def test_adoption_configures_ipv6_kube_proxy_without_pod_subnet(survey, tmp_path):
-    machine = survey("--service-cluster-ip-range=10.96.0.0/16,fd00::/112")
+def test_adoption_configures_ipv6_kube_proxy_without_pod_subnet(read_static_pods, tmp_path):
+    machine = read_static_pods("--service-cluster-ip-range=10.96.0.0/16,fd00::/112")
     settings = load_derived_inventory(assess(machine, proxy={"bindAddress": "0.0.0.0"}), tmp_path).settings
     assert settings.proxy_config == {"bindAddress": "::", "clusterCIDR": ""}
 
 
-def test_adoption_updates_apiserver_flags_for_moved_or_reissued_certs(survey, tmp_path):
+def test_adoption_updates_apiserver_flags_for_moved_or_reissued_certs(read_static_pods, tmp_path):
     (tmp_path / "sni.key").write_text("key")
     assessed = assess(
-        survey(
+        read_static_pods(
             "--tls-sni-cert-key=/m/api.crt,/m/sni.key:a.test,b.test "
             "--kubelet-certificate-authority=/m/ca.crt --requestheader-allowed-names=aggregator"
         )
@@ -386,11 +393,11 @@ def test_adoption_updates_apiserver_flags_for_moved_or_reissued_certs(survey, tm
     assert assessed.pki["adopted/m/sni.key"] == b"key"
 
 
-def test_adoption_reports_unit_hardening_timers_and_gates_it_does_not_keep(survey, tmp_path):
+def test_adoption_reports_unit_hardening_timers_and_gates_it_does_not_keep(read_static_pods, tmp_path):
     (tmp_path / "kubelet.service").write_text("[Service]\nIPAddressDeny=any\n")
     (tmp_path / "timers.target.wants").mkdir()
     (tmp_path / "timers.target.wants/k8s-certs-renew.timer").write_text("[Timer]")
-    machine = survey("--bind-address=127.0.0.1", kubelet="featureGates: {NodeSwap: false}")
+    machine = read_static_pods("--bind-address=127.0.0.1", kubelet="featureGates: {NodeSwap: false}")
     text = "\n".join(assess(machine).notes)
     for subject in ("IPAddressDeny", "k8s-certs-renew.timer", "only on localhost", "NodeSwap=false"):
         assert subject in text
@@ -407,37 +414,39 @@ def test_docker_etcd_wrapper_script_is_not_mistaken_for_etcd(version, expected):
     assert [program.version for program in machines.read(machine, shell).programs.values()] == expected
 
 
-def test_adoption_reports_missing_etcd_once(survey):
-    machine = survey()
+def test_adoption_reports_missing_etcd_once(read_static_pods):
+    machine = read_static_pods()
     del machine.programs["etcd"]
     (blocker,) = assess(machine).blockers
     assert "etcd_deployment_type: host" in blocker
 
 
-def test_adoption_uses_registry_test_image_when_images_are_always_pulled(survey, tmp_path):
-    assessed = assess(survey("--enable-admission-plugins=NodeRestriction,AlwaysPullImages"))
+def test_adoption_uses_registry_test_image_when_images_are_always_pulled(read_static_pods, tmp_path):
+    assessed = assess(read_static_pods("--enable-admission-plugins=NodeRestriction,AlwaysPullImages"))
     assert "busybox" in load_derived_inventory(assessed, tmp_path).settings.images.test
 
 
 @pytest.mark.parametrize("endpoint", ["localhost:8443", "127.0.0.2:6443", "[::1]:6443"])
-def test_adoption_replaces_localhost_control_plane_endpoint(survey, tmp_path, endpoint):
-    inventory = load_derived_inventory(assess(survey(), kubeadm={"controlPlaneEndpoint": endpoint}), tmp_path)
+def test_adoption_replaces_localhost_control_plane_endpoint(read_static_pods, tmp_path, endpoint):
+    inventory = load_derived_inventory(
+        assess(read_static_pods(), kubeadm={"controlPlaneEndpoint": endpoint}), tmp_path
+    )
     assert inventory.api_url == f"https://{ADDRESS}:6443"
 
 
-def test_adoption_disables_firewall_management(survey, tmp_path):
-    assert not load_derived_inventory(assess(survey()), tmp_path).settings.manage_firewall
+def test_adoption_disables_firewall_management(read_static_pods, tmp_path):
+    assert not load_derived_inventory(assess(read_static_pods()), tmp_path).settings.manage_firewall
 
 
-def test_apiserver_flag_that_differs_between_machines_blocks_adoption(survey):
+def test_apiserver_flag_that_differs_between_machines_blocks_adoption(read_static_pods):
     assert (
         "--anonymous-auth or its file differs"
-        in assess(survey(), survey("--anonymous-auth=false")).blockers[0]
+        in assess(read_static_pods(), read_static_pods("--anonymous-auth=false")).blockers[0]
     )
 
 
-def test_adoption_keeps_etcd_minor_version_and_never_downgrades(survey, tmp_path):
-    inventory = load_derived_inventory(assess(survey(etcd_version="3.5.21")), tmp_path)
+def test_adoption_keeps_etcd_minor_version_and_never_downgrades(read_static_pods, tmp_path):
+    inventory = load_derived_inventory(assess(read_static_pods(etcd_version="3.5.21")), tmp_path)
     assert not list(assessment.unsafe_inventory_differences(inventory, inventory, "3.5.21"))
     assert "is older than" in next(assessment.unsafe_inventory_differences(inventory, inventory, "3.5.99"))
     assert "--undo impossible" in next(

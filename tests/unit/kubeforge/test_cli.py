@@ -20,7 +20,7 @@ from tests import ssh_server
 
 
 @pytest.fixture(autouse=True)
-def elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def working_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     return tmp_path
@@ -45,7 +45,7 @@ def test_missing_inventory_error_suggests_init(capsys: pytest.CaptureFixture[str
 
 
 def test_init_writes_loadable_inventory_and_never_overwrites(
-    elsewhere: Path, capsys: pytest.CaptureFixture[str]
+    working_directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main.run(["init"]) == 0
     assert main.run(["kubeconfig"]) == 9
@@ -57,27 +57,27 @@ def test_init_writes_loadable_inventory_and_never_overwrites(
 def test_example_addresses_from_init_are_never_contacted(
     verb: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def contacted(*_: object) -> None:
+    def fail_on_connect(*_: object) -> None:
         raise AssertionError(f"{verb} contacts a machine")
 
-    monkeypatch.setattr(ssh, "connect", contacted)
-    monkeypatch.setattr("os.execv", contacted)
+    monkeypatch.setattr(ssh, "connect", fail_on_connect)
+    monkeypatch.setattr("os.execv", fail_on_connect)
     main.run(["init"])
     assert main.run(verb.split()) == 3
     assert "w1: 192.0.2.21 is an example address" in capsys.readouterr().err
 
 
 def test_invalid_inventory_is_rejected_before_creating_anything(
-    elsewhere: Path, capsys: pytest.CaptureFixture[str]
+    working_directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     Path("inventory.yml").write_text("all: {vars: {kubeforge: {nmae: x}}}\n")
     assert main.run(["up"]) == 3
     assert "did you mean name?" in capsys.readouterr().err
-    assert [path.name for path in elsewhere.iterdir()] == ["inventory.yml"]
+    assert [path.name for path in working_directory.iterdir()] == ["inventory.yml"]
 
 
 def test_down_without_a_cluster_has_nothing_to_do(
-    elsewhere: Path, capsys: pytest.CaptureFixture[str]
+    working_directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     main.run(["init"])
     assert main.run(["down", "--yes"]) == 0
@@ -85,11 +85,11 @@ def test_down_without_a_cluster_has_nothing_to_do(
     capsys.readouterr()
     assert main.run(["down"]) == 0
     assert capsys.readouterr().out == "There is no cluster my-cluster: nothing to remove.\n"
-    assert not (elsewhere / ".kubeforge").exists()
+    assert not (working_directory / ".kubeforge").exists()
 
 
 def test_unreachable_control_plane_is_not_mistaken_for_no_cluster(
-    elsewhere: Path, capsys: pytest.CaptureFixture[str]
+    working_directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with socket.socket() as unlistening:
         unlistening.bind(("127.0.0.1", 0))  # and does not listen
@@ -104,10 +104,10 @@ def test_unreachable_control_plane_is_not_mistaken_for_no_cluster(
 
 
 def test_declining_down_confirmation_removes_nothing(
-    elsewhere: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    working_directory: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     main.run(["init"])
-    ca_file = elsewhere / ".kubeforge/my-cluster/pki/ca.crt"
+    ca_file = working_directory / ".kubeforge/my-cluster/pki/ca.crt"
     states.write_atomic(ca_file, "a cluster's")
     monkeypatch.setattr("sys.stdin", io.StringIO("no\n"))
     assert main.run(["down"]) == 130
@@ -156,7 +156,7 @@ def test_ssh_passes_remote_command_options_with_or_without_double_dash(
 
 
 def test_backup_and_restore_need_a_cluster_and_a_file(
-    elsewhere: Path, capsys: pytest.CaptureFixture[str]
+    working_directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     main.run(["init"])
     for arguments in (["backup"], ["restore", "none.db"]):
@@ -170,7 +170,7 @@ def test_version_command_and_flag_succeed() -> None:
 
 
 def test_crash_writes_traceback_to_file_and_not_to_terminal(
-    elsewhere: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    working_directory: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def broken(inventory_path: Path | None) -> None:
         raise ZeroDivisionError("oops")
@@ -180,7 +180,7 @@ def test_crash_writes_traceback_to_file_and_not_to_terminal(
     stderr = capsys.readouterr().err
     assert "ZeroDivisionError: oops" in stderr
     assert "Traceback" not in stderr
-    [log] = (elsewhere / "cache" / "kubeforge" / "crashes").iterdir()
+    [log] = (working_directory / "cache" / "kubeforge" / "crashes").iterdir()
     assert "Traceback" in log.read_text()
 
 

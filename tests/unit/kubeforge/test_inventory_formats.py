@@ -229,8 +229,8 @@ def test_ansible_vault_is_decrypted_and_missing_password_is_reported(
             "group_vars/all/plain.yml": f"ansible_ssh_pass: !vault |\n{value}",
         },
     )
-    shut = expect_config_error(directory)
-    assert "plain.yml:1: " in shut.message and "--vault-password-file" in shut.hint
+    directory_error = expect_config_error(directory)
+    assert "plain.yml:1: " in directory_error.message and "--vault-password-file" in directory_error.hint
     (directory / "group_vars/all/secret.yml").write_text(encrypt("kubeforge: {name: hidden}\n"))
     assert "--vault-password-file" in expect_config_error(directory).hint
     for load_inventory in (

@@ -143,17 +143,17 @@ def test_apiserver_kubelet_client_is_not_in_system_masters(
 def test_bootstrap_token_is_created_for_joining_nodes_and_removed_after(
     inventory: model.Inventory, state: states.ClusterState
 ) -> None:
-    def holders() -> set[str]:
+    def machines_with_bootstrap_kubeconfig() -> set[str]:
         return {path.parent.name for path in state.machines_dir.glob("*/bootstrap-kubelet.conf")}
 
     first = stage.run(inventory, state, NOW, joining=frozenset({"cp1", "w1", "w2"})).bootstrap_token
-    assert first and holders() == {"cp1", "w1", "w2"}
+    assert first and machines_with_bootstrap_kubeconfig() == {"cp1", "w1", "w2"}
     assert stage.run(inventory, state, NOW).bootstrap_token == first
     second = stage.run(inventory, state, NOW, joining=frozenset({"w2"})).bootstrap_token
-    assert second not in ("", first) and holders() == {"w2"}
+    assert second not in ("", first) and machines_with_bootstrap_kubeconfig() == {"w2"}
     assert second in (state.machines_dir / "w2" / "bootstrap-kubelet.conf").read_text()
     stage.remove_bootstrap_token(state)
-    assert not holders() and not (state.pki_dir / "bootstrap-token").exists()
+    assert not machines_with_bootstrap_kubeconfig() and not (state.pki_dir / "bootstrap-token").exists()
     result = stage.run(inventory, state, NOW, joining=frozenset())
     assert (result.bootstrap_token, result.changes) == ("", ())
 

@@ -122,10 +122,10 @@ def test_state_archive_name_encodes_its_revision() -> None:
 def test_ssh_error_without_message_is_reported_by_type(
     state: states.ClusterState, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def breaks(*_: object, **__: object) -> None:
+    def raise_eof(*_: object, **__: object) -> None:
         raise EOFError
 
-    monkeypatch.setattr(ssh, "run", breaks)
+    monkeypatch.setattr(ssh, "run", raise_eof)
     machine = load.load(Path(__file__).parents[3] / "inventories/single.yml").machines[0]
     with (
         paramiko.SSHClient() as client,

@@ -115,12 +115,14 @@ class FakeClusterLock:
 
     def __init__(self, state: states.ClusterState) -> None:
         self.state = state
-        self.told: list[set[str]] = []
+        self.reported_machines: list[set[str]] = []
 
     def publish(self, name: str, *, new: bool) -> None:
         outputs = clouds.read_outputs(self.state)
         assert outputs is not None
-        self.told.append({machine.name for machine in outputs.machines} | set(members.read(self.state)))
+        self.reported_machines.append(
+            {machine.name for machine in outputs.machines} | set(members.read(self.state))
+        )
 
 
 def test_retiring_pool_machine_publishes_updated_state(
@@ -137,4 +139,4 @@ def test_retiring_pool_machine_publishes_updated_state(
     installation.retire_machines(
         context, pipeline.Outcome(inventory=load.load(cluster.path), leaving=("work-1",))
     )
-    assert cluster_lock.told == [{"cp1"}]
+    assert cluster_lock.reported_machines == [{"cp1"}]

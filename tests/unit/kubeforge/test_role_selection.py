@@ -142,16 +142,16 @@ def test_limit_flag_is_rejected_for_changes_that_need_other_machines(pending):
 
 
 def test_limit_flag_never_upgrades_worker_before_control_plane():
-    def limited(outdated, *names):
+    def plan_limited_upgrade(outdated, *names):
         planned = upgrade.Upgrade(
             releases={}, to="new", waves=waves.plan_waves(INVENTORY.machines, outdated, 5)
         )
         return limited_runs.upgrade_within_limit(INVENTORY, selection.Scope(limit=frozenset(names)), planned)
 
-    assert limited(["cp1", "cp2", "w1"], "cp1").waves == (waves.Wave("control_plane", ("cp1",)),)
-    assert limited(["w1", "w2"], "w2").waves == (waves.Wave("workers", ("w2",)),)
+    assert plan_limited_upgrade(["cp1", "cp2", "w1"], "cp1").waves == (waves.Wave("control_plane", ("cp1",)),)
+    assert plan_limited_upgrade(["w1", "w2"], "w2").waves == (waves.Wave("workers", ("w2",)),)
     with pytest.raises(errors.UsageError, match="before cp2"):
-        limited(["cp1", "cp2", "w1"], "cp1", "w1")
+        plan_limited_upgrade(["cp1", "cp2", "w1"], "cp1", "w1")
 
 
 def test_quiet_progress_prints_changes_and_a_step_after_ten_seconds_of_silence():

@@ -135,7 +135,7 @@ def test_never_started_unit_has_zero_start_time() -> None:
 
 
 @pytest.fixture
-def me() -> dict[str, str]:
+def current_ownership() -> dict[str, str]:
     return {"owner": getpass.getuser(), "group": grp.getgrgid(os.getegid()).gr_name}
 
 
@@ -148,46 +148,57 @@ def write(*entries: dict[str, Any], check: bool = False) -> dict[str, Any]:
     return dict(files.run({"files": list(entries), "directories": [], "absent": [], "tidy": []}, check))
 
 
-def test_file_is_written_once_with_its_mode(tmp_path: Path, me: dict[str, str]) -> None:
+def test_file_is_written_once_with_its_mode(tmp_path: Path, current_ownership: dict[str, str]) -> None:
     path = tmp_path / "new" / "file"
-    first, second = write(file_entry(path, b"x", me)), write(file_entry(path, b"x", me))
+    first, second = (
+        write(file_entry(path, b"x", current_ownership)),
+        write(file_entry(path, b"x", current_ownership)),
+    )
     assert (first["written"], second["changed"]) == ([str(path)], False)
     assert (path.read_bytes(), path.stat().st_mode & 0o777) == (b"x", 0o640)
 
 
-def test_wrong_file_mode_is_corrected_without_rewriting(tmp_path: Path, me: dict[str, str]) -> None:
+def test_wrong_file_mode_is_corrected_without_rewriting(
+    tmp_path: Path, current_ownership: dict[str, str]
+) -> None:
     path = tmp_path / "file"
-    write(file_entry(path, b"x", me))
+    write(file_entry(path, b"x", current_ownership))
     path.chmod(0o644)
-    result = write(file_entry(path, b"x", me))
+    result = write(file_entry(path, b"x", current_ownership))
     assert result["attributes"] == [f"{path}: mode 0644 -> 0640"]
     assert not result["written"]
 
 
-def test_files_check_mode_reports_diff_and_changes_nothing(tmp_path: Path, me: dict[str, str]) -> None:
+def test_files_check_mode_reports_diff_and_changes_nothing(
+    tmp_path: Path, current_ownership: dict[str, str]
+) -> None:
     path = tmp_path / "file"
     path.write_text("old")
-    result = write(file_entry(path, b"new", me), check=True)
+    result = write(file_entry(path, b"new", current_ownership), check=True)
     assert (result["written"], result["before"]) == ([str(path)], {str(path): "old"})
     assert path.read_text() == "old"
 
 
-def test_secret_file_content_is_not_shown_in_diff(tmp_path: Path, me: dict[str, str]) -> None:
+def test_secret_file_content_is_not_shown_in_diff(tmp_path: Path, current_ownership: dict[str, str]) -> None:
     path = tmp_path / "key"
     path.write_text("old")
-    assert write(file_entry(path, b"new", me, secret=True))["before"] == {}
+    assert write(file_entry(path, b"new", current_ownership, secret=True))["before"] == {}
 
 
-def test_check_mode_accepts_owner_that_does_not_exist_yet(tmp_path: Path, me: dict[str, str]) -> None:
-    result = write(file_entry(tmp_path / "file", b"x", me, owner="no-such-user"), check=True)
+def test_check_mode_accepts_owner_that_does_not_exist_yet(
+    tmp_path: Path, current_ownership: dict[str, str]
+) -> None:
+    result = write(file_entry(tmp_path / "file", b"x", current_ownership, owner="no-such-user"), check=True)
     assert result["changed"]
 
 
-def test_files_module_replaces_symlink_with_regular_file(tmp_path: Path, me: dict[str, str]) -> None:
+def test_files_module_replaces_symlink_with_regular_file(
+    tmp_path: Path, current_ownership: dict[str, str]
+) -> None:
     target, path = tmp_path / "target", tmp_path / "link"
     target.write_text("x")
     path.symlink_to(target)
-    write(file_entry(path, b"x", me))
+    write(file_entry(path, b"x", current_ownership))
     assert not path.is_symlink()
 
 

@@ -30,7 +30,7 @@ class Connection:
 
     def __init__(self, password: str = "") -> None:
         self.password = password
-        self.ordinary: list[str] = []
+        self.plain_commands: list[str] = []
 
     def get_option(self, name: str) -> str:
         return {"password": self.password, "host": "m1", "ssh_executable": "ssh"}[name]
@@ -41,7 +41,7 @@ class Connection:
     def exec_command(
         self, cmd: str, in_data: bytes | None = None, sudoable: bool = True
     ) -> tuple[int, bytes, bytes]:
-        self.ordinary.append(cmd)
+        self.plain_commands.append(cmd)
         return 0, b"the ordinary way", b""
 
 
@@ -82,7 +82,7 @@ def test_playbook_steps_share_one_resident_process(running: object, program: tup
     connections = [Connection(), Connection()]
     pids = {call_program(connection, program)["pid"] for connection in connections for _ in range(3)}
     assert len(pids) == 1
-    assert not any(connection.ordinary for connection in connections)
+    assert not any(connection.plain_commands for connection in connections)
 
 
 def test_step_subprocess_cannot_read_next_request_from_stdin(
@@ -99,19 +99,19 @@ def test_exited_resident_process_is_replaced(running: object, program: tuple[str
         os.kill(pid, signal.SIGKILL)
         assert call_program(connection, program) is None
     assert len(pids) == 5
-    assert len(connection.ordinary) == 5
+    assert len(connection.plain_commands) == 5
 
 
 def test_password_connections_bypass_resident_process(running: object, program: tuple[str, ...]) -> None:
     connection = Connection(password="x")
     assert call_program(connection, program) is None
-    assert len(connection.ordinary) == 1
+    assert len(connection.plain_commands) == 1
 
 
 def test_steps_fall_back_to_plain_ssh_without_broker(program: tuple[str, ...]) -> None:
     connection = Connection()
     assert call_program(connection, program) is None
-    assert len(connection.ordinary) == 1
+    assert len(connection.plain_commands) == 1
 
 
 def test_broker_stops_resident_processes_when_playbook_ends(

@@ -51,7 +51,7 @@ class ChangeHistory:
         self.changes: dict[int, Change] = {}
         self.problems: list[str] = []
 
-    def tell(self, revision: int, change: Change, observer: str) -> None:
+    def record(self, revision: int, change: Change, observer: str) -> None:
         with self._lock:
             recorded = self.changes.setdefault(revision, change)
             if recorded != change:
@@ -93,10 +93,10 @@ class Cluster:
 
 class Writer(threading.Thread):
     def __init__(
-        self, cluster: Cluster, truth: ChangeHistory, number: int, progress: Callable[[], None]
+        self, cluster: Cluster, expected_history: ChangeHistory, number: int, progress: Callable[[], None]
     ) -> None:
         super().__init__(name=f"writer-{number}", daemon=True)
-        self._cluster, self._truth, self._number, self._progress = cluster, truth, number, progress
+        self._cluster, self._truth, self._number, self._progress = cluster, expected_history, number, progress
         self._random = random.Random(number)
         self.error: BaseException | None = None
 
@@ -126,7 +126,7 @@ class Writer(threading.Thread):
         except LOST:
             return  # whether it was written is for the watchers to say
         if response.status in (200, 201):
-            self._truth.tell(revision_of(response.json), change_of(response.json), self.name)
+            self._truth.record(revision_of(response.json), change_of(response.json), self.name)
 
     def _check_deletion_status(self, name: str, status: dict[str, Any]) -> None:
         """Does nothing: a delete returns a Status without a revision, so the watchers report it."""
@@ -136,18 +136,18 @@ class Watcher(threading.Thread):
     """Watches the collection. After a disconnect it resumes at its last revision, or relists."""
 
     def __init__(
-        self, cluster: Cluster, truth: ChangeHistory, number: int, accept: str, selector: str
+        self, cluster: Cluster, expected_history: ChangeHistory, number: int, accept: str, selector: str
     ) -> None:
         super().__init__(name=f"watcher-{number} {accept[:40]} {selector}", daemon=True)
-        self._cluster, self._truth, self._number = cluster, truth, number
+        self._cluster, self._truth, self._number = cluster, expected_history, number
         self._accept = accept
         self.selector = selector
         self._read_event = (
             frames.read_protobuf_event if accept.startswith(frames.PROTOBUF) else frames.read_json_event
         )
         #: Stretches without a gap: the list they begin with (None: none) and the events that followed.
-        self.stretches: list[tuple[int, dict[str, int], list[tuple[int, str, str]]]] = []
-        self.breaks = 0
+        self.watch_sessions: list[tuple[int, dict[str, int], list[tuple[int, str, str]]]] = []
+        self.disconnect_count = 0
         self.error: BaseException | None = None
         self._last = 0
         self._done = False
@@ -157,9 +157,9 @@ class Watcher(threading.Thread):
             while not self._done:
                 with contextlib.suppress(*LOST):
                     # Every second one is faithful to its server, the others go to the next one.
-                    moves = self.breaks if self._number % 2 else 0
+                    moves = self.disconnect_count if self._number % 2 else 0
                     self._list_and_watch(self._cluster.client(self._number + moves))
-                self.breaks += 1
+                self.disconnect_count += 1
         except BaseException as error:
             self.error = error
 
@@ -175,7 +175,7 @@ class Watcher(threading.Thread):
             listing = list_response.json
             items = {item["metadata"]["name"]: revision_of(item) for item in listing["items"]}
             self._last = int(listing["metadata"]["resourceVersion"])
-            self.stretches.append((self._last, items, []))
+            self.watch_sessions.append((self._last, items, []))
         watch_path = self._build_path(
             watch="true", resourceVersion=str(self._last), allowWatchBookmarks="true"
         )
@@ -197,26 +197,26 @@ class Watcher(threading.Thread):
         if kind != "BOOKMARK":
             assert revision > self._last, f"{revision} came twice"
             name = obj["metadata"]["name"]
-            self.stretches[-1][2].append((revision, kind, name))
+            self.watch_sessions[-1][2].append((revision, kind, name))
             if kind != "DELETED" or not self.selector:
-                self._truth.tell(revision, change_of(obj, kind == "DELETED"), self.name)
+                self._truth.record(revision, change_of(obj, kind == "DELETED"), self.name)
             self._done = name == END
         self._last = revision
         return True
 
-    def check(self, truth: ChangeHistory) -> list[str]:
+    def check(self, expected_history: ChangeHistory) -> list[str]:
         problems = []
-        for number, (start, items, events) in enumerate(self.stretches):
-            state = truth.objects_at_revision(start)
+        for number, (start, items, events) in enumerate(self.watch_sessions):
+            state = expected_history.objects_at_revision(start)
             expected_state = {
                 name: rev for name, (rev, change) in state.items() if self._matches_selector(change)
             }
             if items != expected_state:
                 problems.append(f"{self.name}: the list at {start} was {items}, not {expected_state}")
             end = events[-1][0] if events else start
-            if number == len(self.stretches) - 1 and (not events or events[-1][2] != END):
+            if number == len(self.watch_sessions) - 1 and (not events or events[-1][2] != END):
                 problems.append(f"{self.name} did not see the end")
-            expected = list(self._expected_events(truth, start, end))
+            expected = list(self._expected_events(expected_history, start, end))
             if events != expected:
                 first = next(pair for pair in itertools.zip_longest(events, expected) if pair[0] != pair[1])
                 problems.append(f"{self.name}: saw {first[0]} where {first[1]} happened")
@@ -225,22 +225,26 @@ class Watcher(threading.Thread):
     def _matches_selector(self, change: Change) -> bool:
         return not self.selector or change.color == "red"
 
-    def _expected_events(self, truth: ChangeHistory, start: int, end: int) -> Any:
-        state = {name: change for name, (_, change) in truth.objects_at_revision(start).items()}
-        for rev in sorted(truth.changes):
+    def _expected_events(self, expected_history: ChangeHistory, start: int, end: int) -> Any:
+        state = {name: change for name, (_, change) in expected_history.objects_at_revision(start).items()}
+        for rev in sorted(expected_history.changes):
             if not start < rev <= end:
                 continue
-            change = truth.changes[rev]
+            change = expected_history.changes[rev]
             before = state.pop(change.name, None)
-            saw = before is not None and self._matches_selector(before)
+            matched_before = before is not None and self._matches_selector(before)
             if change.deleted:
-                if saw:
+                if matched_before:
                     yield rev, "DELETED", change.name
                 continue
             state[change.name] = change
-            sees = self._matches_selector(change)
-            if sees or saw:
-                yield rev, ("MODIFIED" if saw else "ADDED") if sees else "DELETED", change.name
+            matches_now = self._matches_selector(change)
+            if matches_now or matched_before:
+                yield (
+                    rev,
+                    ("MODIFIED" if matched_before else "ADDED") if matches_now else "DELETED",
+                    change.name,
+                )
 
 
 FORMS = [
@@ -261,7 +265,7 @@ async def test_every_watcher_sees_every_change_once_and_in_order(
     flags = etcd_flags(etcd)
     cluster = Cluster([launch(**flags), launch(**flags)])
     assert cluster.client(0).post("/api/v1/namespaces", {"metadata": {"name": "model"}}).status == 201
-    truth = ChangeHistory()
+    expected_history = ChangeHistory()
     written, milestones = itertools.count(1), {count: threading.Event() for count in (60, 120, 180, 240, 300)}
 
     def progress() -> None:
@@ -269,8 +273,8 @@ async def test_every_watcher_sees_every_change_once_and_in_order(
         if event is not None:
             event.set()
 
-    watchers = [Watcher(cluster, truth, number, *form) for number, form in enumerate(FORMS)]
-    writers = [Writer(cluster, truth, number, progress) for number in range(WRITERS)]
+    watchers = [Watcher(cluster, expected_history, number, *form) for number, form in enumerate(FORMS)]
+    writers = [Writer(cluster, expected_history, number, progress) for number in range(WRITERS)]
     for thread in (*watchers, *writers):
         thread.start()
     if disturbed:
@@ -283,15 +287,17 @@ async def test_every_watcher_sees_every_change_once_and_in_order(
         watcher.join(60)
         assert watcher.error is None, (watcher.name, watcher.error)
         assert not watcher.is_alive(), f"{watcher.name} has not seen the end"
-    problems = truth.problems + [problem for watcher in watchers for problem in watcher.check(truth)]
+    problems = expected_history.problems + [
+        problem for watcher in watchers for problem in watcher.check(expected_history)
+    ]
     assert not problems, "\n".join(problems)
-    assert len(truth.changes) > 200
+    assert len(expected_history.changes) > 200
     if disturbed:
-        assert all(watcher.breaks > 1 for watcher in watchers), "nothing was disturbed"
+        assert all(watcher.disconnect_count > 1 for watcher in watchers), "nothing was disturbed"
         # A server that has started anew knows no change from before.
-        assert any(len(watcher.stretches) > 1 for watcher in watchers)
+        assert any(len(watcher.watch_sessions) > 1 for watcher in watchers)
     final = cluster.client(1).get(MAPS).json
-    state = truth.objects_at_revision(int(final["metadata"]["resourceVersion"]))
+    state = expected_history.objects_at_revision(int(final["metadata"]["resourceVersion"]))
     assert {item["metadata"]["name"]: revision_of(item) for item in final["items"]} == {
         name: rev for name, (rev, _) in state.items()
     }

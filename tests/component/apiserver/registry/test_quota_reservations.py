@@ -72,12 +72,12 @@ async def namespace(api: Api) -> QuotaNamespace:
 async def test_stalled_write_is_rejected_after_resource_quota_is_used_up(
     namespace: QuotaNamespace, verb: str
 ) -> None:
-    async def overtake() -> None:
+    async def recount_concurrently() -> None:
         await namespace.recount()
         await namespace.write("create", "fast")
 
     with pytest.raises(StatusError, match="exceeded quota"):
-        await namespace.write(verb, "slow", overtake)
+        await namespace.write(verb, "slow", recount_concurrently)
     await namespace.recount()
     assert await namespace.used() == "1"
 

@@ -41,7 +41,7 @@ async def empty(tmp_path: Path) -> AsyncIterator[Api]:
 
 
 @pytest.fixture
-async def dual(empty: Api) -> Api:
+async def dual_stack_api(empty: Api) -> Api:
     return await start(empty, IPV4, IPV6)
 
 
@@ -76,27 +76,27 @@ def ip_versions(obj: dict[str, Any]) -> list[int]:
     ],
 )
 async def test_service_gets_cluster_ip_for_each_requested_ip_family(
-    dual: Api, spec: dict[str, Any], expected: list[int], policy: str
+    dual_stack_api: Api, spec: dict[str, Any], expected: list[int], policy: str
 ) -> None:
-    created = await dual.create("services", service("s", **spec))
+    created = await dual_stack_api.create("services", service("s", **spec))
     assert ip_versions(created) == expected
     assert created["spec"]["ipFamilyPolicy"] == policy
-    assert sorted(await allocated_ips(dual)) == sorted(created["spec"]["clusterIPs"])
+    assert sorted(await allocated_ips(dual_stack_api)) == sorted(created["spec"]["clusterIPs"])
 
 
-async def test_ip_family_policy_change_allocates_and_releases_second_ip(dual: Api) -> None:
-    first = (await dual.create("services", service("s", type="NodePort")))["spec"]
-    dual_stack = await dual.patch("services", "s", {"spec": {"ipFamilyPolicy": "PreferDualStack"}})
+async def test_ip_family_policy_change_allocates_and_releases_second_ip(dual_stack_api: Api) -> None:
+    first = (await dual_stack_api.create("services", service("s", type="NodePort")))["spec"]
+    dual_stack = await dual_stack_api.patch("services", "s", {"spec": {"ipFamilyPolicy": "PreferDualStack"}})
     assert ip_versions(dual_stack) == [4, 6]
     assert dual_stack["spec"]["clusterIP"] == first["clusterIP"]
     assert dual_stack["spec"]["ports"] == first["ports"]
     with pytest.raises(StatusError, match="must be 'SingleStack' to release the secondary"):
-        await dual.patch("services", "s", {"spec": {"clusterIPs": [first["clusterIP"]]}})
+        await dual_stack_api.patch("services", "s", {"spec": {"clusterIPs": [first["clusterIP"]]}})
     with pytest.raises(StatusError, match=r"expected an IPv6 value as indicated by `ipFamilies\[0\]`"):
-        await dual.patch("services", "s", {"spec": {"ipFamilies": ["IPv6", "IPv4"]}})
-    single_stack = await dual.patch("services", "s", {"spec": {"ipFamilyPolicy": "SingleStack"}})
+        await dual_stack_api.patch("services", "s", {"spec": {"ipFamilies": ["IPv6", "IPv4"]}})
+    single_stack = await dual_stack_api.patch("services", "s", {"spec": {"ipFamilyPolicy": "SingleStack"}})
     assert single_stack["spec"]["clusterIPs"] == [first["clusterIP"]]
-    assert await allocated_ips(dual) == [first["clusterIP"]]
+    assert await allocated_ips(dual_stack_api) == [first["clusterIP"]]
 
 
 async def test_enabling_dual_stack_leaves_existing_services_unchanged(empty: Api) -> None:
@@ -104,10 +104,10 @@ async def test_enabling_dual_stack_leaves_existing_services_unchanged(empty: Api
     with pytest.raises(StatusError, match="this cluster is not configured for dual-stack services"):
         await single.create("services", service("s", ipFamilyPolicy="RequireDualStack"))
     before = await single.create("services", service("s", ipFamilyPolicy="PreferDualStack"))
-    dual = await start(single, IPV4, IPV6)
-    cidr = await dual.get("servicecidrs", "kubernetes", "")
+    dual_stack_api = await start(single, IPV4, IPV6)
+    cidr = await dual_stack_api.get("servicecidrs", "kubernetes", "")
     assert cidr["spec"]["cidrs"] == [IPV4, IPV6]
-    after = await dual.patch("services", "s", {"metadata": {"labels": {"a": "b"}}})
+    after = await dual_stack_api.patch("services", "s", {"metadata": {"labels": {"a": "b"}}})
     assert after["spec"] == before["spec"]
-    dual_stack = await dual.patch("services", "s", {"spec": {"ipFamilyPolicy": "RequireDualStack"}})
+    dual_stack = await dual_stack_api.patch("services", "s", {"spec": {"ipFamilyPolicy": "RequireDualStack"}})
     assert ip_versions(dual_stack) == [4, 6]

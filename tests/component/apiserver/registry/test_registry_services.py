@@ -163,8 +163,8 @@ async def test_node_ports_are_preserved_by_port_name(api: Api) -> None:
     ports = [{"name": "a", "port": 80}, {"name": "b", "port": 81}]
     created = await api.create("services", service("s", type="NodePort", ports=ports))
     first, second = (port["nodePort"] for port in created["spec"]["ports"])
-    turned = [{"name": "b", "port": 80}, {"name": "a", "port": 8080}]
-    written = await api.put("services", service("s", type="NodePort", ports=turned))
+    swapped_ports = [{"name": "b", "port": 80}, {"name": "a", "port": 8080}]
+    written = await api.put("services", service("s", type="NodePort", ports=swapped_ports))
     assert [port["nodePort"] for port in written["spec"]["ports"]] == [second, first]
 
 

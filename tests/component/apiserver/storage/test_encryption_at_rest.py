@@ -158,9 +158,9 @@ def test_restarted_server_reads_encrypted_and_plaintext_values(
     config = write_config(
         tmp_path / "e.yaml", (["secrets"], [{"aesgcm": key_config("key1")}, {"identity": {}}])
     )
-    sealing = launch(**etcd_flags(etcd), encryption_provider_config=config)
-    assert sealing.admin.post("/api/v1/namespaces/default/secrets", secret("new")).status == 201
-    sealing.stop()
+    server_with_key = launch(**etcd_flags(etcd), encryption_provider_config=config)
+    assert server_with_key.admin.post("/api/v1/namespaces/default/secrets", secret("new")).status == 201
+    server_with_key.stop()
 
     encrypting_server = launch(**etcd_flags(etcd), encryption_provider_config=config)
     names = [

@@ -62,7 +62,7 @@ class Proxy:
 
     def __init__(self, port: int) -> None:
         self._port = port
-        self.mute = False
+        self.drops_responses = False
         self.freeze = False
         self.requests = 0
         self._connections: set[asyncio.StreamWriter] = set()
@@ -87,7 +87,7 @@ class Proxy:
         try:
             await asyncio.gather(
                 self._forward_bytes(reader, upstream_writer, lambda: self.freeze),
-                self._forward_bytes(upstream_reader, writer, lambda: self.freeze or self.mute),
+                self._forward_bytes(upstream_reader, writer, lambda: self.freeze or self.drops_responses),
             )
         except OSError:
             pass  # the connection was cut
@@ -201,14 +201,14 @@ async def test_retried_etcd_write_with_ambiguous_result_raises_outcome_unknown(
         for write in writes:
             await backend.start()
             before = await backend.revision()
-            proxy.mute, proxy.freeze = True, lost == "request"
+            proxy.drops_responses, proxy.freeze = True, lost == "request"
             retried = asyncio.create_task(write(backend, before))
             if lost == "request":
                 await write(direct, before)
             with pytest.raises(OutcomeUnknown):
                 await retried
             assert await direct.revision() == before + 1
-            proxy.mute = proxy.freeze = False
+            proxy.drops_responses = proxy.freeze = False
             await backend.close()
     finally:
         await direct.close()
@@ -222,7 +222,7 @@ async def test_retried_create_is_matched_by_uid_and_not_repeated_after_delete(
         running_store(etcd) as other_store,
     ):
         watch = other_store.watch("pods")
-        proxy.mute = True
+        proxy.drops_responses = True
         creation = asyncio.create_task(store.create("pods", "default", "a", pod("a")))
         (added,) = await watch.next()
         await other_store.delete("pods", "default", "a")
@@ -267,7 +267,7 @@ async def test_etcd_write_retry_after_lost_response_conflicts_only_if_change_dif
     try:
         first = await direct.create(ROOT + "a", b"1")
         await backend.revision()
-        proxy.mute = True
+        proxy.drops_responses = True
         write = asyncio.create_task(backend.update(ROOT + "a", b"ours", first))
         async with contextlib.aclosing(direct.watch(first + 1)) as watch:  # type: ignore[type-var]
             await anext(watch)
@@ -281,7 +281,7 @@ async def test_etcd_write_retry_after_lost_response_conflicts_only_if_change_dif
             await write
         await backend.close()
 
-        proxy.mute = False
+        proxy.drops_responses = False
         await backend.start()
         item, _ = await direct.get(ROOT + "a")
         assert item is not None

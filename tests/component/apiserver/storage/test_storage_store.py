@@ -301,9 +301,11 @@ async def test_late_registered_resource_loads_previously_stored_objects(
 async def test_store_reads_external_json_and_reports_keys_of_undecodable_values(
     backend: Backend, store: Store, caplog: pytest.LogCaptureFixture
 ) -> None:
-    gos = b'{"kind":"Pod","apiVersion":"v1","metadata":{"name":"go","namespace":"default"},"spec":{}}\n'
+    go_encoded = (
+        b'{"kind":"Pod","apiVersion":"v1","metadata":{"name":"go","namespace":"default"},"spec":{}}\n'
+    )
     reordered = b'{"metadata":{"resourceVersion":"3","name":"odd"},"apiVersion":"v1","kind":"Pod"}'
-    await backend.create("/registry/pods/default/go", gos)
+    await backend.create("/registry/pods/default/go", go_encoded)
     await backend.create("/registry/pods/default/odd", reordered)
     await store.wait_until_fresh()
     for name in ("go", "odd"):
@@ -324,7 +326,7 @@ async def test_store_reads_external_json_and_reports_keys_of_undecodable_values(
     with pytest.raises(StatusError, match="protobuf"):
         await store.list("pods", "default")
     assert (await store.list("pods", "elsewhere")).entries == []
-    await backend.update("/registry/pods/default/proto", gos, revision)
+    await backend.update("/registry/pods/default/proto", go_encoded, revision)
     await store.wait_until_fresh()
     assert names((await store.list("pods", "default")).entries) == [
         "default/go",

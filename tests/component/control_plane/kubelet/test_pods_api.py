@@ -54,14 +54,14 @@ class Workers:
     """Fake pod workers. ``ready`` is whether every pod source has reported."""
 
     def __init__(self) -> None:
-        self.found: list[Any] = []
+        self.listed_pods: list[Any] = []
         self.ready = True
 
     def sources_ready(self) -> bool:
         return self.ready
 
     def pods(self) -> list[Any]:
-        return self.found
+        return self.listed_pods
 
 
 def pod(uid: str, **status: Any) -> Any:
@@ -113,8 +113,8 @@ async def test_pods_api_lists_by_uid_and_gets_pod_with_node_local_status(
     tmp_path: Path, clock: FakeClock
 ) -> None:
     async with running_pods_api(tmp_path, clock) as agent:
-        agent.workers.found = [pod("b", phase="Pending"), pod("a")]
-        agent.status.set_pod_status(agent.workers.found[0], {"phase": "Running"})
+        agent.workers.listed_pods = [pod("b", phase="Pending"), pod("a")]
+        agent.status.set_pod_status(agent.workers.listed_pods[0], {"phase": "Running"})
         response = await agent.call_rpc("ListPods", "ListPodsResponse")
         assert [read(data) for data in response.pods] == [("a", "Pending"), ("b", "Running")]
         request = MESSAGES["GetPodRequest"](podUID="b").SerializeToString()
@@ -126,7 +126,7 @@ async def test_pods_api_lists_by_uid_and_gets_pod_with_node_local_status(
 async def test_watch_pods_sends_existing_pods_then_changes(tmp_path: Path, clock: FakeClock) -> None:
     async with running_pods_api(tmp_path, clock) as agent:
         first, second = pod("a"), pod("b")
-        agent.workers.found = [first]
+        agent.workers.listed_pods = [first]
         await agent.call_rpc("ListPods", "ListPodsResponse")
         agent.status.set_pod_status(first, {"phase": "Running"})
         call = agent.watch()

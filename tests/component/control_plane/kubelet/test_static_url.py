@@ -45,7 +45,7 @@ class ManifestServer:
         self.answer = http.text_response("", 404)
         self.requests: list[http.Request] = []
         self.clock = SleepSignalingClock()
-        self.told: list[list[str]] = []
+        self.updates: list[list[str]] = []
         self.pods: dict[str, Any] = {}
 
     async def serve(self, request: http.Request) -> http.Response:
@@ -56,7 +56,7 @@ class ManifestServer:
 
     def on_pods_update(self, pods: dict[str, Any]) -> None:
         self.pods = pods
-        self.told.append(sorted(pod["metadata"]["name"] for pod in pods.values()))
+        self.updates.append(sorted(pod["metadata"]["name"] for pod in pods.values()))
 
     async def poll_with_response(self, response: http.Response | bytes | str) -> None:
         """Lets the source poll once more, and waits until it has processed the response."""
@@ -95,7 +95,7 @@ async def test_manifest_url_accepts_pod_or_pod_list_in_yaml_or_json(site: Manife
     assert pod["metadata"]["annotations"]["kubernetes.io/config.source"] == "http"
     assert "tolerations" not in pod["spec"]
     await site.poll_with_response(pod_list_json("a", "b", "a"))
-    assert site.told == [["a-n1"], ["a-n1", "b-n1"]]
+    assert site.updates == [["a-n1"], ["a-n1", "b-n1"]]
     assert site.requests[0].headers.getall("x-a") == ["1", "2"]
     assert site.requests[0].headers["authorization"] == SECRET
 
@@ -105,10 +105,10 @@ async def test_static_pods_survive_bad_response_and_are_removed_by_empty_one(sit
     broken = pod_list_json("a").replace(b'[{"name": "c", "image": "i"}]', b'["c"]')
     for response in (http.text_response("", 500), b"{", b"[]", b"x: &x [*x]", broken, pod_list_json("")):
         await site.poll_with_response(response)
-    assert site.told == [["a-n1", "b-n1"]]
+    assert site.updates == [["a-n1", "b-n1"]]
     await site.poll_with_response(b"")
     await site.poll_with_response(pod_list_json("a", "b"))
-    assert site.told[1:] == [[], ["a-n1", "b-n1"]]
+    assert site.updates[1:] == [[], ["a-n1", "b-n1"]]
 
 
 async def test_oversized_or_unfinished_manifest_response_is_rejected(
@@ -121,7 +121,7 @@ async def test_oversized_or_unfinished_manifest_response_is_rejected(
     site.hangs = True
     await site.poll_with_response(b"")
     assert "no complete response within 1 seconds" in caplog.text
-    assert site.told == [["a-n1"]]
+    assert site.updates == [["a-n1"]]
 
 
 async def test_manifest_url_headers_are_not_logged_or_sent_to_other_hosts(

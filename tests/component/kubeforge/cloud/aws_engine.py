@@ -32,7 +32,7 @@ class AwsEngine:
         self.ec2, self.elbv2, self.iam = (
             strict.watch(client(service)) for service in ("ec2", "elbv2", "iam")
         )
-        self.made: list[tuple[str, str]] = []
+        self.created: list[tuple[str, str]] = []
         """Kinds and identifiers, in the order they were made."""
 
     def create(self, kind: str, name: str, inputs: Mapping[str, Any]) -> Made:
@@ -40,7 +40,7 @@ class AwsEngine:
         unused = json.loads(json.dumps(inputs))  # what is used is taken out of it
         created = getattr(self, f"_make_{type_name}")(name, unused)
         assert not unused, f"{kind} {name}: {sorted(unused)} went unnoticed"
-        self.made.append((type_name, created[0]))
+        self.created.append((type_name, created[0]))
         return created
 
     def invoke(self, token: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
@@ -56,10 +56,10 @@ class AwsEngine:
 
     def destroy(self) -> None:
         """Delete all created resources in reverse order."""
-        while self.made:
-            kind, identity = self.made[-1]
+        while self.created:
+            kind, identity = self.created[-1]
             self.delete(kind, identity)
-            self.made.pop()
+            self.created.pop()
 
     # -- network
 
@@ -125,7 +125,7 @@ class AwsEngine:
     def _delete_RouteTableAssociation(self, identity: str) -> None:
         self.ec2.disassociate_route_table(AssociationId=identity)
 
-    def _outside(self, vpc: str | None = None, subnet: str = "") -> None:
+    def _require_internet_route(self, vpc: str | None = None, subnet: str = "") -> None:
         """Reject public addresses while there is no route to the internet yet, as AWS does."""
         if subnet:
             vpc = self.ec2.describe_subnets(SubnetIds=[subnet])["Subnets"][0]["VpcId"]
@@ -136,7 +136,7 @@ class AwsEngine:
             )
 
     def _make_Eip(self, name: str, inputs: Inputs) -> Made:
-        self._outside()
+        self._require_internet_route()
         response = self.ec2.allocate_address(
             Domain=inputs.pop("domain"), TagSpecifications=_tag_specifications("elastic-ip", inputs)
         )
@@ -146,7 +146,7 @@ class AwsEngine:
         self.ec2.release_address(AllocationId=identity)
 
     def _make_NatGateway(self, name: str, inputs: Inputs) -> Made:
-        self._outside(subnet=inputs["subnetId"])
+        self._require_internet_route(subnet=inputs["subnetId"])
         gateway = self.ec2.create_nat_gateway(
             AllocationId=inputs.pop("allocationId"),
             SubnetId=inputs.pop("subnetId"),
@@ -343,7 +343,7 @@ class AwsEngine:
     def _make_LoadBalancer(self, name: str, inputs: Inputs) -> Made:
         unique = inputs.pop("name", f"{name}-0a1b2c3")
         if not inputs["internal"]:
-            self._outside(subnet=inputs["subnets"][0])
+            self._require_internet_route(subnet=inputs["subnets"][0])
         balancer = self.elbv2.create_load_balancer(
             Name=unique,
             Type=inputs.pop("loadBalancerType"),

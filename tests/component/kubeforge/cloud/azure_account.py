@@ -69,7 +69,7 @@ def empty_subscription(directory: Path) -> Iterator[AzureAccount]:
 
 
 class AzureAccount:
-    """The subscription of a `SimulatedAzure`. `things` are the resources that it does not simulate."""
+    """The subscription of a `SimulatedAzure`. It keeps what that does not simulate in `other_resources`."""
 
     #: A list of identities comes back as a mapping.
     UNLIKE = frozenset(("identity",))
@@ -77,17 +77,17 @@ class AzureAccount:
     def __init__(self, world: SimulatedAzure) -> None:
         self.world = world
         world.resources.clear()
-        self.things: dict[str, Properties] = {}
+        self.other_resources: dict[str, Properties] = {}
         self._outputs: dict[str, Properties] = {}
         self._roles: dict[str, int] = {}
         self._lock = threading.Lock()
-        self._made = 0
+        self._created_count = 0
         #: Regions that reject this subscription, as they do new ones.
         self.closed_regions: set[str] = set()
 
     @property
-    def left(self) -> set[str]:
-        return {*self.world.resources, *self.things}
+    def remaining_resources(self) -> set[str]:
+        return {*self.world.resources, *self.other_resources}
 
     def add_network(self) -> cloud.ExistingNetwork:
         """Adds a virtual network in another resource group, with a security group for its machines."""
@@ -102,7 +102,7 @@ class AzureAccount:
 
     def add_disk(self) -> set[str]:
         """Adds a disk as the CSI driver does, and returns the resources that remain if the disk is kept."""
-        (group,) = [entry for entry in self.things if entry.count("/") == 4]
+        (group,) = [entry for entry in self.other_resources if entry.count("/") == 4]
         disk = f"{group}/providers/Microsoft.Compute/disks/pvc-1"
         self.world.put(disk, {"location": "westeurope"})
         return {group, disk.lower()}
@@ -125,7 +125,7 @@ class AzureAccount:
         profile = self.world.resources[self._machine(machine)]["properties"]["osProfile"]
         return base64.b64decode(profile.get("customData", "")).decode()
 
-    def lose(self, machine: str) -> None:
+    def delete_machine(self, machine: str) -> None:
         del self.world.resources[self._machine(machine)]
 
     def stop(self, machine: str) -> None:
@@ -151,12 +151,12 @@ class AzureAccount:
     def create(self, kind: str, name: str, inputs: Properties) -> tuple[str, Properties]:
         type_name, requested = kind.rpartition(":")[2], dict(inputs)
         with self._lock:
-            self._made += 1
+            self._created_count += 1
             if make := getattr(self, f"_make_{type_name}", None):
                 identity, outputs = make(requested)
-                if identity in self.things:
+                if identity in self.other_resources:
                     raise CloudRejection(f"cannot create already existing resource '{identity}'")
-                self.things[identity] = {**inputs, **outputs}
+                self.other_resources[identity] = {**inputs, **outputs}
                 return identity, outputs
         identity = self._identity(type_name, requested)
         if identity.lower() in self.world.resources:
@@ -165,8 +165,8 @@ class AzureAccount:
         return identity, self._outputs[identity]
 
     def read(self, kind: str, identity: str, last_outputs: Properties) -> Properties | None:
-        if identity in self.things:
-            return self.things[identity]
+        if identity in self.other_resources:
+            return self.other_resources[identity]
         try:
             self.world.request("GET", identity)
         except (ApiRejection, IndexError):
@@ -183,8 +183,8 @@ class AzureAccount:
         return {**inputs, "storageProfile": {**inputs["storageProfile"], "dataDisks": disks}}
 
     def update(self, kind: str, identity: str, old: Properties, new: Properties) -> Properties:
-        if identity in self.things:
-            self.things[identity] |= new
+        if identity in self.other_resources:
+            self.other_resources[identity] |= new
             return {}
         type_name, requested = kind.rpartition(":")[2], dict(new)
         self._identity(type_name, requested)
@@ -195,7 +195,7 @@ class AzureAccount:
             prefix = f"{identity}/".lower()
             for key in [resource for resource in self.world.resources if resource.startswith(prefix)]:
                 del self.world.resources[key]
-        if self.things.pop(identity, None) is None:
+        if self.other_resources.pop(identity, None) is None:
             self.world.request("DELETE", identity)
 
     def invoke(self, token: str, arguments: Properties) -> Properties:
@@ -214,7 +214,7 @@ class AzureAccount:
     def _identity(self, type_name: str, requested: Properties) -> str:
         """Builds the resource ID, removing the names from the inputs."""
         group = f"{SUBSCRIPTION}/resourceGroups/{requested.pop('resourceGroupName')}"
-        if group not in self.things:
+        if group not in self.other_resources:
             raise CloudRejection(f'Code="ResourceGroupNotFound" {group}')
         if type_name == "SecurityRule":
             owner = f"Microsoft.Network/networkSecurityGroups/{requested.pop('networkSecurityGroupName')}"
@@ -234,7 +234,7 @@ class AzureAccount:
             }
         body = _to_wire_format(module, getattr(module, model), requested)
         for reference in _referenced_ids(body):
-            if reference not in self.things and not reference.lower().startswith(identity.lower()):
+            if reference not in self.other_resources and not reference.lower().startswith(identity.lower()):
                 self.world.request("GET", reference)
         if type_name == "VirtualMachine":
             _check_machine(requested)
@@ -245,7 +245,7 @@ class AzureAccount:
         if type_name == "PublicIPAddress":
             outputs["ipAddress"] = created["properties"]["ipAddress"]
         elif type_name == "NetworkInterface":
-            number = len(self.world.of("networkInterfaces"))
+            number = len(self.world.resources_of("networkInterfaces"))
             address = f"10.80.{number // 250}.{number % 250 + 4}"
             outputs["ipConfigurations"] = [{**requested["ipConfigurations"][0], "privateIPAddress": address}]
         elif "identity" in requested:
@@ -267,7 +267,11 @@ class AzureAccount:
     def _make_UserAssignedIdentity(self, requested: Properties) -> tuple[str, Properties]:
         group = f"{SUBSCRIPTION}/resourceGroups/{requested['resourceGroupName']}"
         name = requested["resourceName"]
-        outputs = {"principalId": f"p{self._made}", "clientId": f"c{self._made}", "tenantId": "t"}
+        outputs = {
+            "principalId": f"p{self._created_count}",
+            "clientId": f"c{self._created_count}",
+            "tenantId": "t",
+        }
         identity = f"{group}/providers/Microsoft.ManagedIdentity/userAssignedIdentities/{name}"
         return identity, {"name": name, **outputs}
 
@@ -283,12 +287,12 @@ class AzureAccount:
     def _make_RoleDefinition(self, requested: Properties) -> tuple[str, Properties]:
         collection = f"{requested['scope']}/providers/Microsoft.Authorization/roleDefinitions"
         identity = f"{collection}/{requested['roleDefinitionId']}"
-        self._roles[identity] = self._made
+        self._roles[identity] = self._created_count
         return identity, {"name": requested["roleDefinitionId"]}
 
     def _make_RoleAssignment(self, requested: Properties) -> tuple[str, Properties]:
         role = requested["roleDefinitionId"]
-        if role not in self.things or self._made < self._roles[role] + _LATE:
+        if role not in self.other_resources or self._created_count < self._roles[role] + _LATE:
             raise CloudRejection(
                 f'Code="RoleDefinitionDoesNotExist" The role definition {role} does not exist.'
             )

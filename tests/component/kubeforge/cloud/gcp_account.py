@@ -65,16 +65,16 @@ class GcpAccount:
         self.world = world
         world.resources.clear()
         self.services: set[str] = set()
-        self.things: dict[str, Properties] = {}
+        self.other_resources: dict[str, Properties] = {}
         self.gone_roles: set[str] = set()
         self._lock = threading.Lock()
         self._count = 0
         self._attached: dict[str, list[Properties]] = {}
 
     @property
-    def left(self) -> set[str]:
+    def remaining_resources(self) -> set[str]:
         """All remaining resources that cost money or block a name."""
-        return {*self.world.resources, *self.things}
+        return {*self.world.resources, *self.other_resources}
 
     def add_network(self) -> cloud.ExistingNetwork:
         """A Shared VPC of another project."""
@@ -101,11 +101,13 @@ class GcpAccount:
         items = self._machine(machine)["metadata"]["items"]
         return next((entry["value"] for entry in items if entry["key"] == "startup-script"), "")
 
-    def lose(self, machine: str) -> None:
+    def delete_machine(self, machine: str) -> None:
         self.world.delete_instance(f"prod-{machine}")
 
     def _machine(self, name: str) -> Properties:
-        return next(entry for entry in self.world.of("instances") if entry["name"] == f"prod-{name}")
+        return next(
+            entry for entry in self.world.resources_of("instances") if entry["name"] == f"prod-{name}"
+        )
 
     def stop(self, machine: str) -> None:
         self._machine(machine)["status"] = "TERMINATED"
@@ -130,17 +132,17 @@ class GcpAccount:
             make: Callable[[Properties], tuple[str, Properties]] = getattr(self, f"_make_{type_name}")
             identity, outputs = make(inputs)
             # A member is added to a role's others: once more changes nothing.
-            if identity in self.things and type_name != "IAMMember":
+            if identity in self.other_resources and type_name != "IAMMember":
                 raise CloudRejection(f"Error 409: {identity} already exists")
             if type_name != "Service":
-                self.things[identity] = {**inputs, **outputs}
+                self.other_resources[identity] = {**inputs, **outputs}
             return identity, outputs
 
     def read(self, kind: str, identity: str, last_outputs: Properties) -> Properties | None:
         if not kind.startswith("gcp:compute/"):
             if kind.endswith(":Service"):
                 return last_outputs if identity.partition("/")[2] in self.services else None
-            return self.things.get(identity)
+            return self.other_resources.get(identity)
         existing = self.world.resources.get(identity.partition("#")[0])
         if existing is None:
             return None
@@ -157,7 +159,7 @@ class GcpAccount:
         type_name = kind.rpartition(":")[2]
         if not kind.startswith("gcp:compute/"):
             if type_name != "Service":
-                self.things[identity] |= new
+                self.other_resources[identity] |= new
             return {}
         path, _, part = identity.partition("#")
         existing = self.world.resources[path]
@@ -178,7 +180,7 @@ class GcpAccount:
         if kind.endswith(":Service"):
             assert last_outputs["disableOnDestroy"] is False, "others in the project use it"
         elif not kind.startswith("gcp:compute/"):
-            self.things.pop(identity, None)
+            self.other_resources.pop(identity, None)
             if kind.endswith(":IAMCustomRole"):
                 self.gone_roles.add(identity)
         elif "#" in identity:
@@ -194,7 +196,9 @@ class GcpAccount:
         return {"selfLink": f"projects/debian-cloud/global/images/{arguments['family']}-v20261201"}
 
     def _check_address(self, rule: Properties) -> None:
-        addresses = [entry for entry in self.world.of("addresses") if entry["selfLink"] == rule["IPAddress"]]
+        addresses = [
+            entry for entry in self.world.resources_of("addresses") if entry["selfLink"] == rule["IPAddress"]
+        ]
         if [entry["addressType"] for entry in addresses] != [rule["loadBalancingScheme"]]:
             raise CloudRejection(f"Error 400: {rule['IPAddress']} does not fit {rule['loadBalancingScheme']}")
 
@@ -254,9 +258,9 @@ class GcpAccount:
     def _make_IAMMember(self, inputs: Properties) -> tuple[str, Properties]:
         self._needs("cloudresourcemanager")
         email, role = inputs["member"].removeprefix("serviceAccount:"), inputs["role"]
-        if f"projects/{PROJECT}/serviceAccounts/{email}" not in self.things:
+        if f"projects/{PROJECT}/serviceAccounts/{email}" not in self.other_resources:
             raise CloudRejection(f"Error 400: Service account {email} does not exist., badRequest")
-        if role.startswith("projects/") and role not in self.things:
+        if role.startswith("projects/") and role not in self.other_resources:
             raise CloudRejection(f"Error 400: Role {role} does not exist., badRequest")
         scope = inputs.get("serviceAccountId") or inputs["project"]
         if role.startswith("projects/") and not role.startswith(f"projects/{scope}/"):

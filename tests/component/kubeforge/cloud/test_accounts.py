@@ -143,6 +143,6 @@ def test_azure_checks_vcpu_quotas_first(tmp_path: Path, monkeypatch: pytest.Monk
         if quota == "too-low":
             with pytest.raises(ValueError, match=r"need 8 vCPUs, .* allows 7 \(quota cores\)"):
                 graph.build(IntegerInputAccount(simulated), pulumi_program)
-            assert simulated.left == set()
+            assert simulated.remaining_resources == set()
         else:
             assert len(graph.build(IntegerInputAccount(simulated), pulumi_program).outputs["machines"]) == 4

@@ -26,7 +26,7 @@ class CreatedCluster:
     def __init__(self, aws: AwsServer, settings: cloud.CloudSettings) -> None:
         self.ec2, self.elbv2, self.iam = (aws.client(name) for name in ("ec2", "elbv2", "iam"))
         self.engine = AwsEngine(aws.client)
-        self.before = self.everything()
+        self.initial_resource_ids = self.resource_ids()
         key = keys.generate_key_pair().public
         settings = msgspec.structs.replace(settings, debian_release=13)
         result = graph.build(self.engine, lambda: kubeforge.pulumi.AwsCluster(CLUSTER, settings, key))
@@ -45,7 +45,7 @@ class CreatedCluster:
             if vm["State"]["Name"] != "terminated"
         }
 
-    def everything(self) -> dict[str, set[str]]:
+    def resource_ids(self) -> dict[str, set[str]]:
         """IDs of all resources that can cost money or block a name, by kind."""
         ec2, elbv2, iam = self.ec2, self.elbv2, self.iam
         nat = [item for item in ec2.describe_nat_gateways()["NatGateways"] if item["State"] != "deleted"]
@@ -74,7 +74,7 @@ class CreatedCluster:
 
     def destroy(self) -> None:
         self.engine.destroy()
-        assert self.everything() == self.before
+        assert self.resource_ids() == self.initial_resource_ids
 
 
 def _tags_of(resource: Any) -> dict[str, str]:
@@ -82,20 +82,20 @@ def _tags_of(resource: Any) -> dict[str, str]:
 
 
 @pytest.fixture
-def made(aws: AwsServer) -> CreatedCluster:
+def created_cluster(aws: AwsServer) -> CreatedCluster:
     return CreatedCluster(aws, cloud.CloudSettings(region=REGION, zones=ZONES))
 
 
-def test_vpc_spans_three_zones_with_nat_and_internet_routes(made: CreatedCluster) -> None:
-    vpc_filter = [{"Name": "vpc-id", "Values": [made.vpc]}]
-    subnets = made.ec2.describe_subnets(Filters=vpc_filter)["Subnets"]
+def test_vpc_spans_three_zones_with_nat_and_internet_routes(created_cluster: CreatedCluster) -> None:
+    vpc_filter = [{"Name": "vpc-id", "Values": [created_cluster.vpc]}]
+    subnets = created_cluster.ec2.describe_subnets(Filters=vpc_filter)["Subnets"]
     zone_of = {subnet["SubnetId"]: subnet["AvailabilityZone"] for subnet in subnets}
     assert sorted(zone_of.values()) == sorted([*ZONES, *ZONES])
-    gateways = made.ec2.describe_nat_gateways(Filters=vpc_filter)["NatGateways"]
+    gateways = created_cluster.ec2.describe_nat_gateways(Filters=vpc_filter)["NatGateways"]
     gateway_zone = {gateway["NatGatewayId"]: zone_of[gateway["SubnetId"]] for gateway in gateways}
     assert sorted(gateway_zone.values()) == sorted(ZONES)
     egress: dict[str, set[str]] = {zone: set() for zone in ZONES}
-    for table in made.ec2.describe_route_tables(Filters=vpc_filter)["RouteTables"]:
+    for table in created_cluster.ec2.describe_route_tables(Filters=vpc_filter)["RouteTables"]:
         assert table["Associations"] == [] or table["Associations"][0].get("Main") or _tags_of(table)[_TAG]
         default = [route for route in table["Routes"] if route["DestinationCidrBlock"] == "0.0.0.0/0"]
         for association in table["Associations"]:
@@ -111,8 +111,8 @@ def test_vpc_spans_three_zones_with_nat_and_internet_routes(made: CreatedCluster
     assert egress == {zone: {"nat", "internet"} for zone in ZONES}
 
 
-def test_instances_use_newest_image_their_zones_and_encrypted_disks(made: CreatedCluster) -> None:
-    instances = made.instances()
+def test_instances_use_newest_image_their_zones_and_encrypted_disks(created_cluster: CreatedCluster) -> None:
+    instances = created_cluster.instances()
     placed = {name: vm["Placement"]["AvailabilityZone"] for name, vm in instances.items()}
     assert placed == {
         "cp1": ZONES[0],
@@ -124,7 +124,7 @@ def test_instances_use_newest_image_their_zones_and_encrypted_disks(made: Create
     }
     volumes = {
         item["Attachments"][0]["InstanceId"]: item
-        for item in made.ec2.describe_volumes()["Volumes"]
+        for item in created_cluster.ec2.describe_volumes()["Volumes"]
         if item["Attachments"]
     }
     for name, vm in instances.items():
@@ -134,20 +134,20 @@ def test_instances_use_newest_image_their_zones_and_encrypted_disks(made: Create
         assert bool(vm.get("PublicIpAddress")) is name.endswith("bastion")
         assert ("IamInstanceProfile" in vm) is name.startswith("cp")
     assert instances["cp1"]["SourceDestCheck"] is False
-    outputs = {machine["name"]: machine for machine in made.outputs["machines"]}
+    outputs = {machine["name"]: machine for machine in created_cluster.outputs["machines"]}
     assert outputs["cp2"]["address"] == instances["cp2"]["PrivateIpAddress"]
     assert outputs["cp2"]["provider_id"] == f"aws:///{ZONES[1]}/{instances['cp2']['InstanceId']}"
     assert outputs["bastion"]["public_address"] == instances[f"{CLUSTER}-bastion"]["PublicIpAddress"]
 
 
-def test_only_bastion_and_api_are_open_to_the_internet(made: CreatedCluster) -> None:
-    vpc_filter = [{"Name": "vpc-id", "Values": [made.vpc]}]
+def test_only_bastion_and_api_are_open_to_the_internet(created_cluster: CreatedCluster) -> None:
+    vpc_filter = [{"Name": "vpc-id", "Values": [created_cluster.vpc]}]
     open_to: set[tuple[str, int, str]] = set()
-    for group in made.ec2.describe_security_groups(Filters=vpc_filter)["SecurityGroups"]:
+    for group in created_cluster.ec2.describe_security_groups(Filters=vpc_filter)["SecurityGroups"]:
         name = group["GroupName"].removesuffix("-0a1b2c3")
         for rule in group["IpPermissions"]:
             open_to |= {(name, rule["FromPort"], source["CidrIp"]) for source in rule["IpRanges"]}
-    nat_addresses = {item["PublicIp"] for item in made.ec2.describe_addresses()["Addresses"]}
+    nat_addresses = {item["PublicIp"] for item in created_cluster.ec2.describe_addresses()["Addresses"]}
     assert len(nat_addresses) == 3
     assert open_to == {
         (f"{CLUSTER}-bastion", 22, "0.0.0.0/0"),
@@ -174,26 +174,28 @@ def test_existing_vpc_is_unchanged_after_cluster_is_destroyed(aws: AwsServer) ->
     cluster = CreatedCluster(aws, settings)
     assert {vm["SubnetId"] for vm in cluster.instances().values()} == set(subnets)
     assert not any(vm.get("PublicIpAddress") for vm in cluster.instances().values())
-    cards = [card for vm in cluster.instances().values() for card in vm["NetworkInterfaces"]]
-    assert all(office in {group["GroupId"] for group in card["Groups"]} for card in cards)
+    interfaces = [interface for vm in cluster.instances().values() for interface in vm["NetworkInterfaces"]]
+    assert all(office in {group["GroupId"] for group in interface["Groups"]} for interface in interfaces)
     (balancer,) = cluster.elbv2.describe_load_balancers()["LoadBalancers"]
     assert (balancer["Scheme"], balancer["VpcId"]) == ("internal", vpc)
     cluster.destroy()
 
 
-def test_api_load_balancer_targets_control_plane_instances(made: CreatedCluster) -> None:
-    (balancer,) = made.elbv2.describe_load_balancers()["LoadBalancers"]
-    assert balancer["DNSName"] == made.outputs["api_host"]
+def test_api_load_balancer_targets_control_plane_instances(created_cluster: CreatedCluster) -> None:
+    (balancer,) = created_cluster.elbv2.describe_load_balancers()["LoadBalancers"]
+    assert balancer["DNSName"] == created_cluster.outputs["api_host"]
     assert {zone["ZoneName"] for zone in balancer["AvailabilityZones"]} == set(ZONES)
-    (group,) = made.elbv2.describe_target_groups()["TargetGroups"]
+    (group,) = created_cluster.elbv2.describe_target_groups()["TargetGroups"]
     assert (group["HealthCheckProtocol"], group["HealthCheckPath"]) == ("HTTPS", "/readyz")
     assert (group["HealthCheckPort"], group["Port"]) == ("6443", 6443)
-    health = made.elbv2.describe_target_health(TargetGroupArn=group["TargetGroupArn"])
-    instances = made.instances()
+    health = created_cluster.elbv2.describe_target_health(TargetGroupArn=group["TargetGroupArn"])
+    instances = created_cluster.instances()
     assert {item["Target"]["Id"] for item in health["TargetHealthDescriptions"]} == {
         instances[name]["InstanceId"] for name in ("cp1", "cp2", "cp3")
     }
-    (listener,) = made.elbv2.describe_listeners(LoadBalancerArn=balancer["LoadBalancerArn"])["Listeners"]
+    (listener,) = created_cluster.elbv2.describe_listeners(LoadBalancerArn=balancer["LoadBalancerArn"])[
+        "Listeners"
+    ]
     assert listener["DefaultActions"][0]["TargetGroupArn"] == group["TargetGroupArn"]
 
 
@@ -213,7 +215,7 @@ def test_api_load_balancer_targets_control_plane_instances(made: CreatedCluster)
 )
 def test_destroyed_cluster_leaves_no_aws_resources(aws: AwsServer, settings: dict[str, Any]) -> None:
     cluster = CreatedCluster(aws, cloud.CloudSettings(region=REGION, zones=ZONES, **settings))
-    assert cluster.everything() != cluster.before
+    assert cluster.resource_ids() != cluster.initial_resource_ids
     clients = (cluster.ec2, cluster.elbv2, cluster.iam)
     assert len(leftovers.aws_leftovers(CLUSTER, *clients)) > 5
     if "access" in settings:

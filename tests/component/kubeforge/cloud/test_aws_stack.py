@@ -106,8 +106,8 @@ class AdminHost:
         changes = self.provider.preview(provisioning.machine_specs(self.inventory), self.step)
         return [(change.action, change.name) for change in changes]
 
-    def leaving(self) -> set[str]:
-        return {machine.name for machine in self.provider.describe() if machine.leaving}
+    def leaving_machines(self) -> set[str]:
+        return {machine.name for machine in self.provider.describe() if machine.leaving_machines}
 
     def instances(self) -> dict[str, Any]:
         return {
@@ -199,13 +199,13 @@ def test_pool_scales_and_replaces_machines_without_touching_others(operator: Adm
     grown = operator.instances()
     assert set(grown) - set(before) == {"work-3"}
     operator.write("count: 1")
-    assert operator.leaving() == {"work-2", "work-3"}
+    assert operator.leaving_machines() == {"work-2", "work-3"}
     assert sorted(operator.preview()) == [("delete", "prod-work-2"), ("delete", "prod-work-3")]
     operator.up()
     assert operator.instances() == grown, "nodes are drained first"
     operator.provider.delete_machines(operator.step)
     assert operator.instances() == {name: vm for name, vm in before.items() if name != "work-2"}
-    assert operator.leaving() == set()
+    assert operator.leaving_machines() == set()
 
     # New machines come before those that they replace go.
     operator.write("count: 1, spot: true")
@@ -216,7 +216,7 @@ def test_pool_scales_and_replaces_machines_without_touching_others(operator: Adm
     }
     assert [machine.name for machine in operator.up()] == ["cp1", "work-2"]
     assert operator.instances()["work-2"]["InstanceLifecycle"] == "spot"
-    assert operator.leaving() == {"work-1"}
+    assert operator.leaving_machines() == {"work-1"}
     operator.provider.delete_machines(operator.step)
     last = operator.instances()
     assert set(last) == {"prod-bastion", "cp1", "work-2"}
@@ -226,9 +226,9 @@ def test_pool_scales_and_replaces_machines_without_touching_others(operator: Adm
     assert {("replace", "prod-cp1"), ("create", "prod-cp2")} <= set(operator.preview())
     assert [machine.name for machine in operator.up()] == ["cp1", "cp2", "work-2"]
     assert operator.instances()["cp1"] == last["cp1"]
-    assert operator.leaving() == set()
+    assert operator.leaving_machines() == set()
     assert clouds.mark_control_plane_joined(operator.state)
-    assert operator.leaving() == {"cp1"}
+    assert operator.leaving_machines() == {"cp1"}
     operator.provider.delete_machines(operator.step, ["cp1"])
     assert set(operator.instances()) == {"prod-bastion", "cp2", "work-2"}
     assert operator.instances()["cp2"]["InstanceType"] == "m6i.xlarge"

@@ -79,4 +79,4 @@ def test_pulumi_example_creates_cluster_with_arm_pool_and_cleans_up(
     if isinstance(simulated, AdminHost):
         assert leftovers.aws_leftovers("prod", *simulated.clients) == []
     else:
-        assert simulated.world.left == set()
+        assert simulated.world.remaining_resources == set()

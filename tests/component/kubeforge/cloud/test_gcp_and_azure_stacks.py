@@ -81,7 +81,7 @@ class Account:
     def down(self, retained: Collection[str] = ()) -> None:
         """Destroys the stack. Only the given volume disks and their parent resources may remain."""
         self.provider().destroy(self._step, disks_stay=bool(retained))
-        assert self.world.left == {*retained}
+        assert self.world.remaining_resources == {*retained}
         assert not self.provider().exists()
 
 
@@ -118,7 +118,7 @@ def test_stack_is_created_updated_repaired_and_fully_destroyed(
     account: Account = request.getfixturevalue(cloud)
     machines = {"cp1", "work-1", "bastion"}
     assert account.plan() == {("create", name) for name in (*machines, "other")}
-    assert account.world.left == set()
+    assert account.world.remaining_resources == set()
 
     assert account.up() == ["cp1", "work-1"]
     assert "cp1: creating" in account.steps and account.ssh_logins[0] == "bastion"
@@ -140,7 +140,7 @@ def test_stack_is_created_updated_repaired_and_fully_destroyed(
 
     # Somebody stops a machine and deletes another, and the pool grows, for which there is no room at first.
     account.world.stop("cp1")
-    account.world.lose("work-1")
+    account.world.delete_machine("work-1")
     account.cloud.fail("work-2", "there is no room")
     with pytest.raises(interface.ProvisionError, match="there is no room"):
         account.up(count=2)
@@ -189,7 +189,7 @@ def test_azure_reports_low_quota_and_unavailable_region_without_leaving_resource
     with pytest.raises(interface.ProvisionError, match="not accepting new customers") as raised:
         azure.up()
     assert "cloud.region" in raised.value.hint
-    assert azure.world.left == set()
+    assert azure.world.remaining_resources == set()
 
 
 @pytest.mark.parametrize(("name", "account"), [("gcp", "project: mine"), ("azure", "zones: ['1']")])

@@ -56,13 +56,13 @@ async def test_health_check_success_is_cached_and_failure_is_not() -> None:
         if problem := outcomes.pop(0):
             raise problem
 
-    seldom = health.cache_success(check, 1.0, clock=lambda: now)
-    await seldom()
+    cached_check = health.cache_success(check, 1.0, clock=lambda: now)
+    await cached_check()
     now = 100.9
-    await seldom()
+    await cached_check()
     assert len(outcomes) == 2
     now = 101.0
     with pytest.raises(RuntimeError, match="no quorum"):
-        await seldom()
-    await seldom()
+        await cached_check()
+    await cached_check()
     assert not outcomes

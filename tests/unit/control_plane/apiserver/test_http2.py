@@ -188,10 +188,10 @@ async def test_bodies_larger_than_flow_control_windows_are_transferred() -> None
 
 
 async def test_unread_response_does_not_block_other_streams() -> None:
-    async def large(request: http.Request) -> http.Response:
+    async def large_response_handler(request: http.Request) -> http.Response:
         return http.Response(200, b"x" * (100_000 if request.path == "/large" else 10), "text/plain")
 
-    client = Client(large)
+    client = Client(large_response_handler)
     client.client_side.increment_flow_control_window(1 << 20)
     client.acknowledges_data = False
     unread = client.send_request("/large")

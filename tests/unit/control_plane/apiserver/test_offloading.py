@@ -93,11 +93,11 @@ async def test_coroutine_in_worker_thread_can_await_on_event_loop() -> None:
 async def test_paced_loops_share_one_time_slice_per_event_loop_iteration() -> None:
     order: list[str] = []
 
-    async def paced() -> None:
+    async def pause_with_pacer() -> None:
         await offloading.Pacer().pause()
         order.append("slice")
 
-    tasks = [asyncio.create_task(paced()) for _ in range(20)]
+    tasks = [asyncio.create_task(pause_with_pacer()) for _ in range(20)]
     while not all(task.done() for task in tasks):
         order.append("other")
         await asyncio.sleep(0)

@@ -17,10 +17,10 @@ class FakeTlsTransport(asyncio.Transport):
 
     def __init__(self, clients: int = 5000) -> None:
         super().__init__({"ssl_object": object()})
-        self.room = self.buffered = 0
+        self.free_bytes = self.buffered = 0
         self.received = bytearray()
         self.closed = False
-        self.outlet = WriteBuffer(self, types.SimpleNamespace(connections=range(clients), endless=()))
+        self.output_buffer = WriteBuffer(self, types.SimpleNamespace(connections=range(clients), endless=()))
 
     def set_write_buffer_limits(self, high=None, low=None) -> None:
         self.high = high
@@ -31,15 +31,15 @@ class FakeTlsTransport(asyncio.Transport):
     def write(self, data) -> None:
         assert not self.closed
         self.received += data
-        sent = min(self.room, len(data))
-        self.room -= sent
+        sent = min(self.free_bytes, len(data))
+        self.free_bytes -= sent
         self.buffered += len(data) - sent
         if self.buffered >= self.high:
-            self.outlet.stop()
+            self.output_buffer.stop()
 
     def read_by_client(self, size: int) -> bool:
-        self.buffered, self.room = 0, size
-        return self.outlet.resume()
+        self.buffered, self.free_bytes = 0, size
+        return self.output_buffer.resume()
 
     def close(self) -> None:
         self.closed = True
@@ -50,25 +50,25 @@ class FakeTlsTransport(asyncio.Transport):
 def test_writes_arrive_in_order_and_in_smaller_chunks_with_many_clients(
     seed: int, clients: int, piece: int
 ) -> None:
-    chance, tls, written = random.Random(seed), FakeTlsTransport(clients), bytearray()
+    rng, tls, written = random.Random(seed), FakeTlsTransport(clients), bytearray()
     for _ in range(100):
-        if chance.random() < 0.7:
-            data = chance.randbytes(chance.choice((0, 1, 900, piece, piece + 1, 400_000)))
+        if rng.random() < 0.7:
+            data = rng.randbytes(rng.choice((0, 1, 900, piece, piece + 1, 400_000)))
             written += data
-            tls.outlet.write(data)
+            tls.output_buffer.write(data)
         else:
-            tls.read_by_client(chance.randrange(300_000))
+            tls.read_by_client(rng.randrange(300_000))
         assert tls.buffered < piece + MIN_PIECE_BYTES
-        assert tls.outlet.unsent_bytes == len(written) - len(tls.received) + tls.buffered
-    tls.outlet.close()
+        assert tls.output_buffer.unsent_bytes == len(written) - len(tls.received) + tls.buffered
+    tls.output_buffer.close()
     assert tls.closed and tls.received == written
 
 
 def test_writer_pauses_at_high_water_mark_until_low_water_mark() -> None:
     tls = FakeTlsTransport()
-    assert not tls.outlet.write(bytes(WRITE_HIGH_WATER))
-    assert tls.outlet.write(bytes(2 * MIN_PIECE_BYTES))
+    assert not tls.output_buffer.write(bytes(WRITE_HIGH_WATER))
+    assert tls.output_buffer.write(bytes(2 * MIN_PIECE_BYTES))
     assert tls.read_by_client(WRITE_HIGH_WATER // 2)
     assert not tls.read_by_client(WRITE_HIGH_WATER // 3)
     assert not tls.read_by_client(WRITE_HIGH_WATER)
-    assert tls.outlet.unsent_bytes == 0
+    assert tls.output_buffer.unsent_bytes == 0

@@ -30,16 +30,16 @@ class FakeServer:
         self.version += 1
         stored = {**obj, "metadata": {**obj["metadata"], "resourceVersion": str(self.version)}}
         self.objects[self._key(resource, stored)] = stored
-        self.tell(WatchEvent(event, stored))
+        self.send_event(WatchEvent(event, stored))
         return stored
 
     def remove(self, resource: GroupVersionResource, name: str, namespace: str) -> None:
         self.version += 1
         removed = self.objects.pop((resource.resource, namespace, name))
         last = {**removed, "metadata": {**removed["metadata"], "resourceVersion": str(self.version)}}
-        self.tell(WatchEvent("DELETED", last))
+        self.send_event(WatchEvent("DELETED", last))
 
-    def tell(self, event: WatchEvent | Exception) -> None:
+    def send_event(self, event: WatchEvent | Exception) -> None:
         for watcher in self.watchers:
             watcher.put_nowait(event)
 

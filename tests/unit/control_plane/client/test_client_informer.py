@@ -37,7 +37,7 @@ class RunningInformer:
             on_delete=lambda obj: self.notifications.append(f"-{obj['metadata']['name']}"),
         )
 
-    def told(self) -> list[str]:
+    def take_notifications(self) -> list[str]:
         notifications, self.notifications = self.notifications, []
         return notifications
 
@@ -60,7 +60,7 @@ async def test_listed_and_watched_objects_are_delivered_in_order(running: Runnin
     running.server.store(PODS, pod("a"))
     running.server.remove(PODS, "a", "ns")
     await running.clock.settle()
-    assert running.told() == ["+a", "+b", "~a", "-a"]
+    assert running.take_notifications() == ["+a", "+b", "~a", "-a"]
     assert running.informer.lister.keys() == [ObjectKey("ns", "b")]
     cached = running.informer.lister.get("b", "ns")
     assert cached is not None
@@ -70,67 +70,67 @@ async def test_listed_and_watched_objects_are_delivered_in_order(running: Runnin
 async def test_expired_watch_triggers_relist_that_delivers_only_differences(
     running: RunningInformer,
 ) -> None:
-    running.told()
+    running.take_notifications()
     running.server.watchers[0].put_nowait(expired_error())
     watcher = running.server.watchers.pop()
     running.server.store(PODS, pod("c"), "ADDED")
     running.server.watchers.append(watcher)
     await running.clock.settle()
     assert running.server.lists == 2
-    assert running.told() == ["+c"]
+    assert running.take_notifications() == ["+c"]
 
 
 async def test_object_missing_from_relist_is_delivered_as_deleted(running: RunningInformer) -> None:
-    running.told()
+    running.take_notifications()
     del running.server.objects["pods", "ns", "a"]
-    running.server.tell(expired_error())
+    running.server.send_event(expired_error())
     await running.clock.settle()
-    assert running.told() == ["-a"]
+    assert running.take_notifications() == ["-a"]
 
 
 async def test_watch_resumes_from_last_resource_version_after_outage(running: RunningInformer) -> None:
-    running.server.tell(unavailable_error())
+    running.server.send_event(unavailable_error())
     await running.clock.advance(0.2)
     assert (running.server.lists, len(running.server.watchers)) == (1, 1)
     running.server.store(PODS, pod("d"), "ADDED")
     await running.clock.settle()
-    assert "+d" in running.told()
+    assert "+d" in running.take_notifications()
 
 
 async def test_bookmark_only_advances_resource_version(running: RunningInformer) -> None:
-    running.told()
-    running.server.tell(WatchEvent("BOOKMARK", {"metadata": {"resourceVersion": "99"}}))
+    running.take_notifications()
+    running.server.send_event(WatchEvent("BOOKMARK", {"metadata": {"resourceVersion": "99"}}))
     await running.clock.settle()
     assert running.informer.resource_version == "99"
-    assert running.told() == []
+    assert running.take_notifications() == []
 
 
 async def test_own_writes_are_cached_immediately_and_delivered_once(running: RunningInformer) -> None:
-    running.told()
+    running.take_notifications()
     watchers, running.server.watchers = running.server.watchers, []
     stored = running.server.store(PODS, pod("w"), "ADDED")
     running.informer.cache_own_write(stored)
-    assert running.told() == ["+w"]
+    assert running.take_notifications() == ["+w"]
     running.server.watchers = watchers
-    running.server.tell(WatchEvent("ADDED", stored))
+    running.server.send_event(WatchEvent("ADDED", stored))
     await running.clock.settle()
-    assert running.told() == []
+    assert running.take_notifications() == []
 
 
 async def test_stale_write_response_does_not_resurrect_deleted_object(running: RunningInformer) -> None:
     stored = running.server.store(PODS, pod("w"), "ADDED")
     running.server.remove(PODS, "w", "ns")
     await running.clock.settle()
-    running.told()
+    running.take_notifications()
     running.informer.cache_own_write(stored)
-    assert running.told() == []
+    assert running.take_notifications() == []
     assert running.informer.lister.get("w", "ns") is None
 
 
 async def test_older_watch_event_does_not_overwrite_cached_write(running: RunningInformer) -> None:
     older = pod("a", "50", state="old")
     running.informer.cache_own_write(pod("a", "60", state="new"))
-    running.server.tell(WatchEvent("MODIFIED", older))
+    running.server.send_event(WatchEvent("MODIFIED", older))
     await running.clock.settle()
     cached = running.informer.lister.get("a", "ns")
     assert cached is not None
@@ -142,12 +142,12 @@ async def test_recreated_object_is_delivered_as_delete_then_add(running: Running
     first, second = pod("w", "50"), pod("w", "60")
     first["metadata"]["uid"], second["metadata"]["uid"] = "first", "second"
     running.informer.cache_own_write(first)
-    running.told()
+    running.take_notifications()
     running.informer.cache_own_write(second)
-    assert running.told() == ["-w", "+w"]
-    running.server.tell(WatchEvent("DELETED", first))
+    assert running.take_notifications() == ["-w", "+w"]
+    running.server.send_event(WatchEvent("DELETED", first))
     await running.clock.settle()
-    assert running.told() == []
+    assert running.take_notifications() == []
     assert running.informer.lister.get("w", "ns") is not None
 
 
@@ -185,7 +185,7 @@ async def test_immediately_failing_watch_is_retried_with_backoff(
         asked = 0
 
         async def watch(self, *_: Any, **__: Any) -> AsyncIterator[WatchEvent]:
-            self.asked += 1
+            self.request_count += 1
             # One that asks without a pause would keep the loop to itself.
             await asyncio.sleep(0)
             for item in answers:
@@ -198,7 +198,7 @@ async def test_immediately_failing_watch_is_retried_with_backoff(
     task = asyncio.create_task(Informer(client, PODS, clock=clock).run())
     await clock.advance(60)
     task.cancel()
-    assert 5 < server.asked < 20
+    assert 5 < server.request_count < 20
 
 
 @pytest.mark.parametrize(("resource", "synced"), [(DEVICE_TAINT_RULES, True), (PODS, False)])

@@ -56,7 +56,7 @@ async def test_worker_that_swallows_cancellation_is_cancelled_again(
     monkeypatch.setattr(app, "_STOPPING", 0.01)
     stop, cancellations = asyncio.Event(), 0
 
-    async def deaf() -> None:
+    async def ignore_cancellation() -> None:
         nonlocal cancellations
         while cancellations < 2:
             try:
@@ -65,5 +65,5 @@ async def test_worker_that_swallows_cancellation_is_cancelled_again(
                 cancellations += 1
 
     stop.set()
-    await app.run_until_stopped(stop, ("deaf", deaf))
+    await app.run_until_stopped(stop, ("deaf", ignore_cancellation))
     assert cancellations == 2

@@ -46,8 +46,8 @@ async def test_self_signed_certificate_is_reused_and_other_paths_need_auth(tmp_p
             # A second process may have the port as well.
             await secure_port.serve(values, nobody, "", stack, "test")
             address = f"https://localhost:{values.get_int('secure-port')}"
-            trusting = ClientConfig(server=address, ca_file=str(certificate_path))
-            client = await stack.enter_async_context(Client(trusting))
+            config_with_ca = ClientConfig(server=address, ca_file=str(certificate_path))
+            client = await stack.enter_async_context(Client(config_with_ca))
             assert await client.raw("GET", "/healthz") == b"ok"
             for path in ("/readyz", "/metrics"):
                 with pytest.raises(StatusError) as raised:

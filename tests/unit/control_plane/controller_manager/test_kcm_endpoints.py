@@ -169,11 +169,15 @@ def test_only_endpoints_of_services_without_a_selector_are_mirrored(
 
 
 def test_a_mirrored_slice_no_longer_matches_when_app_protocol_changes() -> None:
-    def shape(**port: str) -> object:
+    def mirror_with_port(**port: str) -> object:
         subset = {"addresses": [{"ip": "192.0.2.1"}], "ports": [{"port": 80, **port}]}
         (mirrored,) = mirroring.build_mirrored_slices(
             {"metadata": {"name": "s", "uid": "u"}, "subsets": [subset]}
         )
         return mirroring._family_and_ports(mirrored)
 
-    assert shape() != shape(appProtocol="http") != shape(appProtocol="kubernetes.io/h2c")
+    assert (
+        mirror_with_port()
+        != mirror_with_port(appProtocol="http")
+        != mirror_with_port(appProtocol="kubernetes.io/h2c")
+    )

@@ -47,11 +47,11 @@ def test_ipv6_pod_cidrs_use_their_own_mask_size() -> None:
 async def test_pod_cidr_is_not_leaked_when_node_patch_fails() -> None:
     class Flaky(Client):
         def __init__(self) -> None:
-            self.asked: list[str] = []
+            self.requested_cidrs: list[str] = []
 
         async def patch(self, resource: Any, name: str, patch: Any, *args: Any, **options: Any) -> Object:
-            self.asked.append(patch["spec"]["podCIDR"])
-            if len(self.asked) == 1:
+            self.requested_cidrs.append(patch["spec"]["podCIDR"])
+            if len(self.requested_cidrs) == 1:
                 raise Unavailable("broke off")
             return {"metadata": {"name": name}, **patch}
 
@@ -66,7 +66,7 @@ async def test_pod_cidr_is_not_leaked_when_node_patch_fails() -> None:
         await controller.reconcile("n1")
     await controller.reconcile("n2")
     await controller.reconcile("n1")
-    assert client.asked == ["10.244.0.0/24", "10.244.1.0/24", "10.244.0.0/24"]
+    assert client.requested_cidrs == ["10.244.0.0/24", "10.244.1.0/24", "10.244.0.0/24"]
 
 
 class FailingClient(Client):
@@ -130,11 +130,11 @@ async def test_reserved_pod_cidr_is_released_when_node_gets_another_one():
 async def test_nodes_get_pod_cidr_per_family_and_second_family_is_added_later() -> None:
     class Api(Client):
         def __init__(self) -> None:
-            self.given: dict[str, list[str]] = {}
+            self.assigned_cidrs: dict[str, list[str]] = {}
 
         async def patch(self, resource: Any, name: str, patch: Any, *args: Any, **options: Any) -> Object:
             assert patch["spec"]["podCIDR"] == patch["spec"]["podCIDRs"][0]
-            self.given[name] = patch["spec"]["podCIDRs"]
+            self.assigned_cidrs[name] = patch["spec"]["podCIDRs"]
             return {"metadata": {"name": name}, **patch}
 
     client, clock = Api(), FakeClock()
@@ -147,15 +147,15 @@ async def test_nodes_get_pod_cidr_per_family_and_second_family_is_added_later() 
     for node_object in (old, {"metadata": {"name": "new"}, "spec": {}}):
         informers.informer(NODES).lister.put(node_object)
         await controller.reconcile(node_object["metadata"]["name"])
-    assert client.given == {
+    assert client.assigned_cidrs == {
         "old": ["10.244.7.0/24", "fd00:244::/64"],
         "new": ["10.244.0.0/24", "fd00:244:0:1::/64"],
     }
-    cidrs = client.given.pop("old")
+    cidrs = client.assigned_cidrs.pop("old")
     informers.informer(NODES).lister.put({"metadata": {"name": "old"}, "spec": {"podCIDRs": cidrs}})
-    client.given.clear()
+    client.assigned_cidrs.clear()
     await controller.reconcile("old")
-    assert not client.given
+    assert not client.assigned_cidrs
 
 
 @pytest.mark.parametrize(

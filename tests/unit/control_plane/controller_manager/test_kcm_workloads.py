@@ -231,7 +231,7 @@ async def test_job_finalizer_removal_keeps_other_finalizers() -> None:
     world = World()
     world.store(JOBS, job(completions=1, parallelism=1))
 
-    def meanwhile(verb: str) -> None:
+    def add_finalizer_concurrently(verb: str) -> None:
         """Another client adds its finalizer, which the cache has not seen yet."""
         [(key, pod)] = [(key, obj) for key, obj in world.objects.items() if key[0] == "pods"]
         if verb == "patch pods":
@@ -240,6 +240,6 @@ async def test_job_finalizer_removal_keeps_other_finalizers() -> None:
 
     async with world.running(JobController):
         [name] = world.names(PODS)
-        world.fail = meanwhile
+        world.fail = add_finalizer_concurrently
         await world.change(PODS, name, {"status": {"phase": "Succeeded"}})
         assert world.find(PODS, name)["metadata"]["finalizers"] == ["example.com/backup"]

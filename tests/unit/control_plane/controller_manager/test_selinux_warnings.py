@@ -73,7 +73,7 @@ class SharedVolumeWorld(World):
         self.store(PODS, {"metadata": meta, "spec": spec, "status": {"phase": phase}})
         await self.clock.advance(0)
 
-    def told(self) -> list[tuple[str, str]]:
+    def event_reasons(self) -> list[tuple[str, str]]:
         return sorted((event["involvedObject"]["name"], event["reason"]) for event in self.all(EVENTS))
 
 
@@ -87,15 +87,15 @@ async def test_selinux_conflict_is_reported_for_both_pods_until_one_is_deleted()
     async with world.running(SELinuxWarnings):
         await world.pod("a", "s0:c1")
         await world.pod("same", "s0:c1")
-        assert world.told() == [] and conflict_metric_count() == 0
+        assert world.event_reasons() == [] and conflict_metric_count() == 0
         await world.pod("b", "s0:c2")
         reason = "SELinuxLabelConflict"
-        assert world.told() == [("a", reason), ("b", reason), ("b", reason), ("same", reason)]
+        assert world.event_reasons() == [("a", reason), ("b", reason), ("b", reason), ("same", reason)]
         assert conflict_metric_count() == 4
         await world.pod("b", "s0:c2", phase="Succeeded")
         assert conflict_metric_count() == 0
         await world.pod("c", "s0:c1", seLinuxChangePolicy="Recursive")
-        assert ("c", "SELinuxChangePolicyConflict") in world.told()
+        assert ("c", "SELinuxChangePolicyConflict") in world.event_reasons()
     assert conflict_metric_count() == 0
 
 
@@ -104,10 +104,10 @@ async def test_enabling_selinux_mount_on_driver_reports_conflicts() -> None:
     async with world.running(SELinuxWarnings):
         await world.pod("a", "s0:c1")
         await world.pod("b", "s0:c2")
-        assert world.told() == []
+        assert world.event_reasons() == []
         world.set_driver_selinux_mount(True)
         await world.clock.advance(0)
-        assert {name for name, _ in world.told()} == {"a", "b"} and conflict_metric_count() == 2
+        assert {name for name, _ in world.event_reasons()} == {"a", "b"} and conflict_metric_count() == 2
 
 
 async def test_pod_with_multiple_selinux_labels_gets_event() -> None:
@@ -125,4 +125,4 @@ async def test_pod_with_multiple_selinux_labels_gets_event() -> None:
         meta = {"name": "p", "namespace": "ns"}
         world.store(PODS, {"metadata": meta, "spec": {"containers": containers, "volumes": [volume]}})
         await world.clock.advance(0)
-        assert world.told() == [("p", "MultipleSELinuxLabels")]
+        assert world.event_reasons() == [("p", "MultipleSELinuxLabels")]

@@ -158,7 +158,7 @@ class Cluster(FakeServer):
     def scheduled_condition(self, name: str) -> Object:
         return get_condition(self.get_pod(name), "PodScheduled") or {}
 
-    async def where(self, name: str, namespace: str = "d") -> str:
+    async def scheduled_node(self, name: str, namespace: str = "d") -> str:
         """The pod's node, after all pending work has run."""
         for _ in range(10):
             await self.clock.settle()

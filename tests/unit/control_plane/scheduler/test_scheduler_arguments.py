@@ -248,8 +248,8 @@ async def test_default_topology_spread_constraints_apply_to_service_pods() -> No
         node_names = []
         for number in range(4):
             cluster.pod(f"web-{number}", cpu="1", labels={"app": "web"})
-            node_names.append(await cluster.where(f"web-{number}"))
+            node_names.append(await cluster.scheduled_node(f"web-{number}"))
         assert sorted(node_names) == ["n1", "n1", "n2", "n2"]
         cluster.remove_node("n2")
         cluster.pod("late", cpu="1", labels={"app": "web"}, nodeSelector={"zone": "b"})
-        assert await cluster.where("late") == NOWHERE
+        assert await cluster.scheduled_node("late") == NOWHERE

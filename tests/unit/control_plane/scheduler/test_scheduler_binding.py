@@ -40,7 +40,7 @@ async def test_pods_that_share_an_unbound_pvc_get_the_same_pv() -> None:
     for name in "pq":
         cluster.pod(name, cpu="1", **WITH_PVC)
     async with running_scheduler(cluster):
-        await cluster.where("q")
+        await cluster.scheduled_node("q")
         assert claimed_volumes(cluster) == ["small"]
 
 
@@ -50,7 +50,7 @@ async def test_a_pre_bound_pv_is_chosen_before_a_smaller_one() -> None:
     cluster = cluster_with_pvc(volume("small", "1Gi"), pre_bound)
     cluster.pod("p", **WITH_PVC)
     async with running_scheduler(cluster):
-        await cluster.where("p")
+        await cluster.scheduled_node("p")
         assert claimed_volumes(cluster) == ["large"]
 
 
@@ -58,11 +58,11 @@ async def test_a_pod_is_not_bound_to_a_node_that_cannot_use_its_new_volume() -> 
     cluster = cluster_with_pvc()
     cluster.pod("p", **WITH_PVC)
     async with running_scheduler(cluster):
-        assert await cluster.where("p") == NOWHERE
+        assert await cluster.scheduled_node("p") == NOWHERE
         assert cluster.get_pod("p")["status"]["nominatedNodeName"] == "a"
         cluster.store(PERSISTENT_VOLUMES, volume("far", "1Gi", zone="b"))
         store_pvc(cluster, bound_to="far")
-        assert await cluster.where("p") == NOWHERE
+        assert await cluster.scheduled_node("p") == NOWHERE
         assert "node affinity doesn't match" in cluster.scheduled_condition("p")["message"]
         assert "nominatedNodeName" not in cluster.get_pod("p")["status"]
 
@@ -71,9 +71,9 @@ async def test_a_pod_stops_waiting_for_a_pv_that_was_deleted() -> None:
     cluster = cluster_with_pvc(volume("gone", "1Gi"))
     cluster.pod("p", **WITH_PVC)
     async with running_scheduler(cluster):
-        await cluster.where("p")
+        await cluster.scheduled_node("p")
         cluster.remove(PERSISTENT_VOLUMES, "gone", "")
-        await cluster.where("p")
+        await cluster.scheduled_node("p")
         assert 'persistentvolume "gone" not found' in cluster.scheduled_condition("p")["message"]
 
 
@@ -81,10 +81,10 @@ async def test_preempting_a_pod_that_waits_for_its_volume_does_not_delete_it() -
     cluster = cluster_with_pvc()
     cluster.pod("waiting", **WITH_PVC)
     async with running_scheduler(cluster):
-        await cluster.where("waiting")
+        await cluster.scheduled_node("waiting")
         cluster.pod("urgent", priority=10)
-        assert await cluster.where("urgent") == "a"
-        assert await cluster.where("waiting") == NOWHERE
+        assert await cluster.scheduled_node("urgent") == "a"
+        assert await cluster.scheduled_node("waiting") == NOWHERE
 
 
 async def test_pod_is_retried_after_404_for_another_object() -> None:
@@ -97,9 +97,9 @@ async def test_pod_is_retried_after_404_for_another_object() -> None:
     cluster.fail = fail_once
     cluster.pod("p")
     async with running_scheduler(cluster):
-        assert await cluster.where("p") == NOWHERE
+        assert await cluster.scheduled_node("p") == NOWHERE
         await cluster.clock.advance(2)
-        assert await cluster.where("p") == "a"
+        assert await cluster.scheduled_node("p") == "a"
 
 
 @pytest.mark.parametrize(
@@ -118,7 +118,7 @@ async def test_pod_pinned_to_node_reports_only_that_nodes_failure(names: list[st
         "p", cpu="3", affinity={"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": required}}
     )
     async with running_scheduler(cluster):
-        await cluster.where("p")
+        await cluster.scheduled_node("p")
         assert cluster.scheduled_condition("p")["message"].startswith(f"0/2 nodes are available: {message}")
 
 
@@ -131,9 +131,9 @@ async def test_node_deletion_retries_pods_blocked_by_anti_affinity_of_its_pods()
         "new", affinity={"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}
     )
     async with running_scheduler(cluster):
-        assert await cluster.where("new") == NOWHERE
+        assert await cluster.scheduled_node("new") == NOWHERE
         cluster.remove_node("b")
-        assert await cluster.where("new") == "a"
+        assert await cluster.scheduled_node("new") == "a"
 
 
 def test_pod_being_resized_down_counts_allocated_pod_level_requests() -> None:

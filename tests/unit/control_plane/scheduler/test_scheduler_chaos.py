@@ -18,12 +18,12 @@ class Chaos:
         self.rng = random.Random(seed)
         self.cluster = Cluster()
         self.cluster.fail = self.fail
-        self.calm = False
+        self.faults_disabled = False
         self.created_count = 0
 
     def fail(self, call: str) -> None:
         """Fails a quarter of the requests. Some of the others arrive after their pod is gone."""
-        if self.calm or call in ("list", "watch", "get"):
+        if self.faults_disabled or call in ("list", "watch", "get"):
             return
         verb, _, name = call.partition(" ")
         if verb == "bind" and self.rng.random() < 0.1:
@@ -60,7 +60,7 @@ class Chaos:
             if "deletionTimestamp" in pod["metadata"] or (node_name and node_name not in nodes):
                 self.cluster.finish(name)
 
-    def taken(self) -> dict[str, int]:
+    def requested_cpu_by_node(self) -> dict[str, int]:
         """The millicores of the pods on each node, according to the API server."""
         requested = dict.fromkeys(self.names("nodes"), 0)
         for name in self.names("pods"):
@@ -81,12 +81,12 @@ async def test_chaos_overcommits_no_node_and_loses_no_pod(seed: int) -> None:
             chaos.random_event()
             if chaos.rng.random() < 0.4:
                 await clock.advance(chaos.rng.choice([0.1, 1.0, 5.0]))
-        chaos.calm = True
+        chaos.faults_disabled = True
         for _ in range(4):
             await clock.advance(21)
             chaos.end()
         await clock.advance(21)
-        requested = chaos.taken()
+        requested = chaos.requested_cpu_by_node()
         assert all(used <= 1000 * CPUS for used in requested.values())
         table = scheduler.table
         assert {

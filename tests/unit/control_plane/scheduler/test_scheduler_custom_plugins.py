@@ -139,23 +139,23 @@ async def test_custom_plugin_runs_at_filter_score_and_permit() -> None:
     cluster.node("n3", labels={"best": ""})
     async with running_scheduler(cluster, own=[plugin()]):
         cluster.pod("p", cpu="1")
-        assert await cluster.where("p") == "n3"
+        assert await cluster.scheduled_node("p") == "n3"
         cluster.pod("held", cpu="1", annotations={"hold": "not today"})
-        assert await cluster.where("held") == ""
+        assert await cluster.scheduled_node("held") == ""
         condition = cluster.scheduled_condition("held")
         assert (condition["reason"], condition["message"]) == (
             "Unschedulable",
             "binding rejected: Faulty: not today",
         )
         cluster.pod("large", cpu="2")
-        assert await cluster.where("large") == "n2"
+        assert await cluster.scheduled_node("large") == "n2"
         cluster.pod("next", cpu="2")
-        assert await cluster.where("next") == ""
+        assert await cluster.scheduled_node("next") == ""
         assert "1 node(s) were too loud" in cluster.scheduled_condition("next")["message"]
         # Whatever changes may change its mind.
         cluster.node("n1")
         await cluster.clock.advance(2)
-        assert await cluster.where("next") == "n1"
+        assert await cluster.scheduled_node("next") == "n1"
 
 
 @pytest.mark.usefixtures("installed")
@@ -176,7 +176,7 @@ async def test_custom_plugin_failure_marks_pod_with_scheduler_error(
     cluster.node("n1")
     async with running_scheduler(cluster, own=[plugin(**args)]):
         cluster.pod("p")
-        assert await cluster.where("p") == ""
+        assert await cluster.scheduled_node("p") == ""
         assert message in cluster.scheduled_condition("p")["message"]
         assert cluster.scheduled_condition("p")["reason"] == "SchedulerError"
 
@@ -191,7 +191,7 @@ async def test_invalid_custom_plugin_score_does_not_block_scheduling(score: obje
         cluster, own=[plugin("Faulty", "score", score=score), plugin("Gone", "score")]
     ):
         cluster.pod("p")
-        assert await cluster.where("p") in ("n1", "n2")
+        assert await cluster.scheduled_node("p") in ("n1", "n2")
 
 
 async def test_example_plugin_keeps_racks_within_cpu_budget(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -204,10 +204,10 @@ async def test_example_plugin_keeps_racks_within_cpu_budget(monkeypatch: pytest.
     async with running_scheduler(cluster, own=[plugin("RackBudget", cpus=3)]):
         for number in range(3):
             cluster.pod(f"p{number}", cpu="2")
-        node_names = [await cluster.where(f"p{number}") for number in range(3)]
+        node_names = [await cluster.scheduled_node(f"p{number}") for number in range(3)]
         assert sorted(node_name == "n3" for node_name in node_names if node_name) == [False, True]
         waiting = cluster.scheduled_condition(f"p{node_names.index('')}")["message"]
         assert "3 node(s) were in racks whose budget is used up" in waiting
         cluster.pod("later", cpu="1", annotations={"example.com/not-before": "2999-01-01T00:00:00+00:00"})
-        assert await cluster.where("later") == ""
+        assert await cluster.scheduled_node("later") == ""
         assert "RackBudget: not before 2999" in cluster.scheduled_condition("later")["message"]

@@ -258,9 +258,9 @@ def test_tainted_devices_require_tolerations() -> None:
     world = DeviceCluster([resource_slice("a", device("x", taints=[taint]), device("y"))], rules=[rule])
     world.claim("c", device_request())
     assert world.rejection_reasons() == {"cannot allocate all claims": 2}
-    bears = [{"key": "broken", "operator": "Exists"}]
-    world.claim("c", device_request(tolerations=bears))
-    assert world.allocate("a")["c"]["devices"]["results"][0]["tolerations"] == bears
+    broken_tolerations = [{"key": "broken", "operator": "Exists"}]
+    world.claim("c", device_request(tolerations=broken_tolerations))
+    assert world.allocate("a")["c"]["devices"]["results"][0]["tolerations"] == broken_tolerations
 
 
 def test_admin_access_allocates_devices_that_are_in_use() -> None:

@@ -89,17 +89,17 @@ async def test_uncached_extender_gets_full_nodes_and_may_reply_in_lower_case() -
 
 
 async def test_extender_rejection_is_reported_and_retried_after_any_change() -> None:
-    minds = [{"NodeNames": [], "FailedNodes": {"n1": "too loud"}}, {"NodeNames": ["n1"]}]
+    filter_responses = [{"NodeNames": [], "FailedNodes": {"n1": "too loud"}}, {"NodeNames": ["n1"]}]
     cluster = Cluster()
     cluster.node("n1")
     async with (
-        running_extender(lambda *_: minds[0], filterVerb="filter") as config,
+        running_extender(lambda *_: filter_responses[0], filterVerb="filter") as config,
         running_scheduler(cluster, extenders=[config]),
     ):
         cluster.pod("p")
         await cluster.wait_until(lambda: cluster.scheduled_condition("p"))
         assert cluster.scheduled_condition("p")["message"].startswith("0/1 nodes are available: 1 too loud.")
-        del minds[0]
+        del filter_responses[0]
         cluster.pod("other", nodeName="n1", cpu="0")
         await cluster.clock.advance(3)
         await cluster.wait_until(node_name_getter(cluster, "p"))

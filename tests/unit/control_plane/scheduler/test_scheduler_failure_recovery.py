@@ -30,27 +30,27 @@ async def test_failed_binding_frees_capacity_for_waiting_pods() -> None:
     cluster.fail = fail_first_calls("bind first", 100)
     async with running_scheduler(cluster):
         cluster.pod("first", priority=1)
-        assert await cluster.where("first") == NOWHERE
+        assert await cluster.scheduled_node("first") == NOWHERE
         assert cluster.scheduled_condition("first")["reason"] == "SchedulerError"
         cluster.pod("second")
         await cluster.clock.advance(1)
-        assert await cluster.where("second") == "n1"
+        assert await cluster.scheduled_node("second") == "n1"
 
 
 async def test_pod_deleted_during_binding_frees_its_capacity() -> None:
     cluster = Cluster()
     cluster.node("n1")
 
-    def vanish(call: str) -> None:
+    def delete_during_bind(call: str) -> None:
         if call == "bind first":
             cluster.finish("first")
 
-    cluster.fail = vanish
+    cluster.fail = delete_during_bind
     async with running_scheduler(cluster) as scheduler:
         cluster.pod("first")
         cluster.pod("second")
         await cluster.clock.advance(3)
-        assert await cluster.where("second") == "n1"
+        assert await cluster.scheduled_node("second") == "n1"
         assert len(scheduler.queue) == 0
 
 
@@ -59,14 +59,14 @@ async def test_recreated_node_does_not_count_deleted_pods() -> None:
     cluster.node("n1")
     async with running_scheduler(cluster):
         cluster.pod("first")
-        assert await cluster.where("first") == "n1"
+        assert await cluster.scheduled_node("first") == "n1"
         cluster.remove_node("n1")
         await cluster.clock.settle()
         cluster.finish("first")
         await cluster.clock.settle()
         cluster.node("n1")
         cluster.pod("second")
-        assert await cluster.where("second") == "n1"
+        assert await cluster.scheduled_node("second") == "n1"
 
 
 async def test_pod_recreated_during_watch_outage_is_counted_once() -> None:
@@ -74,14 +74,14 @@ async def test_pod_recreated_during_watch_outage_is_counted_once() -> None:
     cluster.node("n1")
     async with running_scheduler(cluster) as scheduler:
         cluster.pod("web", cpu="1")
-        assert await cluster.where("web") == "n1"
+        assert await cluster.scheduled_node("web") == "n1"
         watchers, cluster.watchers = cluster.watchers, []
         cluster.finish("web")
         cluster.pod("web", cpu="1", nodeName="n1")
         cluster.watchers = watchers
         cluster.store(PODS, cluster.get_pod("web"))
         cluster.pod("other", cpu="1")
-        assert await cluster.where("other") == "n1"
+        assert await cluster.scheduled_node("other") == "n1"
         assert scheduler.table.requested_resources["cpu"].sum() == 2000
 
 
@@ -93,9 +93,9 @@ async def test_node_added_while_pod_is_marked_unschedulable_does_not_stop_schedu
         cluster.pod("large")
         cluster.pod("small", cpu="1")
         cluster.node("another")
-        assert await cluster.where("small") != NOWHERE
+        assert await cluster.scheduled_node("small") != NOWHERE
         await cluster.clock.advance(2)
-        assert await cluster.where("large") == "another"
+        assert await cluster.scheduled_node("large") == "another"
 
 
 async def test_nominated_node_name_is_cleared_when_preemption_cannot_help() -> None:
@@ -103,13 +103,13 @@ async def test_nominated_node_name_is_cleared_when_preemption_cannot_help() -> N
     cluster.node("n1")
     async with running_scheduler(cluster):
         cluster.pod("low", terminationGracePeriodSeconds=30)
-        assert await cluster.where("low") == "n1"
+        assert await cluster.scheduled_node("low") == "n1"
         cluster.pod("high", priority=10)
-        assert (await cluster.where("high"), cluster.nominated_node("high")) == (NOWHERE, "n1")
+        assert (await cluster.scheduled_node("high"), cluster.nominated_node("high")) == (NOWHERE, "n1")
         assert "deletionTimestamp" in cluster.get_pod("low")["metadata"]
         cluster.node("n1", unschedulable=True)
         await cluster.clock.advance(10)
-        assert (await cluster.where("high"), cluster.nominated_node("high")) == (NOWHERE, NOWHERE)
+        assert (await cluster.scheduled_node("high"), cluster.nominated_node("high")) == (NOWHERE, NOWHERE)
 
 
 async def test_nominated_pod_gets_freed_capacity_before_equal_priority_pods() -> None:
@@ -117,13 +117,13 @@ async def test_nominated_pod_gets_freed_capacity_before_equal_priority_pods() ->
     cluster.node("n1")
     async with running_scheduler(cluster):
         cluster.pod("low", terminationGracePeriodSeconds=30)
-        assert await cluster.where("low") == "n1"
+        assert await cluster.scheduled_node("low") == "n1"
         cluster.pod("high", priority=10)
-        assert (await cluster.where("high"), cluster.nominated_node("high")) == (NOWHERE, "n1")
+        assert (await cluster.scheduled_node("high"), cluster.nominated_node("high")) == (NOWHERE, "n1")
         cluster.pod("late", priority=10)
         cluster.finish("low")
         # Without a second's delay, and whoever is tried first.
-        assert (await cluster.where("high"), await cluster.where("late")) == ("n1", NOWHERE)
+        assert (await cluster.scheduled_node("high"), await cluster.scheduled_node("late")) == ("n1", NOWHERE)
 
 
 async def test_pod_preempts_elsewhere_when_nominated_node_is_deleted() -> None:
@@ -131,14 +131,14 @@ async def test_pod_preempts_elsewhere_when_nominated_node_is_deleted() -> None:
     cluster.node("n1")
     async with running_scheduler(cluster):
         cluster.pod("low", terminationGracePeriodSeconds=30)
-        assert await cluster.where("low") == "n1"
+        assert await cluster.scheduled_node("low") == "n1"
         cluster.node("n2")
         cluster.pod("other", priority=5, terminationGracePeriodSeconds=30)
-        assert await cluster.where("other") == "n2"
+        assert await cluster.scheduled_node("other") == "n2"
         cluster.pod("high", priority=10)
-        assert (await cluster.where("high"), cluster.nominated_node("high")) == (NOWHERE, "n1")
+        assert (await cluster.scheduled_node("high"), cluster.nominated_node("high")) == (NOWHERE, "n1")
         cluster.remove_node("n1")
-        assert (await cluster.where("high"), cluster.nominated_node("high")) == (NOWHERE, "n2")
+        assert (await cluster.scheduled_node("high"), cluster.nominated_node("high")) == (NOWHERE, "n2")
         assert "deletionTimestamp" in cluster.get_pod("other")["metadata"]
 
 
@@ -147,15 +147,15 @@ async def test_higher_priority_pod_takes_nominated_node_and_displaced_pod_resche
     cluster.node("n1")
     async with running_scheduler(cluster):
         cluster.pod("low", terminationGracePeriodSeconds=30)
-        assert await cluster.where("low") == "n1"
+        assert await cluster.scheduled_node("low") == "n1"
         cluster.pod("middle", priority=10)
-        assert (await cluster.where("middle"), cluster.nominated_node("middle")) == (NOWHERE, "n1")
+        assert (await cluster.scheduled_node("middle"), cluster.nominated_node("middle")) == (NOWHERE, "n1")
         cluster.pod("high", priority=20)
-        assert (await cluster.where("high"), cluster.nominated_node("high")) == (NOWHERE, "n1")
+        assert (await cluster.scheduled_node("high"), cluster.nominated_node("high")) == (NOWHERE, "n1")
         assert cluster.nominated_node("middle") == NOWHERE
         cluster.node("n2")
         await cluster.clock.advance(10)
-        node_names = {await cluster.where("middle"), await cluster.where("high")}
+        node_names = {await cluster.scheduled_node("middle"), await cluster.scheduled_node("high")}
         assert "n2" in node_names
 
 
@@ -164,12 +164,12 @@ async def test_failed_victim_eviction_is_retried() -> None:
     cluster.node("n1")
     async with running_scheduler(cluster):
         cluster.pod("low")
-        assert await cluster.where("low") == "n1"
+        assert await cluster.scheduled_node("low") == "n1"
         cluster.fail = fail_first_calls("evict low")
         cluster.pod("high", priority=10)
-        assert await cluster.where("high") == NOWHERE
+        assert await cluster.scheduled_node("high") == NOWHERE
         await cluster.clock.advance(5)
-        assert await cluster.where("high") == "n1"
+        assert await cluster.scheduled_node("high") == "n1"
 
 
 async def test_externally_set_nominated_node_name_reserves_capacity() -> None:
@@ -177,13 +177,13 @@ async def test_externally_set_nominated_node_name_reserves_capacity() -> None:
     cluster.node("n1")
     async with running_scheduler(cluster):
         cluster.pod("waiting", cpu="1", nodeSelector={"ready": "yes"})
-        assert await cluster.where("waiting") == NOWHERE
+        assert await cluster.scheduled_node("waiting") == NOWHERE
         cluster.store(PODS, {**cluster.get_pod("waiting"), "status": {"nominatedNodeName": "n1"}})
         cluster.pod("large")
-        assert await cluster.where("large") == NOWHERE
+        assert await cluster.scheduled_node("large") == NOWHERE
         cluster.finish("waiting")
         await cluster.clock.advance(5)
-        assert await cluster.where("large") == "n1"
+        assert await cluster.scheduled_node("large") == "n1"
 
 
 async def test_pod_affinity_follows_namespace_label_changes() -> None:
@@ -201,17 +201,17 @@ async def test_pod_affinity_follows_namespace_label_changes() -> None:
         cluster.node(name, cpu="4")
     async with running_scheduler(cluster):
         cluster.pod("db", cpu="1", namespace="a", labels={"app": "db"}, nodeSelector=HOST)
-        assert await cluster.where("db", "a") == "n1"
+        assert await cluster.scheduled_node("db", "a") == "n1"
         cluster.pod("web", cpu="500m", affinity=affinity)
         cluster.pod("alone", cpu="500m", affinity=anti_affinity, nodeSelector=HOST)
-        assert (await cluster.where("web"), await cluster.where("alone")) == (NOWHERE, "n1")
+        assert (await cluster.scheduled_node("web"), await cluster.scheduled_node("alone")) == (NOWHERE, "n1")
         cluster.namespace("a", team="red")
         cluster.pod("late", cpu="100m", affinity=anti_affinity, nodeSelector=HOST)
         await cluster.clock.advance(2)
-        assert (await cluster.where("web"), await cluster.where("late")) == ("n1", NOWHERE)
+        assert (await cluster.scheduled_node("web"), await cluster.scheduled_node("late")) == ("n1", NOWHERE)
         cluster.namespace("a", team="blue")
         await cluster.clock.advance(10)
-        assert await cluster.where("late") == "n1"
+        assert await cluster.scheduled_node("late") == "n1"
 
 
 HOST = {"kubernetes.io/hostname": "n1"}
@@ -229,7 +229,7 @@ async def test_failed_condition_write_does_not_block_scheduling(error: Exception
     cluster.fail = fail
     async with running_scheduler(cluster):
         cluster.pod("large")
-        assert await cluster.where("large") == NOWHERE
+        assert await cluster.scheduled_node("large") == NOWHERE
         cluster.node("n2")
         await cluster.clock.advance(5)
-        assert await cluster.where("large") == "n2"
+        assert await cluster.scheduled_node("large") == "n2"

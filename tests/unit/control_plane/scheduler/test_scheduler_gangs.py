@@ -20,7 +20,7 @@ def pod_group_condition(cluster: Cluster, group: str = "g") -> Object:
 
 
 async def scheduled_nodes(cluster: Cluster, *names: str) -> list[str]:
-    return [await cluster.where(name) for name in names]
+    return [await cluster.scheduled_node(name) for name in names]
 
 
 async def test_gang_waits_for_pod_group_and_min_count() -> None:
@@ -54,7 +54,7 @@ async def test_gang_that_does_not_fit_binds_no_pod_and_holds_no_capacity() -> No
         assert "waiting for minCount pods from a gang to be scheduled" in messages
         assert pod_group_condition(cluster)["reason"] == "Unschedulable"
         cluster.pod("alone")
-        assert await cluster.where("alone") != ""
+        assert await cluster.scheduled_node("alone") != ""
         cluster.node("n3")
         cluster.node("n4")
         await cluster.clock.advance(20)
@@ -75,10 +75,10 @@ async def test_gang_pods_beyond_min_count_are_scheduled_too() -> None:
         await cluster.clock.advance(20)
         assert "" not in await scheduled_nodes(cluster, *"abc")
         add_gang_member(cluster, "one", "free")
-        assert await cluster.where("one") == ""
+        assert await cluster.scheduled_node("one") == ""
         assert pod_group_condition(cluster, "free")["reason"] == "Unschedulable"
         cluster.node("n4")
-        assert await cluster.where("one") == "n4"
+        assert await cluster.scheduled_node("one") == "n4"
         assert pod_group_condition(cluster, "free")["status"] == "True"
 
 
@@ -104,7 +104,7 @@ async def test_gang_that_cannot_fit_preempts_nothing() -> None:
     cluster.node("n1")
     async with running_scheduler(cluster, gangs=True):
         cluster.pod("weak")
-        assert await cluster.where("weak") == "n1"
+        assert await cluster.scheduled_node("weak") == "n1"
         cluster.group("g", 2, priority=10)
         add_gang_member(cluster, "a", priority=10)
         add_gang_member(cluster, "b", priority=10)
@@ -125,7 +125,7 @@ async def test_all_or_nothing_pod_group_is_preempted_as_whole() -> None:
         cluster.group("g", 1, priority=10)
         add_gang_member(cluster, "a", priority=10)
         await cluster.clock.advance(20)
-        assert await cluster.where("a") != ""
+        assert await cluster.scheduled_node("a") != ""
         assert {key[2] for key in cluster.objects if key[0] == "pods"} == {"a", "weak"}
 
 
@@ -140,7 +140,7 @@ async def test_single_pod_preempts_whole_pod_group_or_other_victim() -> None:
         assert "" not in await scheduled_nodes(cluster, "x", "y")
         cluster.pod("first", priority=10)
         await cluster.clock.advance(20)
-        assert await cluster.where("first") != ""
+        assert await cluster.scheduled_node("first") != ""
         assert {key[2] for key in cluster.objects if key[0] == "pods"} == {"first"}
         # One that is alone goes before two that go together.
         cluster.node("n3")
@@ -149,10 +149,10 @@ async def test_single_pod_preempts_whole_pod_group_or_other_victim() -> None:
         assert "" not in await scheduled_nodes(cluster, "x", "y")
         cluster.node("n4")
         cluster.pod("weak")
-        assert await cluster.where("weak") == "n4"
+        assert await cluster.scheduled_node("weak") == "n4"
         cluster.pod("second", priority=10)
         await cluster.clock.advance(20)
-        assert await cluster.where("second") == "n4"
+        assert await cluster.scheduled_node("second") == "n4"
 
 
 async def test_gang_with_preemption_policy_never_does_not_preempt() -> None:
@@ -160,7 +160,7 @@ async def test_gang_with_preemption_policy_never_does_not_preempt() -> None:
     cluster.node("n1")
     async with running_scheduler(cluster, gangs=True):
         cluster.pod("weak")
-        assert await cluster.where("weak") == "n1"
+        assert await cluster.scheduled_node("weak") == "n1"
         cluster.group("g", 1, priority=10)
         add_gang_member(cluster, "a", priority=10, preemptionPolicy="Never")
         await cluster.clock.advance(20)
@@ -197,5 +197,5 @@ async def test_pod_groups_are_ignored_when_feature_is_disabled() -> None:
     cluster.node("n1")
     async with running_scheduler(cluster):
         add_gang_member(cluster, "a")
-        assert await cluster.where("a") == "n1"
+        assert await cluster.scheduled_node("a") == "n1"
         assert not any(key[0] == POD_GROUPS.resource for key in cluster.objects)

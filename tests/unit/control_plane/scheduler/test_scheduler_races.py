@@ -43,7 +43,7 @@ async def test_victims_are_evicted_even_if_a_nomination_cannot_be_cleared():
     cluster.pod("second", cpu="1", nodeName="n1", priority=1, **SLOW)
     async with running_scheduler(cluster):
         cluster.pod("medium", cpu="1", priority=5)
-        await cluster.where("medium")
+        await cluster.scheduled_node("medium")
         assert cluster.nominated_node("medium") == "n1"
 
         def fail(request):
@@ -52,7 +52,7 @@ async def test_victims_are_evicted_even_if_a_nomination_cannot_be_cleared():
 
         cluster.fail = fail
         cluster.pod("high", priority=10)
-        await cluster.where("high")
+        await cluster.scheduled_node("high")
         assert [name for name, _ in preemption_events(cluster)] == ["first", "second"]
 
 
@@ -61,12 +61,12 @@ async def test_pod_updated_during_scheduling_attempt_is_retried():
     cluster.node("n1", taints=[{"key": "reserved", "effect": "NoSchedule"}])
     async with running_scheduler(cluster):
         cluster.pod("p")
-        assert await cluster.where("p") == ""
+        assert await cluster.scheduled_node("p") == ""
         pod = cluster.get_pod("p")
         cluster.store(PODS, {**pod, "spec": {**pod["spec"], "tolerations": [{"operator": "Exists"}]}})
-        await cluster.where("p")
+        await cluster.scheduled_node("p")
         cluster.resume.set()
-        assert await cluster.where("p") == "n1"
+        assert await cluster.scheduled_node("p") == "n1"
 
 
 async def test_backoff_after_scheduling_error_ignores_earlier_unschedulable_attempts():
@@ -102,9 +102,9 @@ async def test_pod_added_during_failed_gang_attempt_lets_gang_schedule():
     async with running_scheduler(cluster, gangs=True):
         add_gang_member(cluster, "a")
         add_gang_member(cluster, "huge", cpu="9")
-        await cluster.where("a")
+        await cluster.scheduled_node("a")
         add_gang_member(cluster, "b")
-        await cluster.where("b")
+        await cluster.scheduled_node("b")
         cluster.resume.set()
         await cluster.clock.advance(2)
         assert sorted(await scheduled_nodes(cluster, "a", "b")) == ["n1", "n2"]
@@ -119,7 +119,7 @@ async def test_gang_uses_capacity_of_terminating_pod_without_preempting():
     cluster.group("g", 1, priority=10)
     async with running_scheduler(cluster, gangs=True):
         add_gang_member(cluster, "a", priority=10)
-        await cluster.where("a")
+        await cluster.scheduled_node("a")
         assert (cluster.nominated_node("a"), preemption_events(cluster)) == ("n1", [])
 
 
@@ -133,7 +133,7 @@ async def test_an_unrelated_terminating_pod_does_not_block_gang_preemption():
     add_gang_member(cluster, "a", priority=10)
     cluster.store(PODS, {**cluster.get_pod("a"), "status": {"nominatedNodeName": "n1"}})
     async with running_scheduler(cluster, gangs=True):
-        await cluster.where("a")
+        await cluster.scheduled_node("a")
         assert [name for name, _ in preemption_events(cluster)] == ["victim"]
 
 
@@ -144,7 +144,7 @@ async def test_gang_preemption_victim_condition_mentions_pod_group():
     cluster.group("g", 1, priority=10)
     async with running_scheduler(cluster, gangs=True):
         add_gang_member(cluster, "a", priority=10)
-        await cluster.where("a")
+        await cluster.scheduled_node("a")
         assert preemption_events(cluster) == [("victim", "Preempted by podgroup g-g on node cluster")]
         condition = get_condition(cluster.get_pod("victim"), "DisruptionTarget")
         assert condition["message"].endswith("a higher priority podgroup")
@@ -158,5 +158,5 @@ async def test_the_pod_group_condition_has_the_observed_generation():
     cluster.store(POD_GROUPS, {**group, "metadata": {**group["metadata"], "generation": 3}})
     async with running_scheduler(cluster, gangs=True):
         add_gang_member(cluster, "a")
-        await cluster.where("a")
+        await cluster.scheduled_node("a")
         assert pod_group_condition(cluster)["observedGeneration"] == 3

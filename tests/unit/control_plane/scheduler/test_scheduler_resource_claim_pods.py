@@ -12,11 +12,11 @@ async def test_pod_is_not_scheduled_before_its_resource_claims_are_created() -> 
     cluster.node("n1")
     async with running_scheduler(cluster):
         cluster.pod("p", resourceClaims=[{"name": "c", "resourceClaimTemplateName": "t"}])
-        assert await cluster.where("p") == ""
+        assert await cluster.scheduled_node("p") == ""
         assert not cluster.events
         # None is needed after all.
         cluster.store(PODS, {**cluster.get_pod("p"), "status": {"resourceClaimStatuses": [{"name": "c"}]}})
-        assert await cluster.where("p") == "n1"
+        assert await cluster.scheduled_node("p") == "n1"
 
 
 async def test_device_allocation_timeout_sends_pod_to_backoff() -> None:
@@ -30,7 +30,7 @@ async def test_device_allocation_timeout_sends_pod_to_backoff() -> None:
         ticks = iter(range(10**6))
         scheduler._device_binder.devices._timer = lambda: next(ticks) / 100
         cluster.pod("p", resourceClaims=[{"name": "c", "resourceClaimName": "c"}])
-        assert await cluster.where("p") == ""
+        assert await cluster.scheduled_node("p") == ""
         text = 'running "DynamicResources" filter plugin: timed out trying to allocate devices'
         assert (cluster.scheduled_condition("p")["reason"], cluster.scheduled_condition("p")["message"]) == (
             "SchedulerError",

@@ -99,8 +99,8 @@ def make_pod(rng: random.Random, number: int) -> Object:
                 {"weight": 5, "preference": {"matchExpressions": [rng.choice(expressions)]}}
             ],
         }
-    for kind, chance in (("podAffinity", 0.3), ("podAntiAffinity", 0.3)):
-        if rng.random() < chance:
+    for kind, probability in (("podAffinity", 0.3), ("podAntiAffinity", 0.3)):
+        if rng.random() < probability:
             affinity[kind] = {
                 "requiredDuringSchedulingIgnoredDuringExecution": [
                     {"labelSelector": selector(rng), "topologyKey": rng.choice([ZONE, HOST])}
@@ -264,7 +264,7 @@ class ReferenceScheduler:
             return True
         if any(self._topology_domain(name, term["topologyKey"]) is None for term in terms):
             return False
-        friends = [
+        matching_pods = [
             node_name
             for other_pod, node_name in self.placed
             if all(self._term_selects_pod(pod, term, other_pod) for term in terms)
@@ -273,14 +273,14 @@ class ReferenceScheduler:
             any(
                 self._topology_domain(node_name, term["topologyKey"])
                 == self._topology_domain(name, term["topologyKey"])
-                for node_name in friends
+                for node_name in matching_pods
             )
             for term in terms
         ):
             return True
         has_any_match = any(
             self._topology_domain(node_name, term["topologyKey"]) is not None
-            for node_name in friends
+            for node_name in matching_pods
             for term in terms
         )
         return not has_any_match and all(self._term_selects_pod(pod, term, pod) for term in terms)
@@ -376,10 +376,10 @@ def spread_scores(
         for name in raw:
             if key not in labels[name]:
                 continue
-            alike = [peer for peer in scored if labels[peer].get(key) == labels[name][key]]
+            same_domain_nodes = [peer for peer in scored if labels[peer].get(key) == labels[name][key]]
             honored = [
                 peer
-                for peer in alike
+                for peer in same_domain_nodes
                 if node_affinity.matches_required_affinity(pod["spec"], reference.nodes[peer])
             ]
             matching = count[name] if key == HOST else sum(count[peer] for peer in honored)

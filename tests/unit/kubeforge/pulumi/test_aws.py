@@ -64,7 +64,7 @@ def build_graph(**settings: Any) -> graph.Graph:
 
 
 @pytest.fixture(scope="module")
-def usual() -> graph.Graph:
+def default_graph() -> graph.Graph:
     return build_graph()
 
 
@@ -176,8 +176,8 @@ def test_aws_api_gets_dns_record_in_existing_zone() -> None:
     assert stack_graph.outputs["api_host"] == "api.example.org"
 
 
-def test_aws_zones_have_public_and_private_subnet_and_nat_gateway(usual: graph.Graph) -> None:
-    subnets = usual.resources_of_kind("Subnet")
+def test_aws_zones_have_public_and_private_subnet_and_nat_gateway(default_graph: graph.Graph) -> None:
+    subnets = default_graph.resources_of_kind("Subnet")
     assert {name: entry["availabilityZone"] for name, entry in subnets.items()} == {
         f"prod-{kind}-{zone}": zone for kind in ("public", "private") for zone in (A, B, C)
     }
@@ -188,9 +188,13 @@ def test_aws_zones_have_public_and_private_subnet_and_nat_gateway(usual: graph.G
     assert subnets[f"prod-public-{A}"]["tags"]["kubernetes.io/role/elb"] == "1"
     assert subnets[f"prod-private-{A}"]["tags"]["kubernetes.io/role/internal-elb"] == "1"
     joined = {
-        e["subnetId"]: e["routeTableId"] for e in usual.resources_of_kind("RouteTableAssociation").values()
+        e["subnetId"]: e["routeTableId"]
+        for e in default_graph.resources_of_kind("RouteTableAssociation").values()
     }
-    tables, gateways = usual.resources_of_kind("RouteTable"), usual.resources_of_kind("NatGateway")
+    tables, gateways = (
+        default_graph.resources_of_kind("RouteTable"),
+        default_graph.resources_of_kind("NatGateway"),
+    )
     assert tables["prod-public"]["routes"] == [{"cidrBlock": "0.0.0.0/0", "gatewayId": "id:prod"}]
     for zone in (A, B, C):
         assert joined[f"id:prod-public-{zone}"] == "id:prod-public"
@@ -201,8 +205,8 @@ def test_aws_zones_have_public_and_private_subnet_and_nat_gateway(usual: graph.G
         assert gateways[f"prod-nat-{zone}"]["allocationId"] == f"id:prod-nat-{zone}"
 
 
-def test_aws_instances_are_private_encrypted_and_require_imdsv2(usual: graph.Graph) -> None:
-    machines = usual.resources_of_kind("Instance")
+def test_aws_instances_are_private_encrypted_and_require_imdsv2(default_graph: graph.Graph) -> None:
+    machines = default_graph.resources_of_kind("Instance")
     assert {name: entry["subnetId"] for name, entry in machines.items()} == {
         "prod-cp1": f"id:prod-private-{A}",
         "prod-cp2": f"id:prod-private-{B}",
@@ -230,9 +234,9 @@ def test_aws_instances_are_private_encrypted_and_require_imdsv2(usual: graph.Gra
     assert machines["prod-bastion"]["vpcSecurityGroupIds"] == ["id:prod-bastion"]
 
 
-def test_aws_bastion_mode_opens_exactly_expected_ports(usual: graph.Graph) -> None:
+def test_aws_bastion_mode_opens_exactly_expected_ports(default_graph: graph.Graph) -> None:
     nat_addresses = {f"balancer: public:prod-nat-{zone}/32 tcp 6443" for zone in (A, B, C)}
-    assert ingress_rules(usual) == ALWAYS | nat_addresses | {
+    assert ingress_rules(default_graph) == ALWAYS | nat_addresses | {
         "balancer: 0.0.0.0/0 tcp 6443",
         "control_plane: balancer tcp 6443",
         "bastion: 0.0.0.0/0 tcp 22",
@@ -258,9 +262,9 @@ def test_aws_public_mode_with_haproxy_opens_exactly_expected_ports(public: graph
 
 
 def test_aws_cloud_controller_security_group_is_empty_and_only_one_tagged(
-    usual: graph.Graph,
+    default_graph: graph.Graph,
 ) -> None:
-    groups = usual.resources_of_kind("SecurityGroup")
+    groups = default_graph.resources_of_kind("SecurityGroup")
     assert set(groups) == {
         f"prod-{role}" for role in ("control_plane", "workers", "balancer", "bastion", "nodes")
     }
@@ -268,25 +272,26 @@ def test_aws_cloud_controller_security_group_is_empty_and_only_one_tagged(
     assert tagged == ["prod-nodes"]
     assert not any("ingress" in entry or "egress" in entry for entry in groups.values())
     egress_groups = {
-        entry["securityGroupId"] for entry in usual.resources_of_kind("SecurityGroupEgressRule").values()
+        entry["securityGroupId"]
+        for entry in default_graph.resources_of_kind("SecurityGroupEgressRule").values()
     }
     assert egress_groups == {f"id:{name}" for name in groups if name != "prod-nodes"}
 
 
-def test_aws_load_balancer_targets_control_plane_with_readyz_check(usual: graph.Graph) -> None:
-    balancer = usual.resources_of_kind("LoadBalancer")["prod-api"]
+def test_aws_load_balancer_targets_control_plane_with_readyz_check(default_graph: graph.Graph) -> None:
+    balancer = default_graph.resources_of_kind("LoadBalancer")["prod-api"]
     assert (balancer["loadBalancerType"], balancer["internal"]) == ("network", False)
     assert balancer["subnets"] == [f"id:prod-public-{zone}" for zone in (A, B, C)]
     assert balancer["securityGroups"] == ["id:prod-balancer"]
-    group = usual.resources_of_kind("TargetGroup")["prod-api"]
+    group = default_graph.resources_of_kind("TargetGroup")["prod-api"]
     check = group["healthCheck"]
     assert (check["protocol"], check["path"], check["port"]) == ("HTTPS", "/readyz", "6443")
     assert (group["protocol"], group["port"], group["vpcId"]) == ("TCP", 6443, "id:prod")
     # A machine that calls its own cluster's address must not meet its own source address.
     assert group["preserveClientIp"] == "false"
-    targets = usual.resources_of_kind("TargetGroupAttachment").values()
+    targets = default_graph.resources_of_kind("TargetGroupAttachment").values()
     assert {entry["targetId"] for entry in targets} == {f"id:prod-cp{number}" for number in (1, 2, 3)}
-    listener = usual.resources_of_kind("Listener")["prod-api"]
+    listener = default_graph.resources_of_kind("Listener")["prod-api"]
     assert listener["loadBalancerArn"] == "arn:prod-api"
     assert listener["defaultActions"] == [{"type": "forward", "targetGroupArn": "arn:prod-api"}]
 
@@ -343,8 +348,8 @@ def test_aws_outputs_describe_machines_for_inventory(pools: graph.Graph) -> None
     assert outputs.details == {"vpc": "id:prod", "nodes_security_group": "id:prod-nodes"}
 
 
-def test_aws_control_plane_policy_modifies_only_cluster_tagged_resources(usual: graph.Graph) -> None:
-    policy = json.loads(usual.resources_of_kind("RolePolicy")["prod-control-plane"]["policy"])
+def test_aws_control_plane_policy_modifies_only_cluster_tagged_resources(default_graph: graph.Graph) -> None:
+    policy = json.loads(default_graph.resources_of_kind("RolePolicy")["prod-control-plane"]["policy"])
     for statement in policy["Statement"]:
         reads = all(action.partition(":")[2].startswith("Describe") for action in statement["Action"])
         condition = statement.get("Condition", {}).get("StringEquals", {})
@@ -353,7 +358,10 @@ def test_aws_control_plane_policy_modifies_only_cluster_tagged_resources(usual: 
         else:
             assert reads or "owned" in condition.values()
         assert not any("*" in action for action in statement["Action"])
-    assert usual.resources_of_kind("InstanceProfile")["prod-control-plane"]["role"] == "prod-control-plane"
+    assert (
+        default_graph.resources_of_kind("InstanceProfile")["prod-control-plane"]["role"]
+        == "prod-control-plane"
+    )
 
 
 def test_aws_control_plane_policy_allows_first_load_balancer_of_account() -> None:

@@ -84,7 +84,7 @@ def build_graph(opts: pulumi.ResourceOptions | None = None, **settings: Any) -> 
 
 
 @pytest.fixture(scope="module")
-def usual() -> graph.Graph:
+def default_graph() -> graph.Graph:
     return build_graph()
 
 
@@ -140,16 +140,16 @@ def network_interfaces(stack_graph: graph.Graph) -> dict[str, Mapping[str, Any]]
     }
 
 
-def test_azure_resources_share_one_resource_group(usual: graph.Graph) -> None:
-    (group,) = usual.resources_of_kind("ResourceGroup").values()
+def test_azure_resources_share_one_resource_group(default_graph: graph.Graph) -> None:
+    (group,) = default_graph.resources_of_kind("ResourceGroup").values()
     assert (group["resourceGroupName"], group["location"]) == (GROUP_NAME, REGION)
-    for kind, entries in usual.resources.items():
+    for kind, entries in default_graph.resources.items():
         if kind.partition(":")[2].startswith(("network:", "compute:", "managedidentity:")):
             assert {entry["resourceGroupName"] for entry in entries.values()} == {GROUP_NAME}, kind
 
 
-def test_azure_zones_have_public_and_private_subnet_and_nat_gateway(usual: graph.Graph) -> None:
-    network = usual.resources_of_kind("VirtualNetwork")["prod"]
+def test_azure_zones_have_public_and_private_subnet_and_nat_gateway(default_graph: graph.Graph) -> None:
+    network = default_graph.resources_of_kind("VirtualNetwork")["prod"]
     assert network["addressSpace"] == {"addressPrefixes": ["10.80.0.0/16"]}
     subnets = {entry["name"]: entry for entry in network["subnets"]}
     assert set(subnets) == {f"{kind}-{zone}" for kind in ("public", "private") for zone in ZONES}
@@ -158,13 +158,13 @@ def test_azure_zones_have_public_and_private_subnet_and_nat_gateway(usual: graph
         assert entry["networkSecurityGroup"] == {"id": "id:prod"}
         assert entry["routeTable"] == {"id": "id:prod"}
         assert entry["defaultOutboundAccess"] is False
-    gateways = usual.resources_of_kind("NatGateway")
+    gateways = default_graph.resources_of_kind("NatGateway")
     for zone in ZONES:
         assert "natGateway" not in subnets[f"public-{zone}"]
         assert subnets[f"private-{zone}"]["natGateway"] == {"id": f"id:prod-nat-{zone}"}
         assert gateways[f"prod-nat-{zone}"]["zones"] == [zone]
         assert gateways[f"prod-nat-{zone}"]["publicIpAddresses"] == [{"id": f"id:prod-nat-{zone}"}]
-        assert usual.resources_of_kind("PublicIPAddress")[f"prod-nat-{zone}"]["zones"] == [zone]
+        assert default_graph.resources_of_kind("PublicIPAddress")[f"prod-nat-{zone}"]["zones"] == [zone]
 
 
 @pytest.mark.parametrize("mode", ["bastion", "private"])
@@ -200,8 +200,8 @@ def test_azure_existing_network_is_used_without_changes(mode: Any) -> None:
     assert "route_table" not in details
 
 
-def test_azure_machines_are_private_and_use_trusted_launch(usual: graph.Graph) -> None:
-    machines = usual.resources_of_kind("VirtualMachine")
+def test_azure_machines_are_private_and_use_trusted_launch(default_graph: graph.Graph) -> None:
+    machines = default_graph.resources_of_kind("VirtualMachine")
     assert {entry["vmName"]: entry["zones"] for entry in machines.values()} == {
         "cp1": ["1"],
         "cp2": ["2"],
@@ -210,7 +210,7 @@ def test_azure_machines_are_private_and_use_trusted_launch(usual: graph.Graph) -
         "default-2": ["2"],
         "bastion": ["1"],
     }
-    nics = network_interfaces(usual)
+    nics = network_interfaces(default_graph)
     for name, entry in machines.items():
         vm_name = entry["vmName"]
         profile = entry["osProfile"]
@@ -236,7 +236,7 @@ def test_azure_machines_are_private_and_use_trusted_launch(usual: graph.Graph) -
         assert public_ip == ({"id": "id:prod-bastion"} if vm_name == "bastion" else None)
         kind = "public" if vm_name == "bastion" else "private"
         assert nics[vm_name]["subnet"]["id"] == f"id:prod/subnets/{kind}-{entry['zones'][0]}"
-        assert usual.resources_of_kind("NetworkInterface")[name]["enableIPForwarding"] is (
+        assert default_graph.resources_of_kind("NetworkInterface")[name]["enableIPForwarding"] is (
             vm_name != "bastion"
         )
         identity = {"type": "UserAssigned", "userAssignedIdentities": ["id:prod-control-plane"]}
@@ -248,9 +248,9 @@ def test_azure_machines_are_private_and_use_trusted_launch(usual: graph.Graph) -
     assert machines["prod-cp1"]["tags"] == OWNED
 
 
-def test_azure_bastion_mode_opens_exactly_expected_ports(usual: graph.Graph) -> None:
+def test_azure_bastion_mode_opens_exactly_expected_ports(default_graph: graph.Graph) -> None:
     nat_addresses = {f"control_plane: public:prod-nat-{zone}/32 Tcp 6443" for zone in ZONES}
-    assert ingress_rules(usual) == ALWAYS | nat_addresses | {
+    assert ingress_rules(default_graph) == ALWAYS | nat_addresses | {
         "control_plane: 0.0.0.0/0 Tcp 6443",
         "control_plane: AzureLoadBalancer Tcp 6443",
         "bastion: 0.0.0.0/0 Tcp 22",
@@ -276,9 +276,9 @@ def test_azure_public_mode_with_haproxy_opens_exactly_expected_ports(public: gra
 
 
 def test_azure_default_vnet_access_is_denied_by_last_rule(
-    usual: graph.Graph,
+    default_graph: graph.Graph,
 ) -> None:
-    rules = usual.resources_of_kind("SecurityRule").values()
+    rules = default_graph.resources_of_kind("SecurityRule").values()
     (deny,) = [rule for rule in rules if rule["access"] == "Deny"]
     assert (deny["sourceAddressPrefix"], deny["destinationAddressPrefix"]) == ("VirtualNetwork", "*")
     assert (deny["protocol"], deny["destinationPortRange"]) == ("*", "*")
@@ -310,13 +310,13 @@ def test_azure_security_rule_priorities_are_unique() -> None:
     assert len({tables.rule_priority(rule) for rule in rules}) == len({rule.name for rule in rules})
 
 
-def test_azure_load_balancer_targets_control_plane_with_readyz_probe(usual: graph.Graph) -> None:
-    balancer = usual.resources_of_kind("LoadBalancer")["prod-api"]
+def test_azure_load_balancer_targets_control_plane_with_readyz_probe(default_graph: graph.Graph) -> None:
+    balancer = default_graph.resources_of_kind("LoadBalancer")["prod-api"]
     itself = f"{GROUP}/providers/Microsoft.Network/loadBalancers/{balancer['loadBalancerName']}"
     assert balancer["sku"] == {"name": "Standard"}
     (frontend,) = balancer["frontendIPConfigurations"]
     assert frontend == {"name": "api", "publicIPAddress": {"id": "id:prod-api"}}
-    assert usual.resources_of_kind("PublicIPAddress")["prod-api"]["zones"] == list(ZONES)
+    assert default_graph.resources_of_kind("PublicIPAddress")["prod-api"]["zones"] == list(ZONES)
     (probe,) = balancer["probes"]
     assert (probe["protocol"], probe["requestPath"], probe["port"]) == ("Https", "/readyz", 6443)
     (rule,) = balancer["loadBalancingRules"]
@@ -326,7 +326,7 @@ def test_azure_load_balancer_targets_control_plane_with_readyz_probe(usual: grap
     assert rule["probe"] == {"id": f"{itself}/probes/api"}
     members = {
         name: entry.get("loadBalancerBackendAddressPools")
-        for name, entry in network_interfaces(usual).items()
+        for name, entry in network_interfaces(default_graph).items()
     }
     balanced = {name for name, pools in members.items() if pools}
     assert balanced == {"cp1", "cp2", "cp3"}
@@ -354,11 +354,11 @@ def test_azure_public_mode_with_haproxy_has_no_nat_or_load_balancer(public: grap
 
 
 def test_azure_explicit_subscription_gets_own_pulumi_provider(
-    public: graph.Graph, usual: graph.Graph
+    public: graph.Graph, default_graph: graph.Graph
 ) -> None:
     (provider,) = public.resources_of_kind("providers:azure-native").values()
     assert provider["subscriptionId"] == "5678"
-    assert usual.resources_of_kind("providers:azure-native") == {}
+    assert default_graph.resources_of_kind("providers:azure-native") == {}
 
 
 def test_azure_default_subscription_needs_no_extra_pulumi_provider() -> None:
@@ -454,8 +454,8 @@ def test_azure_outputs_describe_machines_for_inventory(pools: graph.Graph) -> No
     }
 
 
-def test_azure_control_plane_role_is_minimal_and_scoped_to_resource_group(usual: graph.Graph) -> None:
-    (role,) = usual.resources_of_kind("RoleDefinition").values()
+def test_azure_control_plane_role_is_minimal_and_scoped_to_resource_group(default_graph: graph.Graph) -> None:
+    (role,) = default_graph.resources_of_kind("RoleDefinition").values()
     assert (role["scope"], role["assignableScopes"]) == (GROUP, [GROUP])
     assert role["permissions"] == [{"actions": list(permissions.CONTROL_PLANE_ACTIONS)}]
     assert role["roleName"] == f"Cloud controller manager of {GROUP_NAME} in 1234"
@@ -470,7 +470,7 @@ def test_azure_control_plane_role_is_minimal_and_scoped_to_resource_group(usual:
         "Microsoft.Compute/disks/write",
         "Microsoft.Compute/virtualMachines/write",
     }
-    (assigned,) = usual.resources_of_kind("RoleAssignment").values()
+    (assigned,) = default_graph.resources_of_kind("RoleAssignment").values()
     assert (assigned["principalId"], assigned["principalType"]) == ("principal", "ServicePrincipal")
     assert (assigned["scope"], assigned["roleDefinitionId"]) == (GROUP, "id:prod-control-plane")
 

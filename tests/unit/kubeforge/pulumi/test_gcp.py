@@ -75,7 +75,7 @@ def build_graph(name: str = "prod", **settings: Any) -> graph.Graph:
 
 
 @pytest.fixture(scope="module")
-def usual() -> graph.Graph:
+def default_graph() -> graph.Graph:
     return build_graph()
 
 
@@ -124,16 +124,16 @@ def ingress_rules(stack_graph: graph.Graph) -> set[str]:
     return descriptions
 
 
-def test_gcp_network_has_public_and_private_subnet_with_nat(usual: graph.Graph) -> None:
-    assert usual.resources_of_kind("Network")["prod"]["autoCreateSubnetworks"] is False
-    subnets = usual.resources_of_kind("Subnetwork")
+def test_gcp_network_has_public_and_private_subnet_with_nat(default_graph: graph.Graph) -> None:
+    assert default_graph.resources_of_kind("Network")["prod"]["autoCreateSubnetworks"] is False
+    subnets = default_graph.resources_of_kind("Subnetwork")
     assert {name: entry["ipCidrRange"] for name, entry in subnets.items()} == {
         "prod-public": "10.80.0.0/17",
         "prod-private": "10.80.128.0/17",
     }
     assert all(entry["network"] == "id:prod" and entry["region"] == REGION for entry in subnets.values())
-    assert usual.resources_of_kind("Router")["prod-nat"]["network"] == "id:prod"
-    nat = usual.resources_of_kind("RouterNat")["prod-nat"]
+    assert default_graph.resources_of_kind("Router")["prod-nat"]["network"] == "id:prod"
+    nat = default_graph.resources_of_kind("RouterNat")["prod-nat"]
     assert (nat["router"], nat["natIps"]) == ("prod-nat", ["link:prod-nat-1"])
     assert nat["natIpAllocateOption"] == "MANUAL_ONLY"
     assert nat["sourceSubnetworkIpRangesToNat"] == "LIST_OF_SUBNETWORKS"
@@ -198,8 +198,8 @@ def test_gcp_iap_mode_allows_ssh_only_from_iap() -> None:
     assert set(stack_graph.resources_of_kind("Subnetwork")) == {"prod-public", "prod-private"}
 
 
-def test_gcp_machines_are_private_shielded_and_block_project_ssh_keys(usual: graph.Graph) -> None:
-    machines = usual.resources_of_kind("Instance")
+def test_gcp_machines_are_private_shielded_and_block_project_ssh_keys(default_graph: graph.Graph) -> None:
+    machines = default_graph.resources_of_kind("Instance")
     assert {name: entry["zone"] for name, entry in machines.items()} == {
         "prod-cp1": A,
         "prod-cp2": B,
@@ -240,9 +240,9 @@ def test_gcp_machines_are_private_shielded_and_block_project_ssh_keys(usual: gra
     }
 
 
-def test_gcp_bastion_mode_opens_exactly_expected_ports(usual: graph.Graph) -> None:
+def test_gcp_bastion_mode_opens_exactly_expected_ports(default_graph: graph.Graph) -> None:
     probes = {f"control-plane: {network} tcp 6443" for network in cluster.HEALTH_CHECKS}
-    assert ingress_rules(usual) == ALWAYS | probes | {
+    assert ingress_rules(default_graph) == ALWAYS | probes | {
         "control-plane (public:prod-api/32): 0.0.0.0/0 tcp 6443",
         "control-plane (public:prod-api/32): public:prod-nat-1/32 tcp 6443",
         "bastion: 0.0.0.0/0 tcp 22",
@@ -267,23 +267,23 @@ def test_gcp_public_mode_with_haproxy_opens_exactly_expected_ports(public: graph
     }
 
 
-def test_gcp_load_balancer_targets_control_plane_with_readyz_check(usual: graph.Graph) -> None:
-    rule = usual.resources_of_kind("ForwardingRule")["prod-api"]
+def test_gcp_load_balancer_targets_control_plane_with_readyz_check(default_graph: graph.Graph) -> None:
+    rule = default_graph.resources_of_kind("ForwardingRule")["prod-api"]
     assert (rule["loadBalancingScheme"], rule["ipProtocol"], rule["ports"]) == ("EXTERNAL", "TCP", ["6443"])
     assert (rule["ipAddress"], rule["backendService"]) == ("link:prod-api", "id:prod-api")
-    service = usual.resources_of_kind("RegionBackendService")["prod-api"]
+    service = default_graph.resources_of_kind("RegionBackendService")["prod-api"]
     assert (service["loadBalancingScheme"], service["protocol"]) == ("EXTERNAL", "TCP")
     assert service["healthChecks"] == "id:prod-api"
     assert service["backends"] == [
         {"group": f"link:prod-api-{zone}", "balancingMode": "CONNECTION"} for zone in (A, B, C)
     ]
-    groups = usual.resources_of_kind("InstanceGroup")
+    groups = default_graph.resources_of_kind("InstanceGroup")
     assert {entry["zone"]: entry["instances"] for entry in groups.values()} == {
         A: ["link:prod-cp1"],
         B: ["link:prod-cp2"],
         C: ["link:prod-cp3"],
     }
-    check = usual.resources_of_kind("RegionHealthCheck")["prod-api"]["httpsHealthCheck"]
+    check = default_graph.resources_of_kind("RegionHealthCheck")["prod-api"]["httpsHealthCheck"]
     assert check == {"port": 6443, "requestPath": "/readyz"}
 
 
@@ -382,8 +382,8 @@ def test_gcp_outputs_describe_machines_for_inventory(pools: graph.Graph) -> None
     }
 
 
-def test_gcp_control_plane_has_custom_role_that_cannot_create_instances(usual: graph.Graph) -> None:
-    role = usual.resources_of_kind("IAMCustomRole")["prod-control-plane"]
+def test_gcp_control_plane_has_custom_role_that_cannot_create_instances(default_graph: graph.Graph) -> None:
+    role = default_graph.resources_of_kind("IAMCustomRole")["prod-control-plane"]
     assert role["permissions"] == list(permissions.CONTROL_PLANE_PERMISSIONS)
     assert not any("*" in permission for permission in role["permissions"])
     # Another cluster of this name has another account, and so another identifier.
@@ -399,16 +399,16 @@ def test_gcp_control_plane_has_custom_role_that_cannot_create_instances(usual: g
     }
     assert all(permission.startswith("compute.") for permission in role["permissions"])
     member = "serviceAccount:prod-control-plane@example"
-    assert usual.resources_of_kind("gcp:projects/iAMMember:IAMMember") == {
+    assert default_graph.resources_of_kind("gcp:projects/iAMMember:IAMMember") == {
         "prod-control-plane": {"project": "example", "role": "roles/prod-control-plane", "member": member}
     }
-    (itself,) = usual.resources_of_kind("gcp:serviceaccount/iAMMember:IAMMember").values()
+    (itself,) = default_graph.resources_of_kind("gcp:serviceaccount/iAMMember:IAMMember").values()
     assert (itself["role"], itself["member"]) == ("roles/iam.serviceAccountUser", member)
     assert itself["serviceAccountId"] == "projects/example/serviceAccounts/prod-control-plane@example"
 
 
-def test_gcp_required_apis_are_enabled_and_kept_on_destroy(usual: graph.Graph) -> None:
-    services = usual.resources_of_kind("Service").values()
+def test_gcp_required_apis_are_enabled_and_kept_on_destroy(default_graph: graph.Graph) -> None:
+    services = default_graph.resources_of_kind("Service").values()
     assert {entry["service"] for entry in services} == {
         f"{name}.googleapis.com" for name in ("cloudresourcemanager", "compute", "iam")
     }

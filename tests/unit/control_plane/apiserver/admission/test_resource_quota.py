@@ -158,12 +158,12 @@ async def test_quota_recount_keeps_concurrent_reservations(server: Server, monke
     server.store.remove("pods", "shop", "gone")
     update = server.store.update
 
-    async def overtaken(*arguments, **options):
+    async def update_after_competitor(*arguments, **options):
         monkeypatch.setattr(server.store, "update", update)
         await server.send("CREATE", "pods", pod("a"))
         return await update(*arguments, **options)
 
-    monkeypatch.setattr(server.store, "update", overtaken)
+    monkeypatch.setattr(server.store, "update", update_after_competitor)
     assert await usage_after_idle_recount(server, recount) == {"pods": "1"}
 
 

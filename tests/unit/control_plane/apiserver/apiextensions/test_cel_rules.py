@@ -122,21 +122,21 @@ def test_exceeding_cel_cost_budget_stops_with_one_error() -> None:
     spec = {"type": "array", "items": {"type": "integer"}, "x-kubernetes-validations": checks}
     (problem,) = validation_errors(spec, list(range(2000)))
     assert "no further validation rules will be run due to call cost exceeds limit for rule" in problem
-    ruled = compile_spec_rules(spec)
+    compiled_rules = compile_spec_rules(spec)
     with pytest.raises(evaluation.TooExpensiveError):
-        ruled.validate({"spec": list(range(300))}, None, quick=True)
-    assert ruled.validate({"spec": list(range(300))}, None) == []
+        compiled_rules.validate({"spec": list(range(300))}, None, quick=True)
+    assert compiled_rules.validate({"spec": list(range(300))}, None) == []
 
 
 def test_cel_rules_are_enforced_during_concurrent_compilation(monkeypatch: pytest.MonkeyPatch) -> None:
-    ruled = compile_spec_rules(SMALL)
+    compiled_rules = compile_spec_rules(SMALL)
     concurrent: list[object] = []
 
     def interrupt(*arguments: Any) -> Any:
         monkeypatch.undo()
-        concurrent.extend(ruled.validate({"spec": 6}, None))
+        concurrent.extend(compiled_rules.validate({"spec": 6}, None))
         return cel_rules.compile_rule(*arguments)
 
     monkeypatch.setattr(cel_rules, "compile_rule", interrupt)
-    (problem,) = ruled.validate({"spec": 6}, None)
+    (problem,) = compiled_rules.validate({"spec": 6}, None)
     assert concurrent == [problem]

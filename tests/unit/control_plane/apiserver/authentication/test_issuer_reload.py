@@ -58,7 +58,7 @@ async def test_reload_waits_for_an_unavailable_issuer_and_removal_drops_its_metr
     before = reloads()
     try:
         path.write_text(json.dumps({**_HEAD, "jwt": [_JWT]}))
-        await wait_until(lambda: provider.asked)
+        await wait_until(lambda: provider.requested_urls)
         provider.documents = documents
         await wait_until(lambda: reloads() != before)
         assert await authenticators.authenticate_token(token(exp=2**33), ()) is not None

@@ -54,10 +54,10 @@ class Fetcher:
             f"{ISSUER}/.well-known/openid-configuration": {"issuer": ISSUER, "jwks_uri": f"{ISSUER}/keys"},
             f"{ISSUER}/keys": {"keys": list(keys)},
         }
-        self.asked: list[str] = []
+        self.requested_urls: list[str] = []
 
     async def get(self, url: str, *, token: str = "") -> connection.Response:
-        self.asked.append(url)
+        self.requested_urls.append(url)
         if url not in self.documents:
             raise provider_requests.FetchError(f"nothing at {url}")
         return connection.Response(200, {}, json.dumps(self.documents[url]).encode())
@@ -131,10 +131,10 @@ async def test_jwks_is_refetched_only_for_unknown_key_id() -> None:
     fetcher = oidc_provider._fetcher
     for _ in range(3):
         await oidc_provider.verify(token())
-    assert fetcher.asked.count(f"{ISSUER}/keys") == 1
+    assert fetcher.requested_urls.count(f"{ISSUER}/keys") == 1
     fetcher.documents[f"{ISSUER}/keys"] = {"keys": [jwk("ES256", kid="new")]}
     await oidc_provider.verify(token("ES256", kid="new"))
-    assert fetcher.asked.count(f"{ISSUER}/keys") == 2
+    assert fetcher.requested_urls.count(f"{ISSUER}/keys") == 2
     assert (await oidc_provider.verify(token("ES256", kid=None)))["sub"] == "jane", (
         "without an ID all keys are tried"
     )

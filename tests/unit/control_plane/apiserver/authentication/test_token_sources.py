@@ -19,13 +19,13 @@ class Source:
     """Accepts ``good``, fails on ``broken``, and waits for ``gate`` if it is set."""
 
     def __init__(self) -> None:
-        self.asked = 0
+        self.call_count = 0
         self.gate: asyncio.Event | None = None
 
     async def authenticate_token(
         self, token: str, requested_audiences: tuple[str, ...]
     ) -> interface.TokenResult | None:
-        self.asked += 1
+        self.call_count += 1
         if self.gate is not None:
             await self.gate.wait()
         if token == "broken":
@@ -45,10 +45,10 @@ async def test_token_cache_keeps_results_for_ttl_but_not_errors() -> None:
     cache = token_cache.TokenCache(source, success_ttl=10, failure_ttl=2, clock=clock)
 
     async def count_source_calls(token: str, *requested_audiences: str) -> int:
-        before = source.asked
+        before = source.call_count
         with contextlib.suppress(errors.StatusError):
             await cache.authenticate_token(token, requested_audiences)
-        return source.asked - before
+        return source.call_count - before
 
     assert [
         await count_source_calls("good"),
@@ -73,7 +73,7 @@ async def test_concurrent_token_lookups_share_one_call_despite_cancellation() ->
     await asyncio.gather(first, return_exceptions=True)
     source.gate.set()
     results = await asyncio.gather(*waiters)
-    assert source.asked == 1
+    assert source.call_count == 1
     assert all(result is not None and result.user is JANE for result in results)
 
 

@@ -204,11 +204,11 @@ async def test_node_authorizer_waits_for_cache_before_denying(store: FakeStore) 
     """The kubelet learned of its pod from another API server, and this server's cache lags behind."""
     authorizer = node.NodeAuthorizer(store)
 
-    async def fresh() -> int:
+    async def latest_revision() -> int:
         store.put("pods", pod("late", "n1", imagePullSecrets=[{"name": "late"}]))
         return store.revision
 
-    store.wait_until_fresh = fresh  # type: ignore[method-assign]
+    store.wait_until_fresh = latest_revision  # type: ignore[method-assign]
     assert (await authorizer.authorize(resource_attributes("get", "secrets", "late"))).allowed
 
 

@@ -64,7 +64,7 @@ def test_only_changed_openapi_parts_are_rebuilt() -> None:
     parts = openapi_parts.Parts(openapi_parts.Json())
     built: list[str] = []
 
-    def maker(name: str) -> Callable[[], dict[str, Any]]:
+    def document_factory(name: str) -> Callable[[], dict[str, Any]]:
         def make() -> dict[str, Any]:
             built.append(name)
             return {name: {"type": "object"}}
@@ -72,7 +72,9 @@ def test_only_changed_openapi_parts_are_rebuilt() -> None:
         return make
 
     def document(*names: str) -> Any:
-        collected = parts.encode_section_parts("definitions", {name: maker(name) for name in names})
+        collected = parts.encode_section_parts(
+            "definitions", {name: document_factory(name) for name in names}
+        )
         return json.loads(parts.encoding.join_document({"swagger": "2.0"}, [], collected))
 
     assert document("a", "b")["definitions"] == {"a": {"type": "object"}, "b": {"type": "object"}}

@@ -34,9 +34,9 @@ async def test_credential_headers_are_removed_after_authentication() -> None:
     http_request: Any = SimpleNamespace(headers=dict(request_headers), repeated=repeated, certificate=None)
     info = request.RequestInfo(is_resource_request=False, path="/", verb="get")
     exchange = Exchange(http_request, info, {}, False)
-    believer = AcceptingAuthenticator()
-    await Authenticate(cast(Any, believer), ("X-Company-User", "X-Company-More-"))(exchange)
-    assert believer.seen == request_headers
+    authenticator = AcceptingAuthenticator()
+    await Authenticate(cast(Any, authenticator), ("X-Company-User", "X-Company-More-"))(exchange)
+    assert authenticator.seen == request_headers
     assert http_request.headers == {"accept": "*/*"}
     assert repeated == {"accept": ["*/*"]}
 

@@ -39,15 +39,15 @@ def test_pod_spec_hash_differs_when_mount_names_other_token_volume() -> None:
 
 
 def test_pod_spec_cache_does_not_hide_errors_of_similar_invalid_spec() -> None:
-    sound = pod_spec_with_token_volume("kube-api-access-a1b2c") | {
+    valid_spec = pod_spec_with_token_volume("kube-api-access-a1b2c") | {
         "restartPolicy": "Always",
         "dnsPolicy": "Default",
         "terminationGracePeriodSeconds": 30,
     }
-    sound["containers"][0] |= {"imagePullPolicy": "Always", "terminationMessagePolicy": "File"}
-    broken = copy.deepcopy(sound)
+    valid_spec["containers"][0] |= {"imagePullPolicy": "Always", "terminationMessagePolicy": "File"}
+    broken = copy.deepcopy(valid_spec)
     broken["containers"][0]["volumeMounts"][0]["name"] = "kube-api-access-zzzzz"
-    for value, problems in ((sound, 0), (broken, 1), (sound, 0), (broken, 1)):
+    for value, problems in ((valid_spec, 0), (broken, 1), (valid_spec, 0), (broken, 1)):
         field_errors: list[object] = []
         pods.validate_pod_spec(value, "spec", field_errors)  # type: ignore[arg-type]
         assert len(field_errors) == problems

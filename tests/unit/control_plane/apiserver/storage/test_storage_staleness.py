@@ -12,11 +12,11 @@ class Backend:
     """A backend that responds only when the test lets it."""
 
     def __init__(self) -> None:
-        self.questions: list[asyncio.Future[int]] = []
+        self.pending_queries: list[asyncio.Future[int]] = []
 
     async def current_revision(self) -> int:
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        self.questions.append(future)
+        self.pending_queries.append(future)
         return await future
 
 
@@ -30,15 +30,15 @@ async def test_readers_share_revision_query_only_before_it_is_sent() -> None:
     freshness = RevisionQueryBatcher(backend.current_revision)
     early = [freshness.revision() for _ in range(3)]
     await yield_to_event_loop()
-    assert len(backend.questions) == 1
+    assert len(backend.pending_queries) == 1
     late = [freshness.revision() for _ in range(3)]
     await yield_to_event_loop()
-    assert len(backend.questions) == 1  # one at a time
-    backend.questions[0].set_result(5)
+    assert len(backend.pending_queries) == 1  # one at a time
+    backend.pending_queries[0].set_result(5)
     await yield_to_event_loop()
     assert [await reader for reader in early] == [5, 5, 5]
     assert not any(reader.done() for reader in late)
-    backend.questions[1].set_result(9)
+    backend.pending_queries[1].set_result(9)
     assert [await reader for reader in late] == [9, 9, 9]
     await freshness.close()
 
@@ -48,12 +48,12 @@ async def test_failed_revision_query_fails_only_its_own_readers() -> None:
     freshness = RevisionQueryBatcher(backend.current_revision)
     first = freshness.revision()
     await yield_to_event_loop()
-    backend.questions[0].set_exception(BackendUnavailable("down"))
+    backend.pending_queries[0].set_exception(BackendUnavailable("down"))
     with pytest.raises(BackendUnavailable):
         await first
     second = freshness.revision()
     await yield_to_event_loop()
-    backend.questions[1].set_result(3)
+    backend.pending_queries[1].set_result(3)
     assert await second == 3
 
 
@@ -64,7 +64,7 @@ async def test_cancelled_reader_does_not_cancel_shared_revision_query() -> None:
     await yield_to_event_loop()
     cancelled.cancel()
     await asyncio.gather(cancelled, return_exceptions=True)
-    backend.questions[0].set_result(4)
+    backend.pending_queries[0].set_result(4)
     assert await survivor == 4
 
 

@@ -117,10 +117,10 @@ def test_backend_tls_applies_to_terminated_but_not_passthrough_traffic() -> None
         )
     )
     tls_by_backend = {backend.name: backend.tls for backend in outcome.plan.backends}
-    led = {
+    backends_by_path = {
         frontend.protocol: tls_by_backend[frontend.places[-1].target] for frontend in outcome.plan.frontends
     }
-    assert led == {"terminate": Tls("a.example"), "passthrough": None}
+    assert backends_by_path == {"terminate": Tls("a.example"), "passthrough": None}
 
 
 PROOF = ObjectKey("default", "proof")
@@ -146,13 +146,13 @@ def test_each_gateway_presents_its_own_backend_client_certificate() -> None:
         )
     )
     tls_by_backend = {backend.name: backend.tls for backend in outcome.plan.backends}
-    led = {
+    backends_by_path = {
         frontend.port: {
             path.path: tls_by_backend[path.choices[0].target] for path in frontend.places[0].paths
         }
         for frontend in outcome.plan.frontends
     }
-    assert led == {
+    assert backends_by_path == {
         80: {"/": Tls("a.example", certificate="default_proof"), "/b/": None},
         81: {"/": Tls("a.example"), "/b/": None},
     }

@@ -88,14 +88,14 @@ def test_map_elements_are_deleted_before_their_chains() -> None:
 
 
 def test_changed_session_affinity_timeout_creates_new_set() -> None:
-    def affine(seconds: int) -> rules.Ruleset:
+    def ruleset_with_affinity(seconds: int) -> rules.Ruleset:
         spec = {
             "sessionAffinity": "ClientIP",
             "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": seconds}},
         }
         return compile_service(service(**spec), endpoint("10.244.0.2"))
 
-    script = rules.render_transaction(affine(10), affine(20), family="ip")
+    script = rules.render_transaction(ruleset_with_affinity(10), ruleset_with_affinity(20), family="ip")
     assert "timeout 20s" in script
     assert script.index("add set") < script.index("delete set")
 

@@ -78,13 +78,13 @@ def test_resize_policy_of_changed_resource_decides_container_restart(
 def test_container_without_limit_follows_pod_level_limit_resize(
     tmp_path: Path, policy: str, restarts: dict[str, str]
 ) -> None:
-    def limited(memory: str) -> Object:
+    def pod_with_limits(memory: str) -> Object:
         pod_object = pod("1", resizePolicy=[{"resourceName": "memory", "restartPolicy": policy}])
         pod_object["spec"]["resources"] = {"limits": {"memory": memory}}
         return pod_object
 
-    allocation = Allocation(limited("64Mi"), str(tmp_path))
-    resized = allocation.allocate_desired(limited("128Mi"), lambda _: None)
+    allocation = Allocation(pod_with_limits("64Mi"), str(tmp_path))
+    resized = allocation.allocate_desired(pod_with_limits("128Mi"), lambda _: None)
     in_place, restart = allocation.containers_to_resize(resized, RUNNING)
     assert ({*in_place, *restart}, restart) == ({"id-a"}, restarts)
     allocation.mark_actuated("a")
@@ -140,13 +140,13 @@ def test_container_that_starts_during_a_resize_is_not_restarted_for_it(tmp_path:
 
 
 def test_resize_shrinks_containers_before_growing_others(tmp_path: Path) -> None:
-    def limited(**limits: str) -> Object:
+    def pod_with_limits(**limits: str) -> Object:
         containers = [{"name": name, "resources": {"limits": {"memory": limits[name]}}} for name in limits]
         return {"metadata": {}, "spec": {"containers": containers}}
 
     running = [ContainerStatus(id=name, name=name, sandbox_id="s", state=State.RUNNING) for name in "ab"]
-    allocation = Allocation(limited(a="1Gi", b="2Gi"), str(tmp_path))
-    resized = allocation.allocate_desired(limited(a="2Gi", b="1Gi"), lambda _: None)
+    allocation = Allocation(pod_with_limits(a="1Gi", b="2Gi"), str(tmp_path))
+    resized = allocation.allocate_desired(pod_with_limits(a="2Gi", b="1Gi"), lambda _: None)
     in_place, _ = allocation.containers_to_resize(
         resized, PodRuntimeStatus(uid="u", containers=tuple(running))
     )

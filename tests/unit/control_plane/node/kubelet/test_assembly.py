@@ -194,12 +194,12 @@ async def test_errors_during_pod_termination_do_not_block_pod_worker(
 async def test_admission_error_rejects_only_the_affected_pod(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, place: str
 ) -> None:
-    judge = getattr(assembly_node.Node, place)
+    method = getattr(assembly_node.Node, place)
 
     def fail(node: assembly_node.Node, pod: dict[str, Any], *args: Any) -> Any:
         if pod["metadata"]["name"] == "odd":
             raise KeyError("nobody expects this")
-        return judge(node, pod, *args)
+        return method(node, pod, *args)
 
     monkeypatch.setattr(assembly_node.Node, place, fail)
     test_host = msgspec.structs.replace(

@@ -91,7 +91,7 @@ async def test_surviving_dra_driver_instance_takes_over(
 
 
 async def test_partly_prepared_resource_claim_needs_its_driver_for_release(node: Any) -> None:
-    node.new.refuses = "half done"
+    node.new.error_message = "half done"
     with pytest.raises(ClaimError, match="half done"):
         await node.claims.prepare(POD)
     await node.claims.forget(NAME)

@@ -194,7 +194,7 @@ class Informer:
     def on_change(self, listener: Any) -> None:
         self._listeners.append(listener)
 
-    def tell(self, name: str, new: dict[str, Any]) -> None:
+    def update_object(self, name: str, new: dict[str, Any]) -> None:
         self.lister[name] = new
         for listener in self._listeners:
             listener(new)
@@ -207,7 +207,7 @@ async def test_attach_wait_ends_when_csi_driver_needs_no_attachment() -> None:
     waiting = asyncio.create_task(cluster_view.wait_for_attach("v", "d.io"))
     await FakeClock.settle()
     assert not waiting.done()
-    drivers.tell("d.io", {"spec": {"attachRequired": False}})
+    drivers.update_object("d.io", {"spec": {"attachRequired": False}})
     assert await waiting is False
     status = {"volumesAttached": [{"name": "v"}], "volumesInUse": ["v"]}
     node: Any = Informer(n={"status": status})

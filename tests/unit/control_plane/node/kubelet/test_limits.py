@@ -24,8 +24,8 @@ FACTS = environment.DownwardApiValues(node_name="n", host_ips=(), pod_ips=(), al
 
 
 def texts(pieces: list[str], most: int) -> list[str]:
-    chance = random.Random(1)
-    return ["".join(chance.choices(pieces, k=chance.randint(0, most))) for _ in range(5000)]
+    rng = random.Random(1)
+    return ["".join(rng.choices(pieces, k=rng.randint(0, most))) for _ in range(5000)]
 
 
 def test_registry_pattern_of_a_pull_secret_does_not_backtrack() -> None:
@@ -79,7 +79,7 @@ def test_variable_expansion_size_is_bounded() -> None:
 async def test_grpc_probe_gives_up_on_an_endless_reply(piece: bytes) -> None:
     done = asyncio.Event()
 
-    async def endless(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def send_endless_response(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(ConnectionError):
             await reader.readuntil(b"Health/Check")
             writer.write(piece * 100)
@@ -88,7 +88,7 @@ async def test_grpc_probe_gives_up_on_an_endless_reply(piece: bytes) -> None:
         done.set()
 
     unused: Any = None
-    async with await asyncio.start_server(endless, "127.0.0.1", 0) as server:
+    async with await asyncio.start_server(send_endless_response, "127.0.0.1", 0) as server:
         action = {"port": server.sockets[0].getsockname()[1]}
         with pytest.raises(probe_and_hook_actions.ActionFailed, match="larger than 65536 bytes"):
             await probe_and_hook_actions.ActionRunner(unused, FakeClock()).grpc_check(action, "127.0.0.1", 20)

@@ -12,10 +12,10 @@ from control_plane.node.kubelet.volumes.payload import VolumeError
 class FakeCommands:
     """Fakes the machine's commands. ``found`` is blkid's output for the device, or None for none."""
 
-    def __init__(self, found: str | None, fsck: int = 0) -> None:
-        self.blkid_output = found
+    def __init__(self, existing_format: str | None, fsck: int = 0) -> None:
+        self.blkid_output = existing_format
         self.fsck = fsck
-        self.ran: list[str] = []
+        self.commands: list[str] = []
 
     async def __call__(self, *command: str, timeout: float = 0) -> bytes:
         if command[0] == "blkid":
@@ -24,14 +24,14 @@ class FakeCommands:
             return self.blkid_output.encode()
         if command[0] == "blockdev":
             return b"0\n"
-        self.ran.append(" ".join(command))
+        self.commands.append(" ".join(command))
         if command[0] == "fsck" and self.fsck:
             raise CommandError(command, self.fsck, "bad blocks")
         return b""
 
 
 @pytest.mark.parametrize(
-    ("found", "kind", "read_only", "ran"),
+    ("existing_format", "kind", "read_only", "expected_commands"),
     [
         (None, "ext4", False, ["mkfs.ext4 -F -m0 /dev/x", "mount -t ext4 -o noatime,defaults /dev/x /m"]),
         (None, "xfs", False, ["mkfs.xfs -f /dev/x", "mount -t xfs -o noatime,defaults /dev/x /m"]),
@@ -41,11 +41,11 @@ class FakeCommands:
     ],
 )
 async def test_only_empty_device_is_formatted(
-    found: str | None, kind: str, read_only: bool, ran: list[str]
+    existing_format: str | None, kind: str, read_only: bool, expected_commands: list[str]
 ) -> None:
-    tools = FakeCommands(found)
+    tools = FakeCommands(existing_format)
     await file_systems.mount_device("/dev/x", "/m", kind, ["noatime"], tools, read_only=read_only)
-    assert tools.ran == ran
+    assert tools.commands == expected_commands
 
 
 async def test_unformatted_read_only_or_corrupt_device_is_not_mounted() -> None:
@@ -58,22 +58,24 @@ async def test_unformatted_read_only_or_corrupt_device_is_not_mounted() -> None:
         await file_systems.mount_device("/dev/x", "/m", "ext4", [], empty, read_only=True)
     with pytest.raises(VolumeError, match="could not correct them: bad blocks"):
         await file_systems.mount_device("/dev/x", "/m", "ext4", [], broken, read_only=False)
-    assert (empty.ran, broken.ran) == ([], ["fsck -a /dev/x"])
+    assert (empty.commands, broken.commands) == ([], ["fsck -a /dev/x"])
     await file_systems.mount_device("/dev/x", "/m", "ext4", [], minor, read_only=False)
-    assert minor.ran[-1] == "mount -t ext4 -o defaults /dev/x /m"
+    assert minor.commands[-1] == "mount -t ext4 -o defaults /dev/x /m"
 
 
 @pytest.mark.parametrize(
-    ("found", "ran"),
+    ("existing_format", "expected_commands"),
     [
         ("TYPE=ext4\n", "resize2fs /dev/x"),
         ("TYPE=xfs\n", "xfs_growfs -d /m"),
         ("TYPE=btrfs\n", "btrfs filesystem resize max /m"),
     ],
 )
-async def test_file_system_is_expanded_with_matching_resize_tool(found: str, ran: str) -> None:
-    tools = FakeCommands(found)
+async def test_file_system_is_expanded_with_matching_resize_tool(
+    existing_format: str, expected_commands: str
+) -> None:
+    tools = FakeCommands(existing_format)
     await file_systems.expand_filesystem("/dev/x", "/m", tools)
-    assert tools.ran == [ran]
+    assert tools.commands == [expected_commands]
     with pytest.raises(VolumeError, match="resize of format vfat is not supported"):
         await file_systems.expand_filesystem("/dev/x", "/m", FakeCommands("TYPE=vfat\n"))

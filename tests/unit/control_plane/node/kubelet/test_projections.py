@@ -126,14 +126,14 @@ class Kubelet:
             resources.SERVICE_ACCOUNTS, {"metadata": {"name": "sa", "namespace": "ns", "uid": "s"}}
         )
         self.events: list[str] = []
-        self.woken: set[str] = set()
+        self.woken_pods: set[str] = set()
         self.certificates = pod_certificates.PodCertificates(
             self.server,  # type: ignore[arg-type]
             group,
             self.clock,
             node_name="n",
             node=lambda: {"metadata": {"uid": "node-uid"}},
-            wake=self.woken.update,
+            wake=self.woken_pods.update,
             record=lambda _, __, reason, message, ___: self.events.append(f"{reason}: {message}"),
         )
 
@@ -145,18 +145,18 @@ class Kubelet:
             return str(error)
         return credentials.key + "".join(content.decode() for content in pem.decode_blocks(credentials.chain))
 
-    async def answered(self, kind: str, **status: Any) -> str:
-        self.woken.clear()
+    async def answer_request(self, kind: str, **status: Any) -> str:
+        self.woken_pods.clear()
         self.server.answer(kind, **status)
         await self.clock.settle()
-        assert self.woken == {"pod-uid"}
+        assert self.woken_pods == {"pod-uid"}
         return await self.sync()
 
     async def issue_and_sync(self, chain: bytes, hours: float) -> str:
         """A certificate with this lifetime, due for renewal halfway through."""
         now = self.clock.now()
         begin, end = (meta.format_time(now + timedelta(hours=hours * part)) for part in (0.5, 1))
-        return await self.answered(
+        return await self.answer_request(
             "Issued", certificateChain=pem.encode_certificates([chain]), beginRefreshAt=begin, notAfter=end
         )
 
@@ -224,7 +224,7 @@ async def test_overdue_pod_certificate_renewal_is_reported_once(kubelet: Kubelet
 
 async def test_denied_pod_certificate_request_is_not_retried(kubelet: Kubelet) -> None:
     await kubelet.sync()
-    message = await kubelet.answered("Denied")
+    message = await kubelet.answer_request("Denied")
     assert message == 'PodCertificateRequest was permanently denied: reason="Because" message="of this"'
     assert (await kubelet.sync(), len(kubelet.server.certificate_requests)) == (message, 1)
     (event,) = kubelet.events

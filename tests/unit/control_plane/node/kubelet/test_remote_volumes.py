@@ -35,7 +35,7 @@ class Machine:
 
     def __init__(self, root: Path) -> None:
         self.root = root
-        self.ran: list[str] = []
+        self.commands: list[str] = []
         self.mounted: set[str] = set()
         self.sessions: set[str] = set()
         self.dead_portals: set[str] = set()
@@ -44,7 +44,7 @@ class Machine:
         (root / "etc/iscsi").mkdir(parents=True)
 
     async def __call__(self, *command: str, timeout: float = 0) -> bytes:
-        self.ran.append(" ".join(command).replace(str(self.root), ""))
+        self.commands.append(" ".join(command).replace(str(self.root), ""))
         if command[0] == "mount":
             self.mounted.add(command[-1])
         elif command[0] == "umount":
@@ -130,7 +130,7 @@ async def test_an_nfs_volume_is_mounted_once_with_its_options(
     assert target == f"{machine.root}/pods/u/volumes/kubernetes.io~nfs/pv"
     await remote.mount(_pod("u"), "plain", {"nfs": {"server": "files", "path": "/"}})
     directory = "/pods/u/volumes/kubernetes.io~nfs"
-    assert machine.ran == [
+    assert machine.commands == [
         f"mount -t nfs -o ro,nfsvers=4.2,hard [fd00::1]:/data {directory}/pv",
         f"mount -t nfs files:/ {directory}/plain",
     ]
@@ -153,7 +153,7 @@ async def test_iscsi_disk_is_attached_for_first_pod_and_detached_after_last(
         await remote.mount(_pod(uid), "pv", spec)
     node = f"iscsiadm -m node -p {PORTALS[0]} -T {IQN} -I default"
     discovery_command = f"iscsiadm -m discoverydb -t sendtargets -p {PORTALS[0]} -I default"
-    assert machine.ran[:6] == [
+    assert machine.commands[:6] == [
         "iscsiadm -m session",
         f"{discovery_command} -o new",
         f"{discovery_command} --discover",
@@ -161,10 +161,10 @@ async def test_iscsi_disk_is_attached_for_first_pod_and_detached_after_last(
         f"{node} --login",
         f"iscsiadm -m discoverydb -t sendtargets -p {PORTALS[1]} -I default -o new",
     ]
-    assert sum("--login" in command for command in machine.ran) == 2
-    assert sum(command.startswith("mount -t ext4") for command in machine.ran) == 1
+    assert sum("--login" in command for command in machine.commands) == 2
+    assert sum(command.startswith("mount -t ext4") for command in machine.commands) == 1
     # Nobody sees the passwords but root.
-    assert not any("secret" in command for command in machine.ran)
+    assert not any("secret" in command for command in machine.commands)
     record = machine.root / f"etc/iscsi/nodes/{IQN}/10.0.0.1,3260,1/default"
     assert "node.session.auth.authmethod = CHAP\nnode.session.auth.username = node\n" in record.read_text()
     assert "authmethod = None" not in record.read_text() and record.stat().st_mode & 0o777 == 0o600
@@ -192,7 +192,7 @@ async def test_iscsi_disk_from_upstream_kubelet_is_adopted_and_unmounted(machine
         (machine.root / f"dev/disk/by-path/ip-{portal}-iscsi-{IQN}-lun-7").touch()
 
     await remote.mount(_pod("a"), "pv", _iscsi_volume())
-    assert not [command for command in machine.ran if command.startswith(("mount", "fsck", "mkfs"))]
+    assert not [command for command in machine.commands if command.startswith(("mount", "fsck", "mkfs"))]
     await remote.unmount_pod("a")
     assert not machine.mounted and not staged.exists()
 
@@ -215,10 +215,10 @@ async def test_iscsi_mount_succeeds_if_one_portal_responds(
     machine.dead_portals.add(PORTALS[1])
     with pytest.raises(VolumeError, match=r"failed to get any path .*\n.*connection timed out"):
         await remote.mount(_pod("a"), "other", _iscsi_volume(lun=8, initiatorName="iqn.2026-01.test:other"))
-    face = "kubernetes-default-iqn.2026-01.test:other"
+    iscsi_interface = "kubernetes-default-iqn.2026-01.test:other"
     assert (
-        f"iscsiadm -m iface -I {face} -o update -n iface.initiatorname -v iqn.2026-01.test:other"
-        in machine.ran
+        f"iscsiadm -m iface -I {iscsi_interface} -o update -n iface.initiatorname -v iqn.2026-01.test:other"
+        in machine.commands
     )
     await remote.unmount_pod("a")
     assert machine.sessions == set()
@@ -236,7 +236,7 @@ async def test_iscsi_disk_is_mounted_with_selinux_label_of_first_pod(
     machine: Machine, remote: volumes.RemoteVolumes
 ) -> None:
     await remote.mount(_pod("a"), "pv", _iscsi_volume(), labels=["u:r:t:s0:c1,c2"])
-    mounted = [command for command in machine.ran if command.startswith("mount -t ext4")]
+    mounted = [command for command in machine.commands if command.startswith("mount -t ext4")]
     assert len(mounted) == 1 and 'context="u:r:t:s0:c1,c2"' in mounted[0]
     await remote.mount(_pod("b"), "pv", _iscsi_volume(), labels=["u:r:t:s0:c1,c2"])
     with pytest.raises(VolumeError, match="conflicting SELinux labels of volume pv"):
@@ -293,10 +293,10 @@ async def test_hung_nfs_server_has_only_one_pending_call(tmp_path: Path) -> None
     pending = questions._pending_calls_by_path["/mnt"]
     comes_back.set()
     assert await pending == "here" and len(calls) == 1
-    patient = host.BlockingCalls()
-    assert await patient.run_with_timeout("/mnt", lambda: "there") == "there"
+    blocking_calls = host.BlockingCalls()
+    assert await blocking_calls.run_with_timeout("/mnt", lambda: "there") == "there"
     with pytest.raises(VolumeError, match="No such file"):
-        await patient.run_with_timeout("/mnt", lambda: os.statvfs(tmp_path / "missing"))
+        await blocking_calls.run_with_timeout("/mnt", lambda: os.statvfs(tmp_path / "missing"))
 
 
 def test_nfs_mount_source_is_server_colon_path() -> None:

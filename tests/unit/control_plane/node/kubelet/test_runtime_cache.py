@@ -58,13 +58,13 @@ def runtime():
 
 
 @pytest.fixture
-def woken():
+def woken_pods():
     return []
 
 
 @pytest.fixture
-def cache(runtime, woken):
-    return RuntimeCache(runtime, FakeClock(), woken.append, "containerd")
+def cache(runtime, woken_pods):
+    return RuntimeCache(runtime, FakeClock(), woken_pods.append, "containerd")
 
 
 def container_states(cache, uid):
@@ -98,29 +98,29 @@ async def test_slow_relist_does_not_drop_newly_created_pod(runtime, cache):
     assert [sandbox.id for sandbox in cache.get("p").sandboxes] == ["p"]
 
 
-async def test_removed_pod_is_dropped_from_cache_and_wakes_its_worker(runtime, cache, woken):
+async def test_removed_pod_is_dropped_from_cache_and_wakes_its_worker(runtime, cache, woken_pods):
     runtime.states["p"] = cri.CONTAINER_RUNNING
     await cache.relist()
     runtime.states.clear()
-    woken.clear()
+    woken_pods.clear()
     assert await cache.relist()
-    assert (cache.uids(), woken) == ([], ["p"])
+    assert (cache.uids(), woken_pods) == ([], ["p"])
 
 
-async def test_container_exit_seen_during_refresh_wakes_worker(runtime, cache, woken):
+async def test_container_exit_seen_during_refresh_wakes_worker(runtime, cache, woken_pods):
     runtime.states["p"] = cri.CONTAINER_RUNNING
     await cache.relist()
-    woken.clear()
+    woken_pods.clear()
     await cache.refresh("p")
-    assert woken == []
+    assert woken_pods == []
     runtime.states["p"] = cri.CONTAINER_EXITED
     await cache.refresh("p")
-    assert woken == ["p"]
+    assert woken_pods == ["p"]
 
 
-async def test_unreadable_pod_does_not_hide_other_pods_container_exit(runtime, cache, woken):
+async def test_unreadable_pod_does_not_hide_other_pods_container_exit(runtime, cache, woken_pods):
     runtime.states |= {"broken": cri.CONTAINER_RUNNING, "p": cri.CONTAINER_EXITED}
     runtime.broken.add("broken")
     with pytest.raises(RuntimeCallError, match="sandbox ip"):
         await cache.relist()
-    assert (container_states(cache, "p"), woken) == ([State.EXITED], ["p"])
+    assert (container_states(cache, "p"), woken_pods) == ([State.EXITED], ["p"])

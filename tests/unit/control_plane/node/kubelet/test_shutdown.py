@@ -75,33 +75,33 @@ class Machine:
     def __init__(self, *pods: meta.Object) -> None:
         self.pods, self.remaining_uids = pods, {meta.uid_of(item) for item in pods}
         self.events: asyncio.Queue[bool] = asyncio.Queue()
-        self.did: list[Any] = []
+        self.actions: list[Any] = []
 
     def __call__(self, _: Clock) -> Any:
         return self
 
     async def open(self) -> None:
-        self.did.append("open")
+        self.actions.append("open")
 
     async def allow(self, seconds: float) -> None:
-        self.did.append(f"allow {seconds:.0f}")
+        self.actions.append(f"allow {seconds:.0f}")
 
     async def acquire_inhibitor(self) -> None:
-        self.did.append("hold")
+        self.actions.append("hold")
 
     def release_inhibitor(self) -> None:
-        self.did.append("let go")
+        self.actions.append("let go")
 
     async def shutdown_events(self) -> AsyncIterator[bool]:
         while True:
             yield await self.events.get()
 
     def close(self) -> None:
-        self.did.append("close")
+        self.actions.append("close")
 
     def end(self, uid: str, reason: tuple[str, str], seconds: int) -> None:
         assert reason == ("Terminated", "Pod was terminated in response to imminent node shutdown.")
-        self.did.append((uid, seconds))
+        self.actions.append((uid, seconds))
 
     def gone(self, uids: Collection[str]) -> bool:
         return not self.remaining_uids & set(uids)
@@ -128,28 +128,28 @@ async def test_graceful_shutdown_terminates_pods_in_priority_order() -> None:
     task = asyncio.create_task(manager.run())
     try:
         await clock.settle()
-        assert machine.did == ["open", "allow 30", "hold"]
+        assert machine.actions == ["open", "allow 30", "hold"]
         assert (manager.is_shutting_down, manager.not_ready_reasons) == (False, [])
 
-        machine.did.clear()
+        machine.actions.clear()
         machine.events.put_nowait(True)
         await clock.settle()
-        assert machine.did == [("web", 20), ("quick", 5), ("plain", 20)]
+        assert machine.actions == [("web", 20), ("quick", 5), ("plain", 20)]
         assert changes == [["node is shutting down"]]
         assert events == ["Normal NodeShutdown Shutdown manager detected shutdown event"]
 
         machine.remaining_uids = {"dns"}
         await clock.advance(1)
-        assert machine.did[3:] == [("dns", 10)]
+        assert machine.actions[3:] == [("dns", 10)]
         await clock.advance(9)
-        assert machine.did[4:] == []
+        assert machine.actions[4:] == []
         # This one does not end in its time: the machine goes down all the same.
         await clock.advance(2)
-        assert machine.did[4:] == ["let go"]
+        assert machine.actions[4:] == ["let go"]
 
         machine.events.put_nowait(False)
         await clock.settle()
-        assert (machine.did[5:], changes[1:], manager.is_shutting_down) == (["hold"], [[]], False)
+        assert (machine.actions[5:], changes[1:], manager.is_shutting_down) == (["hold"], [[]], False)
     finally:
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
@@ -163,13 +163,13 @@ async def test_logind_inhibitor_lock_delays_shutdown_until_closed(tmp_path: Path
             await client.open()
             await client.allow(30)
             await client.acquire_inhibitor()
-            assert bus.held
-            bus.tell(True)
+            assert bus.is_inhibited
+            bus.signal_shutdown(True)
             # What comes while an answer is awaited is not lost.
             assert await client.max_inhibit_delay() == 30
             assert await anext(client.shutdown_events()) is True
             client.release_inhibitor()
-            assert not bus.held
+            assert not bus.is_inhibited
             client.close()
     assert bus.calls == ["Hello", "AddMatch", "Get", "Inhibit", "Get"]
     assert not drop_in.exists()
@@ -208,7 +208,7 @@ async def test_shorter_logind_inhibit_delay_is_reported_and_used(monkeypatch: py
     task = asyncio.create_task(manager.run())
     machine.events.put_nowait(True)
     await clock.settle()
-    assert machine.did == ["open", "hold", ("web", 30)]
+    assert machine.actions == ["open", "hold", ("web", 30)]
     assert "Warning KubeletSetupFailed systemd-logind delays a shutdown for only 30s" in events[0]
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)

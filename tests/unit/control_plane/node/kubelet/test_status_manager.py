@@ -15,7 +15,7 @@ class Api:
 
     def __init__(self, **status):
         self.pod = {"metadata": {"name": "p", "uid": "u", "resourceVersion": "1"}, "status": status}
-        self.meanwhile = None
+        self.during_request = None
         self.lost = False
         self.patches = 0
         self.manager = None
@@ -30,9 +30,9 @@ class Api:
 
     async def patch(self, resource, name, body, namespace, **options):
         self.patches += 1
-        meanwhile, self.meanwhile = self.meanwhile, None
-        if meanwhile:
-            meanwhile()
+        during_request, self.during_request = self.during_request, None
+        if during_request:
+            during_request()
         self.write(**body["status"])
         if self.lost:
             self.lost = False
@@ -62,7 +62,7 @@ async def test_pod_status_update_takes_one_patch():
 
 async def test_status_written_by_patch_with_lost_response_is_corrected():
     api = Api(phase="Running")
-    api.lost, api.meanwhile = True, lambda: api.manager.set(api.pod, {"phase": "Running"})
+    api.lost, api.during_request = True, lambda: api.manager.set(api.pod, {"phase": "Running"})
     stored = await run_status_manager(
         api, lambda manager: manager.set(api.pod, {"phase": "Running", "reason": "Passing"})
     )
@@ -72,11 +72,11 @@ async def test_status_written_by_patch_with_lost_response_is_corrected():
 async def test_external_status_change_during_pending_update_is_corrected():
     api = Api(phase="Pending")
 
-    def meanwhile():
+    def during_request():
         api.manager.set(api.pod, {"phase": "Running", "podIP": "10.1.1.1"})
         api.write(reason="NodeLost")
 
-    api.meanwhile = meanwhile
+    api.during_request = during_request
     stored = await run_status_manager(api, lambda manager: manager.set(api.pod, {"phase": "Running"}))
     assert stored == {"phase": "Running", "podIP": "10.1.1.1"}
 

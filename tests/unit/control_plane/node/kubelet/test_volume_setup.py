@@ -118,12 +118,12 @@ def test_huge_page_volume_can_use_a_pod_level_request() -> None:
 def test_fs_group_chown_failure_is_logged_and_mode_is_still_changed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    def squashed(*_: object, **__: object) -> None:
+    def raise_eperm(*_: object, **__: object) -> None:
         raise OSError(errno.EPERM, "Operation not permitted")
 
     (tmp_path / "file").touch(0o600)
     (tmp_path / "link").symlink_to("file")
-    monkeypatch.setattr(os, "chown", squashed)
+    monkeypatch.setattr(os, "chown", raise_eperm)
     fs_group.apply_fs_group(str(tmp_path), 1234)
     assert stat.S_IMODE((tmp_path / "file").stat().st_mode) == 0o660
     assert "cannot apply fsGroup 1234 to 3 files" in caplog.text

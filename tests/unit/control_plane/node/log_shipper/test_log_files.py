@@ -59,29 +59,29 @@ def machine(tmp_path: Path) -> Machine:
 
 
 @pytest.fixture
-def later(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], None]]:
+def advance_past_idle_timeout(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], None]]:
     """Advances time, so that a rotated file counts as idle."""
-    ahead = 0.0
+    clock_offset = 0.0
     real_time = spool.time.time
-    monkeypatch.setattr(spool.time, "time", lambda: real_time() + ahead)
+    monkeypatch.setattr(spool.time, "time", lambda: real_time() + clock_offset)
 
     def move() -> None:
-        nonlocal ahead
-        ahead += 10
+        nonlocal clock_offset
+        clock_offset += 10
 
     yield move
 
 
 def take_lines(follower: spool.Spool) -> list[str]:
     """Returns all new lines and commits them as accepted by the log backend."""
-    taken: list[records.Record] = []
+    collected_records: list[records.Record] = []
     for _ in range(100):
         batch = follower.read_batch()
         follower.commit(batch.marks)
-        taken += batch.records
+        collected_records += batch.records
         if not batch.records:
             break
-    return [record.text for record in taken]
+    return [record.text for record in collected_records]
 
 
 def test_log_lines_are_shipped_once_with_container_metadata(machine: Machine) -> None:
@@ -109,7 +109,7 @@ def test_unacknowledged_log_lines_are_reread_after_restart(machine: Machine) -> 
 
 
 def test_log_rotation_during_backend_outage_loses_no_line(
-    machine: Machine, later: Callable[[], None]
+    machine: Machine, advance_past_idle_timeout: Callable[[], None]
 ) -> None:
     follower = machine.start_spool()
     number = 0
@@ -121,7 +121,7 @@ def test_log_rotation_during_backend_outage_loses_no_line(
         machine.rotate()
     machine.write(cri_log_line(number + 1))
     follower.scan_log_files()
-    later()
+    advance_past_idle_timeout()
     assert take_lines(follower) == [str(index) for index in range(1, number + 2)]
     follower.scan_log_files()
     assert take_lines(follower) == []
@@ -129,7 +129,7 @@ def test_log_rotation_during_backend_outage_loses_no_line(
 
 
 def test_rotation_while_shipper_is_down_loses_only_deleted_files(
-    machine: Machine, later: Callable[[], None]
+    machine: Machine, advance_past_idle_timeout: Callable[[], None]
 ) -> None:
     machine.write(cri_log_line(1), cri_log_line(2))
     follower = machine.start_spool()
@@ -139,20 +139,22 @@ def test_rotation_while_shipper_is_down_loses_only_deleted_files(
     for number in (4, 5, 6):
         machine.rotate(keep=9)
         machine.write(cri_log_line(number))
-    later()
+    advance_past_idle_timeout()
     restarted = machine.start_spool(positions)
     assert take_lines(restarted) == ["3", "4", "5", "6"]
     assert take_lines(machine.start_spool(restarted.positions())) == []
 
 
-def test_final_log_lines_of_deleted_pod_are_shipped(machine: Machine, later: Callable[[], None]) -> None:
+def test_final_log_lines_of_deleted_pod_are_shipped(
+    machine: Machine, advance_past_idle_timeout: Callable[[], None]
+) -> None:
     follower = machine.start_spool()
     machine.write(cri_log_line(1), "2026-12-21T08:00:09Z stdout P half")
     follower.scan_log_files()
     machine.log.unlink()
     machine.log.parent.rmdir()
     machine.log.parent.parent.rmdir()
-    later()
+    advance_past_idle_timeout()
     assert take_lines(follower) == ["1", "half"]
     follower.scan_log_files()
     assert follower.positions() == {}
@@ -160,15 +162,17 @@ def test_final_log_lines_of_deleted_pod_are_shipped(machine: Machine, later: Cal
 
 
 def test_restarted_container_is_followed_into_next_log_file(
-    machine: Machine, later: Callable[[], None]
+    machine: Machine, advance_past_idle_timeout: Callable[[], None]
 ) -> None:
     machine.write(cri_log_line(1), cri_log_line(2, "cut", tag="P"))
     machine.write(cri_log_line(3), file=machine.log.with_name("1.log"))
-    later()
+    advance_past_idle_timeout()
     assert take_lines(machine.start_spool()) == ["1", "cut", "3"]
 
 
-def test_partial_log_lines_are_joined_across_rotation(machine: Machine, later: Callable[[], None]) -> None:
+def test_partial_log_lines_are_joined_across_rotation(
+    machine: Machine, advance_past_idle_timeout: Callable[[], None]
+) -> None:
     machine.write(cri_log_line(1, "a", "P"), cri_log_line(2, "other", stream="stderr"))
     follower = machine.start_spool()
     batch = follower.read_batch()
@@ -177,7 +181,7 @@ def test_partial_log_lines_are_joined_across_rotation(machine: Machine, later: C
     machine.rotate()
     machine.write(cri_log_line(3, "b", "P"), cri_log_line(4, "c"))
     follower.scan_log_files()
-    later()
+    advance_past_idle_timeout()
     # A restart in between goes back to where the line began.
     assert take_lines(machine.start_spool(follower.positions())) == ["other", "abc"]
     assert take_lines(follower) == ["abc"]

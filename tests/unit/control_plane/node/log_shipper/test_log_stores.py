@@ -32,12 +32,12 @@ class Clock(RealClock):
     """Never waits. ``slept`` records the requested sleeps, and ``meanwhile`` runs during them."""
 
     def __init__(self) -> None:
-        self.slept: list[float] = []
-        self.meanwhile: Callable[[], None] = lambda: None
+        self.sleep_durations: list[float] = []
+        self.during_request: Callable[[], None] = lambda: None
 
     async def sleep(self, seconds: float) -> None:
-        self.slept.append(seconds)
-        self.meanwhile()
+        self.sleep_durations.append(seconds)
+        self.during_request()
         await asyncio.sleep(0)
 
 
@@ -60,16 +60,16 @@ def test_log_backend_with_custom_ca_is_reachable_only_with_that_ca(
     backend_class: Callable[..., interface.Backend] = {"loki": loki.Loki, "syslog": syslog.Syslog}[kind]
 
     async def send() -> None:
-        trusting = backend_class(settings(kind, 0, url=url, ca=certificate.decode()), "w1")
-        untrusting = backend_class(settings(kind, 0, url=url), "w1")
+        backend_with_ca = backend_class(settings(kind, 0, url=url, ca=certificate.decode()), "w1")
+        backend_without_ca = backend_class(settings(kind, 0, url=url), "w1")
         try:
-            await trusting.send([log_record("one")])
-            await trusting.send([log_record("two", 1)])
+            await backend_with_ca.send([log_record("one")])
+            await backend_with_ca.send([log_record("two", 1)])
             with pytest.raises(interface.Unavailable, match="certificate"):
-                await untrusting.send([log_record("three", 2)])
+                await backend_without_ca.send([log_record("three", 2)])
         finally:
-            await trusting.close()
-            await untrusting.close()
+            await backend_with_ca.close()
+            await backend_without_ca.close()
 
     try:
         loop(send())
@@ -205,7 +205,7 @@ async def test_syslog_messages_follow_rfc_5424() -> None:
 
 
 @pytest.mark.parametrize(
-    "trouble",
+    "fault",
     [
         pytest.param((429, b"ingestion rate limit exceeded"), id="busy"),
         pytest.param((503, b"empty ring"), id="starting"),
@@ -213,17 +213,17 @@ async def test_syslog_messages_follow_rfc_5424() -> None:
     ],
 )
 async def test_log_lines_are_retried_with_backoff_while_backend_fails(
-    tmp_path: Path, clock: Clock, trouble: log_stores.Answer
+    tmp_path: Path, clock: Clock, fault: log_stores.Answer
 ) -> None:
     server = log_stores.Loki()
-    server.trouble = lambda: trouble
+    server.fault = lambda: fault
 
     def recover() -> None:
-        assert str(trouble[0]) in sender.delivery_error
-        if len(clock.slept) == 4:
-            server.trouble = None
+        assert str(fault[0]) in sender.delivery_error
+        if len(clock.sleep_durations) == 4:
+            server.fault = None
 
-    clock.meanwhile = recover
+    clock.during_request = recover
     async with run_shipper(
         loki.Loki(settings("loki", server.port), "w1"), tmp_path, clock, "a", "b"
     ) as sender:
@@ -231,7 +231,9 @@ async def test_log_lines_are_retried_with_backoff_while_backend_fails(
     server.close()
     assert server.texts == ["a", "b"]
     assert sender.delivery_error == ""
-    assert clock.slept == sorted(clock.slept) and len(clock.slept) == 4  # longer and longer
+    assert (
+        clock.sleep_durations == sorted(clock.sleep_durations) and len(clock.sleep_durations) == 4
+    )  # longer and longer
 
 
 async def test_oversized_log_batch_is_split(tmp_path: Path, clock: Clock) -> None:

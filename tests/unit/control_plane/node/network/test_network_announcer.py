@@ -26,7 +26,7 @@ class Machine:
         self.folder = directory
         self.commands: list[str] = []
         self.running = False
-        self.refuses = False
+        self.should_fail = False
         self.factory = SharedInformerFactory(cast(Client, None))
         settings = keepalived.Settings(
             node_name="n1",
@@ -58,7 +58,7 @@ class Machine:
         if argv[0] == "ip":
             return json.dumps(LINKS).encode()
         if argv[0] == "keepalived":
-            if self.refuses:
+            if self.should_fail:
                 raise subprocesses.CommandError(argv, 1, "no")
             return b""
         assert argv[0] == "systemctl" and argv[-1] in (keepalived.UNIT, "daemon-reload")
@@ -137,7 +137,7 @@ async def test_config_rejected_by_keepalived_is_not_installed(machine: Machine) 
     machine.services.put(service("a", "192.0.2.100"))
     await machine.reconcile()
     before = machine.file(keepalived.CONFIG_NAME)
-    machine.refuses = True
+    machine.should_fail = True
     machine.services.put(service("b", "192.0.2.101"))
     with pytest.raises(TimeoutError, match="Service addresses are not announced"):
         await machine.reconcile()

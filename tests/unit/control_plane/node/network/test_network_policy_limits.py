@@ -46,9 +46,9 @@ def test_uncompilable_network_policy_isolates_pods_and_allows_nothing(rule: dict
 
 def test_network_policies_share_per_namespace_rule_limit() -> None:
     rule = {"from": peers(40), "ports": ports(100)}
-    crowd = [policy(f"p{n}", ingress=[rule]) for n in range(7)]
-    compiled = compile_policies([*crowd, policy("z", "bank", ingress=[rule])])
-    assert [rejected_policy for rejected_policy, _ in compiled.rejected] == crowd[5:]
+    many_policies = [policy(f"p{n}", ingress=[rule]) for n in range(7)]
+    compiled = compile_policies([*many_policies, policy("z", "bank", ingress=[rule])])
+    assert [rejected_policy for rejected_policy, _ in compiled.rejected] == many_policies[5:]
 
 
 def test_many_network_policy_ip_blocks_compile_to_one_rule() -> None:

@@ -37,7 +37,7 @@ def responder(cluster_ip: str = "10.96.0.7", *slices: dict[str, Any]) -> Respond
     return Responder(Zone("cluster.local", sources), Forwarder((), FakeClock()).forward, ready=lambda: True)
 
 
-async def ask(server: Responder, wire: bytes, *, tcp: bool = True) -> dns.message.Message:
+async def send_query(server: Responder, wire: bytes, *, tcp: bool = True) -> dns.message.Message:
     return dns.message.from_wire(await server.respond(wire, tcp=tcp) or b"")
 
 
@@ -49,16 +49,16 @@ def padded(size: int) -> bytes:
 @pytest.mark.parametrize("count", [2, 10_000])
 async def test_dns_query_with_multiple_questions_gets_formerr_without_parsing(count: int) -> None:
     wire = struct.pack("!6H", 1, 0, count, 0, 0, 0) + b"\0\0\1\0\1" * count
-    response = await ask(responder(), wire)
+    response = await send_query(responder(), wire)
     assert (response.rcode(), response.question) == (dns.rcode.FORMERR, [])
 
 
 async def test_padded_queries_are_answered_but_not_cached() -> None:
     server = responder()
     for size in (100, 1400):
-        assert (await ask(server, padded(size))).answer
+        assert (await send_query(server, padded(size))).answer
         assert server.cached_response(padded(size), tcp=True) is None
-    assert (await ask(server, padded(60_000))).rcode() == dns.rcode.FORMERR
+    assert (await send_query(server, padded(60_000))).rcode() == dns.rcode.FORMERR
 
 
 async def test_the_cache_of_cluster_names_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -66,7 +66,7 @@ async def test_the_cache_of_cluster_names_is_bounded_in_bytes(monkeypatch: pytes
     server = responder()
     wires = [dns.message.make_query(f"s{n}.default.svc.cluster.local.", "A").to_wire() for n in range(100)]
     for wire in wires:
-        await ask(server, wire)
+        await send_query(server, wire)
     assert 0 < sum(server.cached_response(wire, tcp=True) is not None for wire in wires) < 20
 
 
@@ -96,7 +96,7 @@ async def test_headless_srv_response_memory_is_bounded_for_many_ports() -> None:
     wire = dns.message.make_query(NAME, "SRV").to_wire()
     tracemalloc.start()
     try:
-        response = await ask(responder("None", item), wire, tcp=False)
+        response = await send_query(responder("None", item), wire, tcp=False)
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()

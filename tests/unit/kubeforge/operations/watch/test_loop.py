@@ -35,7 +35,7 @@ class World:
         """Whether the API is away, now and once an `up` has failed."""
         self.broken: tuple[repair_policy.ObservedMachine, ...] = ()
         self.messages: list[str] = []
-        self.ups = 0
+        self.up_count = 0
         monkeypatch.setattr(observations, "ready", self._ready)
         monkeypatch.setattr(observations, "machines_now", lambda *_: self.broken)
         monkeypatch.setattr(observations, "answers", lambda *_: False)
@@ -69,7 +69,7 @@ class World:
         *,
         packages: bool,
     ) -> pipeline.Outcome:
-        self.ups += 1
+        self.up_count += 1
         if self.failure:
             self.is_unavailable = self.away_after
             raise self.failure
@@ -86,13 +86,13 @@ def test_watch_applies_inventory_once_and_again_on_change(world: World) -> None:
     watch = world.watch()
     watch.reconcile_once()
     watch.reconcile_once()
-    assert (world.ups, world.messages) == (
+    assert (world.up_count, world.messages) == (
         1,
         ["watching starts with an up: cp1 is new; w1 is new", "done in 0 s"],
     )
     write(world.path.parent, "metrics_server: false", HOSTS)
     watch.reconcile_once()
-    assert (world.ups, world.messages[2]) == (2, "the inventory has changed: settings")
+    assert (world.up_count, world.messages[2]) == (2, "the inventory has changed: settings")
 
 
 def test_watch_reports_failure_once_and_retries_later(world: World) -> None:
@@ -103,7 +103,7 @@ def test_watch_reports_failure_once_and_retries_later(world: World) -> None:
     for seconds, ups in ((29, 1), (1, 2), (59, 2), (1, 3)):
         world.now += seconds
         watch.reconcile_once()
-        assert (world.ups, len(world.messages)) == (ups, 2)
+        assert (world.up_count, len(world.messages)) == (ups, 2)
     world.failure = None
     world.now += 120
     watch.reconcile_once()
@@ -114,7 +114,7 @@ def test_watch_report_mode_changes_nothing_and_reports_once(world: World) -> Non
     watch = world.watch(report=True)
     watch.reconcile_once()
     watch.reconcile_once()
-    assert (world.ups, len(world.messages)) == (0, 1)
+    assert (world.up_count, len(world.messages)) == (0, 1)
     assert world.messages[0].startswith("dry run: ")
 
 
@@ -124,7 +124,7 @@ def test_watch_keeps_last_valid_inventory_when_new_one_is_invalid(world: World) 
     write(world.path.parent, "colour: red", HOSTS)
     watch.reconcile_once()
     watch.reconcile_once()
-    assert world.ups == 1
+    assert world.up_count == 1
     assert [line for line in world.messages if "colour" in line] == world.messages[2:]
 
 
@@ -138,7 +138,7 @@ def test_watch_waits_for_unavailable_api(world: World) -> None:
     assert world.messages[2:] == ["the API is unavailable: Connection refused; waiting for it"]
     world.is_unavailable = False
     watch.reconcile_once()
-    assert world.ups == 2
+    assert world.up_count == 2
 
 
 def test_node_of_aborted_scale_down_is_uncordoned_once_api_responds(
@@ -174,7 +174,7 @@ def test_unresponsive_unmanaged_machine_is_reported_once(world: World) -> None:
     for _ in range(3):
         watch.reconcile_once()
         world.now += 300
-    assert world.ups == 1
+    assert world.up_count == 1
     assert world.messages[2:] == [
         "w1 is unhealthy and is not replaced: KubeForge did not create it; repair it, or remove it with: "
         "kubeforge remove w1 --force"
@@ -190,7 +190,7 @@ def test_watch_does_not_apply_inventory_that_removes_most_machines(world: World)
     write(world.path.parent, "", control_plane)
     watch.reconcile_once()
     watch.reconcile_once()
-    assert world.ups == 1
+    assert world.up_count == 1
     assert ["most machines were removed from the inventory" in line for line in world.messages[2:]] == [True]
 
 
@@ -205,7 +205,7 @@ def test_reachable_not_ready_machine_is_reconfigured_only_once(
     for _ in range(4):
         watch.reconcile_once()
         world.now += 300
-    assert world.ups == 2
+    assert world.up_count == 2
     assert world.messages[2] == "w1: NotReady; configuring again"
     assert "w1 is unhealthy and is not replaced" in world.messages[-1]
 

@@ -40,9 +40,13 @@ def test_lock_holder_is_parsed_from_pulumi_error() -> None:
 
 
 def test_pending_creation_becomes_resource_when_found_in_cloud() -> None:
-    making = [{"type": "creating", "resource": resource(urn)} for urn in (VPC, EIP)]
+    pending_creations = [{"type": "creating", "resource": resource(urn)} for urn in (VPC, EIP)]
     deleting = {"type": "deleting", "resource": resource(VPC)}
-    state = {"manifest": {}, "resources": [resource("p$q::r")], "pending_operations": [*making, deleting]}
+    state = {
+        "manifest": {},
+        "resources": [resource("p$q::r")],
+        "pending_operations": [*pending_creations, deleting],
+    }
     assert [(creation.kind, creation.name) for creation in interrupted_runs.pending_creations(state)] == [
         ("aws:ec2/vpc:Vpc", "prod"),
         ("aws:ec2/eip:Eip", "a"),

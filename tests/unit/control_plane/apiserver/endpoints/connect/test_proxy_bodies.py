@@ -35,16 +35,16 @@ async def test_proxied_body_of_unknown_length_arrives_complete_in_one_request(bo
     connection = SimpleNamespace(server=SimpleNamespace(clock=float), remote_address="192.0.2.1")
     request, backend = Request(connection, "POST", b"/"), Backend()
 
-    def arrive():
+    def body_chunks():
         for piece in (body[:2], b"", body[2:]):
             request.feed(piece)
         request.body_complete = True
 
     if early:
-        arrive()
+        body_chunks()
     headers = proxy.forwarded_headers(request, keep=True)
     if not early:
-        arrive()
+        body_chunks()
     upstream.send_request_head(backend, "backend", 443, "POST", "/", headers)
     await proxy.send_body(request, backend, headers)
     assert (backend.requests, backend.body) == (1, body)

@@ -98,8 +98,8 @@ async def test_large_audit_events_are_truncated_and_batches_split() -> None:
     sink, counters = Sink(), Counters()
     backend = TruncatingBackend(sink, counters, most_event=200, most_batch=320)
     small, large = _event(1, 100), _event(2, 1000)
-    hopeless = {**_event(3, level="Metadata"), "userAgent": "x" * 500}
-    assert await backend.process([small, large, small, small, hopeless])
+    oversized_event = {**_event(3, level="Metadata"), "userAgent": "x" * 500}
+    assert await backend.process([small, large, small, small, oversized_event])
     assert [len(batch) for batch in sink.batches] == [2, 2]
     truncated = sink.batches[0][1]
     assert "requestObject" not in truncated and truncated["annotations"] == {TRUNCATED: "true"}

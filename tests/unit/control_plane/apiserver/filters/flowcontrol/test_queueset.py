@@ -57,10 +57,10 @@ async def test_apf_queues_request_until_seat_is_released() -> None:
 async def test_apf_fair_queuing_keeps_busy_flow_from_delaying_light_flow() -> None:
     level = Level(seats=1)
     running = level.submit_request(flow=0)
-    crowd = [level.submit_request(flow=0) for _ in range(20)]
+    requests = [level.submit_request(flow=0) for _ in range(20)]
     single = level.submit_request(flow=1)
     dispatched: list[Ticket] = []
-    waiting = [*crowd, single]
+    waiting = [*requests, single]
     while waiting:
         level.clock.now += 0.1
         running.finish()

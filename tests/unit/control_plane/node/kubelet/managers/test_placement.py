@@ -210,11 +210,14 @@ def test_resource_managers_are_not_imported_without_policies() -> None:
 
 @pytest.mark.parametrize(("init", "total"), [(1, 3), (4, 5)])
 def test_topology_pod_scope_counts_sidecar_device_requests(init: int, total: int) -> None:
-    def using(count: int, **fields: str) -> dict[str, Any]:
+    def gpu_container(count: int, **fields: str) -> dict[str, Any]:
         return {"resources": {"limits": {"example.com/gpu": count}}, **fields}
 
     devices: Any = SimpleNamespace(wanted=lambda container_spec: container_spec["resources"]["limits"])
-    spec: Any = {"initContainers": [using(1, restartPolicy="Always"), using(init)], "containers": [using(2)]}
+    spec: Any = {
+        "initContainers": [gpu_container(1, restartPolicy="Always"), gpu_container(init)],
+        "containers": [gpu_container(2)],
+    }
     assert device_hints.pod_device_requests(devices, {"spec": spec}) == {"example.com/gpu": total}
 
 

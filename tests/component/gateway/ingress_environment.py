@@ -231,7 +231,7 @@ class IngressEnvironment:
         body = {"metadata": {"name": name}, "type": "kubernetes.io/tls", "data": data}
         assert self.admin.post("/api/v1/namespaces/default/secrets", body).status == 201
 
-    def ask(
+    def send_request(
         self, host: str, path: str = "/", *, secure: bool = False, address: str = "", **headers: str
     ) -> tuple[int, Any]:
         """Returns the status, and the pod's response or the redirect location."""
@@ -264,7 +264,7 @@ class IngressEnvironment:
         """Waits until the given pod responds to requests for this host and path."""
 
         def is_served_by_pod() -> bool:
-            status, echoed = self.ask(host, path, **options)
+            status, echoed = self.send_request(host, path, **options)
             return status == 200 and echoed["pod"] == pod
 
         eventually(

@@ -14,18 +14,18 @@ class ChangeNotifier:
         self._count = 0
         self._closed = False
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         with self._changed:
             self._count += 1
             self._changed.notify_all()
 
     def end(self) -> None:
         self._closed = True
-        self.tell()
+        self.notify()
 
     def changes(self, context: grpc.ServicerContext) -> Iterator[None]:
         """Yields immediately and after each change, until the gRPC caller disconnects."""
-        context.add_callback(self.tell)
+        context.add_callback(self.notify)
         last_version = -1
         while True:
             with self._changed:
