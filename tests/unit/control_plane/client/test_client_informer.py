@@ -182,7 +182,7 @@ async def test_immediately_failing_watch_is_retried_with_backoff(
     answers: list[Exception],
 ) -> None:
     class Curt(FakeServer):
-        asked = 0
+        request_count = 0
 
         async def watch(self, *_: Any, **__: Any) -> AsyncIterator[WatchEvent]:
             self.request_count += 1
