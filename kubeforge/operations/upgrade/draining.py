@@ -21,8 +21,9 @@ from kubeforge.waiting import ProgressTimeout
 
 DRAINED_ANNOTATION = "kubeforge.io/emptied"
 """Marks nodes that we cordoned, so that a later run can tell them from those that users cordoned."""
-UNCORDON_SECONDS = 120.0
+API_OUTAGE_SECONDS = 120.0
 """Seconds that the API may be unavailable after a change, which can restart it or move its address."""
+_UNCORDON_HINT = "drained nodes stay cordoned until you run the command again"
 
 _Result = TypeVar("_Result")
 
@@ -36,11 +37,12 @@ def drain_nodes_during_block(
 
     Raises: errors.VerifyError.
     """
-    with _convert_api_errors():
-        schedulable_nodes = asyncio.run(_annotate_schedulable_nodes(state, names))
-    drain.drain_nodes(inventory, state, schedulable_nodes, progress, control_plane=True)
+    schedulable_nodes = _call_api(lambda: _annotate_schedulable_nodes(state, names))
+    _retry_during_outage(
+        lambda: drain.drain_nodes(inventory, state, schedulable_nodes, progress, control_plane=True)
+    )
     yield
-    _retry_uncordon(lambda: uncordon(state, schedulable_nodes))
+    _call_api(lambda: uncordon(state, schedulable_nodes), _UNCORDON_HINT)
 
 
 def uncordon_drained_nodes(state: states.ClusterState) -> tuple[str, ...]:
@@ -56,29 +58,48 @@ def uncordon_drained_nodes(state: states.ClusterState) -> tuple[str, ...]:
         await uncordon(state, names)
         return names
 
-    return _retry_uncordon(uncordon_annotated_nodes)
+    return _call_api(uncordon_annotated_nodes, _UNCORDON_HINT)
 
 
-def _retry_uncordon(attempt: Callable[[], Coroutine[Any, Any, _Result]]) -> _Result:
-    """Repeat `attempt` while the API is unavailable or overloaded.
+def _call_api(requests: Callable[[], Coroutine[Any, Any, _Result]], hint: str = "") -> _Result:
+    """Send `requests`, which must be safe to repeat.
 
     Raises: errors.VerifyError.
     """
-    timeout = ProgressTimeout(UNCORDON_SECONDS)
-    with _convert_api_errors(hint="drained nodes stay cordoned until you run the command again"):
-        while True:
-            try:
-                return asyncio.run(attempt())
-            except (rest.Unavailable, api_errors.StatusError) as error:
-                if timeout.is_expired or not _is_temporary(error):
-                    raise
+
+    def attempt() -> _Result:
+        try:
+            return asyncio.run(requests())
+        except rest.Unavailable as error:
+            reason = admin_client.failure_reason(error)
+            raise errors.VerifyError(f"the API is unavailable: {reason}", hint=hint) from error
+        except api_errors.StatusError as error:
+            raise errors.VerifyError(f"the API rejected a request: {error.message}", hint=hint) from error
+
+    return _retry_during_outage(attempt)
+
+
+def _retry_during_outage(attempt: Callable[[], _Result]) -> _Result:
+    """Repeat `attempt` while it fails because the API is unavailable or overloaded.
+
+    Raises: errors.VerifyError.
+    """
+    timeout: ProgressTimeout | None = None
+    while True:
+        try:
+            return attempt()
+        except errors.VerifyError as error:
+            # A drain can take minutes, so the timeout starts with the first failure.
+            timeout = timeout or ProgressTimeout(API_OUTAGE_SECONDS)
+            if timeout.is_expired or not _is_temporary(error.__cause__):
+                raise
             time.sleep(timeout.poll_interval)
 
 
-def _is_temporary(error: Exception) -> bool:
+def _is_temporary(error: BaseException | None) -> bool:
     if isinstance(error, api_errors.StatusError):
         return error.code == HTTPStatus.TOO_MANY_REQUESTS or error.code >= HTTPStatus.INTERNAL_SERVER_ERROR
-    return True
+    return isinstance(error, rest.Unavailable)
 
 
 async def uncordon(state: states.ClusterState, names: Collection[str]) -> None:
@@ -104,15 +125,3 @@ async def _annotate_schedulable_nodes(state: states.ClusterState, names: Collect
         for name in schedulable_names:
             await api.patch(NODES, name, {"metadata": {"annotations": {DRAINED_ANNOTATION: "true"}}})
     return schedulable_names
-
-
-@contextlib.contextmanager
-def _convert_api_errors(hint: str = "") -> Iterator[None]:
-    """Convert API errors to errors.VerifyError."""
-    try:
-        yield
-    except rest.Unavailable as error:
-        reason = admin_client.failure_reason(error)
-        raise errors.VerifyError(f"the API is unavailable: {reason}", hint=hint) from error
-    except api_errors.StatusError as error:
-        raise errors.VerifyError(f"the API rejected a request: {error.message}", hint=hint) from error

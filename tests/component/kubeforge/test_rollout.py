@@ -119,12 +119,36 @@ def test_uncordon_waits_for_an_api_server_that_is_still_starting(
     restarted.stop()
 
 
+@pytest.mark.parametrize("outage", ["before the drain", "during the drain"])
+def test_drain_waits_for_an_api_server_that_restarts(
+    operator: AdminHost,
+    launcher: Any,  # noqa: F811
+    tmp_path: Path,
+    outage: str,
+) -> None:
+    """A package update can restart the load balancer or the API server just before a drain."""
+    inventory = load.load(write(tmp_path, "", host_group_yaml("control_plane", "192.0.2.11")))
+    server = launcher.servers[-1]
+
+    def restart_once(machine: str = "", text: str = "") -> None:
+        if launcher.servers[-1] is server:
+            server.stop()
+            launcher(secure_port=server.port, wait=False)
+
+    if outage == "before the drain":
+        restart_once()
+    with draining.drain_nodes_during_block(inventory, operator.state, ("w1",), restart_once):
+        assert operator.closed() == {"w1"}
+    assert operator.closed() == set()
+    launcher.servers[-1].stop()
+
+
 def test_uncordon_reports_an_api_server_that_stays_down(
     operator: AdminHost,
     launcher: Any,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(draining, "UNCORDON_SECONDS", 0.5)
+    monkeypatch.setattr(draining, "API_OUTAGE_SECONDS", 0.5)
     launcher.servers[-1].stop()
     with pytest.raises(errors.VerifyError, match="the API is unavailable") as raised:
         draining.uncordon_drained_nodes(operator.state)
