@@ -28,10 +28,12 @@ from kubeforge.state import local as states
 Progress = Callable[[str, str], None]
 NAMESPACE = "kubeforge-verify"
 NODES_DEADLINE = 120.0
-"""This and the next two deadlines are seconds without any progress; see `kubeforge.waiting`."""
+"""This and the next three deadlines are seconds without any progress; see `kubeforge.waiting`."""
 CLOUD_DEADLINE = 660.0
 """For nodes that the cloud must initialize. New cloud permissions take up to ten minutes to apply."""
 PODS_DEADLINE = 90.0
+SANDBOX_DEADLINE = 250.0
+"""For a pod that is being created without any error. The kubelet reports a timeout after 240 seconds."""
 POLL = 0.25
 _UNINITIALIZED_TAINT = "node.cloudprovider.kubernetes.io/uninitialized"
 _PRESSURE_CONDITIONS = ("DiskPressure", "MemoryPressure", "PIDPressure")
@@ -306,12 +308,15 @@ async def _wait_for_client_output(api: rest.Client, node: str, hint: str) -> str
                 f'the cluster is up, but the check "{_CHECKS.get(check, check)}" failed: {reason}',
                 hint=hint,
             )
-        if limit.poll_interval > POLL:
+        if limit.poll_interval > POLL or limit.is_expired:
             # On a slow machine, a pod's status stays the same while its containers are created and started.
             events = (await api.list(api_resources.EVENTS, NAMESPACE)).items
             limit.observe_state(
                 {event["metadata"]["name"] for event in events if event.get("type") == "Normal"}
             )
+            has_warning = any(event.get("type") == "Warning" for event in events)
+            is_starting = not has_warning and any(map(_is_being_created, pods.values()))
+            limit.timeout_seconds = SANDBOX_DEADLINE if is_starting else PODS_DEADLINE
         if limit.is_expired:
             raise errors.VerifyError(
                 "\n".join(await _pod_problems(api, pods)), hint=stuck_pod_hint(pods.values(), node)
@@ -338,6 +343,13 @@ async def _read_client_log(api: rest.Client, *, failed: bool) -> str:
             raise
         return ""  # a container that never started has no log
     return log.decode(errors="replace")
+
+
+def _is_being_created(pod: Object) -> bool:
+    return any(
+        ((container.get("state") or {}).get("waiting") or {}).get("reason") == "ContainerCreating"
+        for container in (pod.get("status") or {}).get("containerStatuses") or ()
+    )
 
 
 def _pod_progress_fingerprint(pod: Object) -> object:

@@ -1,0 +1,66 @@
+"""How long the `verify` stage waits for its test pod, with a real API server and no kubelet."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from control_plane.api.resources import EVENTS, NAMESPACES, PODS, SERVICE_ACCOUNTS
+from control_plane.client.rest import Client
+from kubeforge import errors
+from kubeforge.stages.verify import stage as verify
+from tests.component.kubeforge.test_rollout import AdminHost, operator  # noqa: F401  (fixtures)
+from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
+
+NAMESPACE = verify.NAMESPACE
+
+
+def create_client_pod(host: AdminHost, waiting_reason: str | None) -> None:
+    host.call_api(lambda api: api.create(NAMESPACES, {"metadata": {"name": NAMESPACE}}))
+    host.call_api(lambda api: api.create(SERVICE_ACCOUNTS, {"metadata": {"name": "default"}}, NAMESPACE))
+    spec = {"nodeName": "w1", "containers": [{"name": "client", "image": "probe"}]}
+    host.call_api(lambda api: api.create(PODS, {"metadata": {"name": "client"}, "spec": spec}, NAMESPACE))
+    if waiting_reason:
+        container = {"name": "client", "image": "probe", "state": {"waiting": {"reason": waiting_reason}}}
+        status = {"status": {"containerStatuses": [container]}}
+        host.call_api(lambda api: api.patch(PODS, "client", status, NAMESPACE, subresource="status"))
+
+
+async def wait_for_client(api: Client) -> str:
+    return await verify._wait_for_client_output(api, "w1", "check the network")
+
+
+def test_verify_waits_longer_for_a_sandbox_that_is_being_created(
+    operator: AdminHost,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(verify, "PODS_DEADLINE", 0.0)
+    create_client_pod(operator, "ContainerCreating")
+    with pytest.raises(TimeoutError):
+        operator.call_api(lambda api: asyncio.wait_for(wait_for_client(api), 2))
+
+
+@pytest.mark.parametrize(
+    ("waiting_reason", "warning"),
+    [(None, ""), ("ImagePullBackOff", ""), ("ContainerCreating", "the CNI plugin is missing")],
+    ids=["silent kubelet", "image pull", "sandbox error"],
+)
+def test_verify_does_not_wait_longer_for_a_pod_that_is_stuck(
+    operator: AdminHost,  # noqa: F811
+    monkeypatch: pytest.MonkeyPatch,
+    waiting_reason: str | None,
+    warning: str,
+) -> None:
+    monkeypatch.setattr(verify, "PODS_DEADLINE", 0.0)
+    create_client_pod(operator, waiting_reason)
+    if warning:
+        event = {
+            "metadata": {"name": "client.1"},
+            "involvedObject": {"kind": "Pod", "name": "client", "namespace": NAMESPACE},
+            "type": "Warning",
+            "message": warning,
+        }
+        operator.call_api(lambda api: api.create(EVENTS, event, NAMESPACE))
+    with pytest.raises(errors.VerifyError, match=f"pod client on w1 is still Pending.*{warning}"):
+        operator.call_api(lambda api: asyncio.wait_for(wait_for_client(api), 60))
