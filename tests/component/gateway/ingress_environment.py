@@ -93,7 +93,7 @@ class IngressEnvironment:
         self.space = self.spaces.add("gateway")
         self._pods: dict[str, Pod] = {}
         self._processes: list[subprocess.Popen[bytes]] = []
-        self._numbers = iter(_PODS)
+        self._pod_indexes = iter(_PODS)
 
     def start(self, *flags: str) -> None:
         """``flags`` are additional controller manager flags."""
@@ -181,13 +181,13 @@ class IngressEnvironment:
     def pod(self, name: str, *, ipv6: bool | None = None, context: ssl.SSLContext | None = None) -> Pod:
         """Starts a pod, which serves TLS if ``context`` is given."""
         is_ipv6 = ":" in self.addresses[0] if ipv6 is None else ipv6
-        address = _pod_address(next(self._numbers), ipv6=is_ipv6)
+        address = _pod_address(next(self._pod_indexes), ipv6=is_ipv6)
         new_pod = self._pods[name] = Pod(self.space, name, address, context)
         return new_pod
 
     def start_http2_pod(self, name: str, *, ipv6: bool = False, pair: tuple[str, ...] = ()) -> Address:
         """Starts a pod that serves only HTTP/2 and returns empty responses to gRPC calls."""
-        address = _pod_address(next(self._numbers), ipv6=ipv6)
+        address = _pod_address(next(self._pod_indexes), ipv6=ipv6)
         file = self.directory / f"{name}.cfg"
         pem = file.with_suffix(".pem")
         pem.write_text("".join(Path(part).read_text() for part in pair))

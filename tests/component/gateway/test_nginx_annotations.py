@@ -40,7 +40,7 @@ class Gateway:
 
     def __init__(self, ingress_env: IngressEnvironment) -> None:
         self.ingress_env = ingress_env
-        self._numbers = itertools.count()
+        self._name_counter = itertools.count()
         self.pods = {name: ingress_env.pod(name) for name in ("a", "b", "auth")}
         for name, pod in self.pods.items():
             ingress_env.create_service(name, pod)
@@ -53,7 +53,7 @@ class Gateway:
     def add(
         self, host: str, path: str = "/", service: str = "a", *, tls: bool = False, **annotations: str
     ) -> str:
-        name = f"ingress-{next(self._numbers)}"
+        name = f"ingress-{next(self._name_counter)}"
         rules = [{"host": host, "http": {"paths": [ingress_path(service, path, "ImplementationSpecific")]}}]
         spec = {"ingressClassName": "nginx", "rules": rules, "tls": [{"hosts": [host]}] if tls else []}
         self.ingress_env.create_ingress(
@@ -63,7 +63,7 @@ class Gateway:
 
     def settle(self) -> None:
         """Waits until HAProxy serves all Ingresses so far, and its previous process has stopped listening."""
-        host = f"marker-{next(self._numbers)}"
+        host = f"marker-{next(self._name_counter)}"
         self.add(host)
         eventually(lambda: all(self.get(host).status == 200 for _ in range(20)), host, passing=(OSError,))
         assert "not served" not in self.ingress_env.log("gateway"), self.ingress_env.log("gateway")

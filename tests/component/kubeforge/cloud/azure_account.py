@@ -72,7 +72,7 @@ class AzureAccount:
     """The subscription of a `SimulatedAzure`. It keeps what that does not simulate in `other_resources`."""
 
     #: A list of identities comes back as a mapping.
-    UNLIKE = frozenset(("identity",))
+    RESHAPED_INPUTS = frozenset(("identity",))
 
     def __init__(self, world: SimulatedAzure) -> None:
         self.world = world

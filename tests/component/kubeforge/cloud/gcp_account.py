@@ -56,17 +56,17 @@ def empty_project(directory: Path) -> Iterator[GcpAccount]:
 
 
 class GcpAccount:
-    """The project of a `SimulatedGcp`, with its enabled `services` and deleted `gone_roles`."""
+    """The project of a `SimulatedGcp`, with its enabled `services` and its `deleted_roles`."""
 
     #: Interfaces come back with their addresses, also after an update.
-    UNLIKE = frozenset(("networkInterfaces",))
+    RESHAPED_INPUTS = frozenset(("networkInterfaces",))
 
     def __init__(self, world: SimulatedGcp) -> None:
         self.world = world
         world.resources.clear()
         self.services: set[str] = set()
         self.other_resources: dict[str, Properties] = {}
-        self.gone_roles: set[str] = set()
+        self.deleted_roles: set[str] = set()
         self._lock = threading.Lock()
         self._count = 0
         self._attached: dict[str, list[Properties]] = {}
@@ -182,7 +182,7 @@ class GcpAccount:
         elif not kind.startswith("gcp:compute/"):
             self.other_resources.pop(identity, None)
             if kind.endswith(":IAMCustomRole"):
-                self.gone_roles.add(identity)
+                self.deleted_roles.add(identity)
         elif "#" in identity:
             path, _, name = identity.partition("#")
             router = self.world.resources[path]
@@ -248,7 +248,7 @@ class GcpAccount:
         _IAM.check({"$ref": "CreateRoleRequest"}, {"roleId": role, "role": requested}, "role")
         if not _ROLE.fullmatch(role):
             raise CloudRejection(f"Error 400: The role_id ({role}) is not valid, badRequest")
-        if name in self.gone_roles:
+        if name in self.deleted_roles:
             raise CloudRejection(
                 f"Error 400: You can't create a role with role_id ({role}) where there is an existing role "
                 "with that role_id in a deleted state., failedPrecondition"

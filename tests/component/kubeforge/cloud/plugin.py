@@ -78,7 +78,7 @@ class Plugin(provider_pb2_grpc.ResourceProviderServicer):  # type: ignore[misc]
         self.hook: Hook = lambda phase, verb, urn: None
         self.calls: list[tuple[str, str]] = []
         """Verbs and URNs of all that was created, updated or deleted, also in vain."""
-        self.unlike: frozenset[str] = getattr(world, "UNLIKE", frozenset())
+        self.reshaped_inputs: frozenset[str] = getattr(world, "RESHAPED_INPUTS", frozenset())
         """Inputs whose outputs have another form."""
         self._failures: dict[str, str] = {}
 
@@ -149,7 +149,7 @@ class Plugin(provider_pb2_grpc.ResourceProviderServicer):  # type: ignore[misc]
         inputs = _from_struct(request.properties)
         if request.preview:
             # What is told in another form than it is asked for is not known yet.
-            known_inputs = {key: value for key, value in inputs.items() if key not in self.unlike}
+            known_inputs = {key: value for key, value in inputs.items() if key not in self.reshaped_inputs}
             return provider_pb2.CreateResponse(properties=_to_struct(known_inputs))
         with self._call("create", request.urn, context):
             identity, extra = self.world.create(*_parse_urn(request.urn), _from_struct(request.properties))
@@ -177,7 +177,7 @@ class Plugin(provider_pb2_grpc.ResourceProviderServicer):  # type: ignore[misc]
         if not request.preview:
             with self._call("update", request.urn, context):
                 extra |= self.world.update(_parse_urn(request.urn)[0], request.id, old, dict(new))
-        preserved = {name: old[name] for name in self.unlike if name in old}
+        preserved = {name: old[name] for name in self.reshaped_inputs if name in old}
         return provider_pb2.UpdateResponse(properties=_to_struct({**extra, **new, **preserved}))
 
     def Delete(self, request: Any, context: Any) -> Any:
