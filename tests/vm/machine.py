@@ -123,7 +123,9 @@ def define_vm_cluster(
             "list", "--name", "--state-paused", "--state-shutoff", "--all"
         ):
             vm.create()
-            vm.run_shell(f"date --set=@{time.time() + 1}")
+            # A login can take half a minute. If the clock went back, `up` would restart services.
+            now = int(time.time())
+            vm.run_shell(f"[ $(date +%s) -ge {now} ] || date --set=@{now}")
         yield vm
     finally:
         if not KEPT:

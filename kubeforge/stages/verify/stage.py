@@ -32,8 +32,8 @@ NODES_DEADLINE = 120.0
 CLOUD_DEADLINE = 660.0
 """For nodes that the cloud must initialize. New cloud permissions take up to ten minutes to apply."""
 PODS_DEADLINE = 90.0
-SANDBOX_DEADLINE = 250.0
-"""For a pod that is being created without any error. The kubelet reports a timeout after 240 seconds."""
+SLOW_PODS_DEADLINE = 250.0
+"""For pods that start or run without any error. The kubelet gives a new sandbox 240 seconds."""
 POLL = 0.25
 _UNINITIALIZED_TAINT = "node.cloudprovider.kubernetes.io/uninitialized"
 _PRESSURE_CONDITIONS = ("DiskPressure", "MemoryPressure", "PIDPressure")
@@ -315,8 +315,8 @@ async def _wait_for_client_output(api: rest.Client, node: str, hint: str) -> str
                 {event["metadata"]["name"] for event in events if event.get("type") == "Normal"}
             )
             has_warning = any(event.get("type") == "Warning" for event in events)
-            is_starting = not has_warning and any(map(_is_being_created, pods.values()))
-            limit.timeout_seconds = SANDBOX_DEADLINE if is_starting else PODS_DEADLINE
+            is_only_slow = "client" in pods and not has_warning and all(map(_is_active, pods.values()))
+            limit.timeout_seconds = SLOW_PODS_DEADLINE if is_only_slow else PODS_DEADLINE
         if limit.is_expired:
             raise errors.VerifyError(
                 "\n".join(await _pod_problems(api, pods)), hint=stuck_pod_hint(pods.values(), node)
@@ -345,10 +345,12 @@ async def _read_client_log(api: rest.Client, *, failed: bool) -> str:
     return log.decode(errors="replace")
 
 
-def _is_being_created(pod: Object) -> bool:
+def _is_active(pod: Object) -> bool:
+    """Return whether the pod's container is being created or is running."""
+    containers = (pod.get("status") or {}).get("containerStatuses") or ()
     return any(
-        ((container.get("state") or {}).get("waiting") or {}).get("reason") == "ContainerCreating"
-        for container in (pod.get("status") or {}).get("containerStatuses") or ()
+        "running" in state or (state.get("waiting") or {}).get("reason") == "ContainerCreating"
+        for state in (container.get("state") or {} for container in containers)
     )
 
 

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from control_plane.api.meta import Object
 from control_plane.api.resources import EVENTS, NAMESPACES, PODS, SERVICE_ACCOUNTS
 from control_plane.client.rest import Client
 from kubeforge import errors
@@ -14,15 +15,16 @@ from tests.component.kubeforge.test_rollout import AdminHost, operator  # noqa: 
 from tests.component.live_apiserver import launch, launcher  # noqa: F401  (fixtures)
 
 NAMESPACE = verify.NAMESPACE
+CREATING = {"waiting": {"reason": "ContainerCreating"}}
 
 
-def create_client_pod(host: AdminHost, waiting_reason: str | None) -> None:
+def create_client_pod(host: AdminHost, state: Object | None) -> None:
     host.call_api(lambda api: api.create(NAMESPACES, {"metadata": {"name": NAMESPACE}}))
     host.call_api(lambda api: api.create(SERVICE_ACCOUNTS, {"metadata": {"name": "default"}}, NAMESPACE))
     spec = {"nodeName": "w1", "containers": [{"name": "client", "image": "probe"}]}
     host.call_api(lambda api: api.create(PODS, {"metadata": {"name": "client"}, "spec": spec}, NAMESPACE))
-    if waiting_reason:
-        container = {"name": "client", "image": "probe", "state": {"waiting": {"reason": waiting_reason}}}
+    if state:
+        container = {"name": "client", "image": "probe", "state": state}
         status = {"status": {"containerStatuses": [container]}}
         host.call_api(lambda api: api.patch(PODS, "client", status, NAMESPACE, subresource="status"))
 
@@ -31,29 +33,31 @@ async def wait_for_client(api: Client) -> str:
     return await verify._wait_for_client_output(api, "w1", "check the network")
 
 
-def test_verify_waits_longer_for_a_sandbox_that_is_being_created(
+@pytest.mark.parametrize("state", [CREATING, {"running": {}}], ids=["creating", "running"])
+def test_verify_waits_longer_for_a_slow_pod_without_errors(
     operator: AdminHost,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
+    state: Object,
 ) -> None:
     monkeypatch.setattr(verify, "PODS_DEADLINE", 0.0)
-    create_client_pod(operator, "ContainerCreating")
+    create_client_pod(operator, state)
     with pytest.raises(TimeoutError):
         operator.call_api(lambda api: asyncio.wait_for(wait_for_client(api), 2))
 
 
 @pytest.mark.parametrize(
-    ("waiting_reason", "warning"),
-    [(None, ""), ("ImagePullBackOff", ""), ("ContainerCreating", "the CNI plugin is missing")],
+    ("state", "warning"),
+    [(None, ""), ({"waiting": {"reason": "ImagePullBackOff"}}, ""), (CREATING, "the CNI plugin is missing")],
     ids=["silent kubelet", "image pull", "sandbox error"],
 )
 def test_verify_does_not_wait_longer_for_a_pod_that_is_stuck(
     operator: AdminHost,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
-    waiting_reason: str | None,
+    state: Object | None,
     warning: str,
 ) -> None:
     monkeypatch.setattr(verify, "PODS_DEADLINE", 0.0)
-    create_client_pod(operator, waiting_reason)
+    create_client_pod(operator, state)
     if warning:
         event = {
             "metadata": {"name": "client.1"},
