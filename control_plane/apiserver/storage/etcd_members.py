@@ -40,7 +40,7 @@ TOTAL_TIMEOUT = 10.0
 #: A silent connection is probed this often, so that a dead member is noticed before somebody needs it.
 HEARTBEAT = 1.0
 _TICK = 0.1
-_PROBE_TIMEOUT = 1.0
+_PROBE_INTERVAL = 1.0
 _PROBE_PAUSE = 0.05
 _SUSPICION_RESET_SECONDS = 10.0
 _WARN_AFTER = 3.0
@@ -109,15 +109,31 @@ class Member:
         return self.channel.start_stream(_WATCH, request.SerializeToString(), _METADATA)
 
     async def read_linearizable_revision(self) -> int:
-        """Returns the revision once the member has answered a linearizable read."""
+        """Returns the revision once the member has answered a linearizable read.
+
+        A read can be lost when the leader changes, so another is sent every second. The earlier ones stay
+        open, because an overloaded member can take longer than that for each.
+        """
         path, decode = _METHODS["range"]
-        while True:
-            try:
-                data = await self.channel.unary(path, QUORUM_READ.SerializeToString(), _PROBE_TIMEOUT)
-                return int(decode(data).header.revision)
-            except RpcError as error:
-                log.debug("etcd %s is unavailable: %s", self.endpoint, error.details)
-            await asyncio.sleep(_PROBE_PAUSE * random.uniform(1, 2))
+        probes: set[Call] = set()
+        try:
+            while True:
+                probes.add(self.channel.unary(path, QUORUM_READ.SerializeToString(), CALL_TIMEOUT))
+                done, _ = await asyncio.wait(
+                    probes, timeout=_PROBE_INTERVAL, return_when=asyncio.FIRST_COMPLETED
+                )
+                for probe in done:
+                    probes.remove(probe)
+                    try:
+                        return int(decode(probe.result()).header.revision)
+                    except RpcError as error:
+                        log.debug("etcd %s is unavailable: %s", self.endpoint, error.details)
+                if done:
+                    await asyncio.sleep(_PROBE_PAUSE * random.uniform(1, 2))
+        finally:
+            for probe in probes:
+                if not probe.cancel() and not probe.cancelled():
+                    probe.exception()  # Otherwise asyncio logs that nobody retrieved it.
 
     async def close(self) -> None:
         await self.channel.close()
@@ -340,4 +356,4 @@ class Members:
 
     async def _heartbeat(self) -> None:
         with contextlib.suppress(BackendUnavailable, Rejected):
-            await self.call("range", QUORUM_READ, budget=_PROBE_TIMEOUT)
+            await self.call("range", QUORUM_READ, budget=CALL_TIMEOUT)

@@ -7,6 +7,7 @@ import contextlib
 import shutil
 import signal
 import uuid
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
@@ -58,12 +59,13 @@ async def running_store(etcd: Any, endpoints: list[str] | None = None) -> AsyncI
 
 
 class Proxy:
-    """A TCP proxy to etcd. ``mute`` drops etcd's responses, and ``freeze`` drops both directions."""
+    """A TCP proxy to etcd that can drop responses, or with ``freeze`` both directions, or delay responses."""
 
     def __init__(self, port: int) -> None:
         self._port = port
         self.drops_responses = False
         self.freeze = False
+        self.response_delay = 0.0
         self.requests = 0
         self._connections: set[asyncio.StreamWriter] = set()
 
@@ -87,7 +89,12 @@ class Proxy:
         try:
             await asyncio.gather(
                 self._forward_bytes(reader, upstream_writer, lambda: self.freeze),
-                self._forward_bytes(upstream_reader, writer, lambda: self.freeze or self.drops_responses),
+                self._forward_bytes(
+                    upstream_reader,
+                    writer,
+                    lambda: self.freeze or self.drops_responses,
+                    lambda: self.response_delay,
+                ),
             )
         except OSError:
             pass  # the connection was cut
@@ -98,10 +105,25 @@ class Proxy:
 
     @staticmethod
     async def _forward_bytes(
-        reader: asyncio.StreamReader, writer: asyncio.StreamWriter, should_drop: Callable[[], bool]
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        should_drop: Callable[[], bool],
+        delay: Callable[[], float] = lambda: 0.0,
     ) -> None:
+        loop = asyncio.get_running_loop()
+        delayed: deque[bytes] = deque()
+
+        def write_oldest() -> None:
+            if not writer.is_closing():
+                writer.write(delayed.popleft())
+
         while data := await reader.read(65536):
-            if not should_drop():
+            if should_drop():
+                continue
+            if delay():
+                delayed.append(data)
+                loop.call_later(delay(), write_oldest)
+            else:
                 writer.write(data)
                 await writer.drain()
 
@@ -184,6 +206,15 @@ async def test_operations_fail_without_etcd_quorum_and_recover_with_it(
             assert (await store.get("pods", "default", "a")) is not None
 
 
+async def test_etcd_that_takes_over_a_second_for_every_response_stays_usable(etcd: Any, proxy: Proxy) -> None:
+    """An overloaded etcd is slow for the health probes too, which must not make it count as down."""
+    async with running_store(etcd, [proxy.endpoint]) as store:
+        proxy.response_delay = 1.3
+        for name in ("a", "b", "c"):
+            entry = await store.create("pods", "default", name, pod(name))
+        assert await store.get("pods", "default", "c") == entry
+
+
 @pytest.mark.parametrize("lost", ["response", "request"])
 async def test_retried_etcd_write_with_ambiguous_result_raises_outcome_unknown(
     etcd: Any, proxy: Proxy, lost: str
@@ -238,7 +269,7 @@ async def test_watches_end_and_are_rejected_while_etcd_is_unreachable(
     async with running_store(etcd, [proxy.endpoint]) as store, asyncio.timeout(60):
         watch = store.watch("pods")
         with pytest.MonkeyPatch.context() as patcher:
-            patcher.setitem(etcd_backend.EtcdBackend._call.__kwdefaults__, "budget", 0.3)
+            patcher.setitem(etcd_backend.EtcdBackend._call.__kwdefaults__, "total_timeout", 0.3)
             proxy.freeze = True
             with pytest.raises(WatchEnded):
                 await watch.next()
