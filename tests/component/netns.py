@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import os
+import secrets
 import socket
 import subprocess
 import threading
@@ -74,15 +74,19 @@ def enter_namespace(space: Namespace) -> Iterator[None]:
 
 
 class Namespaces:
-    """Creates namespaces with names unique to this process, and removes them."""
+    """Creates namespaces with unique names, and removes them."""
 
     def __init__(self) -> None:
+        # A process ID is not unique enough, because a killed test run leaves its namespaces.
+        self._prefix = f"kf{secrets.token_hex(4)}"
         self._namespaces: list[Namespace] = []
-        self._links: list[str] = []
         self._servers: list[Server] = []
 
+    def get(self, name: str) -> Namespace:
+        return Namespace(f"{self._prefix}-{name}")
+
     def add(self, name: str) -> Namespace:
-        space = Namespace(f"kf{os.getpid()}-{name}")
+        space = self.get(name)
         run("ip", "netns", "add", space.name)
         self._namespaces.append(space)
         space.ip("link set lo up")

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,7 @@ from control_plane.lib.clock import MovableClock, RealClock
 from tests import waiting
 from tests.component.live_apiserver import RunningServer
 from tests.component.netns import run
+from tests.subnets import ReservedSubnet
 
 _ROOT = Path(__file__).parents[3]
 SLICE = "/apis/discovery.k8s.io/v1/namespaces/kube-system/endpointslices/kube-dns-n1"
@@ -36,10 +38,11 @@ eventually = functools.partial(waiting.eventually, passing=(OSError, dns.excepti
 @pytest.fixture
 def address() -> Iterator[str]:
     """A non-loopback address, because EndpointSlices reject loopback addresses."""
-    ip = f"10.233.{os.getpid() % 250}.1"
-    run("ip", "address", "add", f"{ip}/32", "dev", "lo")
-    yield ip
-    run("ip", "address", "del", f"{ip}/32", "dev", "lo")
+    with closing(ReservedSubnet()) as subnet:
+        ip = f"{subnet.ipv4_prefix}.1"
+        run("ip", "address", "add", f"{ip}/32", "dev", "lo")
+        yield ip
+        run("ip", "address", "del", f"{ip}/32", "dev", "lo")
 
 
 def start(server: RunningServer, address: str, directory: Path) -> subprocess.Popen[bytes]:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import os
+import secrets
 import shutil
 import subprocess
 from typing import Any
 
 from tests.component.netns import Namespace, Namespaces, Server, query_server, run
+from tests.subnets import ReservedSubnet
 
 POD_IPV6 = {"pod-a": "fd00:10:244:1::2", "pod-b": "fd00:10:244:1::3"}
 
@@ -26,10 +27,11 @@ class NodeWithPods:
 
     def __init__(self) -> None:
         self.spaces = Namespaces()
-        self.link = f"kfp{os.getpid() % 100000}"
-        third_octet = os.getpid() % 250
-        self.external_address, self.address = f"10.231.{third_octet}.1", f"10.231.{third_octet}.2"
-        self.outside6, self.address6 = f"fd00:231:{third_octet:x}::1", f"fd00:231:{third_octet:x}::2"
+        self.subnet = ReservedSubnet()
+        self.link = f"kfp{secrets.token_hex(4)}"
+        ipv4, ipv6 = self.subnet.ipv4_prefix, self.subnet.ipv6_prefix
+        self.external_address, self.address = f"{ipv4}.1", f"{ipv4}.2"
+        self.external_address6, self.address6 = f"{ipv6}::1", f"{ipv6}::2"
         try:
             self._build_network()
         except BaseException:
@@ -40,14 +42,14 @@ class NodeWithPods:
         self.node = self.spaces.add("node")
         run("ip", "link", "add", self.link, "type", "veth", "peer", "name", "eth0", "netns", self.node.name)
         run("ip", "address", "add", f"{self.external_address}/24", "dev", self.link)
-        run("ip", "address", "add", f"{self.outside6}/64", "dev", self.link, "nodad")
+        run("ip", "address", "add", f"{self.external_address6}/64", "dev", self.link, "nodad")
         run("ip", "link", "set", self.link, "up")
         self.node.ip(
             f"address add {self.address}/24 dev eth0",
             f"address add {self.address6}/64 dev eth0 nodad",
             "link set eth0 up",
             f"route add default via {self.external_address}",
-            f"route add default via {self.outside6}",
+            f"route add default via {self.external_address6}",
             "link add cni0 type bridge",
             "address add 10.244.1.1/24 dev cni0",
             "address add fd00:10:244:1::1/64 dev cni0 nodad",
@@ -74,3 +76,4 @@ class NodeWithPods:
     def close(self) -> None:
         self.spaces.close()
         subprocess.run(["ip", "link", "del", self.link], check=False, capture_output=True)
+        self.subnet.close()

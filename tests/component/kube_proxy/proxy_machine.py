@@ -62,7 +62,11 @@ class ProxyNode(NodeWithPods):
             self.process = subprocess.Popen(
                 ["ip", "netns", "exec", self.node.name, *command], cwd=_ROOT, stdout=log, stderr=log
             )
-        eventually(lambda: self.healthz(10256) == 200, seconds=60)
+        try:
+            eventually(lambda: self.healthz(10256) == 200, "a healthy kube-proxy")
+        except AssertionError as error:
+            error.add_note(f"Exit code: {self.process.poll()}. The log ends with:\n{self.log[-2000:]}")
+            raise
 
     def healthz(self, port: int, path: str = "/healthz") -> int:
         return int(self.http(port, path)[0].split()[1])

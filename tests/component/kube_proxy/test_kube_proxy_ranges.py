@@ -55,7 +55,7 @@ def test_oversized_service_is_skipped_with_event(proxy_node: ProxyNode) -> None:
 @pytest.mark.parametrize("family", ["IPv4", "IPv6"])
 def test_node_without_default_route_reaches_cluster_ips(proxy_node: ProxyNode, family: str) -> None:
     name, option = family.lower(), f"-{family[-1]}"
-    gateway = proxy_node.external_address if family == "IPv4" else proxy_node.outside6
+    gateway = proxy_node.external_address if family == "IPv4" else proxy_node.external_address6
     server = proxy_node.serve("pod-a", 8080)
     address = proxy_node.create_service(name, ipFamilies=[family])["spec"]["clusterIP"]
     proxy_node.set_endpoints(name, "pod-a", family=family)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -165,7 +164,7 @@ def test_pods_reach_pods_nodes_and_external_hosts(machines: Any, mode: str) -> N
     assert request_until_reachable(nodes[0].space, pods[2][1])[0] == pods[2][0].name
     spaces.serve(nodes[1].space, 8080, "n2")
     assert request_until_reachable(pods[0][0], nodes[1].address) == ["n2", nodes[0].address]
-    lan = Namespace(f"kf{os.getpid()}-lan")
+    lan = spaces.get("lan")
     spaces.serve(lan, 8080, "outside")
     assert request_until_reachable(pods[0][0], "10.232.0.254") == ["outside", nodes[0].address]
     assert request_until_reachable(pods[0][0], "fd00:232::fe") == ["outside", "fd00:232::1"]
@@ -188,7 +187,7 @@ def test_pod_traffic_is_masqueraded_to_node_ip_on_multi_address_node(machines: A
     pod = spaces.add("pod")
     first.call_cni_plugin("ADD", pod)
     spaces.serve(second.space, 8080, "n2")
-    spaces.serve(Namespace(f"kf{os.getpid()}-lan"), 8080, "outside")
+    spaces.serve(spaces.get("lan"), 8080, "outside")
     for address, name in ((second.address, "n2"), ("10.232.0.254", "outside")):
         assert request_until_reachable(pod, address) == [name, "10.232.0.1"]
     for address, name in (("fd00:232::2", "n2"), ("fd00:232::fe", "outside")):
