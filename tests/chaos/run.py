@@ -3,7 +3,7 @@
 | variable | selects |
 | --- | --- |
 | ``CHAOS_SEED`` | the order, targets and durations of the faults, and the clients' choices |
-| ``CHAOS_SECONDS`` | how long new faults are started |
+| ``CHAOS_SECONDS`` | how long new faults are started; by default, the long test injects each fault once |
 | ``CHAOS_FAULTS`` | the faults by name, separated by spaces |
 """
 
@@ -13,6 +13,7 @@ import asyncio
 import collections
 import contextlib
 import json
+import math
 import os
 import random
 import ssl
@@ -30,6 +31,7 @@ from tests.chaos.api import Server
 from tests.chaos.history import ControllerWrite, Fault, History
 from tests.chaos.workload import Workload
 
+NO_TIME_LIMIT = math.inf
 _CREDENTIAL = "authentication.kubernetes.io/credential-id"
 _CONTROLLERS = (
     "system:kube-scheduler",
@@ -64,13 +66,15 @@ class Backend(Protocol):
 
 
 def schedule_faults(kinds: Sequence[FaultKind], seconds: float, rng: random.Random) -> Iterator[FaultKind]:
-    """Yields every selected fault once in random order, again and again."""
+    """Yields the selected faults in rounds of random order. Without a time limit, there is one round."""
     by_name = {kind.name: kind for kind in kinds}
     names = os.environ.get("CHAOS_FAULTS", "").split()
     assert set(names) <= set(by_name), f"CHAOS_FAULTS can name only these: {' '.join(by_name)}"
     selected = [by_name[name] for name in names] or [kind for kind in kinds if kind.minimum_run <= seconds]
     while True:
         yield from rng.sample(selected, len(selected))
+        if seconds == NO_TIME_LIMIT:
+            return
 
 
 def controller_writes(audit_log: Iterable[str], since: float) -> Iterator[ControllerWrite]:

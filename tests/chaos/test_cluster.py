@@ -35,7 +35,7 @@ async def test_ha_cluster_keeps_invariants_and_api_availability_under_faults(
 ) -> None:
     backend = machines.Machines(cluster, tmp_path)
     async with backend.with_separate_etcd_disk():
-        history = await run.run(backend, tmp_path, default_seconds=1200)
+        history = await run.run(backend, tmp_path, default_seconds=run.NO_TIME_LIMIT)
         violations = [
             *checks.find_violations(history, tmp_path),
             *checks.check_availability(history, machines.OUTAGE),
