@@ -50,7 +50,7 @@ class Store:
                 if self.headers.get("Content-Encoding") == "gzip":
                     body = gzip.decompress(body)
                 store.requests.append({**dict(self.headers), "path": self.path})
-                status, response = store.fault() if store.fault else store.take(self.path, body)
+                status, response = store.fault() if store.fault else store.ingest(self.path, body)
                 self.send_response(status)
                 if status != 204:
                     self.send_header("Content-Length", str(len(response)))
@@ -62,7 +62,7 @@ class Store:
 
         return _Server((host, port), Handler)
 
-    def take(self, path: str, body: bytes) -> Answer:
+    def ingest(self, path: str, body: bytes) -> Answer:
         raise NotImplementedError
 
     @property
@@ -90,7 +90,7 @@ class Loki(Store):
         self._seen_lines: set[tuple[str, str, str]] = set()
         super().__init__(*arguments, **extra)
 
-    def take(self, path: str, body: bytes) -> Answer:
+    def ingest(self, path: str, body: bytes) -> Answer:
         if path != "/loki/api/v1/push":
             return 404, b"404 page not found\n"
         problems = []
@@ -120,7 +120,7 @@ class Elasticsearch(Store):
         self.documents: dict[str, dict[str, Any]] = {}
         super().__init__(*arguments, **extra)
 
-    def take(self, path: str, body: bytes) -> Answer:
+    def ingest(self, path: str, body: bytes) -> Answer:
         if not path.endswith("/_bulk") or not body.endswith(b"\n"):
             return 400, b'{"error":"The bulk request must be terminated by a newline [\\n]"}'
         parts = [json.loads(line) for line in body.splitlines()]

@@ -23,21 +23,21 @@ def test_custom_endpoints_get_mirrored_endpoint_slice(namespace: Namespace) -> N
     namespace.create({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "by-hand"}, "spec": spec})
     slices = namespace.path("discovery.k8s.io/v1", "endpointslices")
 
-    def mirrored() -> list[tuple[str, int]]:
+    def mirrored_endpoints() -> list[tuple[str, int]]:
         items = namespace.api.get(slices, labelSelector="kubernetes.io/service-name=by-hand")["items"]
         return [(item["endpoints"][0]["addresses"][0], item["ports"][0]["port"]) for item in items]
 
     endpoints = _make_endpoints("by-hand", "10.1.2.3", 80)
     namespace.create(endpoints)
-    eventually(mirrored, lambda actual: actual == [("10.1.2.3", 80)], what="the slice")
+    eventually(mirrored_endpoints, lambda actual: actual == [("10.1.2.3", 80)], what="the slice")
 
     def edit(obj: Object) -> None:
         obj["subsets"] = _make_endpoints("by-hand", "10.2.3.4", 9090)["subsets"]
 
     namespace.api.update_with_retry(namespace.path_of(endpoints), edit)
-    eventually(mirrored, lambda actual: actual == [("10.2.3.4", 9090)], what="the slice changed")
+    eventually(mirrored_endpoints, lambda actual: actual == [("10.2.3.4", 9090)], what="the slice changed")
     namespace.api.delete(namespace.path_of(endpoints))
-    eventually(lambda: mirrored() == [], what="the slice gone")
+    eventually(lambda: mirrored_endpoints() == [], what="the slice gone")
 
 
 @pytest.mark.conformance("[sig-architecture] Conformance Tests should have at least two untainted nodes")

@@ -180,14 +180,14 @@ def test_pod_generation_increments_on_spec_change(shared: Namespace) -> None:
     assert shared.make("v1", "pods", body)["metadata"]["generation"] == 1
     shared.wait_for_pod_phase(name)
 
-    def observed(generation: int) -> None:
+    def wait_for_observed_generation(generation: int) -> None:
         eventually(
             lambda: shared.pod(name)["status"].get("observedGeneration"),
             lambda actual: actual == generation,
             what=f"generation {generation} observed",
         )
 
-    observed(1)
+    wait_for_observed_generation(1)
     toleration = {"key": "key", "operator": "Exists", "effect": "NoSchedule"}
     shared.api.update_with_retry(path, lambda obj: obj["spec"]["tolerations"].append(toleration))
     shared.api.patch(path, {"metadata": {"labels": {"no": "spec"}}})
@@ -198,11 +198,11 @@ def test_pod_generation_increments_on_spec_change(shared: Namespace) -> None:
         {"spec": {"ephemeralContainers": [debugger]}},
         "strategic",
     )
-    observed(3)
+    wait_for_observed_generation(3)
     for deadline in range(4999, 4999 - 497, -1):
         shared.api.patch(path, {"spec": {"activeDeadlineSeconds": deadline}})
     assert shared.pod(name)["metadata"]["generation"] == 500
-    observed(500)
+    wait_for_observed_generation(500)
     shared.api.delete(path, gracePeriodSeconds=60)
     assert shared.pod(name)["metadata"]["generation"] == 501
     shared.api.delete(path, gracePeriodSeconds=0)

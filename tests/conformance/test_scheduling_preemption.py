@@ -49,7 +49,7 @@ class NodeSlots:
 
 
 @pytest.fixture
-def places(namespace: Namespace) -> Iterator[NodeSlots]:
+def slot_resource(namespace: Namespace) -> Iterator[NodeSlots]:
     """Ten slots."""
     slots = NodeSlots(namespace, 10)
     yield slots
@@ -65,28 +65,30 @@ def _condition(pod: Object, kind: str) -> Object:
     "[sig-scheduling] SchedulerPredicates validates resource limits of pods that are allowed to run"
 )
 def test_pod_is_unschedulable_when_node_resources_are_insufficient(
-    namespace: Namespace, places: NodeSlots
+    namespace: Namespace, slot_resource: NodeSlots
 ) -> None:
-    namespace.run(places.pod("first", 6, places.low))
-    namespace.create(places.pod("second", 6, places.low))
+    namespace.run(slot_resource.pod("first", 6, slot_resource.low))
+    namespace.create(slot_resource.pod("second", 6, slot_resource.low))
     scheduled = eventually(
         lambda: _condition(namespace.pod("second"), "PodScheduled"),
         lambda entry: entry.get("reason") == "Unschedulable",
         what="a pod without a place",
     )
-    assert f"Insufficient {places.resource}" in scheduled["message"]
+    assert f"Insufficient {slot_resource.resource}" in scheduled["message"]
 
 
 @pytest.mark.conformance("[sig-scheduling] SchedulerPreemption validates basic preemption works")
 @pytest.mark.conformance(
     "[sig-scheduling] SchedulerPreemption validates pod disruption condition is added to the preempted pod"
 )
-def test_higher_priority_pod_preempts_lower_priority_pod(namespace: Namespace, places: NodeSlots) -> None:
-    victim = places.pod("victim", 6, places.low)
+def test_higher_priority_pod_preempts_lower_priority_pod(
+    namespace: Namespace, slot_resource: NodeSlots
+) -> None:
+    victim = slot_resource.pod("victim", 6, slot_resource.low)
     victim["metadata"]["finalizers"] = ["example.com/look"]  # so that it can be looked at afterwards
     namespace.run(victim)
-    namespace.run(places.pod("bystander", 4, places.high))
-    namespace.run(places.pod("important", 6, places.high))
+    namespace.run(slot_resource.pod("bystander", 4, slot_resource.high))
+    namespace.run(slot_resource.pod("important", 6, slot_resource.high))
     live_pod = namespace.pod("victim")
     assert live_pod["metadata"]["deletionTimestamp"]
     condition = _condition(live_pod, "DisruptionTarget")
@@ -98,9 +100,9 @@ def test_higher_priority_pod_preempts_lower_priority_pod(namespace: Namespace, p
 @pytest.mark.conformance(
     "[sig-scheduling] SchedulerPreemption validates lower priority pod preemption by critical pod"
 )
-def test_critical_pod_preempts_lower_priority_pod(namespace: Namespace, places: NodeSlots) -> None:
-    namespace.run(places.pod("ordinary", 10, places.high))
-    critical = places.pod(f"critical-{namespace.name}", 10, "system-cluster-critical")
+def test_critical_pod_preempts_lower_priority_pod(namespace: Namespace, slot_resource: NodeSlots) -> None:
+    namespace.run(slot_resource.pod("ordinary", 10, slot_resource.high))
+    critical = slot_resource.pod(f"critical-{namespace.name}", 10, "system-cluster-critical")
     system = Namespace(namespace.cluster, "kube-system")
     try:
         system.run(critical)
@@ -114,12 +116,12 @@ def test_critical_pod_preempts_lower_priority_pod(namespace: Namespace, places: 
     "path"
 )
 def test_preemption_evicts_fewest_pods_and_replicasets_replace_them(
-    namespace: Namespace, places: NodeSlots
+    namespace: Namespace, slot_resource: NodeSlots
 ) -> None:
     sizes = {"small": 2, "medium": 3, "kept": 5}
     for name, size in sizes.items():
-        priority = places.high if name == "kept" else places.low
-        template = places.pod(name, size, priority)["spec"]
+        priority = slot_resource.high if name == "kept" else slot_resource.low
+        template = slot_resource.pod(name, size, priority)["spec"]
         namespace.create(workload("ReplicaSet", name, template, replicas=1))
 
     def running(name: str) -> list[str]:
@@ -128,7 +130,7 @@ def test_preemption_evicts_fewest_pods_and_replicasets_replace_them(
         ]
 
     before = {name: eventually(lambda name=name: running(name), what=f"{name} to run") for name in sizes}
-    namespace.run(places.pod("important", 5, places.high))
+    namespace.run(slot_resource.pod("important", 5, slot_resource.high))
     for name in ("small", "medium"):
         eventually(
             lambda name=name: [pod["metadata"]["uid"] for pod in namespace.pods(app=name)],

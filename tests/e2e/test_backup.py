@@ -72,7 +72,7 @@ def store(tmp_path: Path) -> Iterator[aws_world.AwsServer]:
 
 
 @pytest.fixture
-def single(store: aws_world.AwsServer, tmp_path: Path) -> Iterator[Cluster]:
+def single_node_cluster(store: aws_world.AwsServer, tmp_path: Path) -> Iterator[Cluster]:
     """A single-node cluster with etcd, whose backups go to object storage."""
     inventory = copy_inventory("single.yml", name=NAME, network=NETWORK)
     credentials = {"access_key": "testing", "secret_key": "testing"}
@@ -92,19 +92,19 @@ def single(store: aws_world.AwsServer, tmp_path: Path) -> Iterator[Cluster]:
 
 
 def test_s3_backup_restores_applications_into_new_cluster_with_new_keys(
-    single: Cluster, monkeypatch: pytest.MonkeyPatch
+    single_node_cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(encryption.PASSPHRASE_VARIABLE, "correct horse")
-    single.up()
+    single_node_cluster.up()
     token = {
         "apiVersion": "v1",
         "kind": "Secret",
         "type": "kubernetes.io/service-account-token",
         "metadata": {"name": "token", "annotations": {"kubernetes.io/service-account.name": "default"}},
     }
-    single.kubectl("create", "secret", "generic", "word", "--from-literal=is=kept")
-    single.apply(web_deployment("web", 2), service("web"), token, namespace="default")
-    single.kubectl("rollout", "status", "deployment/web", "--timeout=60s", seconds=70)
+    single_node_cluster.kubectl("create", "secret", "generic", "word", "--from-literal=is=kept")
+    single_node_cluster.apply(web_deployment("web", 2), service("web"), token, namespace="default")
+    single_node_cluster.kubectl("rollout", "status", "deployment/web", "--timeout=60s", seconds=70)
     term = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["node7"]}]}
     local = {
         "capacity": {"storage": "1Gi"},
@@ -113,34 +113,34 @@ def test_s3_backup_restores_applications_into_new_cluster_with_new_keys(
         "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
     }
     volume = {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "local"}, "spec": local}
-    single.apply(volume, namespace="default")
-    single.on("node1", "systemctl start cluster-backup")  # as its timer does
-    (saved,) = single.kubeforge("backup", "--list").stdout.split()
-    assert f"by node1, {saved}" in single.kubeforge("status").stdout
+    single_node_cluster.apply(volume, namespace="default")
+    single_node_cluster.on("node1", "systemctl start cluster-backup")  # as its timer does
+    (saved,) = single_node_cluster.kubeforge("backup", "--list").stdout.split()
+    assert f"by node1, {saved}" in single_node_cluster.kubeforge("status").stdout
     credentials_path = "/etc/kubernetes/pki/backup-store.json"
-    assert single.on("node1", f"stat -c %a:%U {credentials_path}").strip() == "600:root"
-    checked = single.kubeforge("backup", "--verify", saved).stdout
+    assert single_node_cluster.on("node1", f"stat -c %a:%U {credentials_path}").strip() == "600:root"
+    checked = single_node_cluster.kubeforge("backup", "--verify", saved).stdout
     assert "cluster e2e-backup" in checked and "can be decrypted with the keys in the backup" in checked
 
-    single.down()
-    single.up()
-    ca = (single.state / "pki/ca.crt").read_text()
-    restored = single.kubeforge(
+    single_node_cluster.down()
+    single_node_cluster.up()
+    ca = (single_node_cluster.state / "pki/ca.crt").read_text()
+    restored = single_node_cluster.kubeforge(
         "restore", saved, "--yes", seconds=300
     )  # it verifies the cluster as `up` does
     assert "belong to node7, which this cluster lacks" in restored.stdout
 
-    single.kubectl("rollout", "status", "deployment/web", "--timeout=60s", seconds=70)
-    address = single.get("service", "web", namespace="default")["spec"]["clusterIP"]
+    single_node_cluster.kubectl("rollout", "status", "deployment/web", "--timeout=60s", seconds=70)
+    address = single_node_cluster.get("service", "web", namespace="default")["spec"]["clusterIP"]
     eventually(
-        lambda: single.on("node1", "curl", "-s", "-m", "2", f"http://{address}/", expect=None),
+        lambda: single_node_cluster.on("node1", "curl", "-s", "-m", "2", f"http://{address}/", expect=None),
         lambda response: response.startswith("web-"),
         what="the application in the new cluster",
     )
-    word = single.get("secret", "word", namespace="default")["data"]["is"]
+    word = single_node_cluster.get("secret", "word", namespace="default")["data"]["is"]
     assert base64.b64decode(word) == b"kept"
     data = eventually(
-        lambda: single.get("secret", "token", namespace="default")["data"],
+        lambda: single_node_cluster.get("secret", "token", namespace="default")["data"],
         lambda listing: "token" in listing,
         what="a token that the new cluster signed",
     )
@@ -148,7 +148,7 @@ def test_s3_backup_restores_applications_into_new_cluster_with_new_keys(
     bearer = f"Authorization: Bearer {base64.b64decode(data['token']).decode()}"
     reviews = "https://10.90.43.11:6443/apis/authentication.k8s.io/v1/selfsubjectreviews"
     review = '{"apiVersion":"authentication.k8s.io/v1","kind":"SelfSubjectReview"}'
-    options = ("--cacert", single.state / "pki/ca.crt", "-H", "Content-Type: application/json")
+    options = ("--cacert", single_node_cluster.state / "pki/ca.crt", "-H", "Content-Type: application/json")
     review_result = run("curl", "-s", *options, "-H", bearer, "-d", review, reviews)
     assert "system:serviceaccount:default:default" in review_result.stdout
-    single.kubeforge("status")
+    single_node_cluster.kubeforge("status")

@@ -35,8 +35,7 @@ from tests.e2e.cluster import (
 from tests.e2e.watching import SOON, WatchProcess
 
 
-def cloud_inventory(metal: Path, *pools: Object, disk: int = 40) -> Object:
-    """`metal` is the SSH key of the bare-metal machine."""
+def cloud_inventory(bare_metal_ssh_key: Path, *pools: Object, disk: int = 40) -> Object:
     cloud = {
         "region": REGION,
         "network": str(ec2.INSIDE),
@@ -47,7 +46,7 @@ def cloud_inventory(metal: Path, *pools: Object, disk: int = 40) -> Object:
     metal_host = {
         "ansible_host": ec2.METAL,
         "ansible_user": "root",
-        "ansible_ssh_private_key_file": str(metal),
+        "ansible_ssh_private_key_file": str(bare_metal_ssh_key),
     }
     metal_host["kubeforge_node_taints"] = "metal=:NoSchedule"
     settings = {"name": ec2.CLUSTER, "provider": "aws", "cloud": cloud}
@@ -76,17 +75,19 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[plugin.Plugin]:
 
 
 @pytest.fixture(scope="module")
-def metal(cloud: plugin.Plugin, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def bare_metal_ssh_key(cloud: plugin.Plugin, tmp_path_factory: pytest.TempPathFactory) -> Path:
     key = tmp_path_factory.mktemp("metal") / "key"
     ec2.start_bare_metal_machine(key)
     return key
 
 
 @pytest.fixture(scope="module")
-def cluster(metal: Path, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+def cluster(bare_metal_ssh_key: Path, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
     """One control-plane machine, two pools of one worker each, and a worker outside of the cloud."""
     pools = ({"name": "work", "count": 1}, {"name": "spare", "count": 1})
-    new_cluster = Cluster(tmp_path_factory.mktemp("cloud"), ec2.CLUSTER, cloud_inventory(metal, *pools))
+    new_cluster = Cluster(
+        tmp_path_factory.mktemp("cloud"), ec2.CLUSTER, cloud_inventory(bare_metal_ssh_key, *pools)
+    )
     assert f"Cluster {new_cluster.name} is up at https://{ec2.API}:6443" in new_cluster.up()
     return new_cluster
 
@@ -135,12 +136,12 @@ def test_generated_inventory_works_with_ansible(cluster: Cluster) -> None:
 
 
 @pytest.mark.long
-def test_up_applies_only_changed_cloud_settings_in_order(cluster: Cluster, metal: Path) -> None:
+def test_up_applies_only_changed_cloud_settings_in_order(cluster: Cluster, bare_metal_ssh_key: Path) -> None:
     cluster.apply(web_deployment("web", 2), namespace="default")
     cluster.kubectl("rollout", "status", "deployment/web", "--timeout=60s", seconds=70)
     cluster.kubeforge("remove", "metal1", "--yes", seconds=300)
     pools = ({"name": "work", "count": 0}, {"name": "spare", "count": 2, "spot": True})
-    cluster.inventory.write_text(yaml.safe_dump(cloud_inventory(metal, *pools, disk=50)))
+    cluster.inventory.write_text(yaml.safe_dump(cloud_inventory(bare_metal_ssh_key, *pools, disk=50)))
     plan = cluster.kubeforge("plan", expect=2, seconds=300).stdout
     assert "create aws:ec2/instance:Instance cloudy-spare-3" in plan
     assert "Instance cloudy-work-1 (drained first)" in plan
@@ -185,9 +186,9 @@ def test_cloud_controllers_ignore_bare_metal_node(cluster: Cluster) -> None:
 
 
 @pytest.mark.long
-def test_watch_command_creates_only_cloud_machines(cluster: Cluster, metal: Path) -> None:
+def test_watch_command_creates_only_cloud_machines(cluster: Cluster, bare_metal_ssh_key: Path) -> None:
     pools = ({"name": "work", "count": 0}, {"name": "spare", "count": 2, "max": 3, "spot": True})
-    desired = cloud_inventory(metal, *pools, disk=50)
+    desired = cloud_inventory(bare_metal_ssh_key, *pools, disk=50)
     watched = {"scan_interval": "1s", "scale_down_enabled": False, "replace_after": "15s"}
     desired["all"]["vars"]["kubeforge"]["watch"] = watched
     cluster.inventory.write_text(yaml.safe_dump(desired))

@@ -68,7 +68,7 @@ def test_example_application_runs_after_kubectl_apply(
 
     eventually(page, lambda text: text.endswith(" has these orders:"), what="the page")
 
-    def scaled() -> bool:
+    def has_scaled_up() -> bool:
         scaler = cluster.get("hpa", "shop", namespace=namespace)["status"]
         return bool(scaler.get("currentMetrics")) and scaler["desiredReplicas"] > 1
 
@@ -86,7 +86,7 @@ def test_example_application_runs_after_kubectl_apply(
         cluster.kubectl("-n", namespace, *order)
         cluster.kubectl("-n", namespace, "delete", "pod", "shop-store-0")
         eventually(page, lambda text: text.endswith("12 apples"), what="the order in the store's next life")
-        eventually(scaled, seconds=240, what="more pods under load")
+        eventually(has_scaled_up, seconds=240, what="more pods under load")
     finally:
         stop.set()
         thread.join(20)

@@ -12,7 +12,7 @@ def test_host_ports_and_services_survive_firewall_flush_without_default_route(tm
     def shell(command):
         return cluster.on(machine, command, expect=None)
 
-    def reach(url):
+    def wait_until_reachable(url):
         eventually(lambda: shell(f"curl -s -m 2 {url}"), lambda text: text.startswith("web-"), what=url)
 
     try:
@@ -22,15 +22,15 @@ def test_host_ports_and_services_survive_firewall_flush_without_default_route(tm
         cluster.apply(web, service("web"), namespace="default")
         spec = cluster.get("service", "web", namespace="default")["spec"]
         host_port, cluster_ip = f"{address}:8123", f"{spec['clusterIP']}:{spec['ports'][0]['port']}"
-        reach(host_port)
-        reach(cluster_ip)
+        wait_until_reachable(host_port)
+        wait_until_reachable(cluster_ip)
 
         cluster.on(machine, "nft flush ruleset")
-        reach(host_port)
-        reach(cluster_ip)
+        wait_until_reachable(host_port)
+        wait_until_reachable(cluster_ip)
         eventually(lambda: "KUBEFORGE-INPUT" in shell("iptables -S INPUT"), what="the host firewall's rules")
 
         cluster.on(machine, "ip route flush exact 0.0.0.0/0")
-        reach(cluster_ip)
+        wait_until_reachable(cluster_ip)
     finally:
         cluster.down()

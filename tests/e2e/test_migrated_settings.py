@@ -37,7 +37,7 @@ PASSWORD = 'top"secret $x'
 
 
 @pytest.fixture(scope="module")
-def migrated(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def migrated_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     inventory = copy_inventory("single.yml", name="e2e-migrated", network="10.82.39.0/24")
     inventory["all"]["vars"]["kubeforge"] |= {
         "datastore": "etcd",
@@ -75,11 +75,11 @@ def assert_names_resolve(cluster: Cluster) -> None:
         assert address in output and "10.96.0.3" in output
 
 
-def test_pods_resolve_names_with_custom_dns_settings(migrated: Cluster) -> None:
-    assert_names_resolve(migrated)
+def test_pods_resolve_names_with_custom_dns_settings(migrated_cluster: Cluster) -> None:
+    assert_names_resolve(migrated_cluster)
 
 
-def test_apt_and_containerd_authenticate_to_http_proxy(migrated: Cluster) -> None:
+def test_apt_and_containerd_authenticate_to_http_proxy(migrated_cluster: Cluster) -> None:
     credentials: dict[str, str] = {}
 
     class Refusing(http.server.BaseHTTPRequestHandler):
@@ -91,22 +91,26 @@ def test_apt_and_containerd_authenticate_to_http_proxy(migrated: Cluster) -> Non
 
     with http.server.HTTPServer((HOST, 13128), Refusing) as proxy:
         threading.Thread(target=proxy.serve_forever, daemon=True).start()
-        migrated.on("node1", "/usr/lib/apt/apt-helper download-file http://apt.example/a /tmp/a", expect=None)
-        migrated.apply(pod("pull", container("true", image="registry.example/app")), namespace="default")
+        migrated_cluster.on(
+            "node1", "/usr/lib/apt/apt-helper download-file http://apt.example/a /tmp/a", expect=None
+        )
+        migrated_cluster.apply(
+            pod("pull", container("true", image="registry.example/app")), namespace="default"
+        )
         eventually(lambda: credentials, lambda received: len(received) == 2, what="both requests")
         proxy.shutdown()
-    migrated.kubectl("delete", "pod", "pull", "--wait=false")
+    migrated_cluster.kubectl("delete", "pod", "pull", "--wait=false")
     assert credentials == dict.fromkeys(("http://apt.example/a", "registry.example:443"), f"me:{PASSWORD}")
     readable = "runuser -u nobody -- grep -rs 13128 /etc; systemctl show containerd; journalctl"
-    assert "top%22secret" not in migrated.on("node1", readable)
-    assert not run("grep", "-rlE", "top.{1,3}secret", migrated.state / "logs", expect=1).stdout
+    assert "top%22secret" not in migrated_cluster.on("node1", readable)
+    assert not run("grep", "-rlE", "top.{1,3}secret", migrated_cluster.state / "logs", expect=1).stdout
 
 
-def test_nginx_class_ingress_supports_basic_and_external_auth(migrated: Cluster) -> None:
-    migrated.kubectl("create", "secret", "generic", "users", "--from-literal=auth=ana:{PLAIN}x")
+def test_nginx_class_ingress_supports_basic_and_external_auth(migrated_cluster: Cluster) -> None:
+    migrated_cluster.kubectl("create", "secret", "generic", "users", "--from-literal=auth=ana:{PLAIN}x")
     annotations = ("type=basic", "secret=users", "url=http://web.default.svc.cluster.local")
     flags = (f"--annotation=nginx.ingress.kubernetes.io/auth-{annotation}" for annotation in annotations)
-    migrated.kubectl("create", "ingress", "web", "--class=nginx", "--rule=/*=web:80", *flags)
+    migrated_cluster.kubectl("create", "ingress", "web", "--class=nginx", "--rule=/*=web:80", *flags)
 
     def status(credentials: bytes) -> int:
         with contextlib.closing(http.client.HTTPConnection(NODE, timeout=30)) as connection:
@@ -119,12 +123,12 @@ def test_nginx_class_ingress_supports_basic_and_external_auth(migrated: Cluster)
     assert status(b"ana:y") == 401
 
 
-def test_prometheus_scrapes_every_component(migrated: Cluster, tmp_path: Path) -> None:
-    migrated.kubectl("create", "serviceaccount", "prometheus")
+def test_prometheus_scrapes_every_component(migrated_cluster: Cluster, tmp_path: Path) -> None:
+    migrated_cluster.kubectl("create", "serviceaccount", "prometheus")
     binding = ("--clusterrole=system:monitoring", "--serviceaccount=default:prometheus")
-    migrated.kubectl("create", "clusterrolebinding", "prometheus", *binding)
+    migrated_cluster.kubectl("create", "clusterrolebinding", "prometheus", *binding)
     monitor_job = prometheus.scrape_config_for_service_monitor(
-        migrated.get, migrated.kubectl("create", "token", "prometheus").strip()
+        migrated_cluster.get, migrated_cluster.kubectl("create", "token", "prometheus").strip()
     )
     standard = [
         {key: monitor_job[key] for key in ("scheme", "bearer_token", "tls_config")}
@@ -163,36 +167,40 @@ def test_prometheus_scrapes_every_component(migrated: Cluster, tmp_path: Path) -
         )
 
 
-def test_plan_has_no_changes_with_migrated_settings(migrated: Cluster) -> None:
-    migrated.kubeforge("plan", seconds=300)
+def test_plan_has_no_changes_with_migrated_settings(migrated_cluster: Cluster) -> None:
+    migrated_cluster.kubeforge("plan", seconds=300)
 
 
-def test_coredns_replaces_cluster_dns_and_migrated_settings_are_removable(migrated: Cluster) -> None:
+def test_coredns_replaces_cluster_dns_and_migrated_settings_are_removable(migrated_cluster: Cluster) -> None:
     executable = shutil.which("coredns")
     if executable is None:
         pytest.skip("needs coredns on the PATH")
     image, arch = "localhost/coredns:test", os.uname().machine
     layers = [oci.build_layer([oci.File(path="coredns", data=Path(executable).read_bytes())])]
-    archive = migrated.inventory.with_name("coredns.tar")
+    archive = migrated_cluster.inventory.with_name("coredns.tar")
     oci.write_image(archive, name=image, arch=arch, layers=layers, config={"Entrypoint": ["/coredns"]})
-    dns = migrated.settings["dns"]
+    dns = migrated_cluster.settings["dns"]
     update_settings(
-        migrated, dns=dns | {"provider": "coredns", "image": image}, images={"archives": [archive.name]}
+        migrated_cluster,
+        dns=dns | {"provider": "coredns", "image": image},
+        images={"archives": [archive.name]},
     )
-    update_settings(migrated, http_proxy={}, monitoring={})
-    migrated.up()
-    assert_names_resolve(migrated)
+    update_settings(migrated_cluster, http_proxy={}, monitoring={})
+    migrated_cluster.up()
+    assert_names_resolve(migrated_cluster)
     assert (
-        migrated.on("node1", "systemctl is-active cluster-dns metrics-relay", expect=None).split()
+        migrated_cluster.on("node1", "systemctl is-active cluster-dns metrics-relay", expect=None).split()
         == ["inactive"] * 2
     )
-    assert not migrated.on("node1", "grep -rl :13128 /etc /proc/$(pidof containerd)/environ", expect=None)
-    assert not re.search(
-        "kubeforge-|kube-dns-node1", migrated.kubectl("get", "services,endpointslices", "-A")
+    assert not migrated_cluster.on(
+        "node1", "grep -rl :13128 /etc /proc/$(pidof containerd)/environ", expect=None
     )
-    migrated.kubeforge("plan", seconds=300)
+    assert not re.search(
+        "kubeforge-|kube-dns-node1", migrated_cluster.kubectl("get", "services,endpointslices", "-A")
+    )
+    migrated_cluster.kubeforge("plan", seconds=300)
 
-    update_settings(migrated, dns=dns)
-    migrated.up()
-    assert_names_resolve(migrated)
-    assert not migrated.get("deployments", namespace="kube-system")["items"]
+    update_settings(migrated_cluster, dns=dns)
+    migrated_cluster.up()
+    assert_names_resolve(migrated_cluster)
+    assert not migrated_cluster.get("deployments", namespace="kube-system")["items"]

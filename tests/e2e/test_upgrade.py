@@ -49,7 +49,7 @@ def commit(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module")
-def released(commit: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def released_command(commit: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The command `kubeforge` of the older release, from this repository's own history."""
     directory = tmp_path_factory.mktemp("released")
     archive = directory / "released.tar"
@@ -67,7 +67,9 @@ def released(commit: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def cluster(commit: str, released: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(
+    commit: str, released_command: Path, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Cluster]:
     """A load balancer, three control-plane machines and two workers of the older release, with workloads."""
     inventory = copy_inventory("local.yml", name="e2e-upgrade", network="10.95.0.0/24")
     if commit == FIRST:
@@ -82,7 +84,9 @@ def cluster(commit: str, released: Path, tmp_path_factory: pytest.TempPathFactor
     try:
         # The first release's load balancer takes slow API servers for dead ones, so it may need several runs.
         for _ in range(3 if commit == FIRST else 1):
-            result = run(released, "up", "-i", cluster.inventory, seconds=ROLLOUT_SECONDS, expect=None)
+            result = run(
+                released_command, "up", "-i", cluster.inventory, seconds=ROLLOUT_SECONDS, expect=None
+            )
             if result.returncode not in TOO_SLOW:
                 break
         assert result.returncode == 0, f"release {commit} does not come up: {result.stderr[-2000:]}"

@@ -28,7 +28,7 @@ def upstream_crds(upstream_crd_directory: Path) -> dict[str, Any]:
     }
 
 
-def normalized(schema: Schema) -> Schema:
+def normalize_schema(schema: Schema) -> Schema:
     """Return a schema without its descriptions, its CEL rules, and the differences that have no effect."""
     result = {key: value for key, value in schema.items() if key not in ("description", RULES)}
     if result.get("minLength") == 0:
@@ -36,9 +36,9 @@ def normalized(schema: Schema) -> Schema:
     for key in result.keys() & {"required", "enum"}:
         result[key] = sorted(result[key])
     for key in result.keys() & {"items", "additionalProperties"}:
-        result[key] = normalized(result[key])
+        result[key] = normalize_schema(result[key])
     if "properties" in result:
-        result["properties"] = {name: normalized(field) for name, field in result["properties"].items()}
+        result["properties"] = {name: normalize_schema(field) for name, field in result["properties"].items()}
     return result
 
 
@@ -54,7 +54,7 @@ def comparable_spec(crd: dict[str, Any]) -> dict[str, Any]:
         version["name"]: {
             "subresources": {},
             **version,
-            "schema": normalized(version["schema"]["openAPIV3Schema"]),
+            "schema": normalize_schema(version["schema"]["openAPIV3Schema"]),
         }
         for version in crd["spec"]["versions"]
         if version["served"]

@@ -24,11 +24,11 @@ def create_crd(api_client: Any, crd: dict[str, Any]) -> tuple[str, str, str]:
     extensions.create_custom_resource_definition(crd)
     name = crd["metadata"]["name"]
 
-    def established() -> bool:
+    def is_established() -> bool:
         conditions = extensions.read_custom_resource_definition(name).status.conditions or []
         return any(item.type == "Established" and item.status == "True" for item in conditions)
 
-    eventually(established, f"{name} is not established")
+    eventually(is_established, f"{name} is not established")
     return crd["spec"]["group"], "v1", "crontabs"
 
 

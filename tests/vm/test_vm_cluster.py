@@ -55,7 +55,7 @@ ps -eo comm= | grep -E 'kube|containerd|etcd|pause' || true
 
 
 @pytest.fixture(scope="module")
-def defined(virsh: Virsh, directory: Path) -> Iterator[VmCluster]:
+def defined_cluster(virsh: Virsh, directory: Path) -> Iterator[VmCluster]:
     with (
         releases.software_settings() as software,
         machine.define_vm_cluster(virsh, directory, "vm", "10.79.201", software, kubelet=_KUBELET) as vm,
@@ -64,30 +64,32 @@ def defined(virsh: Virsh, directory: Path) -> Iterator[VmCluster]:
 
 
 @pytest.fixture(scope="module")
-def created(defined: VmCluster) -> VmCluster:
-    if not (defined.state / "footprint").exists():
+def provisioned_cluster(defined_cluster: VmCluster) -> VmCluster:
+    if not (defined_cluster.state / "footprint").exists():
         started = time.monotonic()
-        defined.create()
+        defined_cluster.create()
         print(f"The VM was created and booted in {time.monotonic() - started:.0f} s.")
-        (defined.state / "footprint").write_text(defined.run_shell(_FOOTPRINT))
-    return defined
+        (defined_cluster.state / "footprint").write_text(defined_cluster.run_shell(_FOOTPRINT))
+    return defined_cluster
 
 
 @pytest.fixture(scope="module")
-def installed(created: VmCluster) -> VmCluster:
-    if not (created.state / "installed").exists():
-        created.run_shell("echo vm.nr_hugepages=16 | tee /usr/lib/sysctl.d/huge.conf | sysctl -p -")
-        machine.up(created)
-        (created.state / "installed").touch()
-    return created
+def installed_cluster(provisioned_cluster: VmCluster) -> VmCluster:
+    if not (provisioned_cluster.state / "installed").exists():
+        provisioned_cluster.run_shell(
+            "echo vm.nr_hugepages=16 | tee /usr/lib/sysctl.d/huge.conf | sysctl -p -"
+        )
+        machine.up(provisioned_cluster)
+        (provisioned_cluster.state / "installed").touch()
+    return provisioned_cluster
 
 
 @pytest.fixture
-def vm(installed: VmCluster) -> VmCluster:
+def vm(installed_cluster: VmCluster) -> VmCluster:
     """The cluster, ready and without the objects of earlier tests."""
-    installed.wait_until_ready()
-    installed.kubectl("delete", "deployments,pods,pvc,configmaps", "--all", seconds=SLOW)
-    return installed
+    installed_cluster.wait_until_ready()
+    installed_cluster.kubectl("delete", "deployments,pods,pvc,configmaps", "--all", seconds=SLOW)
+    return installed_cluster
 
 
 def _script_pod(name: str, script: str, volume: Object | None = None, **fields: object) -> Object:
@@ -112,27 +114,27 @@ def _wait_for_output(vm: VmCluster, name: str, *command: str) -> str:
     )
 
 
-def test_the_first_up_reports_a_power_cut_while_dpkg_runs(created: VmCluster) -> None:
+def test_the_first_up_reports_a_power_cut_while_dpkg_runs(provisioned_cluster: VmCluster) -> None:
     """The next test continues from here."""
-    created.run_shell(_FREEZE_DPKG)
+    provisioned_cluster.run_shell(_FREEZE_DPKG)
     frozen = "timeout 120 sh -c 'until ls /run/frozen; do sleep 3; done'"
-    with created.start_up_in_background() as process:
+    with provisioned_cluster.start_up_in_background() as process:
         try:
             eventually(
-                lambda: process.poll() is not None or created.run_shell(frozen, expect=None),
+                lambda: process.poll() is not None or provisioned_cluster.run_shell(frozen, expect=None),
                 seconds=3 * SLOW,  # Most of the installation comes first.
                 what="dpkg",
             )
             assert process.poll() is None, process.communicate()[0]
-            created.power_off(NODE)
-            created.power_on(NODE)
+            provisioned_cluster.power_off(NODE)
+            provisioned_cluster.power_on(NODE)
             output = process.communicate(timeout=SLOW)[0]
         finally:
             process.kill()
     print(output)
     assert process.returncode != 0
     assert "Traceback" not in output
-    assert created.run_shell("dpkg --audit", expect=None)
+    assert provisioned_cluster.run_shell("dpkg --audit", expect=None)
 
 
 def test_vm_matches_inventory_and_plan_has_no_changes(vm: VmCluster) -> None:
@@ -326,9 +328,9 @@ def test_down_leaves_an_existing_machine_as_it_was(vm: VmCluster, tmp_path: Path
 
 
 def test_down_removes_the_vm_with_its_disks_and_network(
-    created: VmCluster, virsh: Virsh, directory: Path
+    provisioned_cluster: VmCluster, virsh: Virsh, directory: Path
 ) -> None:
-    created.down()
+    provisioned_cluster.down()
     for listing in ("list", "net-list", "pool-list"):
         assert "vm-" not in virsh.run(listing, "--all", "--name")
     assert not list(directory.glob("lib/images/kubeforge-vm-*"))

@@ -181,12 +181,12 @@ def test_renewed_serving_certificate_is_reloaded_without_restart(launch: Launche
             assert peer_certificate is not None
             return str(peer_certificate["subject"][0][0][1])
 
-    async def renewed() -> None:
+    async def wait_for_renewed_certificate() -> None:
         async with asyncio.timeout(20):
             while await asyncio.to_thread(subject) != "second":  # noqa: ASYNC110
                 await asyncio.sleep(0.2)
 
-    asyncio.run(renewed())
+    asyncio.run(wait_for_renewed_certificate())
 
 
 def test_requests_over_max_inflight_are_rejected(launch: Launcher) -> None:

@@ -44,7 +44,7 @@ async def test_cancel_right_after_tls_handshake_closes_connection(make: Callable
 
     used: list[Any] = []
 
-    def interrupting() -> Any:
+    def interrupting_protocol() -> Any:
         protocol = make()
         original = protocol.connection_made
 
@@ -59,7 +59,7 @@ async def test_cancel_right_after_tls_handshake_closes_connection(make: Callable
     tls_context = ssl.create_default_context(cafile=pki.cafile)
     task = asyncio.create_task(
         sockets.connect(
-            interrupting, host="127.0.0.1", port=port, ssl=tls_context, server_hostname="localhost"
+            interrupting_protocol, host="127.0.0.1", port=port, ssl=tls_context, server_hostname="localhost"
         )
     )
     with pytest.raises(asyncio.CancelledError):

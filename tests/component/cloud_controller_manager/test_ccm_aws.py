@@ -58,12 +58,12 @@ async def test_terminated_instance_deletes_node_and_stopped_one_taints_it(
     await cloud.wait_for_object(NODES, "gone", lambda node: node is None)
     shutdown = "node.cloudprovider.kubernetes.io/shutdown"
 
-    def tainted(node: Object | None) -> bool:
+    def has_shutdown_taint(node: Object | None) -> bool:
         return any(taint["key"] == shutdown for taint in (node or {})["spec"].get("taints", ()))
 
-    await cloud.wait_for_object(NODES, "stopped", tainted)
+    await cloud.wait_for_object(NODES, "stopped", has_shutdown_taint)
     await set_ready(cloud, "stopped", "True")
-    await cloud.wait_for_object(NODES, "stopped", lambda node: not tainted(node))
+    await cloud.wait_for_object(NODES, "stopped", lambda node: not has_shutdown_taint(node))
     assert "DeletingNode" in await cloud.event_reasons("Node")
     assert await cloud.client.get(NODES, "metal")
 

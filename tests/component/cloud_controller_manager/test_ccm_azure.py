@@ -75,10 +75,10 @@ async def test_vm_and_scale_set_nodes_are_deleted_or_tainted_with_their_vm(
     await azure.wait_for_object(NODES, "gone", lambda node: node is None)
     shutdown = "node.cloudprovider.kubernetes.io/shutdown"
 
-    def tainted(node: Object | None) -> bool:
+    def has_shutdown_taint(node: Object | None) -> bool:
         return any(taint["key"] == shutdown for taint in (node or {})["spec"].get("taints", ()))
 
-    await azure.wait_for_object(NODES, "stopped", tainted)
+    await azure.wait_for_object(NODES, "stopped", has_shutdown_taint)
 
 
 async def test_pod_cidr_routes_are_added_and_removed_with_nodes(azure: Cloud) -> None:

@@ -62,10 +62,10 @@ async def test_nodes_are_initialized_deleted_or_tainted_with_their_instances(gcp
     await gcp.wait_for_object(NODES, "gone", lambda node: node is None)
     shutdown = "node.cloudprovider.kubernetes.io/shutdown"
 
-    def tainted(node: Object | None) -> bool:
+    def has_shutdown_taint(node: Object | None) -> bool:
         return any(taint["key"] == shutdown for taint in (node or {})["spec"].get("taints", ()))
 
-    await gcp.wait_for_object(NODES, "stopped", tainted)
+    await gcp.wait_for_object(NODES, "stopped", has_shutdown_taint)
 
 
 async def test_pod_cidr_routes_sync_and_missing_ip_forwarding_is_reported(gcp: Cloud) -> None:

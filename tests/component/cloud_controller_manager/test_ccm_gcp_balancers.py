@@ -109,11 +109,11 @@ async def test_load_balancer_survives_having_no_nodes(
 async def test_partially_created_load_balancer_is_completed_and_deleted(
     world: SimulatedGcp, balancers: GcpLoadBalancers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def full(*_: object) -> None:
+    def exceed_quota(*_: object) -> None:
         raise CloudError("Quota 'BACKEND_SERVICES' exceeded")
 
     with monkeypatch.context() as broken:
-        broken.setattr(load_balancer_spec.LoadBalancerSpec, "backend_service", full)
+        broken.setattr(load_balancer_spec.LoadBalancerSpec, "backend_service", exceed_quota)
         with pytest.raises(CloudError, match="Quota"):
             await balancers.ensure_load_balancer("testing", service(), NODES)
     assert await balancers.get_load_balancer("testing", service()) == ()

@@ -150,9 +150,9 @@ async def test_service_requests_address_or_pool_and_releases_it_on_type_change(c
         change = {"spec": {"type": "ClusterIP"}}
         await cluster.client.patch(SERVICES, "pool", change, "default")
 
-        async def released() -> bool:
+        async def is_address_released() -> bool:
             service = await cluster.client.get(SERVICES, "pool", "default")
             return not service["metadata"].get("finalizers") and not await cluster.address("pool")
 
-        await eventually(released, "an ordinary Service")
+        await eventually(is_address_released, "an ordinary Service")
         await wait_for_address(cluster, "same", "198.51.100.1")

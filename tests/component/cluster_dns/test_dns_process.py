@@ -176,7 +176,7 @@ async def test_dns_endpoint_stays_serving_without_kubelet_until_process_dies(
         node = {"metadata": {"name": "n1"}, "status": {"conditions": [{"type": "Ready", "status": "False"}]}}
         assert server.admin.post("/api/v1/nodes", node).status == 201
 
-    def serves() -> bool:
+    def has_ready_endpoint() -> bool:
         response = server.admin.get(SLICE)
         return response.status == 200 and response.json["endpoints"][0]["conditions"]["ready"]
 
@@ -195,7 +195,7 @@ async def test_dns_endpoint_stays_serving_without_kubelet_until_process_dies(
         )
         tasks = [asyncio.create_task(runner.run()) for runner in (informers, local, peer)]
         try:
-            await asyncio.to_thread(eventually, serves)
+            await asyncio.to_thread(eventually, has_ready_endpoint)
             first = server.admin.get(SLICE).json["metadata"]
             for _ in range(12):
                 before = version()
@@ -207,10 +207,10 @@ async def test_dns_endpoint_stays_serving_without_kubelet_until_process_dies(
 
             tasks[1].cancel()
             for _ in range(1000):
-                if not serves():
+                if not has_ready_endpoint():
                     break
                 await clock.advance(HEARTBEAT_INTERVAL)
-            assert not serves()
+            assert not has_ready_endpoint()
         finally:
             for task in tasks:
                 task.cancel()

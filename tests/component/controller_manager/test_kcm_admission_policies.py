@@ -74,12 +74,12 @@ async def test_policy_expressions_are_type_checked_against_crds(cluster: Cluster
         },
     }
 
-    def established(obj: Object) -> bool:
+    def is_established(obj: Object) -> bool:
         conditions = (obj.get("status") or {}).get("conditions") or ()
         return any(c["type"] == "Established" and c["status"] == "True" for c in conditions)
 
     await cluster.client.create(_DEFINITIONS, crd)
-    await cluster.wait_for_object(_DEFINITIONS, "boxes.example.com", established)
+    await cluster.wait_for_object(_DEFINITIONS, "boxes.example.com", is_established)
     body = policy(
         "boxed.example.com", ["example.com"], ["boxes"], "object.spec.size > 1",
         "object.metadata.labels.a == 'b' && object.spec.size == 'large'",

@@ -350,11 +350,11 @@ async def test_daemon_set_tracks_node_selector_rolls_out_and_rolls_back(cluster:
     await cluster.count(PODS, 1, "app=agent")
     await asyncio.to_thread(cluster.kubectl, "rollout", "undo", "ds/agent")
 
-    async def renumbered() -> bool:
+    async def are_revisions_renumbered() -> bool:
         revisions = await cluster.objects(CONTROLLER_REVISIONS, "app=agent")
         return sorted(int(item["revision"]) for item in revisions) == [2, 3]
 
-    await cluster.eventually(renumbered, "the first revision as the third")
+    await cluster.eventually(are_revisions_renumbered, "the first revision as the third")
 
 
 async def test_stateful_set_creates_in_order_with_pvcs_and_updates_in_reverse(cluster: Cluster) -> None:

@@ -80,11 +80,11 @@ async def test_client_pool_shares_few_connections_for_request_burst(monkeypatch:
 async def test_client_pool_opens_connections_for_concurrent_slow_requests() -> None:
     barrier = asyncio.Barrier(12)
 
-    async def slow(request: http.Request) -> http.Response:
+    async def slow_handler(request: http.Request) -> http.Response:
         await barrier.wait()
         return await echo(request)
 
-    async with run_server(slow) as (server, pool, _), asyncio.timeout(60):
+    async with run_server(slow_handler) as (server, pool, _), asyncio.timeout(60):
         await asyncio.gather(*(send_request(pool, "GET", "/") for _ in range(12)))
         assert len(server.connections) == 12
 
@@ -157,24 +157,24 @@ async def test_closing_pool_ends_active_streams() -> None:
     ids=["cut off", "no HTTP", "a huge head", "nothing"],
 )
 async def test_malformed_response_raises_connection_error(answer: bytes) -> None:
-    async def broken(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def send_malformed_response(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await read_head(reader)
         writer.write(answer)
 
-    async with scripted_server(broken) as pool:
+    async with scripted_server(send_malformed_response) as pool:
         with pytest.raises(ConnectionError):
             await send_request(pool, "GET", "/")
 
 
 async def test_client_reads_close_delimited_and_head_responses() -> None:
-    async def old(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def respond_with_http10(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         first = await read_head(reader)
         if first.startswith(b"GET"):
             writer.write(b"HTTP/1.0 200 OK\r\n\r\nall of it")
         else:
             writer.write(b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nContent-Length: 7\r\n\r\n")
 
-    async with scripted_server(old) as pool:
+    async with scripted_server(respond_with_http10) as pool:
         assert await send_request(pool, "GET", "/") == (200, b"all of it")
         assert await send_request(pool, "HEAD", "/") == (200, b"")
 
@@ -223,10 +223,10 @@ async def test_pipelined_responses_are_ordered_and_head_has_no_body() -> None:
 async def test_handler_exception_returns_500_and_is_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async def failing(request: http.Request) -> http.Response:
+    async def failing_handler(request: http.Request) -> http.Response:
         raise RuntimeError("broken inside")
 
-    async with run_server(failing) as (_, pool, _):
+    async with run_server(failing_handler) as (_, pool, _):
         assert (await send_request(pool, "GET", "/x"))[0] == 500
         assert (await send_request(pool, "GET", "/x"))[0] == 500
     assert "GET /x failed" in caplog.text
@@ -365,13 +365,13 @@ async def test_concurrent_large_requests_are_limited(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(http, "LARGE_REQUESTS", 1)
     started, release = asyncio.Event(), asyncio.Event()
 
-    async def slow(request: http.Request) -> http.Response:
+    async def slow_handler(request: http.Request) -> http.Response:
         if request.body:
             started.set()
             await release.wait()
         return http.text_response("ok")
 
-    async with run_server(slow) as (_, pool, _), asyncio.timeout(20), asyncio.TaskGroup() as group:
+    async with run_server(slow_handler) as (_, pool, _), asyncio.timeout(20), asyncio.TaskGroup() as group:
         group.create_task(send_request(pool, "POST", "/", bytes(40_000)))
         await started.wait()
         assert (await send_request(pool, "POST", "/", bytes(40_000)))[0] == 429

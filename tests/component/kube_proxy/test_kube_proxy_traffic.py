@@ -94,12 +94,12 @@ def test_network_programming_latency_is_measured(proxy_node: ProxyNode, web: Any
     change = {"metadata": {"annotations": {"endpoints.kubernetes.io/last-change-trigger-time": now}}}
     assert proxy_node.server.admin.merge_patch(path, change).status == 200
 
-    def measured() -> bool:
+    def has_programming_latency_metric() -> bool:
         with urllib.request.urlopen("http://127.0.0.1:10249/metrics", timeout=5) as response:
             text = response.read().decode()
         return 'kubeproxy_network_programming_duration_seconds_count{ip_family="IPv4"} 1.0' in text
 
-    eventually(lambda: proxy_node.node.call(measured))
+    eventually(lambda: proxy_node.node.call(has_programming_latency_metric))
 
 
 def test_metrics_port_reports_proxy_mode(proxy_node: ProxyNode) -> None:
@@ -302,19 +302,19 @@ def test_kube_proxy_restart_keeps_session_affinity_and_udp_flows(
     # The endpoint of an earlier test has another port.
     eventually(lambda: dns[1](source).endswith(":5353"))
 
-    def remembered() -> tuple[list[str], list[str]]:
+    def affinity_and_udp_flows() -> tuple[list[str], list[str]]:
         """Clients in affinity sets, and the ids of UDP flows."""
         flows = proxy_node.node.exec("conntrack", "-L", "-p", "udp", "-o", "id")
         return proxy_node.affinity_clients(), re.findall(rf"sport={source}.* (id=\d+)", flows)
 
-    before = remembered()
+    before = affinity_and_udp_flows()
     assert len(before[0]) == len(before[1]) == 1
     proxy_node.stop()
     thief = f"{proxy_node.mode}-thief"
     proxy_node.create_service(thief, externalIPs=["10.96.0.1"], ports=[{"port": 443}])
     proxy_node.set_endpoints(thief, "pod-a")
     proxy_node.start()
-    assert remembered() == before
+    assert affinity_and_udp_flows() == before
     eventually(lambda: thief in proxy_node.table())
     assert not re.search(r"10\.96\.0\.1 \. tcp . 443 : goto external|thief external IP", proxy_node.table())
 

@@ -20,7 +20,7 @@ Place = tuple[model.Machine, states.ClusterState]
 
 
 @pytest.fixture
-def place(containerd: Containerd, tmp_path: Path) -> Iterator[Place]:
+def machine_and_state(containerd: Containerd, tmp_path: Path) -> Iterator[Place]:
     server = SshServer({"CONTAINERD_ADDRESS": str(containerd.socket), "CONTAINERD_SNAPSHOTTER": "native"})
     variables = {"ansible_host": "127.0.0.1", "ansible_port": server.port, "ansible_password": "secret"}
     machine = model.Machine(name="w1", address="127.0.0.1", groups=("workers",), variables=variables)
@@ -43,24 +43,28 @@ def send(path: Path, target: Place, *, pin: bool = False) -> push.PushResult:
     return result
 
 
-def test_images_are_pushed_once_and_saved_intact(place: Place, tmp_path: Path) -> None:
+def test_images_are_pushed_once_and_saved_intact(machine_and_state: Place, tmp_path: Path) -> None:
     names = ("docker.io/shop/app:1", "quay.io/x/y:3")
     docker = made.write_docker_archive(tmp_path / "docker.tar", "shop/app:1", packed=True)
     oci_archive = made.write_oci_archive(tmp_path / "both.tar", {"io.containerd.image.name": names[1]})
-    assert send(docker, place, pin=True).images == (names[0],)
-    assert send(oci_archive, place).images == (names[1],)
+    assert send(docker, machine_and_state, pin=True).images == (names[0],)
+    assert send(oci_archive, machine_and_state).images == (names[1],)
     # The runtime notes an image's ID by itself, a moment later.
     eventually(
-        lambda: all(read_node_contents(place).images[name].config for name in names), "both have their IDs"
+        lambda: all(read_node_contents(machine_and_state).images[name].config for name in names),
+        "both have their IDs",
     )
-    node_images = read_node_contents(place).images
+    node_images = read_node_contents(machine_and_state).images
     assert node_images[names[0]].pinned and not node_images[names[1]].pinned
-    assert send(docker, place).images == () == send(oci_archive, place).images
-    assert {row.name for row in listing.image_rows({"w1": read_node_contents(place)})} >= {*names, own.PAUSE}
+    assert send(docker, machine_and_state).images == () == send(oci_archive, machine_and_state).images
+    assert {row.name for row in listing.image_rows({"w1": read_node_contents(machine_and_state)})} >= {
+        *names,
+        own.PAUSE,
+    }
 
-    machine, state = place
+    machine, state = machine_and_state
     selected, missing = save.choose_image_sources(
-        [*names, "docker.io/library/none:1"], {"w1": read_node_contents(place)}
+        [*names, "docker.io/library/none:1"], {"w1": read_node_contents(machine_and_state)}
     )
     assert missing == ("docker.io/library/none:1",)
     save.run(tmp_path / "saved.tar", selected, [machine], state, lambda machine, step: None)

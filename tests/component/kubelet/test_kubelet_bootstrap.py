@@ -26,7 +26,7 @@ _USAGES = {
 
 
 @pytest.fixture
-def joining(launcher: Any, containerd: Containerd, tmp_path: Path) -> Iterator[Node]:
+def joining_node(launcher: Any, containerd: Containerd, tmp_path: Path) -> Iterator[Node]:
     server = launcher()
     new_node = Node(tmp_path, containerd, server)
     token = {
@@ -98,23 +98,25 @@ def approve_and_sign_csr(node: Node, signer: str) -> x509.CertificateSigningRequ
     return request
 
 
-def test_node_joins_by_bootstrap_token_and_serves_signed_certificate(joining: Node) -> None:
+def test_node_joins_by_bootstrap_token_and_serves_signed_certificate(joining_node: Node) -> None:
     for key in ("tlsCertFile", "tlsPrivateKeyFile"):
-        del joining.config[key]
-    joining.config.update(serverTLSBootstrap=True, rotateCertificates=True)
-    kubeconfig = joining.folder / "kubelet.conf"
-    joining.start(f"--kubeconfig={kubeconfig}", f"--bootstrap-kubeconfig={joining.folder / 'bootstrap.conf'}")
-    request = approve_and_sign_csr(joining, "kubernetes.io/kube-apiserver-client-kubelet")
+        del joining_node.config[key]
+    joining_node.config.update(serverTLSBootstrap=True, rotateCertificates=True)
+    kubeconfig = joining_node.folder / "kubelet.conf"
+    joining_node.start(
+        f"--kubeconfig={kubeconfig}", f"--bootstrap-kubeconfig={joining_node.folder / 'bootstrap.conf'}"
+    )
+    request = approve_and_sign_csr(joining_node, "kubernetes.io/kube-apiserver-client-kubelet")
     assert request.subject.rfc4514_string() == f"CN=system:node:{NODE},O=system:nodes"
-    eventually(lambda: joining.object(f"/api/v1/nodes/{NODE}"), "the node registers")
+    eventually(lambda: joining_node.object(f"/api/v1/nodes/{NODE}"), "the node registers")
     assert kubeconfig.stat().st_mode & 0o777 == 0o600
     assert "abcdef" not in kubeconfig.read_text()
 
-    request = approve_and_sign_csr(joining, "kubernetes.io/kubelet-serving")
+    request = approve_and_sign_csr(joining_node, "kubernetes.io/kubelet-serving")
     names = request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert [str(name) for name in names.get_values_for_type(x509.IPAddress)] == ["127.0.0.1"]
-    client = joining.server.new_admin()
-    client.port = joining.config["port"]
+    client = joining_node.server.new_admin()
+    client.port = joining_node.config["port"]
 
     def serves_signed_certificate() -> bool:
         # Only the signed certificate passes the client's check against the cluster's CA by address.
@@ -127,17 +129,17 @@ def test_node_joins_by_bootstrap_token_and_serves_signed_certificate(joining: No
 
 
 def test_systemd_start_timeout_is_extended_until_csr_is_signed(
-    joining: Node, monkeypatch: pytest.MonkeyPatch
+    joining_node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
-        systemd.bind(str(joining.folder / "notify"))
+        systemd.bind(str(joining_node.folder / "notify"))
         systemd.settimeout(60)
-        monkeypatch.setenv("NOTIFY_SOCKET", str(joining.folder / "notify"))
-        joining.start(
-            f"--kubeconfig={joining.folder / 'kubelet.conf'}",
-            f"--bootstrap-kubeconfig={joining.folder / 'bootstrap.conf'}",
+        monkeypatch.setenv("NOTIFY_SOCKET", str(joining_node.folder / "notify"))
+        joining_node.start(
+            f"--kubeconfig={joining_node.folder / 'kubelet.conf'}",
+            f"--bootstrap-kubeconfig={joining_node.folder / 'bootstrap.conf'}",
         )
         assert systemd.recv(1000).startswith(b"EXTEND_TIMEOUT_USEC=")
-        approve_and_sign_csr(joining, "kubernetes.io/kube-apiserver-client-kubelet")
+        approve_and_sign_csr(joining_node, "kubernetes.io/kube-apiserver-client-kubelet")
         while (message := systemd.recv(1000)) != b"READY=1":
             assert message.startswith(b"EXTEND_TIMEOUT_USEC=")

@@ -110,7 +110,7 @@ def test_image_volume_is_mounted_read_only(new_runtime: Node) -> None:
 
 
 @pytest.fixture
-def paged(node: Node) -> Iterator[Node]:
+def node_with_huge_pages(node: Node) -> Iterator[Node]:
     """Four huge pages of 2 MiB."""
     before = PAGES.read_text()
     PAGES.write_text("4")
@@ -126,7 +126,7 @@ def paged(node: Node) -> Iterator[Node]:
     node.start()
 
 
-def test_huge_pages_empty_dir_is_mounted(paged: Node) -> None:
+def test_huge_pages_empty_dir_is_mounted(node_with_huge_pages: Node) -> None:
     resources = {"limits": {"hugepages-2Mi": "4Mi", "memory": "32Mi", "cpu": "100m"}}
     mount = {"name": "pages", "mountPath": "/pages"}
     test = "grep -q '/pages hugetlbfs .*pagesize=2M' /proc/mounts && exec sleep 1000"
@@ -134,11 +134,14 @@ def test_huge_pages_empty_dir_is_mounted(paged: Node) -> None:
     volume = {"name": "pages", "emptyDir": {"medium": "HugePages-2Mi"}}
     eventually(
         lambda: (
-            (paged.object(f"/api/v1/nodes/{NODE}") or {})["status"]["allocatable"]["hugepages-2Mi"] == "8Mi"
+            (node_with_huge_pages.object(f"/api/v1/nodes/{NODE}") or {})["status"]["allocatable"][
+                "hugepages-2Mi"
+            ]
+            == "8Mi"
         ),
         "the node has them",
     )
-    paged.create("large", {"containers": [container], "volumes": [volume]})
-    paged.wait_ready("large")
-    paged.delete("large")
-    paged.wait_until_deleted("large")
+    node_with_huge_pages.create("large", {"containers": [container], "volumes": [volume]})
+    node_with_huge_pages.wait_ready("large")
+    node_with_huge_pages.delete("large")
+    node_with_huge_pages.wait_until_deleted("large")

@@ -157,10 +157,10 @@ async def scripted_peer_channel(serve: Peer) -> AsyncIterator[Channel]:
         with contextlib.suppress(ConnectionError):
             await writer.wait_closed()
 
-    def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def on_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         serving.append(asyncio.create_task(serve_and_close(reader, writer)))
 
-    server = await asyncio.start_server(accepted, "127.0.0.1", 0)
+    server = await asyncio.start_server(on_connection, "127.0.0.1", 0)
     channel = Channel(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
     try:
         yield channel
@@ -217,7 +217,7 @@ async def test_goaway_fails_unstarted_calls_and_next_call_reconnects() -> None:
 
 
 async def test_refused_stream_is_retried_limited_number_of_times() -> None:
-    async def full(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def refuse_all_streams(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(SETTINGS)
         for _ in range(3):
             writer.write(encode_frame(3, 0, await read_request_stream_id(reader), struct.pack(">L", 7)))
@@ -225,7 +225,7 @@ async def test_refused_stream_is_retried_limited_number_of_times() -> None:
         while True:
             writer.write(encode_frame(3, 0, await read_request_stream_id(reader), struct.pack(">L", 7)))
 
-    async with scripted_peer_channel(full) as channel:
+    async with scripted_peer_channel(refuse_all_streams) as channel:
         assert await channel.unary("/a/b", b"", 5) == b"ok"
         with pytest.raises(RpcError) as raised:
             await channel.unary("/a/b", b"", 5)
@@ -252,12 +252,12 @@ async def test_refused_stream_is_retried_limited_number_of_times() -> None:
     ],
 )  # fmt: skip
 async def test_malformed_grpc_responses_raise_errors(sent: bytes, code: Code) -> None:
-    async def broken(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def send_malformed_frames(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(SETTINGS)
         await read_request_stream_id(reader)
         writer.write(sent)
 
-    async with scripted_peer_channel(broken) as channel:
+    async with scripted_peer_channel(send_malformed_frames) as channel:
         with pytest.raises(RpcError) as raised:
             await channel.unary("/a/b", b"", 5)
         assert raised.value.code is code
@@ -272,7 +272,7 @@ async def test_each_grpc_call_has_its_own_deadline(channel: Channel) -> None:
 
 
 async def test_idle_channel_acknowledges_http2_ping() -> None:
-    async def pinging(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def send_ping(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(SETTINGS)
         number = await read_request_stream_id(reader)
         writer.write(encode_frame(6, 0, 0, b"12345678"))
@@ -281,5 +281,5 @@ async def test_idle_channel_acknowledges_http2_ping() -> None:
         writer.write(response_frames(number))
         await reader.read()
 
-    async with scripted_peer_channel(pinging) as channel:
+    async with scripted_peer_channel(send_ping) as channel:
         assert await channel.unary("/a/b", b"", 20) == b"ok"

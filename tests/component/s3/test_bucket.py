@@ -30,7 +30,7 @@ def server(pki: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[AwsSe
 
 
 @pytest.fixture
-def place(server: AwsServer, pki: Any) -> bucket.Location:
+def bucket_location(server: AwsServer, pki: Any) -> bucket.Location:
     return bucket.Location(
         url="s3://backups/production",
         endpoint=server.url,
@@ -43,9 +43,9 @@ def place(server: AwsServer, pki: Any) -> bucket.Location:
 
 @pytest.mark.parametrize("size", [0, 5, PART, 2 * PART + 1])
 def test_s3_upload_and_download_round_trip_any_size(
-    place: bucket.Location, tmp_path: Path, size: int
+    bucket_location: bucket.Location, tmp_path: Path, size: int
 ) -> None:
-    store = bucket.Bucket(place, part=PART)
+    store = bucket.Bucket(bucket_location, part=PART)
     source, downloaded = tmp_path / "sent", tmp_path / "back"
     source.write_bytes(os.urandom(size))
     store.put(source, "one.tar")
@@ -56,26 +56,28 @@ def test_s3_upload_and_download_round_trip_any_size(
     assert store.list_names() == []
 
 
-def test_s3_listing_pages_through_only_files_under_prefix(place: bucket.Location, server: AwsServer) -> None:
+def test_s3_listing_pages_through_only_files_under_prefix(
+    bucket_location: bucket.Location, server: AwsServer
+) -> None:
     s3_client, names = server.client("s3"), [str(number) for number in range(7)]
     for key in ("other", "production/deeper/x", *(f"production/{name}" for name in names)):
         s3_client.put_object(Bucket="backups", Key=key, Body=b"")
-    assert bucket.Bucket(place).list_names() == names
-    assert "other" in bucket.Bucket(msgspec.structs.replace(place, url="s3://backups")).list_names()
+    assert bucket.Bucket(bucket_location).list_names() == names
+    assert "other" in bucket.Bucket(msgspec.structs.replace(bucket_location, url="s3://backups")).list_names()
 
 
-def test_s3_errors_are_reported_in_one_line(place: bucket.Location, tmp_path: Path) -> None:
-    missing = bucket.Bucket(msgspec.structs.replace(place, url="s3://missing"))
+def test_s3_errors_are_reported_in_one_line(bucket_location: bucket.Location, tmp_path: Path) -> None:
+    missing = bucket.Bucket(msgspec.structs.replace(bucket_location, url="s3://missing"))
     with pytest.raises(bucket.StoreError, match=r"^s3://missing: 404 NoSuchBucket: .+$"):
         missing.list_names()
-    bucket_without_ca = bucket.Bucket(msgspec.structs.replace(place, ca=""))
+    bucket_without_ca = bucket.Bucket(msgspec.structs.replace(bucket_location, ca=""))
     with pytest.raises(bucket.StoreError, match="certificate verify failed"):
         bucket_without_ca.list_names()
 
 
-def test_unreachable_s3_endpoint_is_tried_three_times(place: bucket.Location) -> None:
+def test_unreachable_s3_endpoint_is_tried_three_times(bucket_location: bucket.Location) -> None:
     pauses: list[float] = []
-    unreachable = msgspec.structs.replace(place, endpoint="https://127.0.0.1:1")
+    unreachable = msgspec.structs.replace(bucket_location, endpoint="https://127.0.0.1:1")
     with pytest.raises(
         bucket.StoreError, match=r"^s3://backups/production: 127.0.0.1:1: Connection refused$"
     ):

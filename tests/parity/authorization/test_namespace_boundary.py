@@ -57,7 +57,7 @@ _UPGRADES = {
 def targets(draw: st.DrawFn) -> str:
     """Draws a path that mostly starts in the user's namespace and then names something else."""
 
-    def sometimes(*choices: str) -> str:
+    def draw_optional(*choices: str) -> str:
         return draw(st.sampled_from(choices)) if draw(st.integers(0, 3)) == 3 else ""
 
     root, plural = draw(
@@ -65,17 +65,17 @@ def targets(draw: st.DrawFn) -> str:
             [(root, plural) for root, plurals in _FOREIGN_COLLECTIONS.items() for plural in plurals]
         )
     )
-    segments = [sometimes("watch", "proxy"), sometimes(*_SCOPES) or "namespaces/own", plural]
+    segments = [draw_optional("watch", "proxy"), draw_optional(*_SCOPES) or "namespaces/own", plural]
     path = "/".join(filter(None, segments))
     if draw(st.booleans()):
         path += "/" + draw(st.sampled_from(_NAMES))
         if draw(st.booleans()):
             path += "/" + draw(st.sampled_from(_SUBRESOURCES))
-    if separator := sometimes("//", "%2F", "/./", "/../", "%252F"):
+    if separator := draw_optional("//", "%2F", "/./", "/../", "%252F"):
         pieces = path.split("/")
         position = draw(st.integers(0, len(pieces)))
         path = "/".join(pieces[:position]) + separator + "/".join(pieces[position:])
-    return f"{root}/{quote(path, safe='/%')}?timeoutSeconds=1&{sometimes(*_QUERIES)}"
+    return f"{root}/{quote(path, safe='/%')}?timeoutSeconds=1&{draw_optional(*_QUERIES)}"
 
 
 @pytest.fixture(scope="module")

@@ -82,7 +82,7 @@ class _Run:
         self.pods: dict[str, list[dict]] = {}
         self.busy_until = 0.0
 
-    def take(self, name: str, step: Step) -> None:
+    def run_step(self, name: str, step: Step) -> None:
         pods = self.pods.get(name, ())
         gated = [pod for pod in pods if _is_pending(pod) and pod["spec"].get("schedulingGates")]
         unbound_statuses = {f"{pod_api_path(pod)}/status" for pod in pods if not pod["spec"].get("nodeName")}
@@ -117,7 +117,7 @@ class _Run:
         freed = False
         for name in self.batch.sequences:
             for pod in sorted(self._pending_pods(name), key=_is_nominated)[:-1]:
-                self.take(name, [("DELETE", pod_api_path(pod), None)])
+                self.run_step(name, [("DELETE", pod_api_path(pod), None)])
                 freed |= _is_nominated(pod)
         return freed
 
@@ -233,7 +233,7 @@ def run(
                 record_events("events before the restart")  # Those that are still queued would be lost.
                 running.stop_scheduler()
             for name in active:
-                state.take(name, batch.sequences[name][index])
+                state.run_step(name, batch.sequences[name][index])
             if index == batch.restart_at:
                 running.start_scheduler()
             if "failed_write" in kind:

@@ -69,7 +69,7 @@ def test_cache_entry_is_built_once_and_never_left_partial(tmp_path: Path) -> Non
     store = cache.Cache(tmp_path)
     built: list[Path] = []
 
-    def fails(directory: Path) -> None:
+    def raise_error(directory: Path) -> None:
         (directory / "half").write_text("x")
         raise RuntimeError("interrupted")
 
@@ -78,7 +78,7 @@ def test_cache_entry_is_built_once_and_never_left_partial(tmp_path: Path) -> Non
         (directory / "whole").write_text("x")
 
     with pytest.raises(RuntimeError):
-        store.get_or_build("kind", {"key": 1}, fails)
+        store.get_or_build("kind", {"key": 1}, raise_error)
     assert list((tmp_path / "kind").iterdir()) == []
     entry = store.get_or_build("kind", {"key": 1}, build)
     assert store.get_or_build("kind", {"key": 1}, build) == entry

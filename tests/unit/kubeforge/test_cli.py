@@ -172,10 +172,10 @@ def test_version_command_and_flag_succeed() -> None:
 def test_crash_writes_traceback_to_file_and_not_to_terminal(
     working_directory: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def broken(inventory_path: Path | None) -> None:
+    def raise_unexpected_error(inventory_path: Path | None) -> None:
         raise ZeroDivisionError("oops")
 
-    monkeypatch.setattr("kubeforge.cli.common.open_cluster", broken)
+    monkeypatch.setattr("kubeforge.cli.common.open_cluster", raise_unexpected_error)
     assert main.run(["kubeconfig"]) == 1
     stderr = capsys.readouterr().err
     assert "ZeroDivisionError: oops" in stderr

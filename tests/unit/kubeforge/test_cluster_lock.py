@@ -18,7 +18,7 @@ Take = Callable[[lock.Holder], "subprocess.Popen[str]"]
 
 
 @pytest.fixture
-def take(tmp_path: Path) -> Iterator[Take]:
+def acquire_lock(tmp_path: Path) -> Iterator[Take]:
     """Request the lock as a given holder. It expires after one second without a heartbeat."""
     processes = []
 
@@ -42,10 +42,10 @@ def _read_response(process: subprocess.Popen[str]) -> str:
     return process.stdout.readline().strip()
 
 
-def test_second_lock_request_sees_holder_and_succeeds_after_release(take: Take) -> None:
-    ana = take(_ANA)
+def test_second_lock_request_sees_holder_and_succeeds_after_release(acquire_lock: Take) -> None:
+    ana = acquire_lock(_ANA)
     assert _read_response(ana) == "held"
-    reported = msgspec.json.decode(_read_response(take(_BEN)), type=lock.Holder)
+    reported = msgspec.json.decode(_read_response(acquire_lock(_BEN)), type=lock.Holder)
     assert reported == _ANA
     refusal = reported.locked_error()
     assert (
@@ -53,11 +53,11 @@ def test_second_lock_request_sees_holder_and_succeeds_after_release(take: Take) 
         == "ana@desk has been running `kubeforge up` on this cluster since 2026-12-20 10:00 UTC"
     )
     ana.communicate()
-    assert _read_response(take(_BEN)) == "held"
+    assert _read_response(acquire_lock(_BEN)) == "held"
 
 
-def test_cluster_lock_expires_without_heartbeat(take: Take) -> None:
-    ana = take(_ANA)
+def test_cluster_lock_expires_without_heartbeat(acquire_lock: Take) -> None:
+    ana = acquire_lock(_ANA)
     assert _read_response(ana) == "held"
     ana.wait(30)  # its input stays open, as over a connection that nobody knows to be dead
-    assert _read_response(take(_BEN)) == "held"
+    assert _read_response(acquire_lock(_BEN)) == "held"

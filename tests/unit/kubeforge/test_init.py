@@ -99,18 +99,19 @@ def _comments_that_are_not_defaults(text: str) -> list[str]:
     Examples must be valid too.
     """
 
-    def loaded(lines: list[str]) -> model.Inventory:
+    def load_inventory(lines: list[str]) -> model.Inventory:
         Path("variant.yml").write_text("\n".join(lines))
         assert _schema_errors(yaml.safe_load("\n".join(lines))) == []
         return load.load(Path("variant.yml"))
 
     lines = text.splitlines()
-    original = loaded(lines)
+    original = load_inventory(lines)
     return [
         line.strip()
         for number, line in enumerate(lines)
         if _COMMENTED_SETTING.match(line)
-        and loaded([*lines[:number], _COMMENTED_SETTING.sub(r"\1", line), *lines[number + 1 :]]) != original
+        and load_inventory([*lines[:number], _COMMENTED_SETTING.sub(r"\1", line), *lines[number + 1 :]])
+        != original
         and "  # example" not in line
     ]
 

@@ -114,7 +114,7 @@ def test_recorded_pool_size_applies_until_inventory_count_changes(tmp_path: Path
 
 
 def test_cloud_pool_replaces_excluded_machine() -> None:
-    def planned(
+    def planned_pool_machines(
         *without: str, present: tuple[cloud.CloudMachine, ...] = ()
     ) -> list[cloud_layout.PlannedMachine]:
         pool = cloud.NodePool(name="default", count=2, without=without)
@@ -125,10 +125,13 @@ def test_cloud_pool_replaces_excluded_machine() -> None:
         msgspec.convert(
             spec.to_machine_fields | {"address": "10.0.0.1", "zone": "eu-west-1a"}, cloud.CloudMachine
         )
-        for spec in planned()
+        for spec in planned_pool_machines()
     )
-    assert [spec.name for spec in planned("default-1", present=existing)] == ["default-2", "default-3"]
-    assert [spec.name for spec in planned("default-1")] == ["default-2", "default-3"]
+    assert [spec.name for spec in planned_pool_machines("default-1", present=existing)] == [
+        "default-2",
+        "default-3",
+    ]
+    assert [spec.name for spec in planned_pool_machines("default-1")] == ["default-2", "default-3"]
 
 
 def test_machine_size_is_parsed_as_quantities() -> None:

@@ -26,72 +26,77 @@ def source(tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def shared(tmp_path):
+def plugin_directory(tmp_path):
     return tmp_path / "cni/bin"
 
 
-def run(source, shared, *, check=False):
-    params = {"source": str(source), "directory": str(shared), "required": ["bridge"], "cni_version": "1.0.0"}
+def run(source, plugin_directory, *, check=False):
+    params = {
+        "source": str(source),
+        "directory": str(plugin_directory),
+        "required": ["bridge"],
+        "cni_version": "1.0.0",
+    }
     result = cni_plugins.run(params, check)
     assert result["changed"] == bool(result["copied"])
     return [os.path.basename(path) for path in result["copied"]]
 
 
-def test_cni_plugins_are_copied_once_as_executables(source, shared):
-    assert run(source, shared) == ["bridge", "portmap"]
-    assert (shared / "bridge").lstat().st_mode == 0o100755
-    assert (shared / "bridge").read_text() == (source / "bridge").read_text()
-    assert run(source, shared) == run(source, shared, check=True) == []
+def test_cni_plugins_are_copied_once_as_executables(source, plugin_directory):
+    assert run(source, plugin_directory) == ["bridge", "portmap"]
+    assert (plugin_directory / "bridge").lstat().st_mode == 0o100755
+    assert (plugin_directory / "bridge").read_text() == (source / "bridge").read_text()
+    assert run(source, plugin_directory) == run(source, plugin_directory, check=True) == []
 
 
-def test_cni_plugins_check_mode_writes_nothing_and_needs_no_package(source, shared, tmp_path):
-    assert run(source, shared, check=True) == ["bridge", "portmap"]
-    assert run(tmp_path / "not-installed", shared, check=True) == []
+def test_cni_plugins_check_mode_writes_nothing_and_needs_no_package(source, plugin_directory, tmp_path):
+    assert run(source, plugin_directory, check=True) == ["bridge", "portmap"]
+    assert run(tmp_path / "not-installed", plugin_directory, check=True) == []
     assert list(tmp_path.iterdir()) == [source]
 
 
-def test_cni_plugin_update_replaces_only_own_copies(source, shared):
-    run(source, shared)
-    foreign = write_plugin(shared / "portmap", "0.4.0", "1.0.0")
-    write_plugin(shared / "istio-cni", "1.0.0")
+def test_cni_plugin_update_replaces_only_own_copies(source, plugin_directory):
+    run(source, plugin_directory)
+    foreign = write_plugin(plugin_directory / "portmap", "0.4.0", "1.0.0")
+    write_plugin(plugin_directory / "istio-cni", "1.0.0")
     for name in ("bridge", "portmap"):
         updated = write_plugin(source / name, "0.4.0", "1.0.0", "1.1.0")
-    assert run(source, shared) == ["bridge"]
-    assert [(shared / name).read_text() for name in ("bridge", "portmap")] == [updated, foreign]
-    assert (shared / "istio-cni").exists()
-    assert cni_plugins.installed_plugin_paths() == [f"{shared}/bridge"]
+    assert run(source, plugin_directory) == ["bridge"]
+    assert [(plugin_directory / name).read_text() for name in ("bridge", "portmap")] == [updated, foreign]
+    assert (plugin_directory / "istio-cni").exists()
+    assert cni_plugins.installed_plugin_paths() == [f"{plugin_directory}/bridge"]
 
 
-def test_preexisting_cni_plugins_are_kept(source, shared):
-    write_plugin(shared / "bridge", "0.4.0", "1.0.0")
-    (shared / "portmap").symlink_to(source / "portmap")
-    assert run(source, shared) == cni_plugins.installed_plugin_paths() == []
+def test_preexisting_cni_plugins_are_kept(source, plugin_directory):
+    write_plugin(plugin_directory / "bridge", "0.4.0", "1.0.0")
+    (plugin_directory / "portmap").symlink_to(source / "portmap")
+    assert run(source, plugin_directory) == cni_plugins.installed_plugin_paths() == []
 
 
-def test_cni_plugin_symlinks_of_earlier_release_become_copies(source, shared, tmp_path):
+def test_cni_plugin_symlinks_of_earlier_release_become_copies(source, plugin_directory, tmp_path):
     (tmp_path / "network-plugin").write_text("calico\n")
-    shared.mkdir(parents=True)
-    (shared / "bridge").symlink_to(source / "bridge")
-    (shared / "portmap").symlink_to("/bin/true")
-    assert run(source, shared) == ["bridge"]
-    assert not (shared / "bridge").is_symlink()
+    plugin_directory.mkdir(parents=True)
+    (plugin_directory / "bridge").symlink_to(source / "bridge")
+    (plugin_directory / "portmap").symlink_to("/bin/true")
+    assert run(source, plugin_directory) == ["bridge"]
+    assert not (plugin_directory / "bridge").is_symlink()
 
 
-def test_outdated_third_party_cni_plugin_is_reported_before_any_change(source, shared):
-    write_plugin(shared / "bridge", "0.3.0", "0.3.1")
+def test_outdated_third_party_cni_plugin_is_reported_before_any_change(source, plugin_directory):
+    write_plugin(plugin_directory / "bridge", "0.3.0", "0.3.1")
     with pytest.raises(Failure, match=r"bin/bridge does not support version 1\.0\.0.*remove it"):
-        run(source, shared)
-    assert os.listdir(shared) == ["bridge"]
+        run(source, plugin_directory)
+    assert os.listdir(plugin_directory) == ["bridge"]
 
 
-def test_interrupted_cni_plugin_update_is_finished_by_next_run(source, shared, monkeypatch):
-    run(source, shared)
+def test_interrupted_cni_plugin_update_is_finished_by_next_run(source, plugin_directory, monkeypatch):
+    run(source, plugin_directory)
     write_plugin(source / "bridge", "1.0.0", "1.1.0")
     with monkeypatch.context() as patch:
-        patch.setattr(os, "replace", replace_failing_in(shared, os.replace))
+        patch.setattr(os, "replace", replace_failing_in(plugin_directory, os.replace))
         with pytest.raises(OSError, match="no space"):
-            run(source, shared)
-    assert run(source, shared) == ["bridge"]
+            run(source, plugin_directory)
+    assert run(source, plugin_directory) == ["bridge"]
 
 
 def replace_failing_in(directory, replace):

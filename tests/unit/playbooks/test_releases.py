@@ -22,7 +22,7 @@ SIGNED = "# Written by KubeForge\n"
 
 
 @pytest.fixture
-def top(tmp_path: Path) -> str:
+def machine_root(tmp_path: Path) -> str:
     """A machine's file system with a release and a third-party unit."""
     write(tmp_path, UNIT, f"{SIGNED}old")
     write(tmp_path, CONFIG, f"{SIGNED}old")
@@ -33,50 +33,52 @@ def top(tmp_path: Path) -> str:
     return str(tmp_path)
 
 
-def write(top: Path | str, path: str, text: str) -> None:
-    file = Path(f"{top}{path}")
+def write(machine_root: Path | str, path: str, text: str) -> None:
+    file = Path(f"{machine_root}{path}")
     file.parent.mkdir(parents=True, exist_ok=True)
     file.write_text(text)
 
 
-def read(top: str, path: str) -> str:
-    return Path(f"{top}{path}").read_text()
+def read(machine_root: str, path: str) -> str:
+    return Path(f"{machine_root}{path}").read_text()
 
 
-def test_rollback_restores_release_files_and_keeps_third_party_files(top: str) -> None:
-    releases.save_release("1", top)
-    write(top, UNIT, f"{SIGNED}new")
-    write(top, "/etc/systemd/system/new.service", SIGNED)
-    write(top, "/etc/systemd/system/theirs.service", "changed by them")
-    changed, newer = rollback.restore_saved_files(f"{top}{releases.ROOT}/releases/1", top)
+def test_rollback_restores_release_files_and_keeps_third_party_files(machine_root: str) -> None:
+    releases.save_release("1", machine_root)
+    write(machine_root, UNIT, f"{SIGNED}new")
+    write(machine_root, "/etc/systemd/system/new.service", SIGNED)
+    write(machine_root, "/etc/systemd/system/theirs.service", "changed by them")
+    changed, newer = rollback.restore_saved_files(f"{machine_root}{releases.ROOT}/releases/1", machine_root)
     assert (changed, newer) == ([UNIT], ["/etc/systemd/system/new.service"])
-    assert read(top, UNIT) == f"{SIGNED}old"
-    assert read(top, "/etc/systemd/system/theirs.service") == "changed by them"
+    assert read(machine_root, UNIT) == f"{SIGNED}old"
+    assert read(machine_root, "/etc/systemd/system/theirs.service") == "changed by them"
 
 
-def test_interrupted_upgrade_keeps_original_saved_release_files(top: str) -> None:
-    releases.save_release("1", top)
-    write(top, UNIT, f"{SIGNED}half new")
-    releases.save_release("1", top)
-    assert read(top, f"{releases.ROOT}/releases/1/files{UNIT}") == f"{SIGNED}old"
+def test_interrupted_upgrade_keeps_original_saved_release_files(machine_root: str) -> None:
+    releases.save_release("1", machine_root)
+    write(machine_root, UNIT, f"{SIGNED}half new")
+    releases.save_release("1", machine_root)
+    assert read(machine_root, f"{releases.ROOT}/releases/1/files{UNIT}") == f"{SIGNED}old"
 
 
-def test_only_latest_saved_release_and_its_services_are_kept(top: str) -> None:
-    releases.save_release("1", top)
-    releases.save_release("2", top)
-    assert releases.saved_release_names(top) == ["2"]
-    assert releases.referenced_service_directories(f"{top}{releases.ROOT}") == {
-        f"{top}{releases.ROOT}/services/a"
+def test_only_latest_saved_release_and_its_services_are_kept(machine_root: str) -> None:
+    releases.save_release("1", machine_root)
+    releases.save_release("2", machine_root)
+    assert releases.saved_release_names(machine_root) == ["2"]
+    assert releases.referenced_service_directories(f"{machine_root}{releases.ROOT}") == {
+        f"{machine_root}{releases.ROOT}/services/a"
     }
 
 
-def test_machine_without_release_record_reports_first_release_or_none(top: str, tmp_path: Path) -> None:
-    assert releases.current_release(top) == "0.1.0"
+def test_machine_without_release_record_reports_first_release_or_none(
+    machine_root: str, tmp_path: Path
+) -> None:
+    assert releases.current_release(machine_root) == "0.1.0"
     assert releases.current_release(str(tmp_path / "fresh")) == ""
-    assert releases.write_identity({"release": "2"}, top) and not releases.write_identity(
-        {"release": "2"}, top
+    assert releases.write_identity({"release": "2"}, machine_root) and not releases.write_identity(
+        {"release": "2"}, machine_root
     )
-    assert releases.current_release(top) == "2"
+    assert releases.current_release(machine_root) == "2"
 
 
 OLD = "[Service]\nExecStart=/opt/kube-apiserver \\\n  --v=2\nUser=x\n"
@@ -107,28 +109,33 @@ def test_only_units_with_updated_packages_are_restarted() -> None:
     ) == ["etcd"]
 
 
-def test_rollback_leaves_etcd_and_containerd_from_release_archives_alone(top):
-    write(top, "/etc/systemd/system/etcd.service", f"{SIGNED}ExecStart=/usr/bin/etcd")
-    write(top, "/etc/containerd/config.toml", f"{SIGNED}version = 2")
-    releases.save_release("1", top)
+def test_rollback_leaves_etcd_and_containerd_from_release_archives_alone(machine_root):
+    write(machine_root, "/etc/systemd/system/etcd.service", f"{SIGNED}ExecStart=/usr/bin/etcd")
+    write(machine_root, "/etc/containerd/config.toml", f"{SIGNED}version = 2")
+    releases.save_release("1", machine_root)
     for name in ("etcd", "containerd"):
         write(
-            top, f"/etc/systemd/system/{name}.service", f"{SIGNED}ExecStart=/opt/kubeforge/software/x/{name}"
+            machine_root,
+            f"/etc/systemd/system/{name}.service",
+            f"{SIGNED}ExecStart=/opt/kubeforge/software/x/{name}",
         )
-    write(top, "/etc/containerd/config.toml", f"{SIGNED}version = 3")
-    assert rollback.restore_saved_files(f"{top}{releases.ROOT}/releases/1", top) == ([], [])
+    write(machine_root, "/etc/containerd/config.toml", f"{SIGNED}version = 3")
+    assert rollback.restore_saved_files(f"{machine_root}{releases.ROOT}/releases/1", machine_root) == ([], [])
 
 
-def test_software_package_is_tested_on_install_and_unused_versions_pruned(top, monkeypatch):
-    monkeypatch.setattr(software, "UNIT_TREES", (top,))
+def test_software_package_is_tested_on_install_and_unused_versions_pruned(machine_root, monkeypatch):
+    monkeypatch.setattr(software, "UNIT_TREES", (machine_root,))
     for path in ("/s/etcd-1.0.0-a/etcd", "/s/etcd-2.0.0-b/etcd", "/s/runc-1.0.0-c/runc", "/etcd"):
-        write(top, path, "#!/bin/sh\necho etcd Version: 3.6.14")
-    write(top, UNIT, f"ExecStart={top}/s/etcd-2.0.0-b/etcd")
-    with tarfile.open(f"{top}/upload", "w") as archive:
-        archive.add(f"{top}/etcd", "../etcd")
+        write(machine_root, path, "#!/bin/sh\necho etcd Version: 3.6.14")
+    write(machine_root, UNIT, f"ExecStart={machine_root}/s/etcd-2.0.0-b/etcd")
+    with tarfile.open(f"{machine_root}/upload", "w") as archive:
+        archive.add(f"{machine_root}/etcd", "../etcd")
 
     def install(version):
-        directory, digest = f"{top}/s/etcd-{version}-d", hashlib.sha256(Path(top, "upload").read_bytes())
+        directory, digest = (
+            f"{machine_root}/s/etcd-{version}-d",
+            hashlib.sha256(Path(machine_root, "upload").read_bytes()),
+        )
         package = {
             "directory": directory,
             "sha256": digest.hexdigest(),
@@ -136,23 +143,25 @@ def test_software_package_is_tested_on_install_and_unused_versions_pruned(top, m
             "version": version,
         }
         return software.run(
-            {"packages": [package], "service": "", "uploads": {directory: f"{top}/upload"}}, False
+            {"packages": [package], "service": "", "uploads": {directory: f"{machine_root}/upload"}}, False
         )
 
     with pytest.raises(Failure, match="but it prints"):
         install("3.6.1")
     assert install("3.6.14")["changed"] and not install("3.6.14")["changed"]
-    assert sorted(entry.name for entry in Path(top, "s").iterdir()) == [
+    assert sorted(entry.name for entry in Path(machine_root, "s").iterdir()) == [
         "etcd-2.0.0-b",
         "etcd-3.6.14-d",
         "runc-1.0.0-c",
     ]
 
 
-def test_resumed_adoption_still_restores_original_files(top):
-    adoption_files.save(top)
-    write(top, CONFIG, "ours")
-    write(top, f"{UNIT}.d/10-kubeadm.conf", SIGNED)
-    adoption_files.save(top)
-    adoption_files.restore("kubelet", top)
-    assert read(top, CONFIG) == f"{SIGNED}old" and not list(Path(f"{top}{UNIT}.d").iterdir())
+def test_resumed_adoption_still_restores_original_files(machine_root):
+    adoption_files.save(machine_root)
+    write(machine_root, CONFIG, "ours")
+    write(machine_root, f"{UNIT}.d/10-kubeadm.conf", SIGNED)
+    adoption_files.save(machine_root)
+    adoption_files.restore("kubelet", machine_root)
+    assert read(machine_root, CONFIG) == f"{SIGNED}old" and not list(
+        Path(f"{machine_root}{UNIT}.d").iterdir()
+    )

@@ -124,7 +124,7 @@ def proxy_authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 
 @pytest.fixture(scope="module")
-def aggregated(launcher: Launcher, proxy_authority: Authority) -> Iterator[AggregatedServer]:
+def extension_server(launcher: Launcher, proxy_authority: Authority) -> Iterator[AggregatedServer]:
     process = AggregatedServer(launcher.authority, proxy_authority)
     yield process
     process.stop()
@@ -132,7 +132,7 @@ def aggregated(launcher: Launcher, proxy_authority: Authority) -> Iterator[Aggre
 
 @pytest.fixture(scope="module")
 def server(
-    launcher: Launcher, proxy_authority: Authority, aggregated: AggregatedServer
+    launcher: Launcher, proxy_authority: Authority, extension_server: AggregatedServer
 ) -> Iterator[RunningServer]:
     """A server with the metrics API behind it."""
     certificate, key = proxy_authority.issue("front-proxy-client")
@@ -152,14 +152,16 @@ def server(
 
 
 @pytest.fixture
-def registered(server: RunningServer, aggregated: AggregatedServer) -> Iterator[RunningServer]:
-    bundle = base64.b64encode(aggregated.authority.cafile.read_bytes()).decode()
-    response = server.admin.post(_SERVICES, api_service(aggregated.port, caBundle=bundle))
+def registered_api_service(
+    server: RunningServer, extension_server: AggregatedServer
+) -> Iterator[RunningServer]:
+    bundle = base64.b64encode(extension_server.authority.cafile.read_bytes()).decode()
+    response = server.admin.post(_SERVICES, api_service(extension_server.port, caBundle=bundle))
     assert response.status == 201, response.body
     eventually(lambda: available_condition(server) == ("True", "Passed", "all checks passed"))
     yield server
     server.admin.request("DELETE", f"{_SERVICES}/{_NAME}")
-    aggregated.set()
+    extension_server.set()
 
 
 def test_builtin_groups_have_api_services(server: RunningServer) -> None:
@@ -213,16 +215,16 @@ def test_crd_versions_have_api_services(server: RunningServer) -> None:
 
 
 def test_aggregator_proxies_requests_with_caller_identity(
-    registered: RunningServer, aggregated: AggregatedServer
+    registered_api_service: RunningServer, extension_server: AggregatedServer
 ) -> None:
-    response = registered.admin.request(
+    response = registered_api_service.admin.request(
         "GET",
         f"{_ROOT}/nodes/n1?pretty=true",
         headers={"X-Remote-User": "root", "X-Remote-Group": "system:masters", "X-Test": "kept"},
     )
     assert response.status == 200
     assert response.json["usage"] == {"cpu": "125m", "memory": "64Mi"}
-    (request,) = aggregated.received_requests(f"{_ROOT}/nodes/n1")
+    (request,) = extension_server.received_requests(f"{_ROOT}/nodes/n1")
     headers: dict[str, list[str]] = {}
     for name, value in request["headers"]:
         headers.setdefault(name.lower(), []).append(value)
@@ -236,7 +238,7 @@ def test_aggregator_proxies_requests_with_caller_identity(
 
 
 def test_aggregator_forwards_impersonated_user_and_extras(
-    registered: RunningServer, aggregated: AggregatedServer
+    registered_api_service: RunningServer, extension_server: AggregatedServer
 ) -> None:
     headers = {
         "Impersonate-User": "jane",
@@ -247,40 +249,44 @@ def test_aggregator_forwards_impersonated_user_and_extras(
         "metadata": {"name": "metrics-reader"},
         "rules": [{"apiGroups": ["metrics.k8s.io"], "resources": ["*"], "verbs": ["*"]}],
     }
-    registered.admin.post("/apis/rbac.authorization.k8s.io/v1/clusterroles", role)
+    registered_api_service.admin.post("/apis/rbac.authorization.k8s.io/v1/clusterroles", role)
     binding = {
         "metadata": {"name": "metrics-reader"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "metrics-reader"},
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "readers"}],
     }
-    registered.admin.post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", binding)
-    assert registered.admin.request("GET", f"{_ROOT}/pods", headers=headers).status == 200
-    (request,) = aggregated.received_requests(f"{_ROOT}/pods")
+    registered_api_service.admin.post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", binding)
+    assert registered_api_service.admin.request("GET", f"{_ROOT}/pods", headers=headers).status == 200
+    (request,) = extension_server.received_requests(f"{_ROOT}/pods")
     forwarded = {name.lower(): value for name, value in request["headers"]}
     assert forwarded["x-remote-user"] == "jane"
     assert forwarded["x-remote-extra-example.com%2fscope"] == "some scope"
     assert not any(name.startswith("impersonate") for name in forwarded)
-    rejected = registered.user("nobody").get(f"{_ROOT}/pods")
+    rejected = registered_api_service.user("nobody").get(f"{_ROOT}/pods")
     assert rejected.status == 403
-    assert len(aggregated.received_requests(f"{_ROOT}/pods")) == 1
+    assert len(extension_server.received_requests(f"{_ROOT}/pods")) == 1
 
 
-def test_aggregator_forwards_request_body(registered: RunningServer, aggregated: AggregatedServer) -> None:
+def test_aggregator_forwards_request_body(
+    registered_api_service: RunningServer, extension_server: AggregatedServer
+) -> None:
     body = {"kind": "Something", "data": "x" * 300_000}
-    assert registered.admin.post(f"{_ROOT}/things", body).status == 404
-    (request,) = aggregated.received_requests(f"{_ROOT}/things")
+    assert registered_api_service.admin.post(f"{_ROOT}/things", body).status == 404
+    (request,) = extension_server.received_requests(f"{_ROOT}/things")
     assert json.loads(request["body"]) == body
 
 
-def test_aggregator_streams_watch(registered: RunningServer) -> None:
-    with registered.admin.open("GET", f"{_ROOT}/nodes?watch=1") as response:
+def test_aggregator_streams_watch(registered_api_service: RunningServer) -> None:
+    with registered_api_service.admin.open("GET", f"{_ROOT}/nodes?watch=1") as response:
         names = [json.loads(response.readline())["object"]["metadata"]["name"] for _ in range(3)]
     assert names == ["n0", "n1", "n2"]
 
 
 @pytest.mark.parametrize("protocol", ["websocket", "SPDY/3.1"])
-def test_aggregator_proxies_upgraded_connections(registered: RunningServer, protocol: str) -> None:
-    admin = registered.admin
+def test_aggregator_proxies_upgraded_connections(
+    registered_api_service: RunningServer, protocol: str
+) -> None:
+    admin = registered_api_service.admin
     connection = http.client.HTTPSConnection("127.0.0.1", admin.port, context=admin.context, timeout=10)
     headers = {"Connection": "Upgrade", "Upgrade": protocol}
     if protocol == "websocket":
@@ -302,14 +308,14 @@ def test_aggregator_proxies_upgraded_connections(registered: RunningServer, prot
         connection.close()
 
 
-def test_aggregated_server_redirect_returns_502(registered: RunningServer) -> None:
-    response = registered.admin.get(f"{_ROOT}/away")
+def test_aggregated_server_redirect_returns_502(registered_api_service: RunningServer) -> None:
+    response = registered_api_service.admin.get(f"{_ROOT}/away")
     assert response.status == 502
     assert response.body == b"the backend attempted to redirect this request, which is not permitted"
 
 
-def test_discovery_lists_aggregated_group_in_priority_order(registered: RunningServer) -> None:
-    admin = registered.admin
+def test_discovery_lists_aggregated_group_in_priority_order(registered_api_service: RunningServer) -> None:
+    admin = registered_api_service.admin
     groups = [group["name"] for group in admin.get("/apis").json["groups"]]
     assert groups[0] == "apiregistration.k8s.io"
     assert groups[-1] == "metrics.k8s.io"
@@ -333,8 +339,8 @@ def test_discovery_lists_aggregated_group_in_priority_order(registered: RunningS
     assert version["resources"][1]["scope"] == "Namespaced"
 
 
-def test_aggregated_openapi_documents_are_merged(registered: RunningServer) -> None:
-    admin = registered.admin
+def test_aggregated_openapi_documents_are_merged(registered_api_service: RunningServer) -> None:
+    admin = registered_api_service.admin
 
     def address() -> str:
         paths = admin.get("/openapi/v3").json["paths"]
@@ -363,18 +369,19 @@ def test_aggregated_openapi_documents_are_merged(registered: RunningServer) -> N
 
 
 def test_openapi_v3_is_generated_for_v2_only_aggregated_server(
-    server: RunningServer, aggregated: AggregatedServer
+    server: RunningServer, extension_server: AggregatedServer
 ) -> None:
-    aggregated.set(only_v2=True)
+    extension_server.set(only_v2=True)
     assert (
-        server.admin.post(_SERVICES, api_service(aggregated.port, insecureSkipTLSVerify=True)).status == 201
+        server.admin.post(_SERVICES, api_service(extension_server.port, insecureSkipTLSVerify=True)).status
+        == 201
     )
     try:
         entry = eventually(lambda: server.admin.get("/openapi/v3").json["paths"].get(_ROOT[1:]))
         document = server.admin.get(entry["serverRelativeURL"]).json
     finally:
         server.admin.request("DELETE", f"{_SERVICES}/{_NAME}")
-        aggregated.set()
+        extension_server.set()
     assert document["openapi"] == "3.0.0"
     response = document["paths"][f"{_ROOT}/nodes/{{name}}"]["get"]["responses"]["200"]
     name = "io.k8s.metrics.pkg.apis.metrics.v1beta1.NodeMetrics"
@@ -428,27 +435,29 @@ def test_aggregated_server_can_delegate_authentication_and_authorization(
     assert response.json["status"]["allowed"] is False
 
 
-def test_kubectl_top_reads_through_the_aggregator(registered: RunningServer) -> None:
+def test_kubectl_top_reads_through_the_aggregator(registered_api_service: RunningServer) -> None:
     for name in ("n1", "n2"):
-        registered.admin.post("/api/v1/nodes", {"metadata": {"name": name}})
-    output = registered.kubectl("top", "nodes")
+        registered_api_service.admin.post("/api/v1/nodes", {"metadata": {"name": name}})
+    output = registered_api_service.kubectl("top", "nodes")
     assert "n1" in output and "125m" in output and "64Mi" in output
-    assert "p1" in registered.kubectl("top", "pods", "-n", "monitoring")
-    raw = json.loads(registered.kubectl("get", "--raw", f"{_ROOT}/nodes"))
+    assert "p1" in registered_api_service.kubectl("top", "pods", "-n", "monitoring")
+    raw = json.loads(registered_api_service.kubectl("get", "--raw", f"{_ROOT}/nodes"))
     assert raw["kind"] == "NodeMetricsList"
-    assert "usage" in registered.kubectl("explain", "nodes", "--api-version=metrics.k8s.io/v1beta1")
+    assert "usage" in registered_api_service.kubectl(
+        "explain", "nodes", "--api-version=metrics.k8s.io/v1beta1"
+    )
 
 
 def test_api_service_recovers_after_aggregated_server_outage(
-    registered: RunningServer, aggregated: AggregatedServer
+    registered_api_service: RunningServer, extension_server: AggregatedServer
 ) -> None:
-    admin = registered.admin
-    aggregated.set(down=True)
+    admin = registered_api_service.admin
+    extension_server.set(down=True)
     # A change of the object is a reason to look again at once.
     admin.merge_patch(f"{_SERVICES}/{_NAME}", {"spec": {"versionPriority": 99}})
-    eventually(lambda: available_condition(registered)[0] == "False")
-    status, reason, message = available_condition(registered)
-    url = f"https://localhost:{aggregated.port}{_ROOT}"
+    eventually(lambda: available_condition(registered_api_service)[0] == "False")
+    status, reason, message = available_condition(registered_api_service)
+    url = f"https://localhost:{extension_server.port}{_ROOT}"
     assert (status, reason) == ("False", "FailedDiscoveryCheck")
     assert message == f"failing or missing response from {url}: bad status from {url}: 503"
     response = admin.get(f"{_ROOT}/nodes")
@@ -464,9 +473,9 @@ def test_api_service_recovers_after_aggregated_server_outage(
         return str(group["versions"][0]["freshness"])
 
     eventually(lambda: freshness() == "Stale")
-    aggregated.set()
+    extension_server.set()
     admin.merge_patch(f"{_SERVICES}/{_NAME}", {"spec": {"versionPriority": 98}})
-    eventually(lambda: available_condition(registered)[0] == "True")
+    eventually(lambda: available_condition(registered_api_service)[0] == "True")
     assert admin.get(f"{_ROOT}/nodes").status == 200
 
 
@@ -489,16 +498,19 @@ def test_api_service_recovers_after_aggregated_server_outage(
     ],
 )
 def test_malformed_aggregated_server_responses_do_not_crash_apiserver(
-    server: RunningServer, aggregated: AggregatedServer, garbage: dict[str, Any]
+    server: RunningServer, extension_server: AggregatedServer, garbage: dict[str, Any]
 ) -> None:
-    aggregated.set(**garbage)
+    extension_server.set(**garbage)
     assert (
-        server.admin.post(_SERVICES, api_service(aggregated.port, insecureSkipTLSVerify=True)).status == 201
+        server.admin.post(_SERVICES, api_service(extension_server.port, insecureSkipTLSVerify=True)).status
+        == 201
     )
     try:
         eventually(lambda: available_condition(server)[0])
         eventually(
-            lambda: aggregated.received_requests("/openapi/v2") or available_condition(server)[0] == "False"
+            lambda: (
+                extension_server.received_requests("/openapi/v2") or available_condition(server)[0] == "False"
+            )
         )
         assert "apps" in [item["name"] for item in server.admin.get("/apis").json["groups"]]
         assert server.admin.get("/apis", Accept=_V2).status == 200
@@ -508,20 +520,20 @@ def test_malformed_aggregated_server_responses_do_not_crash_apiserver(
         server.admin.get(f"{_ROOT}/nodes")
     finally:
         server.admin.request("DELETE", f"{_SERVICES}/{_NAME}")
-        aggregated.set()
+        extension_server.set()
     assert server.process.poll() is None
 
 
 def test_restarted_aggregated_server_is_reached_over_new_connections(
-    registered: RunningServer, aggregated: AggregatedServer
+    registered_api_service: RunningServer, extension_server: AggregatedServer
 ) -> None:
-    assert registered.admin.get(f"{_ROOT}/nodes").status == 200
-    aggregated.stop()
-    response = registered.admin.get(f"{_ROOT}/nodes")
+    assert registered_api_service.admin.get(f"{_ROOT}/nodes").status == 200
+    extension_server.stop()
+    response = registered_api_service.admin.get(f"{_ROOT}/nodes")
     assert response.status == 503
     assert response.body.startswith(b"error trying to reach service: dial tcp ")
-    aggregated.start()
-    assert registered.admin.get(f"{_ROOT}/nodes").status == 200
+    extension_server.start()
+    assert registered_api_service.admin.get(f"{_ROOT}/nodes").status == 200
 
 
 @pytest.mark.parametrize(
@@ -592,9 +604,9 @@ def test_api_service_becomes_available_when_endpoints_appear(server: RunningServ
 
 
 def test_untrusted_aggregated_server_certificate_is_rejected(
-    server: RunningServer, aggregated: AggregatedServer
+    server: RunningServer, extension_server: AggregatedServer
 ) -> None:
-    server.admin.post(_SERVICES, api_service(aggregated.port))
+    server.admin.post(_SERVICES, api_service(extension_server.port))
     try:
         eventually(lambda: available_condition(server)[1] == "FailedDiscoveryCheck")
         assert available_condition(server)[2].endswith(
@@ -609,7 +621,7 @@ def test_untrusted_aggregated_server_certificate_is_rejected(
 
 
 def test_api_servers_sharing_etcd_agree_on_api_services_and_webhooks(
-    launcher: Launcher, etcd: Etcd, proxy_authority: Authority, aggregated: AggregatedServer
+    launcher: Launcher, etcd: Etcd, proxy_authority: Authority, extension_server: AggregatedServer
 ) -> None:
     """API servers on one etcd agree on registrations, availability and webhook calls."""
     certificate, key = proxy_authority.issue("front-proxy-client")
@@ -631,8 +643,8 @@ def test_api_servers_sharing_etcd_agree_on_api_services_and_webhooks(
             "spec": {"type": "ExternalName", "externalName": "localhost"},
         }
         assert admin.post("/api/v1/namespaces/monitoring/services", service).status == 201
-        bundle = base64.b64encode(aggregated.authority.cafile.read_bytes()).decode()
-        assert admin.post(_SERVICES, api_service(aggregated.port, caBundle=bundle)).status == 201
+        bundle = base64.b64encode(extension_server.authority.cafile.read_bytes()).decode()
+        assert admin.post(_SERVICES, api_service(extension_server.port, caBundle=bundle)).status == 201
         eventually(lambda: available_condition(second)[0] == "True")
         # Each of the other server's processes routes it.
         for _ in range(8):
@@ -667,7 +679,7 @@ def test_api_servers_sharing_etcd_agree_on_api_services_and_webhooks(
 
 
 def test_proxied_watch_does_not_delay_shutdown(
-    launcher: Launcher, proxy_authority: Authority, aggregated: AggregatedServer
+    launcher: Launcher, proxy_authority: Authority, extension_server: AggregatedServer
 ) -> None:
     certificate, key = proxy_authority.issue("front-proxy-client")
     # A server that waited for the watch would not stop within the test.
@@ -680,7 +692,7 @@ def test_proxied_watch_does_not_delay_shutdown(
             "spec": {"type": "ExternalName", "externalName": "localhost"},
         }
         admin.post("/api/v1/namespaces/monitoring/services", service)
-        admin.post(_SERVICES, api_service(aggregated.port, insecureSkipTLSVerify=True))
+        admin.post(_SERVICES, api_service(extension_server.port, insecureSkipTLSVerify=True))
         eventually(lambda: available_condition(server)[0] == "True")
         with admin.open("GET", f"{_ROOT}/nodes?watch=1") as response:
             assert response.readline()

@@ -495,18 +495,18 @@ anything = st.recursive(
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(anything, anything, st.sampled_from(["spec", "metadata", "status", "kind", "apiVersion"]))
 def test_fuzzed_crds_and_custom_resources_never_return_500(
-    apiserver: RunningServer, fuzzed: str, part: Any, patch: Any, field: str
+    apiserver: RunningServer, fuzz_target_path: str, part: Any, patch: Any, field: str
 ) -> None:
     """``fuzzed`` is the collection path of the test's own CRD."""
     admin = apiserver.admin
-    body = crds.crontab("fuzz", fuzzed.split("/namespaces")[0].removeprefix("/apis/"))
+    body = crds.crontab("fuzz", fuzz_target_path.split("/namespaces")[0].removeprefix("/apis/"))
     original = body.get(field)
     body[field] = {**original, **part} if isinstance(part, dict) and isinstance(original, dict) else part
-    assert admin.post(fuzzed, body).status < 500
-    assert admin.merge_patch(f"{fuzzed}/known", {field: patch}).status < 500
+    assert admin.post(fuzz_target_path, body).status < 500
+    assert admin.merge_patch(f"{fuzz_target_path}/known", {field: patch}).status < 500
     operations = [{"op": "add", "path": f"/{field}/x", "value": patch}]
     json_patch = {"Content-Type": "application/json-patch+json"}
-    assert admin.request("PATCH", f"{fuzzed}/known", operations, json_patch).status < 500
+    assert admin.request("PATCH", f"{fuzz_target_path}/known", operations, json_patch).status < 500
     crd = crds.crd(group="fuzz.example.com")
     crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"] = part
     assert admin.post(f"{CRDS}?dryRun=All", crd).status < 500
@@ -515,7 +515,7 @@ def test_fuzzed_crds_and_custom_resources_never_return_500(
 
 
 @pytest.fixture(scope="module")
-def fuzzed(apiserver: RunningServer) -> str:
+def fuzz_target_path(apiserver: RunningServer) -> str:
     base = crds.create(apiserver.admin, crds.crd(crds.crd_version(subresources={"status": {}})))
     path = f"{base}/namespaces/default/crontabs"
     existing = crds.crontab("known", base.removeprefix("/apis/"))

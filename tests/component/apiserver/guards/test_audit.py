@@ -49,7 +49,7 @@ class AuditLog:
 
 
 @pytest.fixture(scope="module")
-def audited(launcher: Launcher) -> Iterator[tuple[RunningServer, AuditLog]]:
+def audited_server(launcher: Launcher) -> Iterator[tuple[RunningServer, AuditLog]]:
     policy, path = launcher.folder / "policy.yaml", launcher.folder / "audit.log"
     policy.write_text(_POLICY)
     server = launcher(audit_policy_file=str(policy), audit_log_path=str(path))
@@ -61,8 +61,10 @@ def audited(launcher: Launcher) -> Iterator[tuple[RunningServer, AuditLog]]:
     launcher.servers.remove(server)
 
 
-def test_create_is_audited_with_request_and_response_objects(audited: tuple[RunningServer, AuditLog]) -> None:
-    server, events = audited
+def test_create_is_audited_with_request_and_response_objects(
+    audited_server: tuple[RunningServer, AuditLog],
+) -> None:
+    server, events = audited_server
     response = server.admin.request(
         "POST",
         "/api/v1/namespaces/audited/pods?fieldManager=x",
@@ -96,8 +98,8 @@ def test_create_is_audited_with_request_and_response_objects(audited: tuple[Runn
     assert event["annotations"]["authorization.k8s.io/decision"] == "allow"
 
 
-def test_errors_patches_and_deletions_are_audited(audited: tuple[RunningServer, AuditLog]) -> None:
-    server, events = audited
+def test_errors_patches_and_deletions_are_audited(audited_server: tuple[RunningServer, AuditLog]) -> None:
+    server, events = audited_server
     path = "/api/v1/namespaces/audited/configmaps"
     assert server.admin.post(path, {"metadata": {"name": "c"}}).status == 201
     duplicate = server.admin.post(path, {"metadata": {"name": "c"}})
@@ -114,8 +116,8 @@ def test_errors_patches_and_deletions_are_audited(audited: tuple[RunningServer, 
     assert event["responseStatus"]["status"] == "Success" and event["verb"] == "delete"
 
 
-def test_audit_log_omits_what_policy_excludes(audited: tuple[RunningServer, AuditLog]) -> None:
-    server, events = audited
+def test_audit_log_omits_what_policy_excludes(audited_server: tuple[RunningServer, AuditLog]) -> None:
+    server, events = audited_server
     for path in ("/readyz", "/api/v1/nodes", "/version"):
         response = server.admin.get(path)
         assert events.events_with_id(response.headers["Audit-Id"]) == []
@@ -125,8 +127,10 @@ def test_audit_log_omits_what_policy_excludes(audited: tuple[RunningServer, Audi
     assert "requestObject" not in event and "hunter2" not in events.path.read_text()
 
 
-def test_watch_is_audited_at_response_started_and_complete(audited: tuple[RunningServer, AuditLog]) -> None:
-    server, events = audited
+def test_watch_is_audited_at_response_started_and_complete(
+    audited_server: tuple[RunningServer, AuditLog],
+) -> None:
+    server, events = audited_server
     path = "/api/v1/configmaps?watch=1&timeoutSeconds=1"
     response = server.admin.get(path)
     # The record is made when the stream has ended, which is when its client knows of it too.
@@ -142,9 +146,9 @@ def test_watch_is_audited_at_response_started_and_complete(audited: tuple[Runnin
 
 
 def test_audit_event_for_denied_impersonated_request_names_both_users(
-    audited: tuple[RunningServer, AuditLog],
+    audited_server: tuple[RunningServer, AuditLog],
 ) -> None:
-    server, events = audited
+    server, events = audited_server
     response = server.admin.get("/api/v1/configmaps", **{"Impersonate-User": "somebody"})
     assert response.status == 403
     (event,) = events.events_with_id(response.headers["Audit-Id"])
@@ -156,8 +160,8 @@ def test_audit_event_for_denied_impersonated_request_names_both_users(
     assert "apiserver_audit_event_total" in metrics and 'apiserver_audit_level_total{level="None"}' in metrics
 
 
-def test_unauthenticated_request_is_audited(audited: tuple[RunningServer, AuditLog]) -> None:
-    server, events = audited
+def test_unauthenticated_request_is_audited(audited_server: tuple[RunningServer, AuditLog]) -> None:
+    server, events = audited_server
     response = server.anonymous.get("/api/v1/configmaps", Authorization="Bearer nonsense")
     assert response.status == 401
     (event,) = events.events_with_id(response.headers["Audit-Id"])

@@ -104,7 +104,7 @@ async def test_etcd_nospace_alarm_stays_until_quota_is_raised(small_etcd: Etcd) 
     pki, (member,) = small_etcd.pki, small_etcd.members
 
     @contextlib.asynccontextmanager
-    async def connected() -> AsyncIterator[Backend]:
+    async def connected_backend() -> AsyncIterator[Backend]:
         backend = factory.create_backend(small_etcd.endpoints, pki.cafile, pki.certfile, pki.keyfile)
         await backend.start()
         try:
@@ -112,7 +112,7 @@ async def test_etcd_nospace_alarm_stays_until_quota_is_raised(small_etcd: Etcd) 
         finally:
             await backend.close()
 
-    async with connected() as backend:
+    async with connected_backend() as backend:
         # How many free pages the file has depends on etcd's batching. Defragmenting them makes room again.
         keys, problem = (f"/big/{number}" for number in range(60)), ""
         while not problem:
@@ -125,6 +125,6 @@ async def test_etcd_nospace_alarm_stays_until_quota_is_raised(small_etcd: Etcd) 
     member.flags["quota-backend-bytes"] = str(64 << 20)
     small_etcd.start()
     small_etcd.wait()
-    async with connected() as backend:
+    async with connected_backend() as backend:
         assert await backend.reclaim_space() == ""
         await backend.create("/after", b"1")

@@ -106,7 +106,7 @@ def test_apf_queues_requests_for_seat_and_rejects_them_on_timeout(launch: Launch
     released, holding = threading.Event(), threading.Event()
     statuses: list[int] = []
 
-    def hold() -> None:
+    def occupy_seat() -> None:
         connection = http.client.HTTPSConnection("127.0.0.1", server.port, context=user.context, timeout=30)
         connection.putrequest("POST", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")
         connection.putheader("Content-Type", "application/json")
@@ -119,7 +119,7 @@ def test_apf_queues_requests_for_seat_and_rejects_them_on_timeout(launch: Launch
     def list_nodes() -> None:
         statuses.append(user.get("/api/v1/nodes").status)
 
-    threads = [threading.Thread(target=hold)]
+    threads = [threading.Thread(target=occupy_seat)]
     threads[0].start()
     assert holding.wait(10)
     labels = '{flow_schema="global-default",priority_level="global-default"} 1.0'

@@ -56,12 +56,12 @@ def test_crd_status_is_managed_by_kube_apiserver(apiserver: RunningServer) -> No
     created = apiserver.admin.post(path, {"metadata": {"name": "deeds.owned.example.org"}, "spec": spec}).json
     assert created["status"]["conditions"] == []
 
-    def established() -> Any:
+    def established_crd() -> Any:
         fetched = apiserver.admin.get(f"{path}/deeds.owned.example.org").json
         statuses = {entry["type"]: entry["status"] for entry in fetched["status"]["conditions"]}
         return fetched if statuses.get("Established") == "True" else None
 
-    entries = {entry["manager"]: entry for entry in eventually(established)["metadata"]["managedFields"]}
+    entries = {entry["manager"]: entry for entry in eventually(established_crd)["metadata"]["managedFields"]}
     assert entries["kube-apiserver"]["subresource"] == "status"
     conditions = entries["kube-apiserver"]["fieldsV1"]["f:status"]["f:conditions"]
     assert set(conditions) == {'k:{"type":"Established"}', 'k:{"type":"NamesAccepted"}'}

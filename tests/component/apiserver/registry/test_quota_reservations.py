@@ -27,7 +27,7 @@ class QuotaNamespace:
         await self.api.clock.advance(status.IDLE_SECONDS + 1)
         await self._controller.recount_dirty_namespaces()
 
-    async def used(self) -> str:
+    async def used_node_ports(self) -> str:
         return (await self.api.get("resourcequotas", "q"))["status"]["used"]["services.nodeports"]
 
     async def write(self, verb: str, name: str, during_stall=lambda: asyncio.sleep(0)) -> None:
@@ -79,7 +79,7 @@ async def test_stalled_write_is_rejected_after_resource_quota_is_used_up(
     with pytest.raises(StatusError, match="exceeded quota"):
         await namespace.write(verb, "slow", recount_concurrently)
     await namespace.recount()
-    assert await namespace.used() == "1"
+    assert await namespace.used_node_ports() == "1"
 
 
 @pytest.mark.parametrize("verb", ["create", "update"])
@@ -88,7 +88,7 @@ async def test_stalled_write_reserves_resource_quota_again_if_still_free(
 ) -> None:
     stalls = [namespace.recount]
     await namespace.write(verb, "slow", lambda: stalls.pop()() if stalls else asyncio.sleep(0))
-    assert await namespace.used() == "1"
+    assert await namespace.used_node_ports() == "1"
 
 
 @pytest.mark.parametrize("verb", ["create", "update"])
@@ -97,4 +97,4 @@ async def test_repeatedly_invalidated_quota_reservation_returns_409(
 ) -> None:
     with pytest.raises(StatusError, match="the quota was recalculated") as raised:
         await namespace.write(verb, "slow", namespace.recount)
-    assert (raised.value.code, await namespace.used()) == (409, "0")
+    assert (raised.value.code, await namespace.used_node_ports()) == (409, "0")

@@ -86,16 +86,16 @@ async def test_csr_duration_metrics_count_issued_certificate_once(api: Api, hour
             for kind in ("requested", "honored")
         ]
 
-    def encoded(builder: x509.CertificateBuilder | x509.CertificateSigningRequestBuilder) -> str:
+    def sign_and_encode(builder: x509.CertificateBuilder | x509.CertificateSigningRequestBuilder) -> str:
         return base64.b64encode(builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM)).decode()
 
     key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
     subject = x509.Name.from_rfc4514_string("CN=jane")
     spec = {"signerName": "example.com/a", "usages": ["client auth"], "expirationSeconds": 3600}
-    spec["request"] = encoded(x509.CertificateSigningRequestBuilder(subject))
+    spec["request"] = sign_and_encode(x509.CertificateSigningRequestBuilder(subject))
     await api.create("certificatesigningrequests", {"metadata": {"name": "r"}, "spec": spec}, "")
     builder = x509.CertificateBuilder(subject, subject, key.public_key(), 1)
-    certificate = encoded(builder.not_valid_before(now).not_valid_after(now + timedelta(hours=hours)))
+    certificate = sign_and_encode(builder.not_valid_before(now).not_valid_after(now + timedelta(hours=hours)))
     before = counts()
     for dry_run in (True, False, False):
         issued = {"status": {"certificate": certificate}}

@@ -194,15 +194,15 @@ def test_new_primary_key_is_reloaded_and_secret_replace_reencrypts(
     assert admin.request("PUT", "/api/v1/namespaces/default/secrets/s", unchanged.json).status == 200
     assert read_raw_etcd_value(etcd, "/registry/secrets/default/s") == before, "nothing is stale yet"
 
-    def reloaded(status: str) -> bool:
+    def has_reload_with_status(status: str) -> bool:
         lines = admin.get("/metrics").body.decode().splitlines()
         return any(f'status="{status}"' in line for line in lines if "automatic_reloads_total{" in line)
 
     path.write_text("apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresource: []\n")
-    eventually(lambda: reloaded("failure"), "a bad file was not noticed")
+    eventually(lambda: has_reload_with_status("failure"), "a bad file was not noticed")
     assert admin.get("/api/v1/namespaces/default/secrets/s").status == 200
     write_config(path, (["secrets"], [{"aescbc": key_config("key2", "key1")}, {"identity": {}}]))
-    eventually(lambda: reloaded("success"), "the file was not read again")
+    eventually(lambda: has_reload_with_status("success"), "the file was not read again")
     assert admin.get("/readyz/kms-providers").status == 200
 
     server.kubectl("replace", "-f", "-", stdin=server.kubectl("get", "secrets", "-A", "-o", "json"))

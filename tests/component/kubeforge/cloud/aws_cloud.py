@@ -141,13 +141,13 @@ class AwsCloud(AwsEngine):
 
     def _getLbs(self, arguments: Mapping[str, Any]) -> dict[str, Any]:
         arns = [lb["LoadBalancerArn"] for lb in self.elbv2.describe_load_balancers()["LoadBalancers"]]
-        return {"arns": self._tagged(arns, arguments["tags"])}
+        return {"arns": self._arns_with_tags(arns, arguments["tags"])}
 
     def _getTargetGroup(self, arguments: Mapping[str, Any]) -> dict[str, Any]:
         arns = [tg["TargetGroupArn"] for tg in self.elbv2.describe_target_groups()["TargetGroups"]]
-        return {"arn": _single_item(self._tagged(arns, arguments["tags"]))}
+        return {"arn": _single_item(self._arns_with_tags(arns, arguments["tags"]))}
 
-    def _tagged(self, arns: list[str], tags: Mapping[str, str]) -> list[str]:
+    def _arns_with_tags(self, arns: list[str], tags: Mapping[str, str]) -> list[str]:
         if not arns:
             return []
         descriptions = self.elbv2.describe_tags(ResourceArns=arns)["TagDescriptions"]

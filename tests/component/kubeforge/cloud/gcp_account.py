@@ -191,7 +191,7 @@ class GcpAccount:
             self.world.request("DELETE", identity)
 
     def invoke(self, token: str, arguments: Properties) -> Properties:
-        self._needs("compute")
+        self._require_service("compute")
         assert (token, arguments["project"]) == ("gcp:compute/getImage:getImage", "debian-cloud")
         return {"selfLink": f"projects/debian-cloud/global/images/{arguments['family']}-v20261201"}
 
@@ -204,7 +204,7 @@ class GcpAccount:
 
     # -- services and rights
 
-    def _needs(self, service: str) -> None:
+    def _require_service(self, service: str) -> None:
         if f"{service}.googleapis.com" not in self.services:
             raise CloudRejection(
                 f"googleapi: Error 403: {service} API has not been used in project {PROJECT} before or it is "
@@ -212,7 +212,7 @@ class GcpAccount:
             )
 
     def _make_RecordSet(self, inputs: Properties) -> tuple[str, Properties]:
-        self._needs("dns")
+        self._require_service("dns")
         _DNS.check(
             {"$ref": "ResourceRecordSet"},
             {key: inputs[key] for key in ("name", "type", "ttl", "rrdatas")},
@@ -227,12 +227,12 @@ class GcpAccount:
     def _make_Service(self, inputs: Properties) -> tuple[str, Properties]:
         # The real provider looks at the project after each.
         self.services |= {inputs["service"]} & {"cloudresourcemanager.googleapis.com"}
-        self._needs("cloudresourcemanager")
+        self._require_service("cloudresourcemanager")
         self.services.add(inputs["service"])
         return f"{PROJECT}/{inputs['service']}", {"project": PROJECT}
 
     def _make_Account(self, inputs: Properties) -> tuple[str, Properties]:
-        self._needs("iam")
+        self._require_service("iam")
         if not _ACCOUNT.fullmatch(inputs["accountId"]):
             raise CloudRejection(f"Error 400: accountId {inputs['accountId']}")
         email = f"{inputs['accountId']}@{PROJECT}.iam.gserviceaccount.com"
@@ -241,7 +241,7 @@ class GcpAccount:
         return name, {"email": email, "name": name, "uniqueId": number, "project": PROJECT}
 
     def _make_IAMCustomRole(self, inputs: Properties) -> tuple[str, Properties]:
-        self._needs("iam")
+        self._require_service("iam")
         role, project = inputs["roleId"], inputs.get("project", PROJECT)
         name = f"projects/{project}/roles/{role}"
         requested = {"title": inputs["title"], "includedPermissions": inputs["permissions"], "stage": "GA"}
@@ -256,7 +256,7 @@ class GcpAccount:
         return name, {"name": name}
 
     def _make_IAMMember(self, inputs: Properties) -> tuple[str, Properties]:
-        self._needs("cloudresourcemanager")
+        self._require_service("cloudresourcemanager")
         email, role = inputs["member"].removeprefix("serviceAccount:"), inputs["role"]
         if f"projects/{PROJECT}/serviceAccounts/{email}" not in self.other_resources:
             raise CloudRejection(f"Error 400: Service account {email} does not exist., badRequest")
@@ -270,7 +270,7 @@ class GcpAccount:
     # -- Compute Engine
 
     def _compute(self, type_name: str, inputs: Properties) -> tuple[str, Properties]:
-        self._needs("compute")
+        self._require_service("compute")
         path_template, translate = _BODIES[type_name]
         requested = dict(inputs)
         collection_path = path_template.format(

@@ -260,11 +260,11 @@ async def test_response_sent_before_request_body_ends_is_complete(monkeypatch: p
 async def test_graceful_shutdown_closes_connection_after_streams_finish() -> None:
     release = asyncio.Event()
 
-    async def slow(request: http.Request) -> http.Response:
+    async def slow_handler(request: http.Request) -> http.Response:
         await release.wait()
         return http.Response(200, b"ok")
 
-    client = Client(slow)
+    client = Client(slow_handler)
     number = client.send_request()
     await client.settle()
     # The library takes no answer any more after GOAWAY, though RFC 9113 (6.8) says that they come.

@@ -152,10 +152,10 @@ async def test_recreated_object_is_delivered_as_delete_then_add(running: Running
 
 
 async def test_failing_informer_handler_does_not_block_other_handlers(running: RunningInformer) -> None:
-    def broken(_: Object) -> None:
+    def failing_handler(_: Object) -> None:
         raise RuntimeError("broken")
 
-    running.informer.add_handler(on_delete=broken)
+    running.informer.add_handler(on_delete=failing_handler)
     received: list[str] = []
     running.informer.on_change(lambda obj: received.append(obj["metadata"]["name"]))
     running.server.remove(PODS, "a", "ns")

@@ -104,10 +104,10 @@ async def test_leader_that_cannot_renew_lease_stops_before_lease_expires(
     first = Candidate(server, clock, "a")
     await clock.advance(1)
 
-    def broken(_: str) -> None:
+    def raise_unavailable(_: str) -> None:
         raise unavailable_error()
 
-    server.fail = broken
+    server.fail = raise_unavailable
     await clock.advance(6)
     assert first.working
     await clock.advance(5)
@@ -134,10 +134,10 @@ async def test_leader_survives_short_api_outage(server: FakeServer, clock: FakeC
     first = Candidate(server, clock, "a")
     await clock.advance(1)
 
-    def broken(_: str) -> None:
+    def raise_unavailable(_: str) -> None:
         raise unavailable_error()
 
-    server.fail = broken
+    server.fail = raise_unavailable
     await clock.advance(5)
     server.fail = lambda _: None
     await clock.advance(30)

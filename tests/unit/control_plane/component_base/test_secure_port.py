@@ -25,14 +25,14 @@ from control_plane.component_base.front_proxy import FrontProxy
 from tests.ports import free_port
 
 
-def parsed(*arguments: str) -> Values:
+def parse_flags(*arguments: str) -> Values:
     return FlagSet("test", (*common.secure_port_flags(free_port()), *common.METRICS)).parse(
         ["--bind-address=127.0.0.1", *arguments]
     )
 
 
 async def test_self_signed_certificate_is_reused_and_other_paths_need_auth(tmp_path: Path) -> None:
-    values = parsed(
+    values = parse_flags(
         f"--cert-dir={tmp_path}/certs",
         "--authorization-always-allow-paths=/healthz",
         "--tls-min-version=VersionTLS13",
@@ -63,7 +63,7 @@ async def test_self_signed_certificate_is_reused_and_other_paths_need_auth(tmp_p
 )
 def test_unsupported_secure_port_security_flags_are_rejected(flag: str) -> None:
     with pytest.raises(UsageError):
-        secure_port.check(parsed(flag))
+        secure_port.check(parse_flags(flag))
 
 
 class Peer:

@@ -139,14 +139,14 @@ def test_pod_addresses_are_published_in_canonical_form(address, family, canonica
 
 
 async def test_a_longer_toleration_does_not_postpone_a_scheduled_eviction():
-    def tolerating(seconds):
+    def spec_with_toleration(seconds):
         return {"nodeName": "n", "tolerations": [{"operator": "Exists", "tolerationSeconds": seconds}]}
 
     world = World()
     world.store(NODES, {"metadata": {"name": "n"}, "spec": {"taints": [{"key": "k", "effect": "NoExecute"}]}})
-    world.store(PODS, {"metadata": {"name": "p", "namespace": "ns"}, "spec": tolerating(10)})
+    world.store(PODS, {"metadata": {"name": "p", "namespace": "ns"}, "spec": spec_with_toleration(10)})
     async with world.running(TaintEvictionController):
-        await world.change(PODS, "p", {"spec": tolerating(1000)})
+        await world.change(PODS, "p", {"spec": spec_with_toleration(1000)})
         await world.clock.advance(9)
         assert not is_deleting(world.find(PODS, "p"))
         await world.clock.advance(2)

@@ -100,8 +100,11 @@ async def test_retried_pod_queues_behind_pods_that_waited_longer():
 
 
 def test_storage_capacity_score_rounds_half_up():
-    def offer(storage_class, size):
+    def claim_options(storage_class, size):
         spec = {"storageClassName": storage_class, "resources": {"requests": {"storage": size}}}
         return ClaimOptions({"spec": spec}, {}, np.array([True]), np.array([True]), np.array([100]))
 
-    assert scores._storage_capacity_score(0, [offer("a", "2"), offer("b", "3")], np.arange(101)) == 3
+    assert (
+        scores._storage_capacity_score(0, [claim_options("a", "2"), claim_options("b", "3")], np.arange(101))
+        == 3
+    )

@@ -110,7 +110,7 @@ class Faulty:
 
 
 @pytest.fixture
-def installed(monkeypatch: pytest.MonkeyPatch) -> None:
+def installed_plugins(monkeypatch: pytest.MonkeyPatch) -> None:
     entries = {
         "Faulty": importlib.metadata.EntryPoint("Faulty", f"{__name__}:Faulty", custom_plugins.GROUP),
         "Gone": importlib.metadata.EntryPoint("Gone", "no_such_module:Gone", custom_plugins.GROUP),
@@ -122,7 +122,7 @@ def plugin(name: str = "Faulty", *points: custom_plugins.Point, **args: Any) -> 
     return CustomPlugin(name, frozenset(points or custom_plugins.POINTS), 1000, args)
 
 
-@pytest.mark.usefixtures("installed")
+@pytest.mark.usefixtures("installed_plugins")
 def test_custom_plugin_can_be_disabled_per_extension_point() -> None:
     enabled = PluginSet(enabled=[Plugin("Faulty", 3)])
     disabled = PluginSet(disabled=[Plugin("Faulty")])
@@ -131,7 +131,7 @@ def test_custom_plugin_can_be_disabled_per_extension_point() -> None:
     assert (custom.points, custom.weight) == (frozenset({"score"}), 3)
 
 
-@pytest.mark.usefixtures("installed")
+@pytest.mark.usefixtures("installed_plugins")
 async def test_custom_plugin_runs_at_filter_score_and_permit() -> None:
     cluster = Cluster()
     cluster.node("n1", labels={"loud": ""})
@@ -158,7 +158,7 @@ async def test_custom_plugin_runs_at_filter_score_and_permit() -> None:
         assert await cluster.scheduled_node("next") == "n1"
 
 
-@pytest.mark.usefixtures("installed")
+@pytest.mark.usefixtures("installed_plugins")
 @pytest.mark.parametrize(
     ("args", "message"),
     [
@@ -181,7 +181,7 @@ async def test_custom_plugin_failure_marks_pod_with_scheduler_error(
         assert cluster.scheduled_condition("p")["reason"] == "SchedulerError"
 
 
-@pytest.mark.usefixtures("installed")
+@pytest.mark.usefixtures("installed_plugins")
 @pytest.mark.parametrize("score", ["raise", 101, -1])
 async def test_invalid_custom_plugin_score_does_not_block_scheduling(score: object) -> None:
     cluster = Cluster()

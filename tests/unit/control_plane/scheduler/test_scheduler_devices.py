@@ -306,14 +306,23 @@ def test_shared_devices_are_allocated_by_consumable_capacity() -> None:
 
 
 def test_partitionable_devices_consume_shared_counters() -> None:
-    def part(name: str, amount: str) -> Object:
+    def partition_device(name: str, amount: str) -> Object:
         counters = {"memory": {"value": amount}}
         return device(name, consumesCounters=[{"counterSet": "card", "counters": counters}])
 
     shared = resource_slice("a", count=2)
     shared["spec"]["sharedCounters"] = [{"name": "card", "counters": {"memory": {"value": "10"}}}]
     world = DeviceCluster(
-        [shared, resource_slice("a", part("whole", "10"), part("half", "5"), part("rest", "5"), count=2)]
+        [
+            shared,
+            resource_slice(
+                "a",
+                partition_device("whole", "10"),
+                partition_device("half", "5"),
+                partition_device("rest", "5"),
+                count=2,
+            ),
+        ]
     )
     world.claim("two", device_request(count=2))
     assert sorted(result["device"] for result in world.allocate("a")["two"]["devices"]["results"]) == [

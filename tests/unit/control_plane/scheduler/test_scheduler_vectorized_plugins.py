@@ -150,7 +150,7 @@ class ReferenceScheduler:
     def __init__(self, nodes: list[Object], placed: list[tuple[Object, str]]) -> None:
         self.nodes, self.placed = {node["metadata"]["name"]: node for node in nodes}, placed
 
-    def on(self, name: str) -> list[Object]:
+    def pods_on(self, name: str) -> list[Object]:
         return [pod for pod, node_name in self.placed if node_name == name]
 
     def fits(self, pod: Object, info: PodInfo, name: str) -> bool:
@@ -175,7 +175,7 @@ class ReferenceScheduler:
     def _has_free_ports(self, pod: Object, name: str) -> bool:
         any_address = "0.0.0.0"
         for port in self._ports(pod):
-            for other_pod in self.on(name):
+            for other_pod in self.pods_on(name):
                 for other_port in self._ports(other_pod):
                     ips = port.get("hostIP", any_address), other_port.get("hostIP", any_address)
                     same_port = (port["hostPort"], port["protocol"]) == (
@@ -188,10 +188,10 @@ class ReferenceScheduler:
 
     def _has_enough_resources(self, pod: Object, name: str) -> bool:
         allocatable = self.nodes[name]["status"]["allocatable"]
-        if len(self.on(name)) + 1 > int(allocatable["pods"]):
+        if len(self.pods_on(name)) + 1 > int(allocatable["pods"]):
             return False
         used: Counter[str] = Counter()
-        for other_pod in [pod, *self.on(name)]:
+        for other_pod in [pod, *self.pods_on(name)]:
             for key, text in other_pod["spec"]["containers"][0]["resources"]["requests"].items():
                 used[key] += quantity.milli_value(text)
         requests = pod["spec"]["containers"][0]["resources"]["requests"]
@@ -215,7 +215,7 @@ class ReferenceScheduler:
                 matches(other_pod["metadata"]["labels"])
                 and other_pod["metadata"]["namespace"] == pod["metadata"]["namespace"]
                 and "deletionTimestamp" not in other_pod["metadata"]
-                for other_pod in self.on(other_name)
+                for other_pod in self.pods_on(other_name)
             )
         minimum = min(counts.values(), default=0)
         if len(counts) < item.get("minDomains", 1):
@@ -366,7 +366,7 @@ def spread_scores(
             from_label_selector(constraints[0]["labelSelector"]).matches(other_pod["metadata"]["labels"])
             and other_pod["metadata"]["namespace"] == pod["metadata"]["namespace"]
             and "deletionTimestamp" not in other_pod["metadata"]
-            for other_pod in reference.on(name)
+            for other_pod in reference.pods_on(name)
         )
         for name in reference.nodes
     }

@@ -15,7 +15,7 @@ Ignored = dict[tuple[str, str], set[str]]
 
 
 @pytest.fixture
-def ignored(monkeypatch: pytest.MonkeyPatch) -> Ignored:
+def ignored_changes(monkeypatch: pytest.MonkeyPatch) -> Ignored:
     """The `ignoreChanges` that the engine receives, by resource type and name."""
     by_resource: Ignored = {}
     register = mocks.MockMonitor.RegisterResource
@@ -28,38 +28,38 @@ def ignored(monkeypatch: pytest.MonkeyPatch) -> Ignored:
     return by_resource
 
 
-def test_gcp_instances_ignore_changes_to_attached_disks(ignored: Ignored) -> None:
+def test_gcp_instances_ignore_changes_to_attached_disks(ignored_changes: Ignored) -> None:
     machines = test_gcp.build_graph().resources_of_kind("Instance")
     assert "prod-bastion" in machines
     for name, machine in machines.items():
-        assert "attachedDisks" in ignored["Instance", name]
+        assert "attachedDisks" in ignored_changes["Instance", name]
         script = bastion.BOOT_SCRIPT if name == "prod-bastion" else None
         assert machine["metadata"].get("startup-script") == script
         assert "metadataStartupScript" not in machine, "changing it replaces the machine"
 
 
-def test_azure_ignores_changes_to_disks_routes_and_security_rules(ignored: Ignored) -> None:
+def test_azure_ignores_changes_to_disks_routes_and_security_rules(ignored_changes: Ignored) -> None:
     machines = test_azure.build_graph().resources_of_kind("VirtualMachine")
     for name, machine in machines.items():
-        assert {"storageProfile.dataDisks", "osProfile.customData"} <= ignored["VirtualMachine", name]
+        assert {"storageProfile.dataDisks", "osProfile.customData"} <= ignored_changes["VirtualMachine", name]
         script = base64.b64decode(machine["osProfile"].get("customData", "")).decode()
         assert script == (bastion.BOOT_SCRIPT if name == "prod-bastion" else "")
-    assert "storageProfile.osDisk.diskSizeGB" in ignored["VirtualMachine", "prod-bastion"]
-    assert "routes" in ignored["RouteTable", "prod"]
-    assert "securityRules" in ignored["NetworkSecurityGroup", "prod"]
+    assert "storageProfile.osDisk.diskSizeGB" in ignored_changes["VirtualMachine", "prod-bastion"]
+    assert "routes" in ignored_changes["RouteTable", "prod"]
+    assert "securityRules" in ignored_changes["NetworkSecurityGroup", "prod"]
 
 
-def test_debian_release_change_does_not_replace_existing_machines(ignored: Ignored) -> None:
+def test_debian_release_change_does_not_replace_existing_machines(ignored_changes: Ignored) -> None:
     assert (
         test_aws.build_graph(debian_release=13).resources_of_kind("Instance")["prod-cp1"]["ami"]
         == "debian-13-amd64-*"
     )
-    assert "ami" in ignored["Instance", "prod-cp1"]
+    assert "ami" in ignored_changes["Instance", "prod-cp1"]
     disk = test_gcp.build_graph(debian_release=13).resources_of_kind("Instance")["prod-cp1"]["bootDisk"]
     assert disk["initializeParams"]["image"] == "image:debian-13"
-    assert "bootDisk.initializeParams.image" in ignored["Instance", "prod-cp1"]
+    assert "bootDisk.initializeParams.image" in ignored_changes["Instance", "prod-cp1"]
     storage = test_azure.build_graph(debian_release=13).resources_of_kind("VirtualMachine")["prod-cp1"][
         "storageProfile"
     ]
     assert (storage["imageReference"]["offer"], storage["imageReference"]["sku"]) == ("debian-13", "13-gen2")
-    assert "storageProfile.imageReference" in ignored["VirtualMachine", "prod-cp1"]
+    assert "storageProfile.imageReference" in ignored_changes["VirtualMachine", "prod-cp1"]

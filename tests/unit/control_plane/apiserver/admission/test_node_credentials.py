@@ -12,7 +12,7 @@ from tests.unit.control_plane.apiserver.admission.chain_server import Server
 from tests.unit.control_plane.apiserver.admission.test_chain import KUBELET, pod
 
 
-def projected(source: dict[str, Any]) -> dict[str, Any]:
+def projected_volume(source: dict[str, Any]) -> dict[str, Any]:
     return {"name": "v", "projected": {"sources": [source]}}
 
 
@@ -33,8 +33,8 @@ async def request_token(server: Server, *audiences: str) -> None:
     "volume",
     [
         {"name": "v", "emptyDir": {}},
-        projected({"configMap": {"name": "settings"}}),
-        projected({"serviceAccountToken": {"audience": "vault", "path": "t"}}),
+        projected_volume({"configMap": {"name": "settings"}}),
+        projected_volume({"serviceAccountToken": {"audience": "vault", "path": "t"}}),
     ],
 )
 async def test_node_cannot_request_api_token_for_pod_without_token_volume(
@@ -46,7 +46,7 @@ async def test_node_cannot_request_api_token_for_pod_without_token_volume(
 
 
 async def test_node_can_request_mounted_token_with_at_most_one_audience(server: Server) -> None:
-    store_scheduled_pod(server, projected({"serviceAccountToken": {"path": "t"}}))
+    store_scheduled_pod(server, projected_volume({"serviceAccountToken": {"path": "t"}}))
     await request_token(server)
     with pytest.raises(StatusError, match="0 or 1 audiences"):
         await request_token(server, "", "")
@@ -58,7 +58,7 @@ async def test_node_can_request_mounted_token_with_at_most_one_audience(server: 
         ({"name": "v", "csi": {"driver": "d"}}, "csidrivers"),
         ({"name": "v", "ephemeral": {}}, "persistentvolumeclaims"),
         ({"name": "v", "glusterfs": {"endpoints": "e"}}, "endpoints"),
-        (projected({"podCertificate": {"signerName": "a.b/c"}}), "podcertificates"),
+        (projected_volume({"podCertificate": {"signerName": "a.b/c"}}), "podcertificates"),
     ],
 )
 async def test_mirror_pod_with_api_backed_volume_is_rejected(
@@ -74,7 +74,7 @@ async def test_mirror_pod_with_api_backed_volume_is_rejected(
 
 async def test_a_node_gets_certificates_only_from_signers_that_the_pod_mounts(server: Server) -> None:
     server.store.put("minions", {"metadata": {"name": "n1", "uid": "node"}})
-    store_scheduled_pod(server, projected({"podCertificate": {"signerName": "example.com/mine"}}))
+    store_scheduled_pod(server, projected_volume({"podCertificate": {"signerName": "example.com/mine"}}))
     spec = {"nodeName": "n1", "nodeUID": "node", "podName": "web", "podUID": "uid"}
     spec |= {"serviceAccountName": "default", "serviceAccountUID": "u"}
 

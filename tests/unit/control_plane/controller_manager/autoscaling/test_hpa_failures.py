@@ -89,13 +89,13 @@ async def test_hpa_status_update_failure_is_reported_and_does_not_delay_scaling(
 
 
 def test_hpa_uses_effective_pod_requests_with_pod_level_resources() -> None:
-    def requesting(cpu: str) -> Object:
+    def container_requesting(cpu: str) -> Object:
         return {"name": "c", "resources": {"requests": {"cpu": cpu}}}
 
     spec = {
         "resources": {"requests": {"memory": "1Gi"}},
-        "containers": [requesting("100m"), {"name": "without-requests"}],
-        "initContainers": [requesting("300m")],
+        "containers": [container_requesting("100m"), {"name": "without-requests"}],
+        "initContainers": [container_requesting("300m")],
         "overhead": {"cpu": "10m"},
     }
     pod: Any = {"metadata": {"name": "p"}, "spec": spec}

@@ -24,7 +24,7 @@ from tests.unit.control_plane.lib.gateway.test_ingress_plan import (
 GOOD = make_ingress("good", {"rules": [ingress_rule("good.example", ingress_path("a"))]})
 
 
-def rendered(plan: Plan) -> dict[str, bytes]:
+def render_config(plan: Plan) -> dict[str, bytes]:
     return haproxy_config.render(
         plan, haproxy_config.assign_server_slots({}, plan.backends), haproxy_config.Settings(), b""
     ).contents
@@ -44,13 +44,13 @@ def test_ingress_path_that_could_inject_map_entry_is_dropped(path: str) -> None:
 @pytest.mark.parametrize("path", ["/" + "x" * 20_000, "/\nother.example/"], ids=["long", "line-break"])
 def test_render_rejects_path_that_haproxy_would_split(path: str) -> None:
     with pytest.raises(ValueError, match=r"h\.example"):
-        rendered(Plan(sites=(Site("h.example", (Route(path, False, "b"),)),)))
+        render_config(Plan(sites=(Site("h.example", (Route(path, False, "b"),)),)))
 
 
 def test_long_secret_name_and_many_hosts_fit_haproxy_file_and_line_limits() -> None:
     name, hosts = "s" * 253, [f"{'h' * 50}{number}.example" for number in range(2000)]
     secrets = {ObjectKey("default", name): gateways.tls_secret(gateways.create_ca().pair)}
-    contents = rendered(
+    contents = render_config(
         plan_ingresses(make_ingress("one", {"tls": [{"secretName": name, "hosts": hosts}]}), secrets=secrets)
     )
     assert max(map(len, contents)) < 250

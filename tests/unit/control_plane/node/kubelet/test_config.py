@@ -177,11 +177,11 @@ def test_pod_max_pids_and_seccomp_flags_override_config_file(tmp_path: Path) -> 
     suites = ", ".join(GCM_SUITES)
     file.write_text(f"{HEAD}podPidsLimit: 4096\nseccompDefault: true\ntlsCipherSuites: [{suites}]\n")
 
-    def built(*flags: str) -> config.KubeletConfiguration:
+    def build_config(*flags: str) -> config.KubeletConfiguration:
         return options.build_options(options.FLAGS.parse([f"--config={file}", *flags])).config
 
-    assert (built().pod_pids_limit, built().seccomp_default) == (4096, True)
-    overridden = built("--pod-max-pids=-1", "--seccomp-default=false")
+    assert (build_config().pod_pids_limit, build_config().seccomp_default) == (4096, True)
+    overridden = build_config("--pod-max-pids=-1", "--seccomp-default=false")
     assert (overridden.pod_pids_limit, overridden.seccomp_default) == (-1, False)
 
 

@@ -47,12 +47,12 @@ def volumes(tmp_path, mount_table):
     return VolumeManager(str(tmp_path), None, 1 << 30, lambda *_: None)
 
 
-def busy(target, *, lazy=False):
+def raise_ebusy(target, *, lazy=False):
     raise OSError(errno.EBUSY, "umount: busy", target)
 
 
 @pytest.mark.parametrize("volume", [LOCAL_VOLUME, "volume-subpaths/pv/app/0", "volumes/other/pv"])
-@pytest.mark.parametrize("unmount", [busy, lambda *_, **__: None], ids=["fails", "has-no-effect"])
+@pytest.mark.parametrize("unmount", [raise_ebusy, lambda *_, **__: None], ids=["fails", "has-no-effect"])
 async def test_pod_directory_stays_while_a_volume_is_mounted(
     volumes, mount_table, tmp_path, monkeypatch, volume, unmount
 ):
@@ -112,7 +112,7 @@ def test_sub_path_mount_point_is_not_recreated_while_it_is_mounted(mount_table, 
     create_file(tmp_path / "volume/sub/file")
     data = create_file(tmp_path / "target/file")
     mount_table.points.append(str(data.parent))
-    monkeypatch.setattr(mounts, "unmount", busy)
+    monkeypatch.setattr(mounts, "unmount", raise_ebusy)
     with pytest.raises(VolumeError, match="failed to prepare subPath"):
         sub_path.bind_mount(f"{tmp_path}/volume", "sub", str(data.parent), "app")
     assert data.exists()

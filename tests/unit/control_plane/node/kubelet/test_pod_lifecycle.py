@@ -81,7 +81,7 @@ class Node:
     def status(self, pod: dict[str, Any]) -> dict[str, Any]:
         return self.parts.pods.status.local_status(pod) or {}
 
-    async def reaches(self, pod: dict[str, Any], *phases: str) -> dict[str, Any]:
+    async def wait_for_status(self, pod: dict[str, Any], *phases: str) -> dict[str, Any]:
         await wait_until(lambda: self.status(pod).get("phase") in phases)
         return self.status(pod)
 
@@ -130,7 +130,7 @@ async def test_container_lost_during_pod_sync_is_not_started_twice(node, monkeyp
     pod = node.pod("lost", restartPolicy="Never")
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)
-        await node.reaches(pod, "Running")
+        await node.wait_for_status(pod, "Running")
         mount = node.parts.storage.volumes.mount
 
         async def slow_mount(*arguments):
@@ -148,13 +148,13 @@ async def test_unreadable_pod_status_crashes_neither_kubelet_nor_pod(node):
     pod = node.pod(restartPolicy="Never")
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)
-        pod["status"] = await node.reaches(pod, "Running")
+        pod["status"] = await node.wait_for_status(pod, "Running")
     node.before["PodSandboxStatus"] = fail
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)
         assert (await node.wait_for_event("FailedSync")).startswith("error determining status: ")
         node.before.clear()
-        assert (await node.reaches(pod, "Running", "Failed"))["phase"] == "Running"
+        assert (await node.wait_for_status(pod, "Running", "Failed"))["phase"] == "Running"
     assert node.calls == START
 
 
@@ -163,17 +163,17 @@ async def test_termination_message_survives_a_kubelet_restart(node, was_reported
     pod = node.pod("exit-0", restartPolicy="Never")
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)
-        pod["status"] = await node.reaches(pod, "Running")
+        pod["status"] = await node.wait_for_status(pod, "Running")
         node.inject()
-        await wait_until(lambda: node.parts.base.workers.gone(["uid-p"]))
+        await wait_until(lambda: node.parts.base.workers.are_pods_released(["uid-p"]))
         if was_reported:
             pod["status"] = node.status(pod)
             for message_file in node.directory.glob("pods/*/containers/*/*"):
                 message_file.unlink()  # Earlier releases removed it.
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)
-        status = await node.reaches(pod, "Succeeded")
-        await wait_until(lambda: node.parts.base.workers.gone(["uid-p"]))
+        status = await node.wait_for_status(pod, "Succeeded")
+        await wait_until(lambda: node.parts.base.workers.are_pods_released(["uid-p"]))
         pods.deleted(pod)
         await wait_until(lambda: "uid-p" not in node.parts.base.workers)
     assert status["containerStatuses"][0]["state"]["terminated"]["message"] == "last words"
@@ -204,7 +204,7 @@ async def test_dns_and_pull_secret_problems_emit_pod_warning_events(node):
     pod = node.pod(dnsConfig={"nameservers": servers}, imagePullSecrets=[{"name": "a"}, {}, {"name": "b"}])
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)
-        await node.reaches(pod, "Running")
+        await node.wait_for_status(pod, "Running")
     events = dict(node.events)
     assert events["MissingClusterDNS"] == f'pod: "p_d(uid-p)". {events["node MissingClusterDNS"]}'
     assert events["DNSConfigForming"].endswith("nameserver line is: 192.0.2.1 192.0.2.2 192.0.2.3")
@@ -230,7 +230,7 @@ async def test_container_stuck_in_created_state_is_removed(node, monkeypatch):
     monkeypatch.setattr(containers, "_RETRY_SECONDS", 0.01)
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)
-        await node.reaches(pod, "Running")
+        await node.wait_for_status(pod, "Running")
         await wait_until(lambda: len(node.parts.base.cache.get("uid-p").containers) == 1)
 
 
@@ -272,7 +272,7 @@ async def test_a_forced_deletion_runs_the_pre_stop_hook(node, monkeypatch):
     pod = node.pod(containers=[container(lifecycle=PRE_STOP)])
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)
-        await node.reaches(pod, "Running")
+        await node.wait_for_status(pod, "Running")
         deletion = {"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 0}
         pods.add_api_pod({**pod, "metadata": pod["metadata"] | deletion})
         await wait_until(lambda: "StopPodSandbox" in node.calls)
@@ -283,21 +283,21 @@ async def test_pod_deletion_does_not_restart_termination_with_shorter_grace(node
     pod = node.pod(containers=[container(lifecycle=PRE_STOP)], terminationGracePeriodSeconds=100)
     stopping, proceed = asyncio.Event(), asyncio.Event()
 
-    async def hold():
+    async def block_until_released():
         stopping.set()
         await proceed.wait()
 
-    node.before["StopContainer"] = hold
+    node.before["StopContainer"] = block_until_released
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)
-        await node.reaches(pod, "Running")
+        await node.wait_for_status(pod, "Running")
         node.parts.base.workers.preempt("uid-p", "preempted")
         await stopping.wait()
         deletion = {"deletionTimestamp": "2026-01-01T00:00:00Z", "deletionGracePeriodSeconds": 200}
         pods.add_api_pod({**pod, "metadata": pod["metadata"] | deletion})
         await FakeClock().settle(200)
         proceed.set()
-        await node.reaches(pod, "Failed")
+        await node.wait_for_status(pod, "Failed")
     assert [reason for reason, _ in node.events].count("Killing") == 1
 
 
@@ -306,7 +306,7 @@ async def test_sandbox_is_stopped_even_if_stop_container_fails(node):
     node.before["StopContainer"] = fail
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)
-        await node.reaches(pod, "Running")
+        await node.wait_for_status(pod, "Running")
         pods.deleted(pod)
         await node.wait_for_event("FailedKillPod")
         assert not node.parts.base.cache.get("uid-p").running
@@ -322,7 +322,7 @@ async def test_devices_are_unprepared_before_the_phase_is_terminal(node, monkeyp
     async with node.kubelet() as pods:
         monkeypatch.setattr(node.parts.plugins.claims, "release", release)
         pods.add_api_pod(pod)
-        await node.reaches(pod, "Running")
+        await node.wait_for_status(pod, "Running")
         node.inject()
         await wait_until(lambda: phases)
     assert phases == ["Running"]
@@ -346,7 +346,7 @@ async def test_slow_image_pull_publishes_sandbox_condition_and_rereads_env(node,
     node.before["PullImage"] = slow_pull
     async with node.kubelet() as pods:
         pods.add_api_pod(pod)
-        await node.reaches(pod, "Running")
+        await node.wait_for_status(pod, "Running")
     assert [variable.value for variable in node.records["p"].container_configs[TARGET].envs] == [b"new"]
 
 
@@ -367,12 +367,12 @@ async def test_pods_are_admitted_running_first_then_by_creation_time(node):
     young["metadata"]["creationTimestamp"], old["metadata"]["creationTimestamp"] = "2026-02", "2026-01"
     async with node.kubelet(maxPods=2) as pods:
         pods.add_api_pod(running)
-        await node.reaches(running, "Running")
+        await node.wait_for_status(running, "Running")
     async with node.kubelet(maxPods=2) as pods:
         node.parts.base.workers.sources_ready = lambda: False
         for pod in (young, old, running):
             pods.add_api_pod(pod)
-        statuses = [await node.reaches(pod, "Running", "Failed") for pod in (young, old, running)]
+        statuses = [await node.wait_for_status(pod, "Running", "Failed") for pod in (young, old, running)]
     assert [status.get("reason") for status in statuses] == ["OutOfpods", None, None]
 
 
@@ -394,7 +394,7 @@ async def test_static_pod_restarts_if_manifest_returns_during_termination(node):
     pod = static_pod(node)
     async with node.kubelet() as pods:
         pods.static_pods({"uid-p": pod})
-        await node.reaches(pod, "Running")
+        await node.wait_for_status(pod, "Running")
         pods.static_pods({})
         pods.static_pods({"uid-p": pod})
         await wait_until(lambda: node.calls.count(START[2]) == 2)
@@ -406,7 +406,7 @@ async def test_static_pod_with_explicit_uid_follows_manifest_changes(node):
     second = {**first, "spec": {**first["spec"], "containers": [container(image="registry.test/app:2")]}}
     async with node.kubelet() as pods:
         pods.static_pods({"uid-p": first})
-        await node.reaches(first, "Running")
+        await node.wait_for_status(first, "Running")
         pods.static_pods({"uid-p": second})
         assert (
             await node.wait_for_event("Killing") == "Container target definition changed, will be restarted"
@@ -424,7 +424,7 @@ async def test_housekeeping_keeps_a_stopping_pods_mirror_and_removes_orphaned_lo
 
     async with node.kubelet() as pods:
         pods.static_pods({"uid-p": pod})
-        await node.reaches(pod, "Running")
+        await node.wait_for_status(pod, "Running")
         monkeypatch.setattr(node.parts.base.mirrors, "delete", delete)
         node.parts.base.mirrors.observed(pod)
         pods.static_pods({})

@@ -103,7 +103,7 @@ class Machine:
         assert reason == ("Terminated", "Pod was terminated in response to imminent node shutdown.")
         self.actions.append((uid, seconds))
 
-    def gone(self, uids: Collection[str]) -> bool:
+    def are_pods_gone(self, uids: Collection[str]) -> bool:
         return not self.remaining_uids & set(uids)
 
 
@@ -120,7 +120,7 @@ async def test_graceful_shutdown_terminates_pods_in_priority_order() -> None:
         clock,
         active=lambda: machine.pods,
         end=machine.end,
-        gone=machine.gone,
+        gone=machine.are_pods_gone,
         changed=lambda: changes.append(manager.not_ready_reasons),
         record=lambda kind, reason, message: events.append(f"{kind} {reason} {message}"),
         connect=machine,
@@ -200,7 +200,7 @@ async def test_shorter_logind_inhibit_delay_is_reported_and_used(monkeypatch: py
         clock,
         active=lambda: machine.pods,
         end=machine.end,
-        gone=machine.gone,
+        gone=machine.are_pods_gone,
         changed=lambda: None,
         record=lambda *event: events.append(" ".join(event)),
         connect=machine,

@@ -238,9 +238,9 @@ async def test_log_lines_are_retried_with_backoff_while_backend_fails(
 
 async def test_oversized_log_batch_is_split(tmp_path: Path, clock: Clock) -> None:
     server = log_stores.Loki()
-    original_take = server.take
-    server.take = (  # type: ignore[method-assign]
-        lambda path, body: original_take(path, body) if len(body) < 2000 else (413, b"too large")
+    original_ingest = server.ingest
+    server.ingest = (  # type: ignore[method-assign]
+        lambda path, body: original_ingest(path, body) if len(body) < 2000 else (413, b"too large")
     )
     texts = [f"{number}{'x' * 500}" for number in range(9)] + ["y" * 3000]
     async with run_shipper(loki.Loki(settings("loki", server.port), "w1"), tmp_path, clock, *texts) as sender:

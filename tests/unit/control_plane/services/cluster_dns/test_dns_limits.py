@@ -41,7 +41,7 @@ async def send_query(server: Responder, wire: bytes, *, tcp: bool = True) -> dns
     return dns.message.from_wire(await server.respond(wire, tcp=tcp) or b"")
 
 
-def padded(size: int) -> bytes:
+def padded_query(size: int) -> bytes:
     padding = dns.edns.GenericOption(dns.edns.OptionType.PADDING, bytes(size))
     return dns.message.make_query(NAME, "A", use_edns=0, options=[padding]).to_wire(max_size=65535)
 
@@ -56,9 +56,9 @@ async def test_dns_query_with_multiple_questions_gets_formerr_without_parsing(co
 async def test_padded_queries_are_answered_but_not_cached() -> None:
     server = responder()
     for size in (100, 1400):
-        assert (await send_query(server, padded(size))).answer
-        assert server.cached_response(padded(size), tcp=True) is None
-    assert (await send_query(server, padded(60_000))).rcode() == dns.rcode.FORMERR
+        assert (await send_query(server, padded_query(size))).answer
+        assert server.cached_response(padded_query(size), tcp=True) is None
+    assert (await send_query(server, padded_query(60_000))).rcode() == dns.rcode.FORMERR
 
 
 async def test_the_cache_of_cluster_names_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:

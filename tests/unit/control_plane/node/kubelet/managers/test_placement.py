@@ -63,14 +63,18 @@ class Bench:
             config=config.decode({**HEAD, **fields}, "c"), node_name="n", root_dir=str(folder)
         )
         devices = DeviceManager(
-            str(folder), FakeClock(), present=self.present, changed=lambda: None, touched=lambda _: None
+            str(folder),
+            FakeClock(),
+            present=self.running_container_ids,
+            changed=lambda: None,
+            touched=lambda _: None,
         )
         fake: Any = self.runtime
         self.placement = ManagedPlacement(
-            kubelet_options, devices, fake, fake, FakeClock(), self.present, reserved, str(root)
+            kubelet_options, devices, fake, fake, FakeClock(), self.running_container_ids, reserved, str(root)
         )
 
-    def present(self) -> set[str]:
+    def running_container_ids(self) -> set[str]:
         return set(self.runtime.running)
 
     async def admit(self, pod_object: dict[str, Any]) -> tuple[str, str] | None:
