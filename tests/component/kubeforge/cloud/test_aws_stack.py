@@ -107,7 +107,7 @@ class AdminHost:
         return [(change.action, change.name) for change in changes]
 
     def leaving_machines(self) -> set[str]:
-        return {machine.name for machine in self.provider.describe() if machine.leaving_machines}
+        return {machine.name for machine in self.provider.describe() if machine.leaving}
 
     def instances(self) -> dict[str, Any]:
         return {
