@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import ipaddress
 import json
 import socket
@@ -15,8 +16,9 @@ def _reserve_subnet() -> tuple[int, socket.socket]:
         reservation = socket.socket(socket.AF_UNIX)
         try:
             reservation.bind(f"\0kubeforge-test-subnet-{octet}")
-        except OSError:
-            pass
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
         else:
             if not _has_address_in(ipaddress.IPv4Network(f"10.231.{octet}.0/24")):
                 return octet, reservation

@@ -154,10 +154,10 @@ def test_deployment_scales_proportionally_during_rollout(namespace: Namespace) -
         what="8 old pods and 5 new",
     )
 
-    def available_and_updated_replicas(obj: Object) -> bool:
+    def has_expected_replicas(obj: Object) -> bool:
         return (obj["status"].get("availableReplicas"), obj["status"].get("updatedReplicas")) == (8, 5)
 
-    eventually(lambda: namespace.refresh(deployment), available_and_updated_replicas, what="8 pods available")
+    eventually(lambda: namespace.refresh(deployment), has_expected_replicas, what="8 pods available")
     namespace.api.patch(namespace.path_of(deployment, "scale"), {"spec": {"replicas": 30}})
     eventually(
         lambda: _desired_replica_counts(namespace),

@@ -26,9 +26,9 @@ eventually = functools.partial(waiting.eventually, seconds=60, passing=(OSError,
 class ProxyNode(NodeWithPods):
     """A node whose API server runs outside its network namespace."""
 
-    def __init__(self, server: RunningServer, folder: Path) -> None:
+    def __init__(self, server: RunningServer, directory: Path) -> None:
         self.server = server
-        self.directory = folder
+        self.directory = directory
         self.process: subprocess.Popen[bytes] | None = None
         self.mode = "nftables"
         super().__init__()

@@ -16,11 +16,11 @@ from tests.ssh_server import SshServer
 from tests.unit.kubeforge.operations.images import made
 from tests.waiting import eventually
 
-Place = tuple[model.Machine, states.ClusterState]
+MachineAndState = tuple[model.Machine, states.ClusterState]
 
 
 @pytest.fixture
-def machine_and_state(containerd: Containerd, tmp_path: Path) -> Iterator[Place]:
+def machine_and_state(containerd: Containerd, tmp_path: Path) -> Iterator[MachineAndState]:
     server = SshServer({"CONTAINERD_ADDRESS": str(containerd.socket), "CONTAINERD_SNAPSHOTTER": "native"})
     variables = {"ansible_host": "127.0.0.1", "ansible_port": server.port, "ansible_password": "secret"}
     machine = model.Machine(name="w1", address="127.0.0.1", groups=("workers",), variables=variables)
@@ -30,12 +30,12 @@ def machine_and_state(containerd: Containerd, tmp_path: Path) -> Iterator[Place]
         server.close()
 
 
-def read_node_contents(target: Place) -> nodes.Contents:
+def read_node_contents(target: MachineAndState) -> nodes.Contents:
     machine, state = target
     return nodes.run_on_machines([machine], state, nodes.read_containerd_contents)["w1"]
 
 
-def send(path: Path, target: Place, *, pin: bool = False) -> push.PushResult:
+def send(path: Path, target: MachineAndState, *, pin: bool = False) -> push.PushResult:
     machine, state = target
     with archives.open_archive(path) as archive:
         sources = [(archive, image) for image in archive.images]
@@ -43,7 +43,7 @@ def send(path: Path, target: Place, *, pin: bool = False) -> push.PushResult:
     return result
 
 
-def test_images_are_pushed_once_and_saved_intact(machine_and_state: Place, tmp_path: Path) -> None:
+def test_images_are_pushed_once_and_saved_intact(machine_and_state: MachineAndState, tmp_path: Path) -> None:
     names = ("docker.io/shop/app:1", "quay.io/x/y:3")
     docker = made.write_docker_archive(tmp_path / "docker.tar", "shop/app:1", packed=True)
     oci_archive = made.write_oci_archive(tmp_path / "both.tar", {"io.containerd.image.name": names[1]})

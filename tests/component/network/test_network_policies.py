@@ -210,7 +210,7 @@ def test_ipv6_link_local_traffic_cannot_bypass_network_policy(policies: PolicyNo
     )
     address = next(info["local"] for info in interfaces[0]["addr_info"] if "local" in info)
 
-    def open_connection() -> bool:
+    def can_connect() -> bool:
         with socket.socket(socket.AF_INET6, socket.SOCK_STREAM) as client:
             client.settimeout(0.4)
             try:
@@ -221,9 +221,9 @@ def test_ipv6_link_local_traffic_cannot_bypass_network_policy(policies: PolicyNo
                 return False
             return True
 
-    eventually(lambda: policies.pods["pod-a"].call(open_connection))
+    eventually(lambda: policies.pods["pod-a"].call(can_connect))
     policies.apply_policy()
-    assert not policies.pods["pod-a"].call(open_connection)
+    assert not policies.pods["pod-a"].call(can_connect)
 
 
 def test_oversized_network_policy_fails_closed_and_others_still_apply(policies: PolicyNode) -> None:

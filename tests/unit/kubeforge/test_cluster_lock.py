@@ -14,11 +14,11 @@ from kubeforge.state.remote import lock
 
 _ANA = lock.Holder(who="ana@desk", since="2026-12-20 10:00 UTC", what="up", run="1")
 _BEN = lock.Holder(who="ben@ci", since="2026-12-20 10:01 UTC", what="down", run="2")
-Take = Callable[[lock.Holder], "subprocess.Popen[str]"]
+AcquireLock = Callable[[lock.Holder], "subprocess.Popen[str]"]
 
 
 @pytest.fixture
-def acquire_lock(tmp_path: Path) -> Iterator[Take]:
+def acquire_lock(tmp_path: Path) -> Iterator[AcquireLock]:
     """Request the lock as a given holder. It expires after one second without a heartbeat."""
     processes = []
 
@@ -42,7 +42,7 @@ def _read_response(process: subprocess.Popen[str]) -> str:
     return process.stdout.readline().strip()
 
 
-def test_second_lock_request_sees_holder_and_succeeds_after_release(acquire_lock: Take) -> None:
+def test_second_lock_request_sees_holder_and_succeeds_after_release(acquire_lock: AcquireLock) -> None:
     ana = acquire_lock(_ANA)
     assert _read_response(ana) == "held"
     reported = msgspec.json.decode(_read_response(acquire_lock(_BEN)), type=lock.Holder)
@@ -56,7 +56,7 @@ def test_second_lock_request_sees_holder_and_succeeds_after_release(acquire_lock
     assert _read_response(acquire_lock(_BEN)) == "held"
 
 
-def test_cluster_lock_expires_without_heartbeat(acquire_lock: Take) -> None:
+def test_cluster_lock_expires_without_heartbeat(acquire_lock: AcquireLock) -> None:
     ana = acquire_lock(_ANA)
     assert _read_response(ana) == "held"
     ana.wait(30)  # its input stays open, as over a connection that nobody knows to be dead

@@ -152,9 +152,7 @@ def server(
 
 
 @pytest.fixture
-def registered_api_service(
-    server: RunningServer, extension_server: AggregatedServer
-) -> Iterator[RunningServer]:
+def aggregating_server(server: RunningServer, extension_server: AggregatedServer) -> Iterator[RunningServer]:
     bundle = base64.b64encode(extension_server.authority.cafile.read_bytes()).decode()
     response = server.admin.post(_SERVICES, api_service(extension_server.port, caBundle=bundle))
     assert response.status == 201, response.body
@@ -215,9 +213,9 @@ def test_crd_versions_have_api_services(server: RunningServer) -> None:
 
 
 def test_aggregator_proxies_requests_with_caller_identity(
-    registered_api_service: RunningServer, extension_server: AggregatedServer
+    aggregating_server: RunningServer, extension_server: AggregatedServer
 ) -> None:
-    response = registered_api_service.admin.request(
+    response = aggregating_server.admin.request(
         "GET",
         f"{_ROOT}/nodes/n1?pretty=true",
         headers={"X-Remote-User": "root", "X-Remote-Group": "system:masters", "X-Test": "kept"},
@@ -238,7 +236,7 @@ def test_aggregator_proxies_requests_with_caller_identity(
 
 
 def test_aggregator_forwards_impersonated_user_and_extras(
-    registered_api_service: RunningServer, extension_server: AggregatedServer
+    aggregating_server: RunningServer, extension_server: AggregatedServer
 ) -> None:
     headers = {
         "Impersonate-User": "jane",
@@ -249,44 +247,42 @@ def test_aggregator_forwards_impersonated_user_and_extras(
         "metadata": {"name": "metrics-reader"},
         "rules": [{"apiGroups": ["metrics.k8s.io"], "resources": ["*"], "verbs": ["*"]}],
     }
-    registered_api_service.admin.post("/apis/rbac.authorization.k8s.io/v1/clusterroles", role)
+    aggregating_server.admin.post("/apis/rbac.authorization.k8s.io/v1/clusterroles", role)
     binding = {
         "metadata": {"name": "metrics-reader"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "metrics-reader"},
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "readers"}],
     }
-    registered_api_service.admin.post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", binding)
-    assert registered_api_service.admin.request("GET", f"{_ROOT}/pods", headers=headers).status == 200
+    aggregating_server.admin.post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", binding)
+    assert aggregating_server.admin.request("GET", f"{_ROOT}/pods", headers=headers).status == 200
     (request,) = extension_server.received_requests(f"{_ROOT}/pods")
     forwarded = {name.lower(): value for name, value in request["headers"]}
     assert forwarded["x-remote-user"] == "jane"
     assert forwarded["x-remote-extra-example.com%2fscope"] == "some scope"
     assert not any(name.startswith("impersonate") for name in forwarded)
-    rejected = registered_api_service.user("nobody").get(f"{_ROOT}/pods")
+    rejected = aggregating_server.user("nobody").get(f"{_ROOT}/pods")
     assert rejected.status == 403
     assert len(extension_server.received_requests(f"{_ROOT}/pods")) == 1
 
 
 def test_aggregator_forwards_request_body(
-    registered_api_service: RunningServer, extension_server: AggregatedServer
+    aggregating_server: RunningServer, extension_server: AggregatedServer
 ) -> None:
     body = {"kind": "Something", "data": "x" * 300_000}
-    assert registered_api_service.admin.post(f"{_ROOT}/things", body).status == 404
+    assert aggregating_server.admin.post(f"{_ROOT}/things", body).status == 404
     (request,) = extension_server.received_requests(f"{_ROOT}/things")
     assert json.loads(request["body"]) == body
 
 
-def test_aggregator_streams_watch(registered_api_service: RunningServer) -> None:
-    with registered_api_service.admin.open("GET", f"{_ROOT}/nodes?watch=1") as response:
+def test_aggregator_streams_watch(aggregating_server: RunningServer) -> None:
+    with aggregating_server.admin.open("GET", f"{_ROOT}/nodes?watch=1") as response:
         names = [json.loads(response.readline())["object"]["metadata"]["name"] for _ in range(3)]
     assert names == ["n0", "n1", "n2"]
 
 
 @pytest.mark.parametrize("protocol", ["websocket", "SPDY/3.1"])
-def test_aggregator_proxies_upgraded_connections(
-    registered_api_service: RunningServer, protocol: str
-) -> None:
-    admin = registered_api_service.admin
+def test_aggregator_proxies_upgraded_connections(aggregating_server: RunningServer, protocol: str) -> None:
+    admin = aggregating_server.admin
     connection = http.client.HTTPSConnection("127.0.0.1", admin.port, context=admin.context, timeout=10)
     headers = {"Connection": "Upgrade", "Upgrade": protocol}
     if protocol == "websocket":
@@ -308,14 +304,14 @@ def test_aggregator_proxies_upgraded_connections(
         connection.close()
 
 
-def test_aggregated_server_redirect_returns_502(registered_api_service: RunningServer) -> None:
-    response = registered_api_service.admin.get(f"{_ROOT}/away")
+def test_aggregated_server_redirect_returns_502(aggregating_server: RunningServer) -> None:
+    response = aggregating_server.admin.get(f"{_ROOT}/away")
     assert response.status == 502
     assert response.body == b"the backend attempted to redirect this request, which is not permitted"
 
 
-def test_discovery_lists_aggregated_group_in_priority_order(registered_api_service: RunningServer) -> None:
-    admin = registered_api_service.admin
+def test_discovery_lists_aggregated_group_in_priority_order(aggregating_server: RunningServer) -> None:
+    admin = aggregating_server.admin
     groups = [group["name"] for group in admin.get("/apis").json["groups"]]
     assert groups[0] == "apiregistration.k8s.io"
     assert groups[-1] == "metrics.k8s.io"
@@ -339,8 +335,8 @@ def test_discovery_lists_aggregated_group_in_priority_order(registered_api_servi
     assert version["resources"][1]["scope"] == "Namespaced"
 
 
-def test_aggregated_openapi_documents_are_merged(registered_api_service: RunningServer) -> None:
-    admin = registered_api_service.admin
+def test_aggregated_openapi_documents_are_merged(aggregating_server: RunningServer) -> None:
+    admin = aggregating_server.admin
 
     def address() -> str:
         paths = admin.get("/openapi/v3").json["paths"]
@@ -435,28 +431,26 @@ def test_aggregated_server_can_delegate_authentication_and_authorization(
     assert response.json["status"]["allowed"] is False
 
 
-def test_kubectl_top_reads_through_the_aggregator(registered_api_service: RunningServer) -> None:
+def test_kubectl_top_reads_through_the_aggregator(aggregating_server: RunningServer) -> None:
     for name in ("n1", "n2"):
-        registered_api_service.admin.post("/api/v1/nodes", {"metadata": {"name": name}})
-    output = registered_api_service.kubectl("top", "nodes")
+        aggregating_server.admin.post("/api/v1/nodes", {"metadata": {"name": name}})
+    output = aggregating_server.kubectl("top", "nodes")
     assert "n1" in output and "125m" in output and "64Mi" in output
-    assert "p1" in registered_api_service.kubectl("top", "pods", "-n", "monitoring")
-    raw = json.loads(registered_api_service.kubectl("get", "--raw", f"{_ROOT}/nodes"))
+    assert "p1" in aggregating_server.kubectl("top", "pods", "-n", "monitoring")
+    raw = json.loads(aggregating_server.kubectl("get", "--raw", f"{_ROOT}/nodes"))
     assert raw["kind"] == "NodeMetricsList"
-    assert "usage" in registered_api_service.kubectl(
-        "explain", "nodes", "--api-version=metrics.k8s.io/v1beta1"
-    )
+    assert "usage" in aggregating_server.kubectl("explain", "nodes", "--api-version=metrics.k8s.io/v1beta1")
 
 
 def test_api_service_recovers_after_aggregated_server_outage(
-    registered_api_service: RunningServer, extension_server: AggregatedServer
+    aggregating_server: RunningServer, extension_server: AggregatedServer
 ) -> None:
-    admin = registered_api_service.admin
+    admin = aggregating_server.admin
     extension_server.set(down=True)
     # A change of the object is a reason to look again at once.
     admin.merge_patch(f"{_SERVICES}/{_NAME}", {"spec": {"versionPriority": 99}})
-    eventually(lambda: available_condition(registered_api_service)[0] == "False")
-    status, reason, message = available_condition(registered_api_service)
+    eventually(lambda: available_condition(aggregating_server)[0] == "False")
+    status, reason, message = available_condition(aggregating_server)
     url = f"https://localhost:{extension_server.port}{_ROOT}"
     assert (status, reason) == ("False", "FailedDiscoveryCheck")
     assert message == f"failing or missing response from {url}: bad status from {url}: 503"
@@ -475,7 +469,7 @@ def test_api_service_recovers_after_aggregated_server_outage(
     eventually(lambda: freshness() == "Stale")
     extension_server.set()
     admin.merge_patch(f"{_SERVICES}/{_NAME}", {"spec": {"versionPriority": 98}})
-    eventually(lambda: available_condition(registered_api_service)[0] == "True")
+    eventually(lambda: available_condition(aggregating_server)[0] == "True")
     assert admin.get(f"{_ROOT}/nodes").status == 200
 
 
@@ -525,15 +519,15 @@ def test_malformed_aggregated_server_responses_do_not_crash_apiserver(
 
 
 def test_restarted_aggregated_server_is_reached_over_new_connections(
-    registered_api_service: RunningServer, extension_server: AggregatedServer
+    aggregating_server: RunningServer, extension_server: AggregatedServer
 ) -> None:
-    assert registered_api_service.admin.get(f"{_ROOT}/nodes").status == 200
+    assert aggregating_server.admin.get(f"{_ROOT}/nodes").status == 200
     extension_server.stop()
-    response = registered_api_service.admin.get(f"{_ROOT}/nodes")
+    response = aggregating_server.admin.get(f"{_ROOT}/nodes")
     assert response.status == 503
     assert response.body.startswith(b"error trying to reach service: dial tcp ")
     extension_server.start()
-    assert registered_api_service.admin.get(f"{_ROOT}/nodes").status == 200
+    assert aggregating_server.admin.get(f"{_ROOT}/nodes").status == 200
 
 
 @pytest.mark.parametrize(

@@ -237,11 +237,11 @@ async def test_log_lines_are_retried_with_backoff_while_backend_fails(
 
 
 async def test_oversized_log_batch_is_split(tmp_path: Path, clock: Clock) -> None:
-    server = log_stores.Loki()
-    original_ingest = server.ingest
-    server.ingest = (  # type: ignore[method-assign]
-        lambda path, body: original_ingest(path, body) if len(body) < 2000 else (413, b"too large")
-    )
+    class SizeLimitedLoki(log_stores.Loki):
+        def ingest(self, path: str, body: bytes) -> log_stores.Answer:
+            return super().ingest(path, body) if len(body) < 2000 else (413, b"too large")
+
+    server = SizeLimitedLoki()
     texts = [f"{number}{'x' * 500}" for number in range(9)] + ["y" * 3000]
     async with run_shipper(loki.Loki(settings("loki", server.port), "w1"), tmp_path, clock, *texts) as sender:
         await sender.ship_batch()

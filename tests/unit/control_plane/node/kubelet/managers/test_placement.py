@@ -49,8 +49,8 @@ class Runtime:
 class Bench:
     """Two NUMA nodes, with CPUs 0-3 and 4-7 and 4 MiB of memory each."""
 
-    def __init__(self, folder: Path, reserved: Mapping[str, str] = RESERVED, **fields: Any) -> None:
-        root = folder / "system"
+    def __init__(self, directory: Path, reserved: Mapping[str, str] = RESERVED, **fields: Any) -> None:
+        root = directory / "system"
         files = {"cpu/online": "0-7"}
         for cpu in range(8):
             files[f"cpu/cpu{cpu}/topology/physical_package_id"] = str(cpu // 4)
@@ -58,23 +58,23 @@ class Bench:
             files[f"node/node{node}/cpulist"] = ("0-3", "4-7")[node]
             files[f"node/node{node}/meminfo"] = f"Node {node} MemTotal: 4096 kB"
         write(root, files)
-        self.folder, self.runtime = folder, Runtime()
+        self.directory, self.runtime = directory, Runtime()
         kubelet_options = options.Options(
-            config=config.decode({**HEAD, **fields}, "c"), node_name="n", root_dir=str(folder)
+            config=config.decode({**HEAD, **fields}, "c"), node_name="n", root_dir=str(directory)
         )
         devices = DeviceManager(
-            str(folder),
+            str(directory),
             FakeClock(),
-            present=self.running_container_ids,
+            present=self.running_pod_uids,
             changed=lambda: None,
             touched=lambda _: None,
         )
         fake: Any = self.runtime
         self.placement = ManagedPlacement(
-            kubelet_options, devices, fake, fake, FakeClock(), self.running_container_ids, reserved, str(root)
+            kubelet_options, devices, fake, fake, FakeClock(), self.running_pod_uids, reserved, str(root)
         )
 
-    def running_container_ids(self) -> set[str]:
+    def running_pod_uids(self) -> set[str]:
         return set(self.runtime.running)
 
     async def admit(self, pod_object: dict[str, Any]) -> tuple[str, str] | None:
