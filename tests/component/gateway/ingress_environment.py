@@ -6,6 +6,7 @@ HAProxy, pods and clients run in a separate network namespace, where ports 80 an
 from __future__ import annotations
 
 import base64
+import contextlib
 import http.client
 import json
 import os
@@ -89,10 +90,9 @@ class IngressEnvironment:
         self.addresses = addresses
         self.server, self.directory, self.admin = server, directory, server.admin
         self.manager = Manager(server, directory)
-        self.spaces = Namespaces()
+        self._cleanup = contextlib.ExitStack()
+        self.spaces = self._cleanup.enter_context(contextlib.closing(Namespaces()))
         self.space = self.spaces.add("gateway")
-        self._pods: dict[str, Pod] = {}
-        self._processes: list[subprocess.Popen[bytes]] = []
         self._pod_indexes = iter(_PODS)
 
     def start(self, *flags: str) -> None:
@@ -110,8 +110,9 @@ class IngressEnvironment:
             eventually(
                 lambda resource_path=resource_path: self.admin.get(resource_path).status == 200, resource_path
             )
-        # No kubelet says that the node is well.
+        # No kubelet reports the node's status.
         self.manager.start("--gateway=nodes", "--node-monitor-grace-period=24h", *flags)
+        self._cleanup.callback(self.manager.stop)
         state, run = self.directory / "state", self.directory / "run"
         state.mkdir()
         run.mkdir()
@@ -158,31 +159,27 @@ class IngressEnvironment:
 
     def _start_process(self, name: str, *command: str) -> subprocess.Popen[bytes]:
         with (self.directory / f"{name}.log").open("ab") as log:
+            environment = {**os.environ, "PYTHONPATH": str(_ROOT)}
             started = subprocess.Popen(
-                command, cwd=_ROOT, stdout=log, stderr=log, env={**os.environ, "PYTHONPATH": str(_ROOT)}
+                command, cwd=_ROOT, stdout=log, stderr=log, env=environment, start_new_session=True
             )
-        self._processes.append(started)
+        # HAProxy's master process forgets a SIGTERM that it receives together with a reload command.
+        self._cleanup.callback(_stop_process_group, started, is_graceful="haproxy" not in command)
         return started
 
     def log(self, name: str) -> str:
         return (self.directory / f"{name}.log").read_text()
 
     def close(self) -> None:
-        for process in reversed(self._processes):
-            if process.poll() is None:
-                process.send_signal(signal.SIGTERM)
-        for process in self._processes:
-            process.wait(60)
-        self.manager.stop()
-        for pod in self._pods.values():
-            pod.end()
-        self.spaces.close()
+        """Stops and removes everything, even if one step fails."""
+        self._cleanup.close()
 
     def pod(self, name: str, *, ipv6: bool | None = None, context: ssl.SSLContext | None = None) -> Pod:
         """Starts a pod, which serves TLS if ``context`` is given."""
         is_ipv6 = ":" in self.addresses[0] if ipv6 is None else ipv6
         address = _pod_address(next(self._pod_indexes), ipv6=is_ipv6)
-        new_pod = self._pods[name] = Pod(self.space, name, address, context)
+        new_pod = Pod(self.space, name, address, context)
+        self._cleanup.callback(new_pod.end)
         return new_pod
 
     def start_http2_pod(self, name: str, *, ipv6: bool = False, pair: tuple[str, ...] = ()) -> Address:
@@ -279,6 +276,17 @@ class IngressEnvironment:
 
 def _address_family(address: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in address else socket.AF_INET
+
+
+def _stop_process_group(process: subprocess.Popen[bytes], *, is_graceful: bool) -> None:
+    try:
+        if is_graceful:
+            process.terminate()
+            process.wait(60)
+    finally:
+        if process.poll() is None:
+            os.killpg(process.pid, signal.SIGKILL)
+            process.wait(60)
 
 
 def _pod_address(number: int, *, ipv6: bool) -> str:

@@ -1,0 +1,62 @@
+"""The cleanup of ``IngressEnvironment``, whose leftovers would fail unrelated tests."""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+import socket
+import subprocess
+import threading
+from pathlib import Path
+
+import pytest
+
+from tests.component.gateway.ingress_environment import IngressEnvironment
+from tests.waiting import eventually
+
+
+@pytest.fixture
+def environment(launcher, tmp_path):
+    server = launcher()
+    with contextlib.ExitStack() as cleanup:
+        cleanup.callback(server.stop)
+        started = cleanup.enter_context(contextlib.closing(IngressEnvironment(server, tmp_path)))
+        started.start()
+        yield started
+
+
+def test_close_stops_haproxy_that_is_about_to_reload(environment):
+    """HAProxy's master process forgets a SIGTERM that it receives together with a reload command."""
+    master = environment.haproxy
+    environment.gateway.terminate()
+    environment.gateway.wait(60)
+    eventually(lambda: "Loading success" in environment.log("haproxy"), "HAProxy's start")
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.settimeout(60)
+        connection.connect(str(environment.directory / "run/master.sock"))
+        connection.sendall(b"prompt\n")
+        assert connection.recv(100)
+        master.send_signal(signal.SIGSTOP)
+        connection.sendall(b"reload\n")
+        resume = threading.Timer(1, master.send_signal, (signal.SIGCONT,))
+        resume.start()
+        environment.close()
+        resume.cancel()
+    assert master.poll() is not None
+
+
+def test_close_removes_everything_even_if_one_step_fails(environment, monkeypatch):
+    pod = environment.pod("stuck")
+    shutdown = pod.shutdown
+
+    def time_out():
+        shutdown()
+        pod.server_close()
+        raise subprocess.TimeoutExpired("pod", 60)
+
+    monkeypatch.setattr(pod, "shutdown", time_out)
+    with pytest.raises(subprocess.TimeoutExpired):
+        environment.close()
+    for process in (environment.haproxy, environment.gateway, environment.manager.process):
+        assert process.poll() is not None
+    assert not Path("/run/netns", environment.space.name).exists()
