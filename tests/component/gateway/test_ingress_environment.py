@@ -25,19 +25,28 @@ def environment(launcher, tmp_path):
         yield started
 
 
+def _pause_with_pending_reload(environment):
+    """Returns the connection that holds the command. Raises: OSError, while the master starts or reloads."""
+    with contextlib.ExitStack() as undo:
+        connection = undo.enter_context(socket.socket(socket.AF_UNIX))
+        connection.settimeout(10)
+        connection.connect(str(environment.directory / "run/master.sock"))
+        connection.sendall(b"prompt\n")
+        if not connection.recv(100):
+            raise ConnectionResetError
+        environment.haproxy.send_signal(signal.SIGSTOP)
+        undo.callback(environment.haproxy.send_signal, signal.SIGCONT)
+        connection.sendall(b"reload\n")
+        undo.pop_all()
+        return connection
+
+
 def test_close_stops_haproxy_that_is_about_to_reload(environment):
     """HAProxy's master process forgets a SIGTERM that it receives together with a reload command."""
     master = environment.haproxy
     environment.gateway.terminate()
     environment.gateway.wait(60)
-    eventually(lambda: "Loading success" in environment.log("haproxy"), "HAProxy's start")
-    with socket.socket(socket.AF_UNIX) as connection:
-        connection.settimeout(60)
-        connection.connect(str(environment.directory / "run/master.sock"))
-        connection.sendall(b"prompt\n")
-        assert connection.recv(100)
-        master.send_signal(signal.SIGSTOP)
-        connection.sendall(b"reload\n")
+    with eventually(lambda: _pause_with_pending_reload(environment), "HAProxy's master", passing=(OSError,)):
         resume = threading.Timer(1, master.send_signal, (signal.SIGCONT,))
         resume.start()
         environment.close()
