@@ -37,15 +37,15 @@ def unique_volume_name(volume: v1.PersistentVolume) -> str:
 
 def new_attachment(volume: v1.PersistentVolume, node: str) -> v1.VolumeAttachment:
     source = volume["spec"]["csi"]
+    return attachment_for_handle(source["driver"], source["volumeHandle"], name_of(volume), node)
+
+
+def attachment_for_handle(driver: str, handle: str, pv_name: str, node: str) -> v1.VolumeAttachment:
     return {
         "apiVersion": "storage.k8s.io/v1",
         "kind": "VolumeAttachment",
-        "metadata": {"name": volume_names.attachment_name(source["driver"], source["volumeHandle"], node)},
-        "spec": {
-            "attacher": source["driver"],
-            "nodeName": node,
-            "source": {"persistentVolumeName": name_of(volume)},
-        },
+        "metadata": {"name": volume_names.attachment_name(driver, handle, node)},
+        "spec": {"attacher": driver, "nodeName": node, "source": {"persistentVolumeName": pv_name}},
     }
 
 
@@ -59,7 +59,7 @@ def is_attached(attachment: v1.VolumeAttachment) -> bool:
 
 
 def is_node_attach_managed(node: v1.Node | None) -> bool:
-    return node is not None and annotations_of(node).get(_MANAGED) == "true"
+    return node is not None and _MANAGED in annotations_of(node)
 
 
 def is_pod_terminated(pod: v1.Pod) -> bool:

@@ -117,11 +117,15 @@ async def test_single_node_volume_is_not_attached_to_two_nodes() -> None:
         world.store(PODS, {"metadata": {"name": f"on-{name}", "namespace": "ns"}, "spec": spec})
     world.store(
         PERSISTENT_VOLUME_CLAIMS,
-        {"metadata": {"name": "c", "namespace": "ns"}, "spec": {"volumeName": "disk"}},
+        {
+            "metadata": {"name": "c", "namespace": "ns", "uid": "u"},
+            "spec": {"volumeName": "disk"},
+            "status": {"phase": "Bound"},
+        },
     )
     disk = {
         "csi": {"driver": "disks.example", "volumeHandle": "1"},
-        "claimRef": {"namespace": "ns", "name": "c"},
+        "claimRef": {"namespace": "ns", "name": "c", "uid": "u"},
         "accessModes": ["ReadWriteOnce"],
     }
     world.store(PERSISTENT_VOLUMES, {"metadata": {"name": "disk"}, "spec": disk})

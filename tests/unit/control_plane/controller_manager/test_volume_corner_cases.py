@@ -112,7 +112,8 @@ async def test_pv_with_recycle_policy_gets_failed_recycle_event():
 
 
 def world_with_attachable_volume(consumer):
-    return world_with((PVS, pv(claimRef=REFERENCE, csi=CSI)), (PVCS, pvc(volumeName="v")), (PODS, consumer))
+    claim = pvc(volumeName="v") | {"status": {"phase": "Bound"}}
+    return world_with((PVS, pv(claimRef=REFERENCE, csi=CSI)), (PVCS, claim), (PODS, consumer))
 
 
 async def test_a_volume_is_attached_when_its_node_registers_after_the_pod():
