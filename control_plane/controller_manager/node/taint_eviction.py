@@ -1,5 +1,8 @@
 """Evicts pods from nodes with a ``NoExecute`` taint, once their tolerations expire.
 
+Toleration periods count from when this process first sees a taint, and never from ``timeAdded``. A taint may
+be as old as an outage of the whole cluster, during which its node had no chance to recover.
+
 Source: kubernetes pkg/controller/tainteviction.
 """
 
@@ -50,10 +53,9 @@ def min_toleration_seconds(pod: v1.Pod, taints: Iterable[v1.Taint]) -> float | N
 
 
 def toleration_start(pod: v1.Pod, taints: Iterable[v1.Taint]) -> datetime | None:
-    """Returns when the pod's toleration period started.
+    """Returns when the pod was first exposed to the taints, going by the objects' timestamps.
 
-    A pod that is bound to an already tainted node gets the full period. The result is None if no taint has
-    ``timeAdded``, as with taints that users set.
+    Evictions do not depend on it. The result is None if no taint has ``timeAdded``.
     """
     added_times = [parse_time(taint["timeAdded"]) for taint in taints if taint.get("timeAdded")]
     if not added_times:
@@ -97,6 +99,10 @@ def _toleration_period_key(taint: v1.Taint) -> str:
     return _NOT_READY if taint["key"] == _UNREACHABLE else taint["key"]
 
 
+def _is_outage_taint(taint: v1.Taint) -> bool:
+    return taint["effect"] == "NoExecute" and taint["key"] in (_NOT_READY, _UNREACHABLE)
+
+
 def _is_evicted(pod: v1.Pod) -> bool:
     """Returns whether the pod is terminating and already marked as disrupted."""
     return is_deleting(pod) and is_condition_true(pod, "DisruptionTarget")
@@ -112,6 +118,9 @@ class TaintEvictionController:
         self._controller: Controller[ObjectKey] = Controller(
             "taint-eviction-controller", self.reconcile, workers=8, clock=context.clock
         )
+        self._grace_period = context.options.node_monitor_grace_period
+        #: The nodes that were ready but still tainted at startup, and until when their pods are spared.
+        self._recovered_nodes: dict[str, float] = {}
         # When each pod's taints were first observed.
         self._taint_first_seen_by_pod: dict[ObjectKey, dict[str, datetime]] = {}
         self._toleration_seconds_by_pod: dict[ObjectKey, dict[str, float]] = {}
@@ -128,19 +137,13 @@ class TaintEvictionController:
     async def run(self) -> None:
         await self._node_informer.wait_for_sync()
         await self._pod_informer.wait_for_sync()
-        for node in self._node_informer.lister.list():
-            self._resume_toleration_periods(node)
+        deadline = self._clock.monotonic() + self._grace_period
+        self._recovered_nodes = {
+            name_of(node): deadline
+            for node in self._node_informer.lister.list()
+            if is_condition_true(node, "Ready") and any(map(_is_outage_taint, taints_of(node)))
+        }
         await self._controller.run()
-
-    def _resume_toleration_periods(self, node: v1.Node) -> None:
-        """Takes over the periods that began before this controller started. Upstream restarts them."""
-        for taint in taints_of(node):
-            if taint["effect"] != "NoExecute":
-                continue
-            for pod in self._pod_informer.lister.by_index("nodeName", name_of(node)):
-                if min_toleration_seconds(pod, [taint]) and (start := toleration_start(pod, [taint])):
-                    periods = self._taint_first_seen_by_pod.setdefault(key_of(pod), {})
-                    periods[_toleration_period_key(taint)] = min(start, self._clock.now())
 
     def _on_node(self, node: v1.Node) -> None:
         for pod in self._pod_informer.lister.by_index("nodeName", name_of(node)):
@@ -182,6 +185,10 @@ class TaintEvictionController:
                     pod, "Normal", "TaintManagerEviction", f"Cancelling deletion of Pod {key}"
                 )
             return None
+        if node is not None and all(map(_is_outage_taint, taints)):
+            # The node lifecycle controller is about to remove the taint of a node that has recovered.
+            spared_until = self._recovered_nodes.get(name_of(node), float("-inf"))
+            remaining_seconds = max(remaining_seconds, spared_until - self._clock.monotonic())
         if remaining_seconds > 0:
             return remaining_seconds
         self._recorder.event(pod, "Normal", "TaintManagerEviction", f"Marking for deletion Pod {key}")

@@ -166,14 +166,3 @@ async def test_new_taint_with_old_time_added_gets_full_toleration_seconds():
         assert not is_deleting(world.find(PODS, "p"))
         await advance_clock(world, 10)
         assert is_deleting(world.find(PODS, "p"))
-
-
-async def test_a_restart_of_the_controller_does_not_extend_a_toleration():
-    world = World()
-    world.store(NODES, node("n", spec={"taints": OLD_TAINTS}))
-    world.store(PODS, pod("p", [TOLERATION], creationTimestamp="2020-01-01T00:00:00Z"))
-    async with world.running(TaintEvictionController):
-        await advance_clock(world, 35)
-        assert not is_deleting(world.find(PODS, "p"))
-        await advance_clock(world, 10)
-        assert is_deleting(world.find(PODS, "p"))
