@@ -79,11 +79,15 @@ def test_pvc_is_populated_from_clone_or_volume_snapshot(cluster: Cluster, namesp
     def user(name: str, *claims: str) -> Object:
         mounts = [{"name": claim, "mountPath": f"/{claim}"} for claim in claims]
         volumes = [{"name": claim, "persistentVolumeClaim": {"claimName": claim}} for claim in claims]
-        return pod(name, container("sleep", "infinity", volumeMounts=mounts), volumes=volumes)
+        main = container("sleep", "infinity", volumeMounts=mounts)
+        return pod(name, main, volumes=volumes, securityContext={"runAsUser": 999, "runAsGroup": 2000})
 
     cluster.apply(claim("data"), user("writer", "data"), namespace=namespace)
     cluster.wait("pod/writer", condition="condition=Ready", namespace=namespace)
-    exec_in_pod("writer", "echo first > /data/file && sync")
+    # As a database does, a user other than root writes files that nobody else may read.
+    exec_in_pod(
+        "writer", "cd /data && mkdir db && echo first > file && chmod 2770 db && chmod 600 file && sync"
+    )
     api = "snapshot.storage.k8s.io"
     snapshot = {
         "apiVersion": f"{api}/v1",
@@ -101,6 +105,9 @@ def test_pvc_is_populated_from_clone_or_volume_snapshot(cluster: Cluster, namesp
     cluster.apply(restored, cloned, user("reader", "restored", "cloned"), namespace=namespace)
     cluster.wait("pod/reader", condition="condition=Ready", namespace=namespace)
     assert exec_in_pod("reader", "cat /restored/file /cloned/file") == "first\nsecond\n"
+    for volume in ("restored", "cloned"):
+        modes = exec_in_pod("reader", f"cd /{volume} && stat -c '%u:%g %a' db file")
+        assert modes.splitlines() == ["999:2000 2770", "999:2000 600"]
 
     cluster.kubectl("-n", namespace, "delete", "pod", "writer", "reader")
     cluster.kubectl("-n", namespace, "delete", "pvc", "data", "restored", "cloned")

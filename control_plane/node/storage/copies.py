@@ -93,10 +93,11 @@ class Copies:
     async def discard_clone(self, name: str) -> None:
         """Discards an unfinished clone.
 
-        Raises: CommandError.
+        Raises: OSError, CommandError.
         """
         self._completed_clones.discard(name)
         await directories.remove_tree(self._staging_path(name))
+        self._volume_directories.release_unused_quotas()
 
     async def create_snapshot(self, name: str, volume: str, size: int, now: int, room: int) -> Snapshot:
         """Snapshots a volume, or returns the existing snapshot of that name.
@@ -156,6 +157,7 @@ class Copies:
                 yield path
             except (OSError, subprocesses.CommandError):
                 await directories.remove_tree(path)
+                self._volume_directories.release_unused_quotas()
                 raise
 
 

@@ -18,7 +18,7 @@ from typing import Final
 from control_plane.component_base import subprocesses
 from control_plane.lib.files import atomic_write, safe_remove
 from control_plane.node.kubelet.volumes import mounts
-from control_plane.node.storage import project_quota
+from control_plane.node.storage import project_ids, project_quota
 
 log = logging.getLogger(__name__)
 
@@ -40,6 +40,9 @@ class VolumeDirectories:
         self.path = path
         self.quotas_enforced = project_quota.is_quota_enforced(path)
         self._reader_counts: collections.Counter[str] = collections.Counter()
+        self._project_ids = (
+            project_ids.ProjectIds(path, self._quota_directories) if self.quotas_enforced else None
+        )
 
     def volume_names(self) -> list[str]:
         """Lists the volumes on disk.
@@ -89,19 +92,25 @@ class VolumeDirectories:
 
         Raises: OSError.
         """
-        if self.quotas_enforced:
-            project = project_quota.project_id(path) or project_quota.unused_project_id(
-                name, self._used_project_ids()
-            )
-            project_quota.set_limit(path, project, size)
+        if self._project_ids:
+            project_quota.set_limit(path, self._project_ids.assign(name), size)
 
-    def _used_project_ids(self) -> set[int]:
-        entries = (
-            entry
+    def release_unused_quotas(self) -> None:
+        """Removes the quotas of the volumes and unfinished clones that are gone.
+
+        Raises: OSError.
+        """
+        if self._project_ids:
+            self._project_ids.release_unused()
+
+    def _quota_directories(self) -> dict[str, str]:
+        """Returns the paths of the volumes and unfinished clones, by volume name."""
+        return {
+            name: entry.path
             for entry in os.scandir(self.path)
-            if _is_volume_name(entry.name.removeprefix(UNFINISHED_PREFIX))
-        )
-        return {project_quota.project_id(entry.path) for entry in entries}
+            if _is_volume_name(name := entry.name.removeprefix(UNFINISHED_PREFIX))
+            and entry.is_dir(follow_symlinks=False)
+        }
 
     @contextlib.contextmanager
     def protect_while_reading(self, name: str) -> Iterator[None]:
@@ -132,10 +141,8 @@ class VolumeDirectories:
         if mount_point := find_mount_point(name):
             raise VolumeInUse(f"{name} is still mounted at {mount_point}")
         self.check_not_being_copied(name)
-        project = project_quota.project_id(path) if self.quotas_enforced else 0
         await remove_tree(path)
-        if project:
-            project_quota.remove_limit(self.path, project)
+        self.release_unused_quotas()
 
     def remove_if_empty(self, name: str) -> bool:
         """Removes an orphaned volume directory if it is empty, and returns whether it is gone.
@@ -148,15 +155,13 @@ class VolumeDirectories:
             return True
         if find_mount_point(name):
             return False
-        project = project_quota.project_id(path) if self.quotas_enforced else 0
         try:
             os.rmdir(path)
         except OSError as error:
             if error.errno != errno.ENOTEMPTY:
                 raise
             return False
-        if project:
-            project_quota.remove_limit(self.path, project)
+        self.release_unused_quotas()
         return True
 
     def available_bytes(self, sizes: Mapping[str, int]) -> int:
@@ -171,14 +176,13 @@ class VolumeDirectories:
         free_bytes = stats.f_bavail * stats.f_frsize
         total = (stats.f_blocks - stats.f_bfree + stats.f_bavail) * stats.f_frsize
         unreserved_bytes = total - sum(sizes.values())
-        if not self.quotas_enforced:
+        if not self._project_ids:
             return max(0, min(free_bytes, unreserved_bytes))
         promised_bytes = 0
         for name, size in sizes.items():
-            try:
-                project = project_quota.project_id(self.volume_path(name))
-            except FileNotFoundError:
+            if not self.has_volume(name):
                 continue
+            project = self._project_ids.get(name)
             promised_bytes += max(0, size - (project_quota.used_bytes(self.path, project) if project else 0))
         return max(0, min(free_bytes - promised_bytes, unreserved_bytes))
 

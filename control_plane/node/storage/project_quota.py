@@ -1,6 +1,6 @@
 """Limits directory sizes with XFS and ext4 project quotas.
 
-The project ID is stored on the directory and inherited by its contents, so no other state is needed.
+The project ID is stored on the directory and inherited by its contents. ``project_ids`` records whose it is.
 statvfs(3) on the directory reports the limit as the file system size.
 
 Source: ioctl_fsgetxattr(2), quotactl(2), linux/dqblk_xfs.h.

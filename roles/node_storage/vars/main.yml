@@ -16,8 +16,9 @@ __node_storage_unit:
   service:
     - UMask=0077
     - NoNewPrivileges=yes
-    # These capabilities are needed to mount volumes, set quotas and delete the files that pods wrote.
-    - CapabilityBoundingSet=CAP_SYS_ADMIN CAP_DAC_OVERRIDE CAP_FOWNER
+    # The first three mount volumes, set quotas, and read and delete the files that pods wrote. With the others, snapshots
+    # and clones keep owners, setgid bits, device nodes and file capabilities. RestrictSUIDSGID would break them.
+    - CapabilityBoundingSet=CAP_SYS_ADMIN CAP_DAC_OVERRIDE CAP_FOWNER CAP_CHOWN CAP_FSETID CAP_MKNOD CAP_SETFCAP
     - RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
     - RestrictNamespaces=yes
     - RestrictRealtime=yes

@@ -1,6 +1,7 @@
 """A real node-storage process, API server and controller manager. The test acts as the scheduler.
 
 It uses the add-on's own objects, so its identity and permissions are those of an installed cluster.
+It has the capabilities of its unit.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from control_plane.node.storage import provisioning_rules
 from kubeforge import resources
 from kubeforge.inventory import load
 from kubeforge.stages.builtin_objects import manifests, stage
+from tests import unit_sandbox
 from tests.component.live_apiserver import RunningServer
 from tests.ports import free_port
 
@@ -67,6 +69,7 @@ class StorageNode:
 
     def start(self) -> None:
         command = [
+            *unit_sandbox.command_prefix("node_storage"),
             *(sys.executable, "-m", "control_plane.node.storage", f"--hostname-override={NODE}"),
             f"--kubeconfig={self.server.kubeconfig(f'system:node-storage:{NODE}', 'system:node-storages')}",
             *(f"--path={self.volumes}", f"--kubelet-root-dir={self.folder / 'kubelet'}"),
