@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
 from kubeforge.operations.dashboard.rows import Row
@@ -49,7 +48,13 @@ def _node_alerts(nodes: Sequence[Row], machines: Mapping[str, Row]) -> Iterator[
 
 def _pod_alerts(pods: Sequence[Row]) -> Iterator[Row]:
     """Yield pod alerts, grouping pods with the same problem in one namespace."""
-    unscheduled_pods = [pod for pod in pods if not pod["node"] and pod["tone"] == "warn"]
+    unscheduled_pods: list[Row] = []
+    groups: dict[tuple[str, str, str], list[Row]] = {}
+    for pod in pods:
+        if not pod["node"] and pod["tone"] == "warn":
+            unscheduled_pods.append(pod)
+        elif pod["tone"] in ("bad", "warn"):
+            groups.setdefault((pod["tone"], pod["namespace"], pod["state"]), []).append(pod)
     if unscheduled_pods:
         names = (
             f"{unscheduled_pods[0]['namespace']}/{unscheduled_pods[0]['name']}"
@@ -57,15 +62,8 @@ def _pod_alerts(pods: Sequence[Row]) -> Iterator[Row]:
             else f"{len(unscheduled_pods)} pods"
         )
         yield {"tone": "warn", "text": f"{names} cannot be scheduled", "page": "pending"}
-    unhealthy_pods = [pod for pod in pods if pod["tone"] in ("bad", "warn") and pod not in unscheduled_pods]
-    counts = Counter((pod["tone"], pod["namespace"], pod["state"]) for pod in unhealthy_pods)
-    for (severity, namespace, state), count in counts.most_common():
-        first_pod = next(
-            pod
-            for pod in unhealthy_pods
-            if (pod["tone"], pod["namespace"], pod["state"]) == (severity, namespace, state)
-        )
-        subject = first_pod["name"] if count == 1 else f"{count} pods"
+    for (severity, namespace, state), group in sorted(groups.items(), key=lambda item: -len(item[1])):
+        subject = group[0]["name"] if len(group) == 1 else f"{len(group)} pods"
         state = "not ready" if state == "Running" else state
         yield {"tone": severity, "text": f"{namespace}/{subject}: {state}", "page": "pods"}
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import json
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 from urllib.parse import quote, unquote
 
@@ -23,8 +23,29 @@ _MIN_WITHHELD_LENGTH = 8
 _COMMON_WORDS = frozenset(
     ("kubernetes", "kube-system", "kubeforge", "containerd", "localhost", "Authorization")
 )
-_SECRET_NAME = r"password|passphrase|passwd|token|secret|signature|sig|(?:api|access|secret|private)[-_]?key"
-_SECRET_PATTERNS = (
+_SECRET_NAME = (
+    r"pass(?:word|phrase|wd)|pwd|token|secret|signature|sig|credentials?|\bauth|key-?data"
+    r"|(?:api|access|secret|private|account)[-_]?key"
+)
+_HEADER_NAME = r"authorization|cookie"
+#: A quote, which is escaped or doubled inside a JSON or YAML string.
+_QUOTE = r"""\\{0,7}+["']'?+"""
+_SEPARATOR = rf"(?:{_QUOTE})?+[ \t]{{0,9}}+(?:=>|:=|[:=])[ \t]{{0,9}}+\[?+"
+_QUOTED_VALUE = rf"(?P<quote>{_QUOTE})(?:(?!(?<!\\)(?P=quote)).)++"
+#: Booleans, empty strings and the start of a JSON object are not secrets.
+_NO_SECRET = r"""(?!(?:true|false|null|""|'')(?:[\s,}]|$)|\{[\s"}])"""
+_BARE_VALUE = r"""(?:[^\s"\\]|\\++(?!"))++"""
+_IMAGE_DIGEST = re.compile(r"@sha\d{3}:")
+
+
+def _mask_url_user(match: re.Match[str]) -> str:
+    """A URL's user and password end at its last @, unless that starts an image's digest."""
+    end = _IMAGE_DIGEST.sub(lambda digest: "/" * len(digest[0]), match[0]).rfind("@")
+    return match[0] if end < 0 else f"://{MASK}{match[0][end:]}"
+
+
+# Tenants write the text of Events. To stay linear, a pattern never fails after it has read an unbounded run.
+_SECRET_PATTERNS: tuple[tuple[re.Pattern[str], str | Callable[[re.Match[str]], str]], ...] = (
     (
         re.compile(
             r"-----BEGIN [A-Z ]{0,30}PRIVATE KEY-----(?:[^-]|-(?!----))*+(-----END [A-Z ]{0,30}-----)?"
@@ -32,19 +53,23 @@ _SECRET_PATTERNS = (
         MASK,
     ),
     (re.compile(r"LS0tLS1CRUdJTi[\w+/=]*+"), MASK),  # PEM in base64
-    (re.compile(r"\beyJ[\w-]{8,}+\.[\w-]++\.[\w-]++"), MASK),
+    (re.compile(r"\beyJ[\w+/=-]{8}[\w+/=.-]*+"), MASK),  # JSON in base64, such as a JWT
     (re.compile(r"\b[a-z0-9]{6}\.[a-z0-9]{16}\b"), MASK),  # a bootstrap token
-    # A URL's user and password end at its last @, unless that starts an image's digest.
-    (re.compile(r"(://)(?:[^\s\"@]{0,1000}+@(?!sha\d{3}:)){1,9}+"), rf"\g<1>{MASK}@"),
+    (re.compile(r"://[^\s\"]++"), _mask_url_user),
     (re.compile(r"([?&][\w.%-]{1,64}+=)(?!(?:true|false|\d{1,5})[\s\"&:])[^\s\"&]++"), rf"\g<1>{MASK}"),
-    (re.compile(r"(?i)(authorization[\"']?[:=] ?[\"']?)((bearer|basic) )?[^\s\"']++"), rf"\g<1>{MASK}"),
     (re.compile(r"(--[\w-]{0,40}header=)[^\n\"]++"), rf"\g<1>{MASK}"),
     (
-        re.compile(
-            rf"(?i)((?:{_SECRET_NAME})(?:=|[\"']: ?[\"'])|(?:key-?data|api[-_]?key|password): )[^\s\"&]++"
-        ),
-        rf"\g<1>{MASK}",
+        re.compile(rf"(?i)((?:{_HEADER_NAME}){_SEPARATOR}){_NO_SECRET}(?:{_QUOTED_VALUE}|\S.*+)"),
+        rf"\g<1>\g<quote>{MASK}",
     ),
+    (
+        re.compile(
+            rf"(?i)((?:{_SECRET_NAME}){_SEPARATOR}|--(?:\w{{1,20}}+-){{0,3}}(?:{_SECRET_NAME}) (?!-))"
+            rf"{_NO_SECRET}(?:{_QUOTED_VALUE}|{_BARE_VALUE})"
+        ),
+        rf"\g<1>\g<quote>{MASK}",
+    ),
+    (re.compile(r"(?i)(\bbearer )[\w+/=.~-]{16,}+"), rf"\g<1>{MASK}"),
 )
 
 

@@ -184,4 +184,6 @@ def _dump_fields(objects: Sequence[Object], fields: Sequence[str]) -> str:
         | {field: obj[field] for field in fields if field in obj}
         for obj in objects
     ]
-    return yaml.dump(trimmed_objects, Dumper=getattr(yaml, "CSafeDumper", yaml.SafeDumper), sort_keys=False)
+    # Folding a long line could separate a credential from the name by which the scrubber finds it.
+    dumper = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+    return yaml.dump(trimmed_objects, Dumper=dumper, sort_keys=False, width=1 << 30)

@@ -134,7 +134,9 @@ const draw = {
       rest(more, "attention", data.attention.length - most);
       if (data.attention.length) fill(matters, data.attention.slice(0, most), (one) => one.text + one.page, (one) => make("li", {}, make("a", { href: `#${one.page}` }, tone(one.tone, one.text))));
       else fill(matters, [data.loaded], String, () => make("li", { class: "well" }, tone("ok", data.loaded ? "No problems found." : "Loading the cluster ...")));
-      const groups = nodes.map((node) => ({ name: node.name, why: node.ready ? "" : node.why, tone: node.tone, pods: pods.filter((pod) => pod.node === node.name).map((pod) => [pod.uid, pod.tone, `${pod.namespace}/${pod.name}: ${pod.state}`]) }));
+      const byNode = new Map(nodes.map((node) => [node.name, []]));
+      for (const pod of pods) byNode.get(pod.node)?.push(pod);
+      const groups = nodes.map((node) => ({ name: node.name, why: node.ready ? "" : node.why, tone: node.tone, pods: byNode.get(node.name).map((pod) => [pod.uid, pod.tone, `${pod.namespace}/${pod.name}: ${pod.state}`]) }));
       const waiting = pods.filter((pod) => !pod.node).map((pod) => [pod.uid, pod.tone, `${pod.namespace}/${pod.name}: ${pod.state}`]);
       if (waiting.length) groups.push({ name: "Not scheduled", why: "", tone: "warn", pods: waiting });
       fill(boxes, groups, (one) => one.name, (one) => make("div", { class: `box ${one.tone === "bad" ? "bad" : ""}` },

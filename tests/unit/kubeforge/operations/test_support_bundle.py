@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import tarfile
+import time
 from pathlib import Path
 
 import pytest
@@ -136,6 +137,22 @@ def test_support_bundle_keeps_known_safe_values(bundle: dict[str, str]) -> None:
         f"+    keyData: {LEAK}",
         f"+  --manifest-url-header=X-Team:{LEAK} \\",
         f"X-Api-Key: {LEAK}",
+        f'level=error password="two words {LEAK}"',
+        f'password="a\\"{LEAK}"',
+        f"PASSWORD = 'two words {LEAK}'",
+        f"token: {LEAK}",
+        f"db_pwd=a&{LEAK}",
+        f'{{"client_secret" : "{LEAK}"}}',
+        f'{{\\"password\\":\\"{LEAK}\\"}}',
+        f'{{"auth":"{LEAK}"}}',
+        f":token => '{LEAK}'",
+        f"mysql --password {LEAK} --host db",
+        f"Authorization: Token {LEAK}",
+        f'Authorization: Digest username="ana", response="{LEAK}"',
+        f'"Authorization":["Bearer {LEAK}"]',
+        f"Cookie: theme=dark; session={LEAK}",
+        f"rejected Bearer {LEAK}0123456789",
+        f"https://ana:{LEAK}{'x' * 2000}@proxy.example/",
         f"{{'secret_key': '{LEAK}'}}",
         f"LS0tLS1CRUdJTiBFQyBQUklWQVRFIEtFWS0tLS0t{LEAK}",
         f"-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n{LEAK}\n-----END RSA PRIVATE KEY-----",
@@ -143,6 +160,25 @@ def test_support_bundle_keeps_known_safe_values(bundle: dict[str, str]) -> None:
 )
 def test_credentials_in_log_lines_are_masked(text: str) -> None:
     assert LEAK not in redaction.Scrubber([])(text)
+
+
+@pytest.mark.parametrize("message", ['password: "a b {}"', "it's token='a b {}'", 'x\n secret="a b {}"'])
+def test_credentials_in_long_event_messages_are_masked(message: str) -> None:
+    for padding in range(40):
+        event = {"metadata": {"name": "e"}, "message": "x " * padding + message.format(LEAK)}
+        assert LEAK not in redaction.Scrubber([])(sources._dump_fields([event], ("message",)))
+
+
+@pytest.mark.parametrize(
+    "piece", ["eyJ-", "://", "://@", "--", "token ", "token=\\", "\\", "-----BEGIN ", "?a"]
+)
+def test_scrubbing_repetitive_text_costs_as_much_as_ordinary_text(piece: str) -> None:
+    def cpu_seconds(text: str) -> float:
+        before = time.thread_time()
+        redaction.Scrubber([])(text)
+        return time.thread_time() - before
+
+    assert cpu_seconds(piece * (100_000 // len(piece))) < 20 * cpu_seconds("some words " * 10_000)
 
 
 def test_ordinary_log_lines_stay_readable() -> None:

@@ -146,3 +146,24 @@ def test_failed_pods_do_not_count_towards_a_nodes_requests() -> None:
     evicted = pod({"phase": "Failed", "reason": "Evicted"})
     row = rows.node_row({"metadata": {"name": "w1"}, "spec": {}}, [crashing, evicted], None)
     assert (row["pods"], row["asked"]) == (1, [0.25, 1024.0**3])
+
+
+def test_alerts_read_each_pod_a_constant_number_of_times() -> None:
+    reads = 0
+
+    class CountingRow(dict):
+        def __getitem__(self, key):
+            nonlocal reads
+            reads += 1
+            return super().__getitem__(key)
+
+        def __eq__(self, other):
+            return self["name"] == other["name"]
+
+        __hash__ = None
+
+    row = pod({"phase": "Pending"})
+    pending = [CountingRow(row, name=f"p{number}") for number in range(300)]
+    failing = [CountingRow(row, tone="bad", node="w1", namespace=f"n{number}") for number in range(300)]
+    assert len(alerts.build_alerts([], [*pending, *failing], {}, [], {}, [], NOW)) == 301
+    assert reads < 20 * 600
