@@ -7,10 +7,11 @@ pkg/fieldpath/fieldpath.go, pkg/api/v1/resource/helpers.go (ExtractContainerReso
 from __future__ import annotations
 
 import base64
+import functools
 import math
 import re
 from collections import ChainMap
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -66,38 +67,42 @@ def build_environment(
     service_values = service_environment(services, meta.namespace_of(pod), enable_service_links)
     values: dict[str, str] = {}
     skipped_keys: list[str] = []
-    length = 0
+    length = count = 0
 
-    def set_variable(name: str, value: str) -> None:
-        nonlocal length
-        length += len(name) + len(value)
+    def charge(name: str, value: str) -> None:
+        nonlocal length, count
+        length, count = length + len(name) + len(value), count + 1
         if length > limits.EXPANDED_LENGTH:
             raise variable_expansion.TooLarge
-        values[name] = value
+        if count > limits.ENV_VARIABLES:
+            raise ContainerEnvError(f"env and envFrom set more than {limits.ENV_VARIABLES} variables")
 
     for source in container.get("envFrom") or ():
-        source_values: dict[str, str] = {}
-        skipped_keys += _apply_env_from_source(pod, source, lookup, source_values)
-        for name, text in source_values.items():
-            set_variable(name, text)
-    variables = ChainMap(values, service_values)
+        for key, text in _env_from_entries(source, lookup):
+            name = (source.get("prefix") or "") + key
+            charge(name, text)
+            if validation_names.is_relaxed_env_var_name(name):
+                skipped_keys.append(key)
+            else:
+                values[name] = text
+    variables, resolver = (
+        ChainMap(values, service_values),
+        _ValueResolver(pod, container, facts, lookup, file_value),
+    )
     for entry in container.get("env") or ():
-        if not entry.get("valueFrom"):
-            set_variable(entry["name"], variable_expansion.expand(str(entry.get("value") or ""), variables))
-        elif (
-            value := _resolve_value_from(pod, container, entry["valueFrom"], facts, lookup, file_value)
-        ) is not None:
-            set_variable(entry["name"], value)
+        if entry.get("valueFrom"):
+            value = resolver.resolve(entry["valueFrom"])
+        else:
+            value = variable_expansion.expand(str(entry.get("value") or ""), variables)
+        if value is not None:
+            charge(entry["name"], value)
+            values[entry["name"]] = value
     for name, value in service_values.items():
         values.setdefault(name, value)
     return Environment(values, tuple(skipped_keys))
 
 
-def _apply_env_from_source(
-    pod: v1.Pod, source: v1.EnvFromSource, lookup_object: Lookup, values: dict[str, str]
-) -> list[str]:
-    prefix = source.get("prefix") or ""
-    skipped_keys: list[str] = []
+def _env_from_entries(source: v1.EnvFromSource, lookup_object: Lookup) -> Iterator[tuple[str, str]]:
     for reference, kind in ((source.get("configMapRef"), "ConfigMap"), (source.get("secretRef"), "Secret")):
         if not reference:
             continue
@@ -106,12 +111,7 @@ def _apply_env_from_source(
             if reference.get("optional"):
                 continue
             raise ContainerEnvError(f'{kind.lower()} "{reference["name"]}" not found')
-        for key, value in config_map_or_secret_data(kind, obj).items():
-            if validation_names.is_relaxed_env_var_name(prefix + key):
-                skipped_keys.append(key)
-            else:
-                values[prefix + key] = value
-    return skipped_keys
+        yield from config_map_or_secret_data(kind, obj).items()
 
 
 def config_map_or_secret_data(kind: str, obj: meta.Object) -> dict[str, str]:
@@ -119,37 +119,58 @@ def config_map_or_secret_data(kind: str, obj: meta.Object) -> dict[str, str]:
     data: dict[str, str] = obj.get("data") or {}
     if kind == "ConfigMap":
         return data
-    return {key: base64.b64decode(value).decode("utf-8", "surrogateescape") for key, value in data.items()}
+    return {key: _decode_secret_value(value) for key, value in data.items()}
 
 
-def _resolve_value_from(
-    pod: v1.Pod,
-    container: v1.Container,
-    source: v1.EnvVarSource,
-    facts: DownwardApiValues,
-    lookup_object: Lookup,
-    file_value: FileValue,
-) -> str | None:
-    if "fieldRef" in source:
-        return resolve_field_ref(pod, source["fieldRef"]["fieldPath"], facts)
-    if "resourceFieldRef" in source:
-        reference = source["resourceFieldRef"]
-        name = reference.get("containerName")
-        owner = pod_util.find_container(pod, name) if name else container
-        if owner is None:
-            raise ContainerEnvError(f"container {name} not found")
-        return resolve_resource_field_ref(
-            owner, reference, {**facts.allocatable, **resource_conversion.pod_level_limits(pod)}
-        )
-    if "fileKeyRef" in source:
-        return _resolve_file_key_ref(source["fileKeyRef"], file_value)
-    for selector, kind in (
-        (source.get("configMapKeyRef"), "ConfigMap"),
-        (source.get("secretKeyRef"), "Secret"),
-    ):
-        if selector:
-            return _resolve_key_ref(pod, kind, selector, lookup_object)
-    raise ContainerEnvError(f"environment source {', '.join(source)} is not supported by this kubelet")
+def _decode_secret_value(value: str) -> str:
+    return base64.b64decode(value).decode("utf-8", "surrogateescape")
+
+
+class _ValueResolver:
+    """Resolves the ``valueFrom`` sources of one container."""
+
+    def __init__(
+        self,
+        pod: v1.Pod,
+        container: v1.Container,
+        facts: DownwardApiValues,
+        lookup: Lookup,
+        file_value: FileValue,
+    ) -> None:
+        self._pod = pod
+        self._container = container
+        self._facts = facts
+        self._lookup = lookup
+        self._file_value = file_value
+
+    @functools.cached_property
+    def _containers_by_name(self) -> Mapping[str, v1.Container]:
+        return {container["name"]: container for container in pod_util.all_containers(self._pod)}
+
+    @functools.cached_property
+    def _default_limits(self) -> Mapping[str, str]:
+        return {**self._facts.allocatable, **resource_conversion.pod_level_limits(self._pod)}
+
+    def resolve(self, source: v1.EnvVarSource) -> str | None:
+        """Returns the value, or None for a missing optional one. Raises ContainerEnvError."""
+        if "fieldRef" in source:
+            return resolve_field_ref(self._pod, source["fieldRef"]["fieldPath"], self._facts)
+        if "resourceFieldRef" in source:
+            reference = source["resourceFieldRef"]
+            name = reference.get("containerName")
+            owner = self._containers_by_name.get(name) if name else self._container
+            if owner is None:
+                raise ContainerEnvError(f"container {name} not found")
+            return resolve_resource_field_ref(owner, reference, self._default_limits)
+        if "fileKeyRef" in source:
+            return _resolve_file_key_ref(source["fileKeyRef"], self._file_value)
+        for selector, kind in (
+            (source.get("configMapKeyRef"), "ConfigMap"),
+            (source.get("secretKeyRef"), "Secret"),
+        ):
+            if selector:
+                return _resolve_key_ref(self._pod, kind, selector, self._lookup)
+        raise ContainerEnvError(f"environment source {', '.join(source)} is not supported by this kubelet")
 
 
 def _resolve_file_key_ref(reference: v1.FileKeySelector, file_value: FileValue) -> str | None:
@@ -169,12 +190,12 @@ def _resolve_key_ref(
         if is_optional:
             return None
         raise ContainerEnvError(f'{kind.lower()} "{name}" not found')
-    data = config_map_or_secret_data(kind, obj)
+    data: Mapping[str, str] = obj.get("data") or {}
     if key not in data:
         if is_optional:
             return None
         raise ContainerEnvError(f"couldn't find key {key} in {kind} {meta.namespace_of(pod)}/{name}")
-    return data[key]
+    return data[key] if kind == "ConfigMap" else _decode_secret_value(data[key])
 
 
 def resolve_field_ref(pod: v1.Pod, path: str, facts: DownwardApiValues) -> str:

@@ -20,6 +20,7 @@ MIN_SHARES: Final = 2
 MAX_SHARES: Final = 262_144
 QUOTA_PERIOD: Final = 100_000
 MIN_QUOTA: Final = 1_000
+_MANY_CONTAINERS: Final = 16
 
 Amounts = Mapping[str, Fraction]
 
@@ -96,7 +97,38 @@ def _max_resources(total: dict[str, Fraction], amounts: Amounts) -> None:
             total[name] = amount
 
 
-def _aggregate_resources(pod: v1.Pod, field: Literal["requests", "limits"]) -> dict[str, Fraction]:
+class _ContainerTotals:
+    """Caches the sums over pods with many containers, because admission and housekeeping add up every pod.
+
+    An entry holds the container lists whose identity is its key. ``prune`` drops the entries that were not
+    used since its last call.
+    """
+
+    def __init__(self) -> None:
+        self._recent: dict[tuple[int, int, str], tuple[object, dict[str, Fraction]]] = {}
+        self._older: dict[tuple[int, int, str], tuple[object, dict[str, Fraction]]] = {}
+
+    def get(self, pod: v1.Pod, field: Literal["requests", "limits"]) -> dict[str, Fraction]:
+        containers, inits = pod_util.containers(pod), pod_util.init_containers(pod)
+        if len(containers) + len(inits) < _MANY_CONTAINERS:
+            return _sum_containers(pod, field)
+        key = id(containers or None), id(inits or None), field
+        entry = (
+            self._recent.get(key)
+            or self._older.get(key)
+            or ((containers, inits), _sum_containers(pod, field))
+        )
+        self._recent[key] = entry
+        return dict(entry[1])
+
+    def prune(self) -> None:
+        self._older, self._recent = self._recent, {}
+
+
+CONTAINER_TOTALS: Final = _ContainerTotals()
+
+
+def _sum_containers(pod: v1.Pod, field: Literal["requests", "limits"]) -> dict[str, Fraction]:
     get_amounts = container_requests if field == "requests" else container_limits
     total: dict[str, Fraction] = {}
     for container in pod_util.containers(pod):
@@ -108,12 +140,16 @@ def _aggregate_resources(pod: v1.Pod, field: Literal["requests", "limits"]) -> d
         if pod_util.is_sidecar(container):
             _add_resources(total, amounts)
             _add_resources(sidecars, amounts)
-            _max_resources(init_peak, sidecars)
         else:
-            init_total = dict(sidecars)
-            _add_resources(init_total, amounts)
-            _max_resources(init_peak, init_total)
+            _max_resources(
+                init_peak, {name: amount + sidecars.get(name, 0) for name, amount in amounts.items()}
+            )
     _max_resources(total, init_peak)
+    return total
+
+
+def _aggregate_resources(pod: v1.Pod, field: Literal["requests", "limits"]) -> dict[str, Fraction]:
+    total = CONTAINER_TOTALS.get(pod, field)
     pod_level = (pod_util.spec_of(pod).get("resources") or {}).get(field)
     total.update(parse_quantities(pod_level))
     overhead = parse_quantities(pod_util.spec_of(pod).get("overhead"))

@@ -8,10 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from control_plane.api import meta, v1
+from control_plane.node.kubelet import limits, variable_expansion
 
 
 def service_environment(services: Iterable[v1.Service], namespace: str, links: bool) -> dict[str, str]:
-    """Returns the variables for default/kubernetes and, with ``links``, for the namespace's Services."""
+    """Returns the variables for default/kubernetes and, with ``links``, for the namespace's Services.
+
+    Raises: TooLarge.
+    """
     by_name: dict[str, v1.Service] = {}
     for service in services:
         name, service_namespace = meta.name_of(service), meta.namespace_of(service)
@@ -27,8 +31,13 @@ def service_environment(services: Iterable[v1.Service], namespace: str, links: b
             continue
         by_name[name] = service
     values: dict[str, str] = {}
+    length = 0
     for service in by_name.values():
-        values.update(_service_variables(service))
+        variables = _service_variables(service)
+        length += sum(map(len, variables)) + sum(map(len, variables.values()))
+        if length > limits.EXPANDED_LENGTH:
+            raise variable_expansion.TooLarge
+        values.update(variables)
     return values
 
 

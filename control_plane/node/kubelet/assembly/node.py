@@ -17,7 +17,14 @@ from control_plane.node.kubelet.assembly.plugins import Plugins
 from control_plane.node.kubelet.assembly.storage import Storage
 from control_plane.node.kubelet.devices.default_placement import Placement
 from control_plane.node.kubelet.devices.manager import DeviceManager
-from control_plane.node.kubelet.node import admission, preemption, readiness, resize_admission, status
+from control_plane.node.kubelet.node import (
+    admission,
+    pod_size,
+    preemption,
+    readiness,
+    resize_admission,
+    status,
+)
 from control_plane.node.kubelet.node.facts import NodeFacts
 from control_plane.node.kubelet.runtime import cgroups
 
@@ -42,6 +49,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     def admit(self, pod: v1.Pod, others: Sequence[v1.Pod]) -> admission.Rejection | None:
         if self.shutdown.is_shutting_down:
             return shutdown.REJECTION
+        if size_rejection := pod_size.check(pod):
+            return size_rejection
         security_rejection = admission.check_security_support(
             pod,
             strict_groups=self.base.health.runtime_features.supplemental_groups_policy,

@@ -5,6 +5,7 @@ Source: kubernetes pkg/kubelet/container/runtime.go (PodStatus, Status).
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Iterable
 from enum import StrEnum
 
@@ -64,7 +65,7 @@ class SandboxStatus(msgspec.Struct, frozen=True, kw_only=True):
     ips: tuple[str, ...] = ()
 
 
-class PodRuntimeStatus(msgspec.Struct, frozen=True, kw_only=True):
+class PodRuntimeStatus(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """All sandboxes (newest first) and containers (newest first) the runtime holds of one pod."""
 
     uid: str
@@ -73,21 +74,24 @@ class PodRuntimeStatus(msgspec.Struct, frozen=True, kw_only=True):
     sandboxes: tuple[SandboxStatus, ...] = ()
     containers: tuple[ContainerStatus, ...] = ()
 
+    @functools.cached_property
+    def _containers_by_name(self) -> dict[str, list[ContainerStatus]]:
+        by_name: dict[str, list[ContainerStatus]] = {}
+        for status in self.containers:
+            by_name.setdefault(status.name, []).append(status)
+        return by_name
+
     def find(self, name: str) -> ContainerStatus | None:
         """The newest container of that name."""
-        for status in self.containers:
-            if status.name == name:
-                return status
-        return None
+        instances = self._containers_by_name.get(name)
+        return instances[0] if instances else None
 
     def find_container_in_sandbox(self, sandbox_id: str, name: str) -> ContainerStatus | None:
         """The newest container of that name in one sandbox."""
-        return next(
-            (item for item in self.containers if item.name == name and item.sandbox_id == sandbox_id), None
-        )
+        return next((item for item in self.all_of(name) if item.sandbox_id == sandbox_id), None)
 
     def all_of(self, name: str) -> tuple[ContainerStatus, ...]:
-        return tuple(status for status in self.containers if status.name == name)
+        return tuple(self._containers_by_name.get(name, ()))
 
     @property
     def running_containers(self) -> tuple[ContainerStatus, ...]:

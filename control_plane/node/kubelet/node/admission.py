@@ -197,11 +197,17 @@ def _insufficient_resource_rejection(
 
 
 def _check_host_port_conflicts(pod: v1.Pod, other_pods: Sequence[v1.Pod]) -> Rejection | None:
-    used_ports = {port for other_pod in other_pods for port in _host_ports(other_pod)}
-    for protocol, address, port_number in _host_ports(pod):
-        for other_protocol, other_address, other_number in used_ports:
-            same_port = (protocol, port_number) == (other_protocol, other_number)
-            if same_port and (address == other_address or "0.0.0.0" in (address, other_address)):
+    wanted_ports = _host_ports(pod)
+    if not wanted_ports:
+        return None
+    wanted_numbers = {(protocol, number) for protocol, _, number in wanted_ports}
+    for other_pod in other_pods:
+        for protocol, address, number in _host_ports(other_pod):
+            if (protocol, number) in wanted_numbers and (
+                address == "0.0.0.0"
+                or (protocol, address, number) in wanted_ports
+                or (protocol, "0.0.0.0", number) in wanted_ports
+            ):
                 text = (
                     "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports"
                 )

@@ -17,7 +17,7 @@ from typing import Final, Protocol
 
 from control_plane.api import errors, meta, v1
 from control_plane.client import rest
-from control_plane.node.kubelet import metrics, pod_util
+from control_plane.node.kubelet import metrics, pod_util, resource_conversion
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.node import admission
 from control_plane.node.kubelet.pods.mirror import MirrorClient
@@ -228,6 +228,7 @@ class PodManager:
         round_counter = itertools.count(1)
         while True:
             await self._pod_services.clock.sleep(HOUSEKEEPING_SECONDS)
+            resource_conversion.CONTAINER_TOTALS.prune()
             if not self._workers.sources_ready():
                 continue
             self._kill_orphans()

@@ -91,7 +91,7 @@ def with_resources(pod: v1.Pod, resources: Resources) -> v1.Pod:
 
 def are_resources_equal(left: v1.ResourceRequirements, right: v1.ResourceRequirements) -> bool:
     """Compares resources by value, so that 1000m equals 1."""
-    return _parse_amounts(left) == _parse_amounts(right)
+    return left == right or _parse_amounts(left) == _parse_amounts(right)
 
 
 def _parse_amounts(resources: v1.ResourceRequirements) -> dict[tuple[str, str], object]:
@@ -157,6 +157,7 @@ class Allocation:
             allocated=resources_of(pod), actuated=resources_of(pod)
         )
         self._saved_checkpoint: Record | None = None
+        self._last_result: tuple[v1.Pod, Resources, v1.Pod] | None = None
         self.pending_rejection: admission.Rejection | None = None
         self.arrival_order = 0
         """Orders the pending resizes: an older one has a smaller number."""
@@ -184,9 +185,16 @@ class Allocation:
 
     def pod_with_allocated_resources(self, pod: v1.Pod) -> v1.Pod:
         """Returns the pod with its allocated resources."""
-        return (
-            with_resources(pod, self._checkpoint.allocated) if self._has_new_desired_resources(pod) else pod
-        )
+        allocated = self._checkpoint.allocated
+        # Admission and housekeeping ask this of every pod.
+        if (
+            self._last_result is None
+            or self._last_result[0] is not pod
+            or self._last_result[1] is not allocated
+        ):
+            result = with_resources(pod, allocated) if self._has_new_desired_resources(pod) else pod
+            self._last_result = pod, allocated, result
+        return self._last_result[2]
 
     # ---- containers
 

@@ -14,7 +14,7 @@ import enum
 import logging
 import random
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from control_plane.api import errors, meta, v1
 from control_plane.client import rest
@@ -31,6 +31,8 @@ from control_plane.node.kubelet.volumes.manager import MountFailed
 from control_plane.node.kubelet.volumes.payload import VolumeError
 
 log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 _INITIAL_RETRY_SECONDS: Final = 0.3
 _MAX_RETRY: Final = 30.0
@@ -300,9 +302,7 @@ class PodWorker:
                     "",
                 )
             return _NETWORK_RETRY
-        if pod_util.is_static(pod):
-            await services.ensure_mirror_pod(pod)
-        context, problem = await self._prepare_pod_context(pod)
+        context, problem = await self._report_status_during(self._prepare_pod_context(pod))
         if isinstance(problem, MountFailed) and problem.rejection_reason and status.get("phase") == "Pending":
             services.record_event(pod, "Warning", problem.rejection_reason, str(problem), "")
             self.failure, self.state = (
@@ -392,6 +392,8 @@ class PodWorker:
         self, pod: v1.Pod
     ) -> tuple[containers.PodContext | None, Exception | None]:
         """Returns the context for starting containers, or the error. Running containers do not need it."""
+        if pod_util.is_static(pod):
+            await self._pod_services.ensure_mirror_pod(pod)
         try:
             context = await self._pod_services.build_pod_context(
                 pod, self._allocation.pod_with_actuated_resources(pod)
@@ -407,6 +409,35 @@ class PodWorker:
         return context, None
 
     # ---- status
+    async def _report_status_during(self, operation: Coroutine[Any, Any, T]) -> T:
+        """Awaits an operation that can be slow. Probes keep running, and their results are published."""
+        services, is_syncing = self._pod_services, self.state == PodWorkerState.SYNC_POD
+        task, was_woken = asyncio.ensure_future(operation), False
+        wake_task: asyncio.Task[bool] | None = None
+        try:
+            while not task.done():
+                if is_syncing:
+                    services.probe_manager.reconcile(
+                        self._effective_pod, services.runtime_cache.get(self.uid)
+                    )
+                wake_task = asyncio.ensure_future(self._wake_event.wait())
+                await asyncio.wait([task, wake_task], return_when=asyncio.FIRST_COMPLETED)
+                if wake_task.done():
+                    self._wake_event.clear()
+                    self._publish_status()
+                    was_woken = True
+                wake_task.cancel()
+            return task.result()
+        finally:
+            if wake_task is not None:
+                wake_task.cancel()
+            if was_woken and is_syncing:
+                self.wake()  # The cause may need another sync.
+            if not task.done():
+                # Wait for this attempt to stop before the next step starts.
+                task.cancel()
+                await asyncio.wait([task])
+
     def _seconds_to_deadline(self, status: v1.PodStatus) -> float | None:
         """Seconds left of activeDeadlineSeconds, None where there is none."""
         limit = pod_util.spec_of(self.pod).get("activeDeadlineSeconds")
@@ -494,31 +525,15 @@ class PodWorker:
 
     async def _kill_pod(self, runtime: state.PodRuntimeStatus) -> None:
         """Kills the pod and keeps publishing its status, so that Services drop it once it is unready."""
-        kill_task = asyncio.ensure_future(
+        await self._report_status_during(
             self._pod_services.runtime_manager.kill_pod(self.pod, runtime, self._grace_seconds)
         )
-        wake_task: asyncio.Task[bool] | None = None
-        try:
-            while not kill_task.done():
-                wake_task = asyncio.ensure_future(self._wake_event.wait())
-                await asyncio.wait([kill_task, wake_task], return_when=asyncio.FIRST_COMPLETED)
-                if wake_task.done():
-                    self._wake_event.clear()
-                    self._publish_status()
-                wake_task.cancel()
-            kill_task.result()
-        finally:
-            if wake_task is not None:
-                wake_task.cancel()
-            if not kill_task.done():
-                # The grace period was shortened. Wait for this attempt to stop before the next starts.
-                kill_task.cancel()
-                await asyncio.wait([kill_task])
 
     async def _release_resources(self) -> None:
         """Releases the pod's node resources. Its dead containers and their termination messages are kept."""
         services = self._pod_services
         with services.spans.pod_span("syncTerminatedPod", self.pod):
+            await services.volumes.stop_mounting(self.uid)
             services.references.forget(self.uid)
             if self.removed:
                 await services.volumes.unmount_pod(self.uid)

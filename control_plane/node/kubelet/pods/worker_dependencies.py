@@ -16,6 +16,7 @@ from control_plane.client import informer
 from control_plane.component_base.kubelet_configuration import KubeletConfiguration
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import environment, pod_util
+from control_plane.node.kubelet import limits as kubelet_limits
 from control_plane.node.kubelet import resource_conversion as node_resources
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.devices.default_placement import Placement
@@ -175,15 +176,7 @@ class PodServices:
         resolver, warnings = dns.pod_dns_config_with_warnings(
             pod, self._host_resolver(), self._config.cluster_dns, self._node_info.cluster_domain
         )
-        pull_secrets = {
-            entry["name"]: objects.get(("Secret", entry["name"]))
-            for entry in pod_util.spec_of(pod).get("imagePullSecrets") or ()
-            if entry.get("name")
-        }
-        if missing_secrets := ", ".join(name for name, secret in pull_secrets.items() if secret is None):
-            text = f"Unable to retrieve some image pull secrets ({missing_secrets})"
-            text += "; attempting to pull the image may not succeed."
-            warnings.append(("FailedToRetrieveImagePullSecret", text))
+        pull_secrets, pull_secret_warnings = _select_pull_secrets(pod, objects)
 
         async def reread_api_objects() -> containers.ApiObjects:
             services = (
@@ -194,11 +187,11 @@ class PodServices:
         return containers.PodContext(
             facts=downward_api,
             reread=reread_api_objects,
-            pull_secrets=tuple(secret for secret in pull_secrets.values() if secret is not None),
+            pull_secrets=pull_secrets,
             volumes=mount_task.result(),
             volume_groups=self.references.volume_supplemental_groups(uid),
             resolver=resolver,
-            warnings=tuple(warnings),
+            warnings=(*warnings, *pull_secret_warnings),
             cgroup_parent=parent,
             pod_dir=self.volumes.pod_dir(uid),
             runtime_handler=handler,
@@ -340,3 +333,30 @@ class PodServices:
             text = f'Failed to create pod sandbox: runtimeclass.node.k8s.io "{name}" not found'
             raise SyncFailed("FailedCreatePodSandBox", text)
         return str(runtime_class.get("handler") or "")
+
+
+def _select_pull_secrets(
+    pod: v1.Pod, objects: Mapping[tuple[str, str], meta.Object | None]
+) -> tuple[tuple[meta.Object, ...], list[tuple[str, str]]]:
+    """Returns a pod's usable image pull secrets, and Warning reasons and messages about the others."""
+    entries = pod_util.spec_of(pod).get("imagePullSecrets") or ()
+    secrets, missing, too_large, size = [], [], [], 0
+    for name in dict.fromkeys(entry["name"] for entry in entries if entry.get("name")):
+        secret = objects.get(("Secret", name))
+        if secret is None:
+            missing.append(name)
+            continue
+        data = secret.get("data") or {}
+        size += len(data.get(".dockerconfigjson") or data.get(".dockercfg") or "")
+        if size > kubelet_limits.PULL_SECRET_BYTES:
+            too_large.append(name)
+        else:
+            secrets.append(secret)
+    texts = [f"Unable to retrieve some image pull secrets ({', '.join(missing)})"] if missing else []
+    if too_large:
+        limit = kubelet_limits.PULL_SECRET_BYTES >> 20
+        texts.append(f"Ignoring the image pull secrets beyond the first {limit} MiB ({', '.join(too_large)})")
+    return tuple(secrets), [
+        ("FailedToRetrieveImagePullSecret", f"{text}; attempting to pull the image may not succeed.")
+        for text in texts
+    ]

@@ -23,7 +23,8 @@ def find_obsolete_containers(
         replaced_containers = status.all_of(name)[1:]
         containers += [item for item in replaced_containers if item.state is State.EXITED][keep:]
         containers += [item for item in replaced_containers if item.state in (State.CREATED, State.UNKNOWN)]
-    in_use = {container.sandbox_id for container in status.containers if container not in containers}
+    obsolete_ids = {container.id for container in containers}
+    in_use = {container.sandbox_id for container in status.containers if container.id not in obsolete_ids}
     return containers, [sandbox for sandbox in status.sandboxes[1:] if sandbox.id not in in_use]
 
 

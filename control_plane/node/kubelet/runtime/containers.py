@@ -18,7 +18,7 @@ import msgspec
 from control_plane.api import meta, v1
 from control_plane.component_base import tasks
 from control_plane.lib.clock import Clock
-from control_plane.node.kubelet import environment, pod_actions, pod_util, variable_expansion
+from control_plane.node.kubelet import environment, offloading, pod_actions, pod_util, variable_expansion
 from control_plane.node.kubelet.crash_loop_backoff import CrashLoopBackOff
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
@@ -288,10 +288,13 @@ class ContainerRunner:
             if volume not in context.volumes:
                 text = f'cannot find the volume "{volume}" referenced by FileKeyRef'
                 raise environment.ContainerEnvError(text)
-            return env_file.read(context.volumes[volume].path, path, key)
+            return env_files.read(context.volumes[volume].path, path, key)
 
-        env = environment.build_environment(
-            pod, spec, context.facts, services, lookup_object, resolve_file_key_ref
+        env_files = env_file.EnvFiles()
+        env = await offloading.run_in_thread(
+            lambda: environment.build_environment(
+                pod, spec, context.facts, services, lookup_object, resolve_file_key_ref
+            )
         )
         if env.skipped:
             keys = ", ".join(sorted(env.skipped))
@@ -321,7 +324,9 @@ class ContainerRunner:
             target_id=target_status.id if target_status is not None else "",
             users=context.users,
         )
-        config = cri_translation.build_container_config(pod, spec, inputs, self._node_info)
+        config = await offloading.run_in_thread(
+            lambda: cri_translation.build_container_config(pod, spec, inputs, self._node_info)
+        )
         self._placement.apply_pinning(pod, spec["name"], config.linux.resources)
         return config
 
@@ -333,7 +338,9 @@ class ContainerRunner:
         context: PodContext,
     ) -> list[cri.Mount]:
         mounts: list[cri.Mount] = []
+        pacer = offloading.Pacer()
         for index, mount in enumerate(spec.get("volumeMounts") or ()):
+            await pacer.pause_if_due()
             if mount["name"] not in context.volumes:
                 description = f'"{mount["name"]}" to mount into container "{spec["name"]}"'
                 raise payload.VolumeError(f"cannot find volume {description}")

@@ -18,7 +18,7 @@ import msgspec
 
 from control_plane.api import meta, v1
 from control_plane.component_base import tasks
-from control_plane.node.kubelet import pod_actions, pod_util
+from control_plane.node.kubelet import offloading, pod_actions, pod_util
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.cri.proto import api_pb2 as cri
 from control_plane.node.kubelet.runtime import (
@@ -123,7 +123,9 @@ class RuntimeManager:
         pod_facts = msgspec.structs.replace(context.facts, pod_ips=ips)
         context = msgspec.structs.replace(context, facts=pod_facts)
         self._write_hosts_file(pod, context)
+        pacer = offloading.Pacer()
         for name in (*plan.ephemeral_to_start, *plan.init_to_start, *plan.to_start):
+            await pacer.pause_if_due()
             try:
                 await self._container_runner.start(pod, name, sandbox_id, config, context, planned_from)
             except containers.ContainerStartError as start_error:

@@ -21,6 +21,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from control_plane.api import meta, v1
+from control_plane.node.kubelet import offloading
 
 log = logging.getLogger(__name__)
 
@@ -239,7 +240,10 @@ class Keyring:
     ) -> Sequence[RegistryCredentials]:
         """Returns a pod's credentials for an image, in the order to try them."""
         name = image_repository(image)
-        matches = matching_credentials(credentials_from_secrets(secrets), name) + matching_credentials(
-            self._node_credentials(), name
-        )
+        matches: list[RegistryCredentials] = []
+        if pull_secrets := tuple(secrets):
+            matches = await offloading.run_in_thread(
+                lambda: matching_credentials(credentials_from_secrets(pull_secrets), name)
+            )
+        matches += matching_credentials(self._node_credentials(), name)
         return matches + matching_credentials(await self._provider_credentials(pod, name), name)

@@ -61,7 +61,7 @@ def container_status(inputs: StatusInputs, container: v1.Container, *, main: boo
     }
     if mounts := [_mount_status(inputs, mount) for mount in container.get("volumeMounts") or ()]:
         result["volumeMounts"] = mounts
-    is_init = not main and any(init["name"] == name for init in pod_util.init_containers(inputs.pod))
+    is_init = not main and name in inputs.init_container_names
     runs_once = is_init and not pod_util.is_sidecar(container)
     if instances:
         _fill_from_runtime_containers(inputs, container, instances, old_status, result)
@@ -142,7 +142,7 @@ def _fill_for_missing_container(
     if "running" in old_state and "terminated" not in result["lastState"]:
         result["lastState"] = {"terminated": {**UNKNOWN_TERMINATION, "message": _LOST_ON_DELETE_MESSAGE}}
         result["restartCount"] += not meta.is_deleting(inputs.pod)
-    if runs_once and pod_actions.is_initialized(inputs.pod, inputs.runtime):
+    if runs_once and inputs.is_initialized:
         completed_state = {**_NO_TIMES, "exitCode": 0, "reason": "Completed", "message": _ASSUMED_COMPLETE}
         result["state"] = {"terminated": cast("v1.ContainerStateTerminated", completed_state)}
     else:
@@ -168,7 +168,7 @@ def _waiting_state(reason: str, message: str) -> v1.ContainerStateWaiting:
 
 
 def previous_status(given: StatusInputs, name: str) -> v1.ContainerStatus | None:
-    return pod_util.find_container_status(given.old, name)
+    return given.old_container_statuses.get(name)
 
 
 def _to_api_container_state(status: ContainerStatus, old: v1.ContainerStatus) -> v1.ContainerState:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Mapping, Sequence
 from datetime import datetime
+from typing import cast
 
 import msgspec
 
 from control_plane.api import v1
-from control_plane.node.kubelet import pod_actions, restart_rules
+from control_plane.node.kubelet import pod_actions, pod_util, restart_rules
 from control_plane.node.kubelet.cri.state import PodRuntimeStatus
 
 
@@ -19,7 +21,7 @@ class Probes(msgspec.Struct, frozen=True):
     startup: Mapping[str, bool]
 
 
-class StatusInputs(msgspec.Struct, frozen=True, kw_only=True):
+class StatusInputs(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """Everything that a pod status depends on.
 
     - ``ending``: the pod is being killed. ``terminal``: all its containers have stopped.
@@ -48,13 +50,32 @@ class StatusInputs(msgspec.Struct, frozen=True, kw_only=True):
     recursive_read_only: bool = False
     devices: Mapping[str, list[v1.ResourceStatus]] = msgspec.field(default_factory=dict)
 
+    # The status of each container needs these, so they are computed once.
+    @functools.cached_property
+    def old_container_statuses(self) -> Mapping[str, v1.ContainerStatus]:
+        fields = ("ephemeralContainerStatuses", "initContainerStatuses", "containerStatuses")
+        old = cast("Mapping[str, list[v1.ContainerStatus]]", self.old)
+        return {entry.get("name", ""): entry for field in fields for entry in old.get(field) or ()}
+
+    @functools.cached_property
+    def init_container_names(self) -> frozenset[str]:
+        return frozenset(container["name"] for container in pod_util.init_containers(self.pod))
+
+    @functools.cached_property
+    def is_initialized(self) -> bool:
+        return pod_actions.is_initialized(self.pod, self.runtime)
+
+    @functools.cached_property
+    def is_restarting_all(self) -> bool:
+        if self.terminal or not restart_rules.can_restart_all_containers(self.pod):
+            return False
+        has_condition = any(
+            item["type"] == "AllContainersRestarting" and item["status"] == "True"
+            for item in self.old.get("conditions") or ()
+        )
+        return has_condition or bool(pod_actions.restart_all_triggers(self.pod, self.runtime))
+
 
 def is_restarting_all_containers(inputs: StatusInputs) -> bool:
     """Whether a RestartAllContainers is in progress. It lasts until all containers are removed."""
-    if inputs.terminal or not restart_rules.can_restart_all_containers(inputs.pod):
-        return False
-    has_condition = any(
-        item["type"] == "AllContainersRestarting" and item["status"] == "True"
-        for item in inputs.old.get("conditions") or ()
-    )
-    return has_condition or bool(pod_actions.restart_all_triggers(inputs.pod, inputs.runtime))
+    return inputs.is_restarting_all

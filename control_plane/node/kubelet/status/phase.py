@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from control_plane.api import v1
-from control_plane.node.kubelet import pod_actions, pod_util, restart_rules
+from control_plane.node.kubelet import pod_util, restart_rules
 from control_plane.node.kubelet.status.container_statuses import RESTARTING
 from control_plane.node.kubelet.status.facts import StatusInputs
 
@@ -38,7 +38,7 @@ def observed_phase(
         if pod_util.is_sidecar(container):
             if "running" in status["state"]:
                 is_running = True
-                is_pending |= not status["started"] and not pod_actions.is_initialized(pod, inputs.runtime)
+                is_pending |= not status["started"] and not inputs.is_initialized
             else:
                 is_pending |= terminated_state is None
         elif terminated_state is None:

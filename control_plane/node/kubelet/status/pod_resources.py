@@ -5,6 +5,7 @@ Source: KEP-5419, kubernetes pkg/kubelet/kubelet_pods.go (convertToAPIPodLevelRe
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Mapping
 
 from control_plane.api import quantity, v1
@@ -26,8 +27,14 @@ def pod_resource_status(pod: v1.Pod, before: v1.Pod | None, *, running: bool) ->
     if running:
         # What the pod's cgroup enforces.
         pod_level = (pod_util.spec_of(effective_pod).get("resources") or {}).get("requests") or {}
-        requests = {name: text for name, text in requests.items() if name in ("cpu", "memory", *pod_level)}
-        limits = {name: text for name, text in limits.items() if _is_limit_enforced(effective_pod, name)}
+        enforced_names = {"cpu", "memory", *pod_level}
+        requests = {name: text for name, text in requests.items() if name in enforced_names}
+        pod_level_limits = resource_conversion.pod_level_limits(effective_pod)
+        limits = {
+            name: text
+            for name, text in limits.items()
+            if name in pod_level_limits or _do_all_containers_limit(effective_pod, name)
+        }
     status: v1.PodStatus = {"allocatedResources": allocated_resources} if allocated_resources else {}
     if limits:
         status["resources"] = {"limits": limits}
@@ -36,10 +43,8 @@ def pod_resource_status(pod: v1.Pod, before: v1.Pod | None, *, running: bool) ->
     return status
 
 
-def _is_limit_enforced(pod: v1.Pod, name: str) -> bool:
-    if name in resource_conversion.pod_level_limits(pod):
-        return True
-    all_containers = (*pod_util.containers(pod), *pod_util.init_containers(pod))
+def _do_all_containers_limit(pod: v1.Pod, name: str) -> bool:
+    all_containers = itertools.chain(pod_util.containers(pod), pod_util.init_containers(pod))
     return name in ("cpu", "memory") and all(
         name in resource_conversion.container_limits(container) for container in all_containers
     )
@@ -58,9 +63,8 @@ def _format_amounts(pod: v1.Pod, amounts: resource_conversion.Amounts) -> dict[s
         for section in (resources.get("requests"), resources.get("limits"))
     ]
     declared_sections.append(spec.get("overhead") or {})
+    first_texts = {name: text for section in reversed(declared_sections) for name, text in section.items()}
     return {
-        name: quantity.render(
-            amount, quantity.format_of(next(item[name] for item in declared_sections if name in item))
-        )
+        name: quantity.render(amount, quantity.format_of(first_texts[name]))
         for name, amount in amounts.items()
     }

@@ -18,6 +18,7 @@ from typing import Final
 import msgspec
 
 from control_plane.lib.files import safe_remove
+from control_plane.node.kubelet.volumes import safe_open
 
 _DATA: Final = "..data"
 _NEW_DATA: Final = "..data_tmp"
@@ -51,6 +52,7 @@ def write(target: str, payload: Mapping[str, File], group: int | None = None) ->
     """Replaces the contents of ``target`` with ``payload``. Returns False if nothing changed."""
     for path in payload:
         check_path(path)
+        safe_open.check_path_size(path)
     payload = {os.path.normpath(path): file for path, file in payload.items()}
     link = os.path.join(target, _DATA)
     old_data_dir = os.readlink(link) if os.path.islink(link) else ""
@@ -107,7 +109,7 @@ def _write_file(base_dir: str, path: str, file: File, group: int | None) -> None
 
 def _matches_payload(base_dir: str, payload: Mapping[str, File]) -> bool:
     existing_paths = {
-        os.path.relpath(os.path.join(directory, name), base_dir)
+        os.path.join(directory, name).removeprefix(f"{base_dir}/")
         for directory, _, names in os.walk(base_dir)
         for name in names
     }

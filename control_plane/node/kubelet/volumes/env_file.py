@@ -7,6 +7,8 @@ Source: KEP-3721, kubernetes pkg/kubelet/util/env/env_util.go.
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterator
 from typing import Final
 
 from control_plane.node.kubelet import limits
@@ -14,52 +16,84 @@ from control_plane.node.kubelet.volumes import safe_open
 from control_plane.node.kubelet.volumes.payload import VolumeError
 
 _BLANK: Final = " \t"
+_BLANK_LINES_AND_COMMENTS: Final = re.compile(r"(?:[ \t\n]++|#[^\n]*+)*+")
+_MIN_CHARGE_BYTES: Final = 4096
 
 
 def parse(text: str, key: str) -> str:
     """Returns the value of ``key``, or an empty string.
 
-    Raises: ValueError if the file is malformed.
+    Raises: ValueError if the file is malformed before that key.
     """
-    lines = iter(enumerate(text.split("\n"), 1))
-    for line_number, line in lines:
-        line = line.lstrip(_BLANK)
-        if not line or line.startswith("#"):
-            continue
-        name, equals, value = line.partition("=")
+    return next((value for name, value in _entries(text) if name == key), "")
+
+
+def _entries(text: str) -> Iterator[tuple[str, str]]:
+    """Yields the names and values in order. Raises ValueError on reaching a malformed entry."""
+
+    def line_end(position: int) -> int:
+        return end if (end := text.find("\n", position)) >= 0 else len(text)
+
+    def malformed(problem: str) -> ValueError:
+        line_number = text.count("\n", 0, start) + 1
+        return ValueError(f"line {line_number}: {problem}")
+
+    end = 0
+    while (skipped := _BLANK_LINES_AND_COMMENTS.match(text, end)) and (start := skipped.end()) < len(text):
+        end = line_end(start)
+        name, equals, value = text[start:end].partition("=")
         if not equals or not name or name != name.rstrip(_BLANK):
-            raise ValueError(f"line {line_number}: expected NAME='value'")
+            raise malformed("expected NAME='value'")
         if value.startswith((" ", "\t")):
             # As in a shell: the variable is empty, and what follows is another word.
-            if name == key:
-                return ""
+            yield name, ""
             continue
         if not value.startswith("'"):
-            raise ValueError(f"line {line_number}: the value must be in single quotes")
-        value_text, quote, trailing_text = value[1:].partition("'")
-        while not quote:
-            next_line = next(lines, None)
-            if next_line is None:
-                raise ValueError(f"line {line_number}: the single quote is not closed")
-            continuation, quote, trailing_text = next_line[1].partition("'")
-            value_text += f"\n{continuation}"
-        if trailing_text.strip(_BLANK) and not trailing_text.lstrip(_BLANK).startswith("#"):
-            raise ValueError(f"line {line_number}: unexpected text after the value")
-        if name == key:
-            return value_text
-    return ""
+            raise malformed("the value must be in single quotes")
+        value_start = start + len(name) + 2
+        value_end = text.find("'", value_start)
+        if value_end < 0:
+            raise malformed("the single quote is not closed")
+        end = line_end(value_end)
+        if text[value_end + 1 : end].lstrip(_BLANK)[:1] not in ("", "#"):
+            raise malformed("unexpected text after the value")
+        yield name, text[value_start:value_end]
+
+
+class EnvFiles:
+    """Reads the env files of one container, and parses each only once and only as far as needed."""
+
+    def __init__(self) -> None:
+        self._files: dict[tuple[str, str], tuple[dict[str, str], Iterator[tuple[str, str]]]] = {}
+        self._bytes_read = 0
+
+    def read(self, volume: str, path: str, key: str) -> str:
+        """Reads ``key`` from a file in a volume. Symlinks may not lead out of the volume.
+
+        Raises: VolumeError.
+        """
+        try:
+            if (volume, path) not in self._files:
+                self._files[volume, path] = {}, _entries(self._read_text(volume, path))
+            values, remaining_entries = self._files[volume, path]
+            while key not in values and (entry := next(remaining_entries, None)):
+                values.setdefault(*entry)
+        except (OSError, ValueError) as error:
+            raise VolumeError("couldn't parse env file") from error
+        return values.get(key, "")
+
+    def _read_text(self, volume: str, path: str) -> str:
+        with safe_open.open_beneath(volume, path) as handle, safe_open.open_regular_file(handle) as stream:
+            content = stream.read(limits.ENV_FILE_BYTES + 1)
+        if len(content) > limits.ENV_FILE_BYTES:
+            raise ValueError("the file is too large")
+        self._bytes_read += max(len(content), _MIN_CHARGE_BYTES)
+        if self._bytes_read > limits.ENV_FILES_BYTES:
+            size = limits.ENV_FILES_BYTES >> 20
+            raise VolumeError(f"the container's fileKeyRef entries read more than {size} MiB of files")
+        return content.decode("utf-8", "surrogateescape")
 
 
 def read(volume: str, path: str, key: str) -> str:
-    """Reads ``key`` from a file in a volume. Symlinks may not lead out of the volume.
-
-    Raises: VolumeError.
-    """
-    try:
-        with safe_open.open_beneath(volume, path) as handle, safe_open.open_regular_file(handle) as stream:
-            text = stream.read(limits.ENV_FILE_BYTES + 1)
-        if len(text) > limits.ENV_FILE_BYTES:
-            raise ValueError("the file is too large")
-        return parse(text.decode("utf-8", "surrogateescape"), key)
-    except (OSError, ValueError) as error:
-        raise VolumeError("couldn't parse env file") from error
+    """Reads one key. See ``EnvFiles.read``."""
+    return EnvFiles().read(volume, path, key)

@@ -17,7 +17,7 @@ from typing import Final
 
 from control_plane.api import v1
 from control_plane.lib.files import safe_remove
-from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet import offloading, pod_util
 from control_plane.node.kubelet.volumes import safe_open
 
 log = logging.getLogger(__name__)
@@ -48,7 +48,9 @@ async def apply_pod_fs_group(pod: v1.Pod, path: str, group: int, record: Record)
         _SLOW_SECONDS, record, pod, "Warning", "VolumePermissionChangeInProgress", text, ""
     )
     try:
-        await asyncio.to_thread(apply_fs_group, path, group, on_root_mismatch=policy == "OnRootMismatch")
+        await offloading.run_to_completion(
+            asyncio.to_thread(apply_fs_group, path, group, on_root_mismatch=policy == "OnRootMismatch")
+        )
     finally:
         warning.cancel()
 

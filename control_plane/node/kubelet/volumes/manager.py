@@ -9,32 +9,33 @@ Source: kubernetes pkg/kubelet/volumemanager, pkg/volume/emptydir.
 from __future__ import annotations
 
 import asyncio
+import functools
 import os
-import stat
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, Protocol
 
 import msgspec
 
-from control_plane.api import meta, quantity, v1
+from control_plane.api import meta, v1
 from control_plane.lib.files import safe_remove
-from control_plane.node.kubelet import environment, metrics, pod_util
+from control_plane.node.kubelet import environment, metrics, offloading, pod_util
+from control_plane.node.kubelet.config_map_and_secret_watches import CacheTimeout
 from control_plane.node.kubelet.volumes import (
     atomic_writer,
+    file_volumes,
     host_path,
     local_pv,
     mounts,
-    nested_mounts,
     payload,
     pv_checks,
-    tmpfs_size,
 )
 from control_plane.node.kubelet.volumes.csi import expansion
 from control_plane.node.kubelet.volumes.csi import plugin as csi_plugin
 from control_plane.node.kubelet.volumes.csi.proto.csi_pb2 import VolumeUsage
 from control_plane.node.kubelet.volumes.csi.volumes import AttachLimitExceeded, AttachTimeout
 from control_plane.node.kubelet.volumes.csi.volumes import Mount as CsiMount
+from control_plane.node.kubelet.volumes.operations import VolumeOperations
 from control_plane.node.kubelet.volumes.remote import volumes as remote
 
 #: Plugin directories of the volume types that the kubelet fills itself.
@@ -89,14 +90,8 @@ class MountedVolume(msgspec.Struct, frozen=True, kw_only=True):
     group: int | None = None
 
 
-class Sources(Protocol):
+class Sources(file_volumes.ContentSources, Protocol):
     """Where volume contents come from: ``pods.references``."""
-
-    async def lookup(self, pod: v1.Pod, kind: str, name: str) -> meta.Object | None: ...
-
-    async def projected(
-        self, pod: v1.Pod, volume: str, index: int, part: v1.VolumeProjection
-    ) -> Mapping[str, str] | None: ...
 
     async def claim(self, pod: v1.Pod, name: str) -> tuple[meta.Object, meta.Object]: ...
 
@@ -131,8 +126,7 @@ class VolumeManager:
         self._volume_sources = sources
         self._memory_capacity_bytes = capacity_memory
         self._csi_plugin = csi
-        self._mounted_volumes_by_pod: dict[str, dict[str, MountedVolume]] = {}
-        self._mount_failures_by_pod: dict[str, tuple[MountFailed, ...]] = {}
+        self._operations_by_pod: dict[str, VolumeOperations[MountedVolume]] = {}
         if csi is not None:
             csi.csi_volumes.reconstruct_volumes(self.pods_on_disk(), with_selinux=files_context is not None)
 
@@ -145,7 +139,10 @@ class VolumeManager:
 
     def mounted(self, uid: str) -> Mapping[str, MountedVolume]:
         """The volumes of a pod by name, as last mounted."""
-        return self._mounted_volumes_by_pod.get(uid, {})
+        return dict(self._operations_by_pod[uid].results) if uid in self._operations_by_pod else {}
+
+    def _is_mounted(self, uid: str, name: str) -> bool:
+        return uid in self._operations_by_pod and name in self._operations_by_pod[uid].results
 
     async def usage(self, mounted: MountedVolume) -> Sequence[VolumeUsage]:
         """How full a volume is, where that is known. Raises VolumeError."""
@@ -169,7 +166,7 @@ class VolumeManager:
     async def mount(self, pod: v1.Pod, facts: environment.DownwardApiValues) -> Mapping[str, MountedVolume]:
         """Mounts a pod's volumes concurrently and returns them by name.
 
-        Raises: MountFailed for the first failed volume that was not set up before. See also ``failures``.
+        Raises: MountFailed for the first failed volume that was not set up before. See ``refresh_failures``.
         """
         containers = list(pod_util.all_containers(pod))
         directories = {
@@ -180,38 +177,36 @@ class VolumeManager:
         }
         volumes = pod_util.spec_of(pod).get("volumes") or []
         used_volumes = [volume for volume in volumes if volume["name"] in directories | devices]
-        # Wait for all mounts, so that none is still running when the pod terminates.
-        results = await asyncio.gather(
-            *(
-                self._mount_volume(pod, volume, facts, device=volume["name"] in devices)
-                for volume in used_volumes
-            ),
-            return_exceptions=True,
-        )
         uid = meta.uid_of(pod)
-        by_name: dict[str, MountedVolume] = {}
-        failures: list[MountFailed] = []
-        for volume, outcome in zip(used_volumes, results, strict=True):
-            name = volume["name"]
-            if isinstance(outcome, MountFailed):
-                previous_mount = self._mounted_volumes_by_pod.get(uid, {}).get(
-                    name
-                ) or self._recover_from_disk(uid, volume)
+        files = file_volumes.FileVolumes(pod, facts, self._volume_sources, self._memory_capacity_bytes)
+        operations = self._operations_by_pod.setdefault(uid, VolumeOperations())
+        await operations.run(
+            {
+                volume["name"]: functools.partial(
+                    self._mount_volume, pod, volume, files, device=volume["name"] in devices
+                )
+                for volume in used_volumes
+            }
+        )
+        for volume in used_volumes:
+            error = operations.errors.get(volume["name"])
+            if error is not None and not isinstance(error, MountFailed):
+                raise error
+            if error is not None and volume["name"] not in operations.results:
+                previous_mount = self._recover_from_disk(uid, volume)
                 if previous_mount is None:
-                    raise outcome
-                failures.append(outcome)
-                by_name[name] = previous_mount
-            elif isinstance(outcome, BaseException):
-                raise outcome
-            else:
-                by_name[name] = outcome
-        self._mounted_volumes_by_pod[uid] = by_name
-        self._mount_failures_by_pod[uid] = tuple(failures)
-        return by_name
+                    raise error
+                operations.results[volume["name"]] = previous_mount
+        return {volume["name"]: operations.results[volume["name"]] for volume in used_volumes}
 
     def refresh_failures(self, uid: str) -> Sequence[MountFailed]:
-        """Returns the refresh failures of the last ``mount``. Those volumes keep their previous contents."""
-        return self._mount_failures_by_pod.get(uid, ())
+        """Returns why the last refresh of mounted volumes failed. They keep their previous contents."""
+        errors = self._operations_by_pod[uid].errors if uid in self._operations_by_pod else {}
+        return tuple(
+            error
+            for name, error in errors.items()
+            if self._is_mounted(uid, name) and isinstance(error, MountFailed)
+        )
 
     def _recover_from_disk(self, uid: str, volume: v1.Volume) -> MountedVolume | None:
         """Returns a file-based volume that was populated before the kubelet restarted, or None."""
@@ -226,16 +221,16 @@ class VolumeManager:
     def volume_counts_by_plugin(self) -> Mapping[str, int]:
         """Counts the mounted volumes by plugin."""
         return Counter(
-            volume.plugin for volumes in self._mounted_volumes_by_pod.values() for volume in volumes.values()
+            volume.plugin for pod in self._operations_by_pod.values() for volume in pod.results.values()
         )
 
     async def _mount_volume(
-        self, pod: v1.Pod, volume: v1.Volume, facts: environment.DownwardApiValues, *, device: bool
+        self, pod: v1.Pod, volume: v1.Volume, files: file_volumes.FileVolumes, *, device: bool
     ) -> MountedVolume:
         volume_type = next((key for key in volume if key != "name"), "emptyDir")
         plugin = f"kubernetes.io/{_PLUGINS.get(volume_type) or _OTHER_PLUGINS.get(volume_type, volume_type)}"
         with metrics.measure_storage_operation("volume_mount", plugin):
-            mounted_volume = await self._mount_by_type(pod, volume, volume_type, facts, device=device)
+            mounted_volume = await self._mount_by_type(pod, volume, volume_type, files, device=device)
         if self._selinux_file_context is not None:
             from control_plane.node.kubelet.volumes import selinux
 
@@ -260,7 +255,7 @@ class VolumeManager:
         pod: v1.Pod,
         volume: v1.Volume,
         volume_type: str,
-        facts: environment.DownwardApiValues,
+        files: file_volumes.FileVolumes,
         *,
         device: bool,
     ) -> MountedVolume:
@@ -280,7 +275,7 @@ class VolumeManager:
                 return await self._mount_inline_csi(pod, name, volume["csi"])
             if volume_type == "hostPath":
                 source = volume["hostPath"]
-                if name not in self.mounted(meta.uid_of(pod)):
+                if not self._is_mounted(meta.uid_of(pod), name):
                     host_path.ensure_path_type(source["path"], source.get("type") or "")
                 return MountedVolume(path=str(source["path"]))
             if volume_type == "image":
@@ -291,13 +286,11 @@ class VolumeManager:
                 self.pod_dir(meta.uid_of(pod)), "volumes", f"kubernetes.io~{_PLUGINS[volume_type]}", name
             )
             if volume_type == "emptyDir":
-                self._set_up_empty_dir(pod, directory, volume.get("emptyDir") or {}, facts)
+                await files.set_up_empty_dir(directory, volume.get("emptyDir") or {})
                 return MountedVolume(path=directory)
-            files = await self._build_payload(pod, name, volume_type, by_kind[volume_type], facts)
-            self._write_payload(pod, directory, files, facts, in_memory=volume_type != "configMap")
-            nested_mounts.create_mount_points(pod, name, directory)
+            await files.write(directory, name, volume_type, by_kind[volume_type])
             return MountedVolume(path=directory, read_only=True)
-        except (payload.VolumeError, atomic_writer.PathError, OSError) as error:
+        except (payload.VolumeError, atomic_writer.PathError, CacheTimeout, OSError) as error:
             raise MountFailed(name, error) from error
 
     async def _mount_inline_csi(self, pod: v1.Pod, name: str, source: v1.CSIVolumeSource) -> MountedVolume:
@@ -321,7 +314,7 @@ class VolumeManager:
             raise payload.VolumeError(
                 f"volume {volume['name']} has volumeMode {mode}, but is specified in {field}"
             )
-        if volume["name"] not in self.mounted(meta.uid_of(pod)):
+        if not self._is_mounted(meta.uid_of(pod), volume["name"]):
             try:
                 if node := self._cached_node():
                     pv_checks.check_node_affinity(pv, node)
@@ -381,100 +374,27 @@ class VolumeManager:
             await self._expander.expand(pod, claim, volume, target)
         return path
 
-    async def _build_payload(
-        self, pod: v1.Pod, volume: str, volume_type: str, source: Any, facts: environment.DownwardApiValues
-    ) -> payload.Payload:
-        objects: dict[tuple[str, str], meta.Object | None] = {}
-        credential_files: dict[int, Mapping[str, str]] = {}
-        parts: Sequence[Any] = (
-            source.get("sources") or () if volume_type == "projected" else ({volume_type: source},)
-        )
-        for index, projection in enumerate(parts):
-            for key, object_kind in (("configMap", "ConfigMap"), ("secret", "Secret")):
-                if projection.get(key):
-                    name = projection[key].get("secretName") or projection[key].get("name") or ""
-                    objects[object_kind, name] = await self._volume_sources.lookup(pod, object_kind, name)
-            contents = await self._volume_sources.projected(pod, volume, index, projection)
-            if contents is not None:
-                credential_files[index] = contents
-
-        def lookup_object(object_kind: str, name: str) -> meta.Object | None:
-            return objects[object_kind, name]
-
-        namespace, mode = meta.namespace_of(pod), int(source.get("defaultMode", 0o644))
-        if volume_type == "configMap":
-            return payload.config_map_payload(source, lookup_object, namespace, mode)
-        if volume_type == "secret":
-            return payload.secret_payload(source, lookup_object, namespace, mode)
-        if volume_type == "downwardAPI":
-            return payload.downward_api_payload(source, pod, facts, mode)
-        return payload.projected_payload(source, pod, facts, lookup_object, credential_files)
-
-    def _write_payload(
-        self,
-        pod: v1.Pod,
-        directory: str,
-        files: payload.Payload,
-        facts: environment.DownwardApiValues,
-        *,
-        in_memory: bool,
-    ) -> None:
-        os.makedirs(directory, mode=0o755, exist_ok=True)
-        if in_memory and not mounts.is_mount_point(directory):
-            # Secrets and tokens must never reach a disk.
-            mounts.mount_tmpfs(directory, tmpfs_size.size_in_bytes(pod, self._allocatable_memory(facts)))
-        group = (pod_util.spec_of(pod).get("securityContext") or {}).get("fsGroup")
-        _set_directory_permissions(directory, group, in_memory=in_memory)
-        atomic_writer.write(directory, files, None if group is None else int(group))
-
-    def _allocatable_memory(self, facts: environment.DownwardApiValues) -> int:
-        return quantity.value(facts.allocatable.get("memory", "0")) or self._memory_capacity_bytes
-
-    def _set_up_empty_dir(
-        self,
-        pod: v1.Pod,
-        directory: str,
-        source: v1.EmptyDirVolumeSource,
-        facts: environment.DownwardApiValues,
-    ) -> None:
-        medium = source.get("medium") or ""
-        if medium not in ("", "Memory") and not medium.startswith("HugePages"):
-            raise payload.VolumeError(f'unknown storage medium "{medium}"')
-        exists = os.path.isdir(directory)
-        os.makedirs(directory, mode=0o777, exist_ok=True)
-        if medium == "Memory" and not mounts.is_mount_point(directory):
-            size = tmpfs_size.size_in_bytes(pod, self._allocatable_memory(facts), source.get("sizeLimit"))
-            mounts.mount_tmpfs(directory, size)
-        elif medium.startswith("HugePages") and not mounts.is_mount_point(directory):
-            from control_plane.node.kubelet import huge_pages
-
-            try:
-                page_size = huge_pages.huge_page_size_bytes(pod, medium)
-            except ValueError as error:
-                raise payload.VolumeError(str(error)) from error
-            mounts.mount("nodev", directory, "hugetlbfs", 0, f"pagesize={page_size}")
-        elif exists:
-            return
-        group = (pod_util.spec_of(pod).get("securityContext") or {}).get("fsGroup")
-        _set_directory_permissions(directory, group, in_memory=medium == "Memory")
+    async def stop_mounting(self, uid: str) -> None:
+        """Ends a pod's mounts and refreshes. It waits for driver calls and commands that have begun."""
+        if uid in self._operations_by_pod:
+            await self._operations_by_pod[uid].stop()
 
     async def unmount_pod(self, uid: str, *, keep: str = "") -> None:
         """Unmounts a pod's volumes and removes its directory, or all of it but the entry named ``keep``.
 
         Raises: VolumeError or OSError if one stays mounted.
         """
+        await self.stop_mounting(uid)
         directory = self.pod_dir(uid)
         # subPath mounts keep their volumes busy, so they are unmounted first.
-        for mount_point in mounts.mount_points_below(os.path.join(directory, "volume-subpaths")):
-            mounts.unmount(mount_point, lazy=True)
+        await _unmount_all_below(os.path.join(directory, "volume-subpaths"))
         if self._expander is not None:
             self._expander.forget(uid)
         if self._csi_plugin is not None:
             await self._csi_plugin.unmount_pod(uid)
         await self._local_volumes.unmount_pod(uid)
         await self._remote_volumes.unmount_pod(uid)
-        for mount_point in mounts.mount_points_below(directory):
-            mounts.unmount(mount_point, lazy=True)
+        await _unmount_all_below(directory)
         remaining_mounts = mounts.mount_points_below(directory)
         if remaining_mounts:
             raise payload.VolumeError(f"{remaining_mounts[0]} is still mounted")
@@ -484,8 +404,7 @@ class VolumeManager:
             for path in entries if keep else [directory]:
                 await asyncio.to_thread(safe_remove.remove_tree, path)
         self._read_write_once_pod_guard.release(uid)
-        self._mounted_volumes_by_pod.pop(uid, None)
-        self._mount_failures_by_pod.pop(uid, None)
+        self._operations_by_pod.pop(uid, None)
 
     async def clean_up_unused_volumes(self) -> None:
         """Retries the cleanup of volumes that no pod uses."""
@@ -501,6 +420,13 @@ class VolumeManager:
             return []
 
 
+async def _unmount_all_below(path: str) -> None:
+    pacer = offloading.Pacer()
+    for mount_point in mounts.mount_points_below(path):
+        mounts.unmount(mount_point, lazy=True)
+        await pacer.pause_if_due()
+
+
 def _prepare_host_path(spec: Mapping[str, Any]) -> str:
     """Prepares a hostPath PV and returns its path."""
     if spec.get("hostPath"):
@@ -514,10 +440,3 @@ def _prepare_host_path(spec: Mapping[str, Any]) -> str:
     raise payload.VolumeError(
         f"persistent volume of kind {', '.join(source_types)} is not supported by this kubelet"
     )
-
-
-def _set_directory_permissions(directory: str, group: int | None, *, in_memory: bool) -> None:
-    """Sets the group and mode of a volume's top directory. A tmpfs keeps its sticky bit."""
-    if group is not None:
-        os.chown(directory, -1, int(group))
-    os.chmod(directory, 0o777 | (stat.S_ISVTX if in_memory else 0) | (0 if group is None else stat.S_ISGID))

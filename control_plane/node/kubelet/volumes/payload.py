@@ -8,6 +8,7 @@ Source: kubernetes pkg/volume/{configmap,secret,downwardapi,projected}.
 from __future__ import annotations
 
 import base64
+import functools
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -38,9 +39,10 @@ def config_map_payload(
         if source.get("optional"):
             return {}
         raise VolumeError(f'configmap "{name}" not found')
-    data = {key: value.encode() for key, value in (obj.get("data") or {}).items()}
-    data.update((key, base64.b64decode(value)) for key, value in (obj.get("binaryData") or {}).items())
-    return _select_items(source, data, "configmap references non-existent config key: {key}", default_mode)
+    missing_message = "configmap references non-existent config key: {key}"
+    return _select_items(
+        source, obj.get("data") or {}, obj.get("binaryData") or {}, missing_message, default_mode
+    )
 
 
 def secret_payload(
@@ -53,26 +55,32 @@ def secret_payload(
         if source.get("optional"):
             return {}
         raise VolumeError(f'secret "{name}" not found')
-    data = {key: base64.b64decode(value) for key, value in (obj.get("data") or {}).items()}
-    return _select_items(source, data, "references non-existent secret key: {key}", default_mode)
+    return _select_items(
+        source, {}, obj.get("data") or {}, "references non-existent secret key: {key}", default_mode
+    )
 
 
 def _select_items(
     source: v1.ConfigMapProjection | v1.SecretProjection | v1.SecretVolumeSource,
-    data: Mapping[str, bytes],
+    texts: Mapping[str, str],
+    encoded: Mapping[str, str],
     missing_message: str,
     default_mode: int,
 ) -> Payload:
+    @functools.cache
+    def content_of(key: str) -> bytes:
+        return base64.b64decode(encoded[key]) if key in encoded else texts[key].encode()
+
     items = source.get("items")
     if not items:
-        return {key: File(content, default_mode) for key, content in data.items()}
+        return {key: File(content_of(key), default_mode) for key in (*texts, *encoded)}
     selected_files: Payload = {}
     for item in items:
-        if item["key"] not in data:
+        if item["key"] not in texts and item["key"] not in encoded:
             if source.get("optional"):
                 continue
             raise VolumeError(missing_message.format(key=item["key"]))
-        selected_files[item["path"]] = File(data[item["key"]], _file_mode(item, default_mode))
+        selected_files[item["path"]] = File(content_of(item["key"]), _file_mode(item, default_mode))
     return selected_files
 
 
@@ -88,13 +96,15 @@ def downward_api_payload(
     default_mode: int,
 ) -> Payload:
     files: Payload = {}
+    field_text = functools.cache(lambda path: environment.resolve_field_ref(pod, path, facts))
+    find_container = functools.cache(lambda name: pod_util.find_container(pod, name))
     for item in source.get("items") or ():
         try:
             if item.get("fieldRef"):
-                text = environment.resolve_field_ref(pod, item["fieldRef"]["fieldPath"], facts)
+                text = field_text(item["fieldRef"]["fieldPath"])
             else:
                 reference = item["resourceFieldRef"]
-                owner = pod_util.find_container(pod, reference.get("containerName") or "")
+                owner = find_container(reference.get("containerName") or "")
                 if owner is None:
                     raise VolumeError(f"container {reference.get('containerName')} not found")
                 text = environment.resolve_resource_field_ref(owner, reference, facts.allocatable)
@@ -117,10 +127,10 @@ def projected_payload(
     """
     default_mode = int(source.get("defaultMode", 0o644))
     namespace = meta.namespace_of(pod)
+    mode, uid = credential_mode_and_owner(pod, default_mode) if credential_files else (default_mode, None)
     files: Payload = {}
     for index, projection in enumerate(source.get("sources") or ()):
         if index in credential_files:
-            mode, uid = credential_mode_and_owner(pod, default_mode)
             files.update(
                 (path, File(text.encode(), mode, uid)) for path, text in credential_files[index].items()
             )

@@ -16,12 +16,21 @@ import stat
 from collections.abc import Iterator
 from typing import BinaryIO, Final
 
+from control_plane.node.kubelet import limits
+
 _HANDLE: Final = os.O_PATH | os.O_NOFOLLOW
 
 
 def descriptor_path(handle: int) -> str:
     """A path to exactly this file, for system calls that do not accept an O_PATH descriptor."""
     return f"/proc/self/fd/{handle}"
+
+
+def check_path_size(path: str) -> None:
+    """Raises OSError if a relative path is too long or too deep. Resolving it would take quadratic time."""
+    if len(path) > limits.PATH_LENGTH or path.count("/") >= limits.PATH_DEPTH:
+        text = f"the path has more than {limits.PATH_LENGTH} characters or {limits.PATH_DEPTH} levels"
+        raise OSError(errno.ENAMETOOLONG, text, f"{path[:64]}...")
 
 
 @contextlib.contextmanager
@@ -40,6 +49,7 @@ def open_beneath(root: str, path: str, *, create: bool = False) -> Iterator[int]
 
     ``create``: missing directories are created with the mode of ``root``. Raises OSError.
     """
+    check_path_size(path)
     root = os.path.realpath(root)
     try:
         real_path = os.path.realpath(os.path.join(root, path))

@@ -38,6 +38,10 @@ def expanded_sub_path(mount: v1.VolumeMount, values: dict[str, str]) -> str:
         missing_names = sorted(name for name in referenced_names if not values.get(name))
         if missing_names:
             raise VolumeError(f"missing value for {', '.join(missing_names)}")
+    try:
+        safe_open.check_path_size(path)
+    except OSError as error:
+        raise VolumeError(f"unable to provision SubPath `{error.filename}`: {error.strerror}") from error
     if path.startswith("/"):
         raise VolumeError(f"error SubPath `{path}` must not be an absolute path")
     if host_path.has_backsteps(path):
@@ -59,7 +63,8 @@ def bind_mount(volume: str, sub_path: str, target: str, user: str) -> str:
 
 def _open_and_bind_mount(volume: str, sub_path: str, target: str) -> str:
     with safe_open.open_beneath(volume, sub_path, create=True) as handle:
-        for mount_point in mounts.mount_points_below(target):
+        # Reading the mount table for each new mount would take quadratic time.
+        for mount_point in mounts.mount_points_below(target) if _is_listed(target) else ():
             mounts.unmount(mount_point, lazy=True)
         os.makedirs(os.path.dirname(target), mode=0o750, exist_ok=True)
         # Recreate the mount point, because the pod may have swapped a file for a directory.
@@ -70,3 +75,12 @@ def _open_and_bind_mount(volume: str, sub_path: str, target: str) -> str:
             os.close(os.open(target, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o640))
         mounts.mount(safe_open.descriptor_path(handle), target, "", mounts.MS_BIND)
     return target
+
+
+def _is_listed(path: str) -> bool:
+    """Whether ``path`` exists. A stale mount on it counts, although it cannot be examined."""
+    try:
+        os.lstat(path)
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError)
+    return True

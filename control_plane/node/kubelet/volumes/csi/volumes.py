@@ -13,14 +13,14 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import msgspec
 
 from control_plane.api import meta, quantity, v1
 from control_plane.lib.clock import Clock
-from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet import offloading, pod_util
 from control_plane.node.kubelet.volumes import fs_group
 from control_plane.node.kubelet.volumes.csi import client, layout
 from control_plane.node.kubelet.volumes.csi import source as sources
@@ -75,17 +75,6 @@ class Mount(msgspec.Struct, frozen=True):
     place: layout.VolumeLocation
     path: str
     staging: str
-
-
-async def _run_to_completion(call: Awaitable[None]) -> None:
-    """Lets a driver call finish if the pod is deleted meanwhile. The cleanup could otherwise overtake it."""
-    task = asyncio.ensure_future(call)
-    try:
-        await asyncio.wait([task])
-    except asyncio.CancelledError:
-        await asyncio.gather(task, return_exceptions=True)
-        raise
-    task.result()
 
 
 class CsiVolumes:
@@ -204,10 +193,10 @@ class CsiVolumes:
                 readonly=source.read_only,
             )
             await self._populate_request(request, pod, source, rules)
-            if existing_mount is not None or target.path in self._reconstructed_paths:
-                await self._publish_volume(driver, request, target, is_republish=True)
-            else:
-                await _run_to_completion(self._publish_volume(driver, request, target, is_republish=False))
+            is_republish = existing_mount is not None or target.path in self._reconstructed_paths
+            await offloading.run_to_completion(
+                self._publish_volume(driver, request, target, is_republish=is_republish)
+            )
             if existing_mount is not None:
                 return existing_mount
             if group is not None and delegated_group is None and sources.should_apply_fs_group(source, rules):
@@ -275,7 +264,7 @@ class CsiVolumes:
         is_first_stage, volume.staging_location = volume.staging_location is None, location
         try:
             if needs_staging:
-                await (_run_to_completion(driver.stage(request)) if is_first_stage else driver.stage(request))
+                await offloading.run_to_completion(driver.stage(request))
         except client.DriverError as error:
             if is_first_stage and error.is_final:
                 with contextlib.suppress(OSError):
@@ -338,7 +327,7 @@ class CsiVolumes:
             volume_capability=sources.volume_capability(mount.source, exact_modes=has_multi_writer),
             secrets=await self._cluster_client.secret(mount.source.expand_secret),
         )
-        await driver.expand(request)
+        await offloading.run_to_completion(driver.expand(request))
         return True
 
     # ---- unmounting

@@ -1,0 +1,64 @@
+"""Runs the mounts and refreshes of one pod's volumes, each in its own task.
+
+A pod sync waits for a volume that is not mounted yet. It waits only briefly for the refresh of one that is,
+so that a slow driver or API server delays neither a restart nor the pod's other volumes.
+
+Source: kubernetes pkg/kubelet/volumemanager (WaitForAttachAndMount), pkg/volume/util/nestedpendingoperations.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final, Generic, TypeVar
+
+from control_plane.node.kubelet import offloading
+
+T = TypeVar("T")
+
+#: A restarted container normally sees the current ConfigMaps, Secrets and tokens.
+REFRESH_WAIT_SECONDS: Final = 3.0
+
+
+class VolumeOperations(Generic[T]):
+    """By volume name, ``results`` has the last success, and ``errors`` a failure since then."""
+
+    def __init__(self) -> None:
+        self.results: dict[str, T] = {}
+        self.errors: dict[str, Exception] = {}
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._next_attempts: dict[str, Callable[[], Awaitable[T]]] = {}
+
+    async def run(self, attempts: Mapping[str, Callable[[], Awaitable[T]]]) -> None:
+        """Makes an attempt for each volume, after the one in progress. Cancelling this call stops none."""
+        started, pacer = [], offloading.Pacer()
+        for name, attempt in attempts.items():
+            self._next_attempts[name] = attempt
+            if name not in self._tasks:
+                self._tasks[name] = asyncio.create_task(self._run_attempts(name), name=f"volume-{name}")
+                started.append(self._tasks[name])
+            await pacer.pause_if_due()
+        if required := [task for name, task in self._tasks.items() if name not in self.results]:
+            await asyncio.wait(required)
+        if refreshes := [task for task in started if not task.done()]:
+            await asyncio.wait(refreshes, timeout=REFRESH_WAIT_SECONDS)
+
+    async def _run_attempts(self, name: str) -> None:
+        while attempt := self._next_attempts.pop(name, None):
+            try:
+                self.results[name] = await attempt()
+                self.errors.pop(name, None)
+            except Exception as error:
+                self.errors[name] = error
+        del self._tasks[name]
+
+    async def stop(self) -> None:
+        """Cancels all attempts, and waits for the calls that cannot be interrupted."""
+        self._next_attempts.clear()
+        for task in self._tasks.values():
+            # A second cancellation would interrupt those calls after all.
+            if not task.cancelling():
+                task.cancel()
+        if self._tasks:
+            await asyncio.wait(list(self._tasks.values()))
+        self._tasks.clear()
