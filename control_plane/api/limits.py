@@ -19,6 +19,12 @@ IDLE_SECONDS: Final = 180
 UNREAD_SECONDS: Final = 60
 #: Requests of one HTTP/1.1 connection that arrived before the first one got its response.
 PIPELINED_REQUESTS: Final = 1024
+#: Responses that wait to be read: of all users together, of one user, and of all anonymous clients.
+UNSENT_BYTES: Final = 256 * MIB
+USER_UNSENT_BYTES: Final = 64 * MIB
+ANONYMOUS_UNSENT_BYTES: Final = 32 * MIB
+#: How long a user who is over that share may read nothing of a response.
+STALLED_READER_SECONDS: Final = 5
 
 # -- request line and headers
 

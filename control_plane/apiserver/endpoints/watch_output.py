@@ -53,6 +53,8 @@ class ChunkedOutput:
         self._stream = request.start(200, media_type)
 
     async def send(self, frames: Sequence[representations.Frame]) -> None:
+        if self._stream.is_over_budget:
+            await self._stream.wait_for_budget()
         self._stream.put(list(itertools.chain.from_iterable(frames)))
         if self._stream.is_congested:
             try:

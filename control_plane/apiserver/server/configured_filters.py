@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from prometheus_client import REGISTRY
 
 from control_plane.apiserver.bootstrap import writer
-from control_plane.apiserver.filters import cors, inflight
+from control_plane.apiserver.filters import cors, inflight, unread_responses
 from control_plane.apiserver.filters.chain import Stage
 from control_plane.apiserver.filters.flowcontrol import dump
 from control_plane.apiserver.filters.flowcontrol import metrics as flow_metrics
@@ -117,6 +117,7 @@ class ConfiguredFilters:
             authenticate,
             self.tracing,
             self.auditor,
+            unread_responses.wait_for_reader,
             impersonate,
             self.request_limiter,
             self.fault_injector,

@@ -104,6 +104,7 @@ class _Connection(asyncio.Protocol):
         self._send_window = self._initial_stream_window = frames.DEFAULT_WINDOW
         self._peer_max_frame_size = frames.DEFAULT_FRAME_SIZE
         self._window_opened_event = asyncio.Event()
+        self._is_socket_full = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -115,6 +116,16 @@ class _Connection(asyncio.Protocol):
         for call in self._calls.values():
             if call.handler_task is not None:
                 call.handler_task.cancel()
+
+    def pause_writing(self) -> None:
+        """Also stops reading, so that replies do not pile up for a client that reads none."""
+        self._is_socket_full = True
+        self._transport.pause_reading()
+
+    def resume_writing(self) -> None:
+        self._is_socket_full = False
+        self._transport.resume_reading()
+        self._window_opened_event.set()
 
     def abort(self) -> None:
         self._transport.abort()
@@ -264,7 +275,7 @@ class _Connection(asyncio.Protocol):
         """Sends data as flow control permits."""
         while data:
             size = min(self._send_window, call.send_window, self._peer_max_frame_size, len(data))
-            if size <= 0:
+            if size <= 0 or self._is_socket_full:
                 self._window_opened_event.clear()
                 await self._window_opened_event.wait()
                 continue

@@ -66,6 +66,12 @@ class _ConcurrencyLimiter:
             self._used_slots_by_client[client] = used_slots
 
 
+def _send_datagram(transport: asyncio.DatagramTransport, data: bytes, address: tuple[str, int]) -> None:
+    """Drops the response while the link is congested, as the kernel would. The client asks again."""
+    if cast(asyncio.WriteTransport, transport).get_write_buffer_size() < limits.UDP_UNSENT_BYTES:
+        transport.sendto(data, address)
+
+
 class _Udp(asyncio.DatagramProtocol):
     def __init__(self, server: DnsServer) -> None:
         self._server = server
@@ -80,7 +86,7 @@ class _Udp(asyncio.DatagramProtocol):
             return
         cached_response = self._server.immediate_response(data)
         if cached_response is not None:
-            self._transport.sendto(cached_response, addr)
+            _send_datagram(self._transport, cached_response, addr)
         else:
             self._server.start_udp_query_task(self._transport, data, addr)
 
@@ -142,7 +148,7 @@ class DnsServer:
         finally:
             self._query_limiter.release(addr[0])
         if response is not None and not transport.is_closing():
-            transport.sendto(response, addr)
+            _send_datagram(transport, response, addr)
 
     async def _respond(self, data: bytes, *, tcp: bool) -> bytes | None:
         try:
@@ -165,11 +171,15 @@ class DnsServer:
             finally:
                 self._connection_limiter.release(peer[0])
         finally:
+            if writer.transport.get_write_buffer_size():
+                # Closing would wait for ever for a client that reads nothing.
+                writer.transport.abort()
             writer.close()
             with contextlib.suppress(OSError):
                 await writer.wait_closed()
 
     async def _serve_tcp_queries(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.transport.set_write_buffer_limits(high=0)
         with contextlib.suppress(TimeoutError, asyncio.IncompleteReadError, OSError):
             while True:
                 async with asyncio.timeout(limits.TCP_IDLE_SECONDS):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
+import socket
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -300,3 +301,16 @@ async def test_dns_tcp_connections_are_limited_per_client(setup: Setup) -> None:
         for _, writer in streams:
             writer.close()
             await writer.wait_closed()
+
+
+async def test_tcp_client_that_reads_nothing_is_disconnected(setup: Setup, monkeypatch) -> None:
+    monkeypatch.setattr(limits, "TCP_IDLE_SECONDS", 0.2)
+    query = dns.message.make_query("many.default.svc.cluster.local", "A").to_wire(prepend_length=True)
+    loop = asyncio.get_running_loop()
+    with socket.socket() as client:
+        client.setblocking(False)
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        await loop.sock_connect(client, ("127.0.0.1", setup.port))
+        with pytest.raises(ConnectionError):
+            async with asyncio.timeout(30):
+                await loop.sock_sendall(client, query * 1_000_000)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 from collections.abc import AsyncGenerator, AsyncIterator
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import grpc
 import grpc.aio
 import pytest
 
+from control_plane.lib.grpc import frames
 from control_plane.lib.grpc.server import Server
 from control_plane.lib.grpc.status import Code, RpcError
 
@@ -140,3 +142,20 @@ async def test_non_grpc_client_is_disconnected(tmp_path: Path, sent: bytes) -> N
         writer.close()
         await writer.wait_closed()
         assert await channel.unary_unary("/t.T/Echo")(b"still there") == b"still there"
+
+
+async def test_grpc_server_stops_reading_from_a_client_that_reads_no_replies(tmp_path: Path) -> None:
+    server, path = Server({}), str(tmp_path / "s.sock")
+    await server.start(path)
+    with socket.socket(socket.AF_UNIX) as client:
+        client.connect(path)
+        client.sendall(frames.PREFACE)
+        client.setblocking(False)
+        pings, sent = frames.encode_frame(frames.PING, 0, 0, bytes(8)) * 1000, 0
+        for _ in range(500):
+            with contextlib.suppress(BlockingIOError):
+                sent += client.send(pings[sent % len(pings) :])
+            await asyncio.sleep(0)
+        await server.stop()
+        await asyncio.sleep(0)
+    assert 0 < sent < 2 << 20

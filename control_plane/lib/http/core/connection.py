@@ -27,6 +27,7 @@ from control_plane.lib.http.core.messages import (
 )
 from control_plane.lib.http.core.request import Request, Server
 from control_plane.lib.http.core.streams import RawStream, Stream
+from control_plane.lib.http.core.unsent_output import UNNAMED
 from control_plane.lib.http.core.write_buffer import WriteBuffer
 from control_plane.lib.tls.peer_certificate import PeerCertificate
 
@@ -55,11 +56,14 @@ class HttpConnection(asyncio.Protocol):
         self.jitter_fraction = random.random()
         self.lost = False
         self.paused = False
-        self.idle_since = server.clock()
+        self.client = UNNAMED
+        self.idle_since = self.read_at = server.clock()
         self.current_request: Request | None = None
         self.handler_task: asyncio.Task[None] | None = None
         self._drain_waiters: list[asyncio.Future[None]] = []
         self._pipelined_requests: deque[Request] = deque()
+        #: The size of the heads and bodies of the waiting requests. It is reset when none is left.
+        self._pipelined_bytes = 0
         self._incoming_request: Request | None = None
         self._request_target = b""
         self._raw_headers: list[tuple[bytes, bytes]] = []
@@ -108,7 +112,7 @@ class HttpConnection(asyncio.Protocol):
                 self.pause_reading()
             return
         between_requests = (
-            self.current_request is None and self._incoming_request is None and not self.headers_started_at
+            self._incoming_request is None and not self.headers_started_at and self._can_start_request()
         )
         if between_requests and self._start_request_from_cache(data):
             return
@@ -137,6 +141,13 @@ class HttpConnection(asyncio.Protocol):
         request.body_complete = True
         self._start_request(request)
         return True
+
+    def _can_start_request(self) -> bool:
+        """A request waits for the previous one, and until the socket has accepted that one's response."""
+        return self.current_request is None and not self._pipelined_requests and not self._is_socket_full()
+
+    def _is_socket_full(self) -> bool:
+        return self._write_buffer is not None and self._write_buffer.is_socket_full
 
     def _is_upgrade_pending(self) -> bool:
         last_request = self._pipelined_requests[-1] if self._pipelined_requests else self.current_request
@@ -172,9 +183,12 @@ class HttpConnection(asyncio.Protocol):
             self._write_buffer.stop()
 
     def resume_writing(self) -> None:
+        self.read_at = self.server.clock()
         self.paused = self._write_buffer is not None and self._write_buffer.resume()
         if self.paused:
             return
+        if self.current_request is None and self._pipelined_requests:
+            self._start_next_request()
         waiters, self._drain_waiters = self._drain_waiters, []
         for waiter in waiters:
             if not waiter.done():
@@ -256,18 +270,29 @@ class HttpConnection(asyncio.Protocol):
         request.is_upgrade = parser.should_upgrade()
         request.expects_continue = headers.get("expect", "").lower() == "100-continue"
         self._incoming_request = request
-        if self.current_request is None:
+        if self._can_start_request():
             self._start_request(request)
         else:
             self._pipelined_requests.append(request)
             if len(self._pipelined_requests) > MAX_PIPELINED_REQUESTS:
                 self.abort()
                 self._reject(429, "Too Many Requests")
-            if len(self._pipelined_requests) >= PIPELINE_LIMIT:
-                self.pause_reading()
+            self._count_pipelined_bytes(self._parsed_header_bytes)
+
+    def _count_pipelined_bytes(self, size: int) -> None:
+        self._pipelined_bytes += size
+        if self._is_pipeline_full():
+            self.pause_reading()
+        if self._is_socket_full() or self._pipelined_bytes > LARGE_HEAD:
+            self.server.unsent_output.record(self, self.client, size)
+
+    def _is_pipeline_full(self) -> bool:
+        return len(self._pipelined_requests) >= PIPELINE_LIMIT or self._pipelined_bytes > READ_AHEAD
 
     def on_body(self, data: bytes) -> None:
         if self._incoming_request is not None:
+            if self._pipelined_requests:
+                self._count_pipelined_bytes(len(data))
             # Bytes from the same read as body data do not count as headers.
             self._received_header_bytes = -READ_AHEAD
             self._incoming_request.feed(data)
@@ -302,11 +327,20 @@ class HttpConnection(asyncio.Protocol):
             self.close()
             return
         if self._pipelined_requests:
-            self._start_request(self._pipelined_requests.popleft())
+            self._start_next_request()
         elif self._rejection is not None:
             self._send_rejection()
+        else:
+            self.resume_reading()
+
+    def _start_next_request(self) -> None:
+        if self._is_socket_full():
             return
-        self.resume_reading()
+        self._start_request(self._pipelined_requests.popleft())
+        if not self._pipelined_requests:
+            self._pipelined_bytes = 0
+        if not self._is_pipeline_full():
+            self.resume_reading()
 
     def send(self, request: Request, response: Response) -> None:
         """Writes a complete response. A second response to the same request raises RuntimeError."""
@@ -347,7 +381,7 @@ class HttpConnection(asyncio.Protocol):
         encoding = "" if request.http_10 else "Transfer-Encoding: chunked\r\n"
         self.write(framing.format_response_head(request, status, content_type, headers, encoding))
         request.captured_content_type = content_type
-        return Stream(self, request)
+        return Stream(self, request, self.server.unsent_output, self.client)
 
     def hijack(self, request: Request, head: bytes) -> RawStream:
         request.status = request.status or 101
@@ -355,7 +389,7 @@ class HttpConnection(asyncio.Protocol):
         if head:
             self.write(head)
         extra_bytes, self._upgrade_tail = self._upgrade_tail, b""
-        self._hijacked_stream = RawStream(self, extra_bytes)
+        self._hijacked_stream = RawStream(self, extra_bytes, self.server.unsent_output, self.client)
         return self._hijacked_stream
 
     # -- reading and writing
@@ -364,8 +398,11 @@ class HttpConnection(asyncio.Protocol):
         self.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
     def write(self, data: bytes) -> None:
-        if self._write_buffer is not None:
-            self.paused = self._write_buffer.write(data)
+        buffer = self._write_buffer
+        if buffer is not None:
+            self.paused = buffer.write(data)
+            if buffer.is_socket_full and self.server.unsent_output.record(self, self.client, len(data)):
+                self.paused = True
 
     async def drain(self) -> None:
         if self.lost:
@@ -380,6 +417,11 @@ class HttpConnection(asyncio.Protocol):
     def unsent_bytes(self) -> int:
         """The number of response bytes that are still buffered."""
         return self._write_buffer.unsent_bytes if self._write_buffer is not None else 0
+
+    @property
+    def held_bytes(self) -> int:
+        """The unsent responses, and the requests that wait behind them."""
+        return self.unsent_bytes + self._pipelined_bytes
 
     def pause_reading(self) -> None:
         if self._reading and self.transport is not None:
@@ -397,16 +439,19 @@ class HttpConnection(asyncio.Protocol):
         Closing immediately would reset the connection, and the client might lose the error response.
         """
         self._closing = True
+        self._pipelined_requests.clear()
         self.resume_reading()
         asyncio.get_running_loop().call_later(LINGER, self.close)
 
     def close(self) -> None:
         self._closing = True
+        self._pipelined_requests.clear()
         if self._write_buffer is not None:
             self._write_buffer.close()
 
     def abort(self) -> None:
         self._closing = True
+        self._pipelined_requests.clear()
         if self.transport is not None and not self.lost:
             # In Python 3.11, asyncio's TLS transport fails like this once it has been closed twice.
             with contextlib.suppress(AttributeError):
@@ -420,9 +465,9 @@ class HttpConnection(asyncio.Protocol):
         incoming_request, self._incoming_request = self._incoming_request, None
         if incoming_request is not None and incoming_request in self._pipelined_requests:
             self._pipelined_requests.remove(incoming_request)
-        if self.current_request is None or self.lost:
+        if (self.current_request is None and not self._pipelined_requests) or self.lost:
             self._send_rejection()
-        elif incoming_request is self.current_request:
+        elif incoming_request is not None and incoming_request is self.current_request:
             # The current request's body is malformed, which is handled like a disconnect.
             if not incoming_request.status:
                 incoming_request.status = self._rejection[0]

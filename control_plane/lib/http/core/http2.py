@@ -18,6 +18,7 @@ from control_plane.lib.http.core.http2_reader import FrameReader, Http2Connectio
 from control_plane.lib.http.core.http2_stream import Http2Stream
 from control_plane.lib.http.core.messages import READ_AHEAD, Pairs
 from control_plane.lib.http.core.request import Carrier, Request, Server
+from control_plane.lib.http.core.unsent_output import UNNAMED
 from control_plane.lib.http.core.write_buffer import MAX_PIECE_BYTES, WriteBuffer
 
 HEAD_LIMIT = limits.HTTP2_HEADER_BYTES
@@ -52,6 +53,9 @@ class Http2Connection(asyncio.Protocol):
         self.loop = asyncio.get_running_loop()
         self.paused = False
         self.lost = False
+        #: The client of the latest response, and when the socket last accepted data.
+        self.client = UNNAMED
+        self.read_at = 0.0
         self._frame_reader = FrameReader(self.server, transport, self)
         self._transport = transport
         self._write_buffer = WriteBuffer(transport, self.server)
@@ -65,7 +69,7 @@ class Http2Connection(asyncio.Protocol):
         self._running_handlers = 0
         #: Running handlers with large headers, and what each counts towards HTTP2_OPEN_HEADER_BYTES.
         self._large_header_handlers: dict[asyncio.Task[None], int] = {}
-        self._goaway_sent = False
+        self._goaway_sent = self._is_aborted = False
         #: The last request's headers, raw and parsed.
         self._header_cache: tuple[hpack.Headers, dict[str, str], dict[str, list[str]]] = ((), {}, {})
         self._write_queue: list[bytes | memoryview] = []
@@ -104,6 +108,8 @@ class Http2Connection(asyncio.Protocol):
     def unsent_bytes(self) -> int:
         return 0 if self.lost else self._write_buffer.unsent_bytes
 
+    held_bytes = unsent_bytes
+
     def close(self) -> None:
         """Stops accepting streams, and closes once the open ones finish."""
         if self.lost:
@@ -118,7 +124,9 @@ class Http2Connection(asyncio.Protocol):
             self._write_buffer.close()
 
     def abort(self) -> None:
-        self._transport.abort()
+        if not self._is_aborted and not self.lost:
+            self._is_aborted = self.paused = True
+            self._transport.abort()
 
     def _send_goaway(self, code: int, reason: str = "") -> None:
         self._goaway_sent = True
@@ -132,6 +140,7 @@ class Http2Connection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self._unread_replies = 0
+        self.read_at = self.server.clock()
         was_paused, self.paused = self.paused, self._write_buffer.resume()
         if self.paused or not was_paused:
             return
@@ -171,8 +180,12 @@ class Http2Connection(asyncio.Protocol):
 
     def _flush(self) -> None:
         pending_writes, self._write_queue, self._queued_bytes = self._write_queue, [], 0
-        if pending_writes and not self.lost:
-            self.paused = self._write_buffer.write(b"".join(pending_writes))
+        if pending_writes and not self.lost and not self._is_aborted:
+            data = b"".join(pending_writes)
+            self.paused = self._write_buffer.write(data)
+            if self._write_buffer.is_socket_full:
+                # Not at once: it can reset streams, and the caller may be in the middle of a frame.
+                self.loop.call_soon(self.server.unsent_output.record, self, self.client, len(data))
 
     # -- responses
 

@@ -19,6 +19,7 @@ from control_plane.lib.http.core.messages import (
 )
 from control_plane.lib.http.core.request import Request, Server
 from control_plane.lib.http.core.streams import Stream
+from control_plane.lib.http.core.unsent_output import UNNAMED
 from control_plane.lib.tls.peer_certificate import PeerCertificate
 
 #: Connection-specific headers, which HTTP/2 forbids (RFC 9113, 8.2.2).
@@ -38,6 +39,7 @@ class Multiplexer(Protocol):
     jitter_fraction: float
     loop: asyncio.AbstractEventLoop
     paused: bool
+    client: str
 
     def write(self, data: bytes | memoryview) -> None: ...
 
@@ -60,9 +62,11 @@ class Http2Stream:
     __slots__ = (
         "_connection",
         "_drain_waiters",
+        "_high_water",
         "_unsent_byte_count",
         "body_complete",
         "certificate",
+        "client",
         "content_length",
         "current_request",
         "handler_task",
@@ -71,6 +75,7 @@ class Http2Stream:
         "idle_since",
         "lost",
         "pending_chunks",
+        "read_at",
         "receive_window",
         "received_bytes",
         "remote_address",
@@ -91,11 +96,13 @@ class Http2Stream:
         self.current_request: Request | None = None
         self.handler_task: asyncio.Task[None] | None = None
         self.lost = False
-        self.idle_since = self.headers_started_at = 0.0
+        self.client = UNNAMED
+        self.idle_since = self.headers_started_at = self.read_at = 0.0
         #: The data that waits for flow control, and whether it ends the response.
         self.pending_chunks: deque[memoryview] = deque()
         self.response_ended = False
         self._unsent_byte_count = 0
+        self._high_water = WRITE_HIGH_WATER
         #: Whether the request body is complete, and its size so far.
         self.body_complete = False
         self.received_bytes = 0
@@ -158,19 +165,22 @@ class Http2Stream:
     def unsent_bytes(self) -> int:
         return self._unsent_byte_count
 
+    held_bytes = unsent_bytes
+
     @property
     def jitter_fraction(self) -> float:
         return self._connection.jitter_fraction
 
     @property
     def paused(self) -> bool:
-        return self._unsent_byte_count > WRITE_HIGH_WATER or self._connection.paused
+        return self._unsent_byte_count > self._high_water or self._connection.paused
 
     def send(self, request: Request, response: Response) -> None:
         if request.status:
             raise RuntimeError("a response has already been sent")
         if self.lost:
             return
+        self._connection.client = self.client
         body = response.body
         parts = [body] if isinstance(body, bytes) else body
         size = sum(map(len, parts))
@@ -193,6 +203,7 @@ class Http2Stream:
         if self.lost:
             raise Disconnected("the client closed the stream")
         request.status = status
+        self._connection.client = self.client
         carrier.run_start_callbacks(request)
         self._connection.send_headers(
             self.stream_id, _response_header_fields(request, status, content_type, headers, ""), end=False
@@ -218,10 +229,14 @@ class Http2Stream:
             self.pending_chunks.append(memoryview(b"".join(parts)))
             self._unsent_byte_count += size
             self._connection.queue_blocked_stream(self)
+            if self.pending_chunks:
+                should_pause = self.server.unsent_output.record(self, self.client, size)
+                self._high_water = 0 if should_pause else WRITE_HIGH_WATER
 
     def on_bytes_sent(self, size: int) -> None:
         """Records that ``size`` pending bytes were sent."""
         self._unsent_byte_count -= size
+        self.read_at = self.server.clock()
         if self._drain_waiters and not self.paused:
             self.wake_drain_waiters()
 
@@ -286,7 +301,7 @@ class Http2Body(Stream):
     __slots__ = ("_stream",)
 
     def __init__(self, stream: Http2Stream, request: Request) -> None:
-        super().__init__(stream, request)
+        super().__init__(stream, request, stream.server.unsent_output, stream.client)
         self._stream = stream
 
     def _send(self, parts: list[bytes], size: int) -> None:

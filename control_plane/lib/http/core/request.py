@@ -11,6 +11,7 @@ from urllib.parse import unquote
 from control_plane.api import errors
 from control_plane.lib.http.core.messages import READ_AHEAD, Disconnected, Pairs, Response
 from control_plane.lib.http.core.streams import Channel, RawStream, Stream
+from control_plane.lib.http.core.unsent_output import UnsentOutput
 from control_plane.lib.tls.peer_certificate import PeerCertificate
 
 #: A client can send its body in chunks of one byte, each of which costs a callback.
@@ -25,6 +26,7 @@ class Server(Protocol):
     endless: set[TimeoutChecked]
     is_draining: bool
     large_header_count: int
+    unsent_output: UnsentOutput
     #: The maximum number of concurrent streams on an HTTP/2 connection.
     stream_limit: int
     #: Whether an HTTP/1.1 request needs a Host header.
@@ -73,6 +75,8 @@ class Carrier(TimeoutChecked, Channel, Protocol):
     server: Server
     certificate: PeerCertificate | None
     remote_address: str
+    #: Whose budget in ``server.unsent_output`` the response counts towards.
+    client: str
 
     @property
     def jitter_fraction(self) -> float:

@@ -14,6 +14,7 @@ from control_plane.lib.http.core.acceptor import Acceptor
 from control_plane.lib.http.core.connection import HttpConnection
 from control_plane.lib.http.core.messages import Response
 from control_plane.lib.http.core.request import Request, TimeoutChecked
+from control_plane.lib.http.core.unsent_output import UnsentOutput
 from control_plane.lib.tls.peer_certificate import PeerCertificate, presented_certificate
 
 SWEEP_INTERVAL = 1.0
@@ -46,6 +47,7 @@ class ServerCore:
         self.is_draining = False
         self.large_header_count = 0
         self.clock = time.monotonic
+        self.unsent_output = UnsentOutput(lambda: self.clock())
         self._acceptors: list[Acceptor] = []
 
     def peer_certificate(self, ssl_object: ssl.SSLObject) -> PeerCertificate | None:
@@ -72,6 +74,7 @@ class ServerCore:
         self, now: float, *, idle_timeout: float, head_timeout: float, unread_timeout: float
     ) -> None:
         """Closes the connections that have timed out, and cancels the requests past their deadline."""
+        self.unsent_output.sweep()
         for connection in list(self.connections):
             request = connection.current_request
             if request is None:

@@ -7,6 +7,7 @@ from collections import deque
 from typing import Protocol
 
 from control_plane.lib.http.core.messages import READ_AHEAD, Disconnected
+from control_plane.lib.http.core.unsent_output import UNNAMED, UnsentOutput
 
 
 class Channel(Protocol):
@@ -59,9 +60,16 @@ def _encode_chunk(parts: list[bytes], size: int) -> bytes:
 class Stream:
     """A body of unknown length: chunked, or to the connection's end for HTTP/1.0."""
 
-    __slots__ = ("_connection", "_is_chunked", "_is_head_request", "_request")
+    __slots__ = ("_client", "_connection", "_is_chunked", "_is_head_request", "_output", "_request")
 
-    def __init__(self, connection: Channel, request: StreamedRequest) -> None:
+    def __init__(
+        self,
+        connection: Channel,
+        request: StreamedRequest,
+        output: UnsentOutput | None = None,
+        client: str = UNNAMED,
+    ) -> None:
+        self._output, self._client = output, client
         self._connection = connection
         self._request = request
         self._is_chunked = not request.http_10
@@ -97,7 +105,18 @@ class Stream:
     async def drain(self) -> None:
         await self._connection.drain()
 
+    @property
+    def is_over_budget(self) -> bool:
+        """Whether the client has too much unread output, over all its connections."""
+        return self._output is not None and self._output.is_full(self._client)
+
+    async def wait_for_budget(self) -> None:
+        if self._output is not None:
+            await self._output.wait(self._client)
+
     async def write(self, data: bytes | list[bytes]) -> None:
+        if self.is_over_budget:
+            await self.wait_for_budget()
         self.put(data)
         if self._connection.paused:
             await self._connection.drain()
@@ -114,9 +133,12 @@ class Stream:
 class RawStream:
     """The bytes of a connection after an upgrade."""
 
-    __slots__ = ("_buffered_bytes", "_chunks", "_connection", "_eof", "_read_waiter")
+    __slots__ = ("_buffered_bytes", "_chunks", "_client", "_connection", "_eof", "_output", "_read_waiter")
 
-    def __init__(self, connection: Channel, tail: bytes) -> None:
+    def __init__(
+        self, connection: Channel, tail: bytes, output: UnsentOutput | None = None, client: str = UNNAMED
+    ) -> None:
+        self._output, self._client = output, client
         self._connection = connection
         self._chunks: deque[bytes] = deque([tail] if tail else [])
         self._buffered_bytes = len(tail)
@@ -154,6 +176,8 @@ class RawStream:
         return data
 
     async def write(self, data: bytes) -> None:
+        if self._output is not None and self._output.is_full(self._client):
+            await self._output.wait(self._client)
         if self._connection.lost:
             raise Disconnected("the client closed the connection")
         self._connection.write(data)
