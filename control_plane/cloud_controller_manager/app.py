@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
+from control_plane.client import paused_namespaces
 from control_plane.client.events import EventRecorder
 from control_plane.client.informer import SharedInformerFactory
 from control_plane.client.rest import Client
@@ -40,6 +41,7 @@ async def serve(values: Values, stop: asyncio.Event) -> None:
     """Runs until ``stop``. Raises UsageError."""
     settings = options.options_from_flags(values)
     selection = options.enabled_controllers(values)
+    paused_namespaces.stand_ins["services"] = paused_namespaces.load_balancer_service
     cloud = providers.create_provider(values.get_string("cloud-provider"), values.get_string("cloud-config"))
     try:
         try:

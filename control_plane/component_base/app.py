@@ -70,7 +70,8 @@ def run(serve: Serve) -> int:
     # A garbage collection at exit would delay a restart by a quarter of a second.
     atexit.register(gc.freeze)
     try:
-        uvloop.run(_serve_with_signal_handlers(serve))
+        with _guard_memory():
+            uvloop.run(_serve_with_signal_handlers(serve))
     except UsageError as error:
         print(f"Error: {error}", file=sys.stderr)
         return 1
@@ -87,6 +88,17 @@ def run(serve: Serve) -> int:
         log.critical("stopped by an unexpected error", exc_info=True)
         return 1
     return 0
+
+
+def _guard_memory() -> contextlib.AbstractContextManager[None]:
+    """Guards a service whose unit names a file for the guard's records."""
+    path = os.environ.get("KUBEFORGE_MEMORY_GUARD_FILE")
+    if not path:
+        return contextlib.nullcontext()
+    # Imported here, because it needs the API client, which the API server must not load.
+    from control_plane.component_base import memory_guard
+
+    return memory_guard.guard_memory(Path(path))
 
 
 def _first_exception(group: BaseExceptionGroup[BaseException]) -> BaseException:

@@ -8,7 +8,7 @@ import importlib
 import logging
 from pathlib import Path
 
-from control_plane.client import metrics
+from control_plane.client import metrics, paused_namespaces
 from control_plane.client.config import ConfigError
 from control_plane.client.events import EventRecorder
 from control_plane.client.informer import SharedInformerFactory
@@ -30,6 +30,7 @@ NAME = "kube-scheduler"
 async def serve(values: Values, stop: asyncio.Event) -> None:
     """Runs until ``stop``; a lost lease ends the process with exit code 1, as upstream's does."""
     settings = settings_from_flags(values)
+    paused_namespaces.stand_ins["pods"] = paused_namespaces.bare_pod
     for warning in settings.warnings:
         log.warning(warning)
     try:

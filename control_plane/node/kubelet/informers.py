@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from control_plane.api import resources, v1
-from control_plane.client import informer, rest
+from control_plane.client import informer, paused_namespaces, rest
 
 
 class Informers(msgspec.Struct, frozen=True):
@@ -28,6 +28,7 @@ class Informers(msgspec.Struct, frozen=True):
 
 
 def build_informers(client: rest.Client, node_name: str) -> Informers:
+    paused_namespaces.stand_ins["pods"] = paused_namespaces.started_pod
     return Informers(
         pods=informer.Informer(client, resources.PODS, field_selector=f"spec.nodeName={node_name}"),
         node=informer.Informer(client, resources.NODES, field_selector=f"metadata.name={node_name}"),

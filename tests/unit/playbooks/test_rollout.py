@@ -37,11 +37,11 @@ sys.exit("Error: cannot read typo.yaml" if "--config=typo" in sys.argv else 0)
 """
 
 
-def render_unit(program: str, flags: dict[str, str]) -> str:
+def render_unit(program: str, flags: dict[str, str], **variables) -> str:
     environment = jinja2.Environment(trim_blocks=True, lstrip_blocks=True)
     environment.tests["search"] = search
     template = environment.from_string(resources.path("templates/service.j2").read_text())
-    return template.render(unit={"description": "", "program": program, "flags": flags})
+    return template.render(unit={"description": "", "program": program, "flags": flags}, **variables)
 
 
 @pytest.mark.parametrize("text", ["a\nUser=root", "a\rb\tc", "100% $HOME ${X}", "it's", '"\\n\\', "a \\\nb"])
@@ -54,6 +54,22 @@ def test_flag_with_special_characters_stays_one_unit_argument(text: str) -> None
 
 def test_service_units_have_oom_score_adjust_minus_999() -> None:
     assert "\nOOMScoreAdjust=-999\n" in render_unit("/bin/program", {})
+
+
+@pytest.mark.parametrize(
+    ("program", "gibibytes", "limit"),
+    [
+        ("/opt/kubeforge/venv/bin/kube-proxy", 16, "25%"),
+        ("/opt/kubeforge/venv/bin/kube-proxy", 1, "512M"),
+        ("/opt/kubeforge/venv/bin/kube-controller-manager", 2, "50%"),
+        ("/opt/kubeforge/venv/bin/kube-apiserver", 16, None),
+        ("/usr/local/bin/kubelet", 16, None),
+    ],
+)
+def test_services_that_consume_tenants_objects_have_a_memory_limit(program, gibibytes, limit) -> None:
+    unit = render_unit(program, {}, kubeforge_machine={"memory": gibibytes << 30})
+    assert [line[10:] for line in unit.splitlines() if line.startswith("MemoryMax=")] == [limit] * bool(limit)
+    assert ("KUBEFORGE_MEMORY_GUARD_FILE" in unit) == bool(limit)
 
 
 class Killed(BaseException):

@@ -20,6 +20,7 @@ from prometheus_client import Histogram
 from control_plane.api import meta, node_addresses
 from control_plane.api.meta import Object, ObjectKey
 from control_plane.api.resources import ENDPOINT_SLICES, NAMESPACES, NETWORK_POLICIES, PODS
+from control_plane.client import paused_namespaces
 from control_plane.client.events import EventRecorder
 from control_plane.client.informer import Informer, Lister, SharedInformerFactory
 from control_plane.component_base import nftables, subprocesses
@@ -74,6 +75,9 @@ class Enforcer:
         self._node_name = node_name
         self._clock = clock
         self._node_informer = node_informer.shared_node_informer(informers)
+        paused_namespaces.stand_ins.update(
+            networkpolicies=paused_namespaces.deny_all_policy, pods=paused_namespaces.bare_pod
+        )
         self._policy_informer = informers.informer(NETWORK_POLICIES)
         self._dns_slice_informer = informers.informer(
             ENDPOINT_SLICES, namespace=DNS_NAMESPACE, label_selector=f"{SERVICE_NAME}={DNS_SERVICE}"

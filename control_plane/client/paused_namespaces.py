@@ -1,0 +1,83 @@
+"""The namespaces whose objects this process ignores, because they made it run out of memory.
+
+``component_base.memory_guard`` fills this in before the first informer starts, and it does not change
+afterwards. An informer drops the objects of a paused namespace. Where their absence would do harm, the
+service registers a function in ``stand_ins`` that returns what to keep instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from control_plane.api.meta import Object
+
+StandIn = Callable[[Any], Any]
+
+#: The reason, by namespace.
+reasons: Final[dict[str, str]] = {}
+
+
+def keep(obj: Object) -> Object:
+    return obj
+
+
+#: By resource. A result of None drops the object. These resources protect data or devices.
+stand_ins: Final[dict[str, StandIn]] = dict.fromkeys(
+    ("resourceclaims", "volumesnapshots", "volumegroupsnapshots"), keep
+)
+
+
+def visible_part(resource: str, obj: Any) -> Any:
+    """Returns the object as an informer should cache it, or None."""
+    if (obj.get("metadata") or {}).get("namespace") not in reasons:
+        return obj
+    stand_in = stand_ins.get(resource)
+    return stand_in(obj) if stand_in else None
+
+
+def bare_pod(pod: Object) -> Object | None:
+    """Keeps what a pod occupies on its node: addresses and resources."""
+    metadata, spec, status = pod["metadata"], pod.get("spec") or {}, pod.get("status") or {}
+    if not spec.get("nodeName"):
+        return None
+    return {
+        "metadata": _pick(metadata, "name", "namespace", "uid", "resourceVersion", "creationTimestamp"),
+        "spec": {
+            **_pick(spec, "nodeName", "hostNetwork", "priority", "overhead", "resources"),
+            **{
+                field: [_pick(container, "name", "resources", "restartPolicy") for container in spec[field]]
+                for field in ("containers", "initContainers")
+                if field in spec
+            },
+        },
+        "status": _pick(status, "phase", "podIP", "podIPs", "startTime"),
+    }
+
+
+def started_pod(pod: Object) -> Object | None:
+    """For the kubelet, which would kill a running pod that it does not know."""
+    status = pod.get("status") or {}
+    return pod if status.get("startTime") and status.get("phase") not in ("Succeeded", "Failed") else None
+
+
+def load_balancer_service(service: Object) -> Object | None:
+    """Its address must not be given to another Service."""
+    return service if ((service.get("status") or {}).get("loadBalancer") or {}).get("ingress") else None
+
+
+def deny_all_policy(policy: Object) -> Object:
+    """Isolates all pods of the namespace, so that an ignored NetworkPolicy fails closed."""
+    return {
+        "metadata": _pick(
+            policy["metadata"], "name", "namespace", "uid", "resourceVersion", "creationTimestamp"
+        ),
+        "spec": {
+            "podSelector": {},
+            "policyTypes": (policy.get("spec") or {}).get("policyTypes") or ["Ingress"],
+        },
+    }
+
+
+def _pick(source: Object, *names: str) -> Object:
+    return {name: source[name] for name in names if name in source}

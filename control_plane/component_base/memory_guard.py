@@ -1,0 +1,184 @@
+"""Ends a service shortly before its unit's memory limit, and keeps it from crashing in a loop.
+
+The kernel's OOM killer says nothing about the cause, and the restarted service would load the same objects
+again. So a thread watches the process's size. Near the limit it names the suspected object, records that in a
+file which outlives the process, and exits. If the same namespace is suspected again soon, the next process
+pauses it (``client.paused_namespaces``). When the pause is over, the service restarts to try again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import resource
+import signal
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from types import FrameType
+from typing import Final, NoReturn
+
+import msgspec
+from prometheus_client import Gauge
+
+from control_plane.client import informer, paused_namespaces
+from control_plane.component_base import capacity, memory_blame
+from control_plane.lib.files import atomic_write
+
+log = logging.getLogger(__name__)
+
+#: Shares of the limit: where the process exits, and where an allocation fails. The second one catches a
+#: single call into C, during which the thread cannot run.
+_EXIT_SHARE, _ALLOCATION_SHARE = 0.8, 0.95
+#: Bytes per second. The thread looks often enough for this rate of growth.
+_FASTEST_GROWTH: Final = 1 << 30
+#: Seconds. Each further pause of a namespace lasts twice as long, until its record expires.
+FIRST_PAUSE, LONGEST_PAUSE, RECORD_LIFETIME = 300.0, 3600.0, 7200.0
+#: Objects in a page of a list, by the number of exits without a suspect. A page of 500 large objects can fill
+#: the memory before any of them is cached or dropped.
+_PAGE_SIZES: Final = (50, 50, 5)
+
+PAUSED: Final = Gauge(
+    "kubeforge_paused_namespace",
+    "1 for each namespace that this service ignores, because its objects exhausted the service's memory.",
+    ["paused_namespace"],
+)
+
+
+class Record(msgspec.Struct, frozen=True):
+    """How often in a row a namespace was suspected, and when last, in seconds since the machine started."""
+
+    count: int
+    at: float
+    reason: str
+
+    @property
+    def paused_until(self) -> float:
+        """The first time could be a leak or chance, which the restart has cured."""
+        if self.count < 2:
+            return 0.0
+        return self.at + min(FIRST_PAUSE * 2.0 ** min(self.count - 2, 10), LONGEST_PAUSE)
+
+
+def read_records(path: Path, now: float) -> dict[str, Record]:
+    """The records that have not expired, by namespace. The key is empty if nothing was suspected."""
+    try:
+        records = msgspec.json.decode(path.read_bytes(), type=dict[str, Record])
+    except FileNotFoundError:
+        return {}
+    except (OSError, msgspec.DecodeError) as error:
+        log.warning("Ignoring %s: %s", path, error)
+        return {}
+    return {name: record for name, record in records.items() if 0 <= now - record.at < RECORD_LIFETIME}
+
+
+class Guard:
+    """Guards the calling thread's process. ``limit`` is in bytes."""
+
+    def __init__(self, path: Path, limit: int) -> None:
+        self._path, self._limit = path, limit
+        self._thread_id = threading.get_ident()
+        self._records = read_records(path, time.monotonic())
+        self._resume_at = float("inf")
+        self._allocation_limits = resource.getrlimit(resource.RLIMIT_DATA)
+
+    def pause_namespaces(self) -> None:
+        if self._records:
+            unexplained = self._records[""].count if "" in self._records else 0
+            informer.set_page_size(_PAGE_SIZES[min(unexplained, len(_PAGE_SIZES) - 1)])
+        for namespace, record in self._records.items():
+            seconds = record.paused_until - time.monotonic()
+            if not namespace or seconds <= 0:
+                continue
+            self._resume_at = min(self._resume_at, record.paused_until)
+            paused_namespaces.reasons[namespace] = record.reason
+            PAUSED.labels(namespace).set(1)
+            log.error(
+                "The namespace %s is paused for %.0f s, because this service ran out of memory %s. Delete or "
+                "shrink those objects, or raise the unit's MemoryMax. To resume at once, remove %s and "
+                "restart the service.",
+                *(namespace, seconds, record.reason, self._path),
+            )
+
+    def watch(self, stopped: threading.Event) -> None:
+        page = resource.getpagesize()
+        with open("/proc/self/statm", "rb", buffering=0) as statm:
+            while True:
+                _, resident, shared, _, _, mapped, _ = map(int, os.pread(statm.fileno(), 256, 0).split())
+                used = (resident - shared) * page
+                headroom = _EXIT_SHARE * self._limit - used
+                if headroom <= 0:
+                    self._stop_other_threads()
+                    frame = sys._current_frames()[self._thread_id]
+                    self.exit(frame for frame, _ in traceback.walk_stack(frame))
+                if self._allocation_limits[0] == resource.RLIM_INFINITY:
+                    allowed = mapped * page + int(_ALLOCATION_SHARE * self._limit) - used
+                    resource.setrlimit(resource.RLIMIT_DATA, (allowed, self._allocation_limits[1]))
+                if time.monotonic() >= self._resume_at:
+                    log.info("Restarting to resume a paused namespace.")
+                    self._resume_at = float("inf")
+                    os.kill(os.getpid(), signal.SIGTERM)
+                if stopped.wait(min(max(headroom / _FASTEST_GROWTH, 0.01), 2.0)):
+                    return
+
+    def _stop_other_threads(self) -> None:
+        """They wait for the GIL from now on, until this one does I/O."""
+        sys.setswitchinterval(3600)
+        resource.setrlimit(resource.RLIMIT_DATA, self._allocation_limits)
+
+    def exit(self, frames: Iterable[FrameType]) -> NoReturn:
+        """Records and logs the suspect, and exits. ``frames`` start with the innermost."""
+        try:
+            self._stop_other_threads()
+            informers = list(informer.INFORMERS)
+            suspect = memory_blame.find_suspect(
+                ((item.resource.resource, obj) for item in informers for obj in item.lister.list()),
+                frames,
+                self._limit,
+                spared=paused_namespaces.reasons,
+                is_listing=not all(item.has_synced for item in informers),
+            )
+            namespace, reason = suspect or ("", "and found no namespace to be the cause")
+            earlier = self._records.get(namespace)
+            self._records[namespace] = Record(earlier.count + 1 if earlier else 1, time.monotonic(), reason)
+            # From here on the other threads run again, but cannot grow.
+            resource.setrlimit(
+                resource.RLIMIT_DATA, (_mapped_bytes() + (8 << 20), self._allocation_limits[1])
+            )
+            sys.setswitchinterval(0.001)
+            atomic_write.write(self._path, msgspec.json.encode(self._records))
+            log.critical(
+                "Restarting: this service reached its memory limit of %d MiB %s.", self._limit >> 20, reason
+            )
+        finally:
+            os._exit(1)
+
+
+def _mapped_bytes() -> int:
+    return int(Path("/proc/self/statm").read_text().split()[5]) * resource.getpagesize()
+
+
+def _memory_error_in(error: BaseException) -> MemoryError | None:
+    if isinstance(error, BaseExceptionGroup):
+        return next(filter(None, map(_memory_error_in, error.exceptions)), None)
+    return error if isinstance(error, MemoryError) else None
+
+
+@contextlib.contextmanager
+def guard_memory(path: Path) -> Iterator[None]:
+    """Runs the guard within the block. ``path`` holds its records."""
+    guard, stopped = Guard(path, capacity.memory()), threading.Event()
+    guard.pause_namespaces()
+    threading.Thread(target=guard.watch, args=(stopped,), name="memory-guard", daemon=True).start()
+    try:
+        yield
+    except BaseException as error:
+        if (cause := _memory_error_in(error)) is not None:
+            guard.exit(reversed([frame for frame, _ in traceback.walk_tb(cause.__traceback__)]))
+        raise
+    finally:
+        stopped.set()

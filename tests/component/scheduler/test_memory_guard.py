@@ -1,0 +1,106 @@
+"""A service that runs out of memory names the object, and pauses its namespace instead of looping."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from control_plane.component_base import memory_guard
+from tests import waiting
+from tests.component.apiserver.running_server import Launcher, pod
+
+#: Stands in for the unit's cgroup, which only root could create.
+LIMITED = "from control_plane.component_base import capacity\ncapacity.memory = lambda: 160 << 20\n"
+SCHEDULER = "import runpy\nrunpy.run_module('control_plane.scheduler', run_name='__main__')"
+EXPANDS = """
+import asyncio, sys
+from control_plane.client import paused_namespaces
+from control_plane.component_base import app
+
+def expand(pod):
+    {}
+
+async def serve(stop):
+    await asyncio.sleep(0.1)
+    if "tenant" not in paused_namespaces.reasons:
+        expand({{"metadata": {{"namespace": "tenant", "name": "huge"}}}})
+    await stop.wait()
+
+sys.exit(app.run(serve))
+"""
+
+
+def start(directory: Path, program: str, *arguments: str) -> subprocess.Popen[bytes]:
+    environment = {**os.environ, "KUBEFORGE_MEMORY_GUARD_FILE": str(directory / "records.json")}
+    with (directory / "log").open("wb") as log:
+        command = [sys.executable, "-c", LIMITED + program, *arguments]
+        return subprocess.Popen(command, env=environment, stdout=log, stderr=log)
+
+
+def run_to_exit(directory: Path, program: str, *arguments: str) -> tuple[int, str]:
+    with start(directory, program, *arguments) as process:
+        try:
+            return process.wait(90), (directory / "log").read_text()
+        finally:
+            process.kill()
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        pytest.param("return [bytes([number % 256]) * 1000 for number in range(500_000)]", id="gradually"),
+        pytest.param("return b'x' * (500 << 20)", id="in-one-call"),
+    ],
+)
+def test_object_that_is_expanded_is_named_and_its_namespace_paused_for_a_while(tmp_path: Path, statement):
+    program = EXPANDS.format(statement)
+    for _ in range(2):
+        code, log = run_to_exit(tmp_path, program)
+        assert code == 1 and "limit of 160 MiB while it processed the object tenant/huge" in log
+    (record,) = json.loads((tmp_path / "records.json").read_text()).values()
+    nearly_over = f"import time\nnow = time.monotonic\nend = {record['at']} + 299\n"
+    nearly_over += "from control_plane.component_base import memory_guard\nstart = now()\n"
+    nearly_over += "memory_guard.time = type('', (), {'monotonic': lambda: end + now() - start})\n"
+    code, log = run_to_exit(tmp_path, nearly_over + program)
+    assert code == 0 and "The namespace tenant is paused" in log
+
+
+def test_scheduler_serves_other_namespaces_after_one_has_filled_its_memory(launch: Launcher, tmp_path: Path):
+    server = launch()
+    admin = server.admin
+    capacity = {"cpu": "1", "memory": "1Gi", "pods": "10"}
+    node = {"metadata": {"name": "n"}, "status": {"capacity": capacity, "allocatable": capacity}}
+    assert admin.post("/api/v1/nodes", node).status == 201
+    assert admin.merge_patch("/api/v1/nodes/n", {"spec": {"taints": None}}).status == 200
+    for namespace in ("tenant", "victim"):
+        assert admin.post("/api/v1/namespaces", {"metadata": {"name": namespace}}).status == 201
+        account = {"metadata": {"name": "default"}}
+        assert admin.post(f"/api/v1/namespaces/{namespace}/serviceaccounts", account).status == 201
+    for number in range(150):
+        large = pod(f"p{number}")
+        large["spec"]["containers"][0]["image"] = "x" * (600_000 + number)
+        large["spec"]["schedulingGates"] = [{"name": "example.com/wait"}]
+        assert admin.post("/api/v1/namespaces/tenant/pods", large).status == 201
+    assert admin.post("/api/v1/namespaces/victim/pods", pod("p")).status == 201
+    flags = (f"--kubeconfig={server.kubeconfig()}", "--leader-elect=false", "--secure-port=0")
+    for _ in range(5):
+        code, log = run_to_exit(tmp_path, SCHEDULER, *flags)
+        assert code == 1 and "Traceback" not in log
+        record = memory_guard.read_records(tmp_path / "records.json", time.monotonic()).get("tenant")
+        if record and record.paused_until:
+            break
+    assert "of objects from the namespace tenant, of which pods tenant/p" in log
+    with start(tmp_path, SCHEDULER, *flags) as process:
+        try:
+            waiting.eventually(
+                lambda: admin.get("/api/v1/namespaces/victim/pods/p").json["spec"].get("nodeName")
+            )
+            assert process.poll() is None
+        finally:
+            process.kill()
