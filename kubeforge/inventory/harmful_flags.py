@@ -26,6 +26,11 @@ _REPLACED_ITEMS = (
     ("kube-apiserver", "authorization-mode", "RBAC", "Roles and ClusterRoles then have no effect"),
 )
 """The items of lists that KubeForge sets, and what happens without each."""
+_WRITTEN_PATHS = (
+    ("kube-apiserver", "audit-log-path", ("/var/log/kube-apiserver/", "/var/lib/kube-apiserver/")),
+    ("etcd", "wal-dir", ("/var/lib/etcd/",)),
+)
+"""The flags that name a path to write to, and the directories that the unit's sandbox leaves writable."""
 
 
 def flag_errors(inventory: model.Inventory) -> Iterator[tuple[source_locations.Keys, str]]:
@@ -73,3 +78,10 @@ def flag_warnings(inventory: model.Inventory) -> Iterator[str]:
             yield f"without leader-elect, {len(inventory.control_plane)} instances of {component} act at once"
     if flags.get("kube-apiserver", {}).get("audit-log-path") == "" and settings.logs.audit:
         yield "kube-apiserver's empty audit-log-path turns the audit log off, so logs.audit ships nothing"
+    for component, flag, directories in _WRITTEN_PATHS:
+        path = flags.get(component, {}).get(flag, "")
+        if path.startswith("/") and not path.startswith(directories):
+            yield (
+                f"{component}'s sandbox does not let it write to {flag} {path}; choose a path in "
+                f"{directories[0]}, or add a systemd drop-in with ReadWritePaths="
+            )

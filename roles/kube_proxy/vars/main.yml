@@ -27,7 +27,8 @@ __kube_proxy_unit:
   flags: "{{ __kube_proxy_flags | combine(kube_proxy_extra_flags) }}"
   service:
     - NoNewPrivileges=yes
-    - CapabilityBoundingSet=CAP_NET_ADMIN CAP_NET_RAW CAP_SYS_RESOURCE CAP_DAC_OVERRIDE
+    # It listens on the health check node ports of Services, and the range of node ports can start below 1024.
+    - CapabilityBoundingSet=CAP_NET_ADMIN CAP_NET_RAW CAP_SYS_RESOURCE CAP_DAC_OVERRIDE CAP_NET_BIND_SERVICE
     - ProtectSystem=full
     - ProtectHome=yes
     - ProtectClock=yes

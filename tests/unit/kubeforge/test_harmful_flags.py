@@ -46,6 +46,8 @@ def test_eviction_threshold_given_as_used_instead_of_free_is_rejected(tmp_path: 
     [
         ("kube-apiserver: {enable-admission-plugins: AlwaysPullImages}", "lacks NodeRestriction"),
         ('kube-apiserver: {enable-admission-plugins: "AlwaysPullImages,NodeRestriction"}', ""),
+        ("kube-apiserver: {audit-log-path: /var/log/audit.log}", "sandbox does not let it write"),
+        ("kube-apiserver: {audit-log-path: /var/log/kube-apiserver/own.log}", ""),
         ('kube-scheduler: {leader-elect: "false"}', "3 instances of kube-scheduler act at once"),
     ],
 )
