@@ -5,16 +5,20 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from typing import Any
 
 import msgspec
 
+from kubeforge import resources
 from kubeforge.config import bgp, gateway, monitoring, network_plugins, schema
 from kubeforge.inventory import clouds, members, model
+from kubeforge.ssh import client as ssh
 from kubeforge.state import local as states
 
 CONFIGURATION_PATH = "/etc/kubeforge/firewall.json"
+PROGRAM_PATH = "/etc/kubeforge/firewall.py"
 _FROM_MACHINES, _FROM_MACHINES_AND_PODS = ("machines",), ("machines", "pods")
 _PLUGIN_PORTS = {
     "flannel": ("udp 8472",),
@@ -48,7 +52,7 @@ class Rule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         destination = f" to {self.destination}" if self.destination else ""
         sources = " and ".join(_SOURCE_NAMES[name] for name in self.sources)
         if self.public:
-            sources = "anywhere, unless your own rules allow it for certain sources"
+            sources = "anywhere, unless your own rules may limit it to certain sources"
         return f"allow {traffic_text}{destination} from {sources} ({self.purpose})"
 
 
@@ -182,3 +186,34 @@ def describe_firewall_rules(inventory: model.Inventory, machine: model.Machine) 
     yield from (rule.describe() for rule in machine_firewall_rules(inventory, machine))
     if machine in inventory.cluster and not network_plugins.is_third_party(settings):
         yield f"forward traffic from and to {settings.pod_cidr} (pods)"
+
+
+def lockout_warnings(
+    inventory: model.Inventory, state: states.ClusterState, machine: model.Machine
+) -> list[str]:
+    """Return what this release's program says about a machine's own rules. It changes nothing there.
+
+    Raises: ssh.Unreachable.
+    """
+    if not is_firewall_managed(inventory, state):
+        return []
+    configuration = {
+        "rules": list(machine_firewall_rules(inventory, machine)),
+        "groups": {
+            "machines": machine_addresses(inventory, state),
+            "pods": str(inventory.settings.pod_cidr).split(","),
+        },
+        "forward": [],
+        "block_metadata": [],
+    }
+    source = resources.path("roles/base/files/firewall.py").read_text()
+    # The program goes through standard input, because sudo logs command lines.
+    loader = "import json, sys; exec(json.loads(sys.stdin.readline()))"
+    script = (
+        'PATH="$PATH:/usr/sbin:/sbin"; if command -v python3 >/dev/null; '
+        f"then python3 -IS -c {shlex.quote(loader)} - check; "
+        "else echo 'its own firewall rules were not checked, because it has no Python yet'; fi"
+    )
+    stdin = b"\n".join(map(msgspec.json.encode, (source, configuration))).decode()
+    with ssh.connect(machine, state.known_hosts) as client:
+        return ssh.run_as_root(client, machine, script, stdin).splitlines()

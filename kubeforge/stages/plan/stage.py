@@ -21,6 +21,7 @@ from kubeforge.operations.backup import lost_datastore
 from kubeforge.operations.images import stage as images
 from kubeforge.operations.membership import removal_plan as changes
 from kubeforge.operations.upgrade import software, upgrade
+from kubeforge.ssh import client as ssh
 from kubeforge.stages import limited_runs
 from kubeforge.stages.addons import sources
 from kubeforge.stages.addons import stage as addons
@@ -303,6 +304,10 @@ def _plan_machine_changes(
                     model.Item(kind="firewall", text=line)
                     for line in firewall.describe_firewall_rules(inventory, machine)
                 ]
+            if machine and any(
+                item.text in (firewall.CONFIGURATION_PATH, firewall.PROGRAM_PATH) for item in items
+            ):
+                items_by_machine[name] += _firewall_risks(inventory, state_copy, machine)
     return (
         limited_runs.upgrade_within_limit(
             inventory, scope, upgrade.plan_upgrade(inventory, facts_by_name, fingerprint)
@@ -310,6 +315,16 @@ def _plan_machine_changes(
         inventory,
         skipped_machines,
     )
+
+
+def _firewall_risks(
+    inventory: inventories.Inventory, state: states.ClusterState, machine: inventories.Machine
+) -> list[model.Item]:
+    try:
+        warnings = firewall.lockout_warnings(inventory, state, machine)
+    except ssh.Unreachable as error:
+        warnings = [f"its own firewall rules could not be checked ({error})"]
+    return [model.Item(kind="risk", text=text) for text in warnings]
 
 
 def _plan_role_changes(

@@ -5,7 +5,10 @@ Docker, ufw and firewalld drop what they do not know, and a table of our own cou
 rules go into their firewall, after the administrator's rules and before its default verdict. The program
 needs only the standard library, because load balancers have no KubeForge services.
 
-Usage: firewall.py CONFIGURATION start|watch [SECONDS]|remove
+A public port is opened to everyone only if none of the administrator's rules, in either IP family, can be
+meant to limit it to certain sources. `check` prints the warnings of `start` and changes nothing.
+
+Usage: firewall.py CONFIGURATION start|check|watch [SECONDS]|remove
 """
 
 from __future__ import annotations
@@ -19,9 +22,10 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
+from xml.etree import ElementTree
 
 PREFIX = "KUBEFORGE-"
 IPTABLES = {4: "iptables", 6: "ip6tables"}
@@ -29,12 +33,16 @@ METADATA_TABLE = "inet kubeforge-metadata"
 METADATA = {4: "169.254.169.254, 168.63.129.16, 100.100.100.200", 6: "fd00:ec2::254, fd20:ce::254"}
 """The clouds' metadata services. Some of these addresses are also name servers, which pods may use."""
 FIREWALLD = Path("/etc/firewalld")
+FIREWALLD_DEFAULTS = Path("/usr/lib/firewalld")
 _CATCH_ALL = re.compile(
     r"""(?:! -i lo |-m comment --comment (?:".*"|\S+) |-m \w+ --(?:ct)?state \S*NEW\S* )*-[jg] (\S+).*"""
 )
 _DENY_TARGETS = re.compile(r"DROP|REJECT|ufw6?-after-logging-\w+")
 """ufw logs every packet that gets as far as its logging chain as blocked."""
 _GENERATED_CHAIN_PREFIXES = ("KUBE", "cali-", "CILIUM", "CNI-", "DOCKER")
+_GENERATED_ZONES = ("docker", "libvirt", "nm-shared", "kubeforge-")
+_PASSING_TARGETS = ("", "LOG", "NFLOG", "MARK", "CONNMARK", "SET", "TCPMSS", "AUDIT")
+_SOURCE_OPTIONS = ("-s", "-i", "--src-range", "--match-set", "--mac-source")
 _ZONE_SETTINGS = {
     "interfaces": "--change-interface",
     "sources": "--add-source",
@@ -65,7 +73,7 @@ class Configuration(NamedTuple):
 
     @classmethod
     def read(cls, path: Path) -> Configuration:
-        data = json.loads(path.read_text())
+        data = json.loads(sys.stdin.read() if str(path) == "-" else path.read_text())
         rules = [Rule(**{key: rule[key] for key in Rule._fields if key in rule}) for rule in data["rules"]]
         return cls(data["groups"], rules, data["forward"], data["block_metadata"])
 
@@ -85,6 +93,14 @@ class Configuration(NamedTuple):
             _filter_by_ip_version(self.forward, version),
             _filter_by_ip_version(self.block_metadata, version),
         )
+
+    @property
+    def public_rules(self) -> list[Rule]:
+        return [rule for rule in self.rules if rule.public]
+
+
+class ForeignTableError(Exception):
+    """The filter table was written with nft, and iptables cannot read or change it."""
 
 
 NOTHING = Configuration({}, [], [], [])
@@ -106,32 +122,159 @@ def _iptables_protocol(rule: Rule, version: int) -> str:
 
 
 def read_chains(program: str) -> Chains:
-    """Return the rules of the filter table, without their leading `-A CHAIN`."""
+    """Return the rules of the filter table, without their leading `-A CHAIN`. Raises: ForeignTableError."""
     chains: Chains = {"INPUT": [], "FORWARD": []}
-    for line in _run_command(program, "--wait", "-S").splitlines():
+    try:
+        listing = _run_command(program, "--wait", "-S")
+    except subprocess.CalledProcessError as error:
+        if "incompatible" in error.stderr:
+            raise ForeignTableError from error
+        raise
+    for line in listing.splitlines():
         option, chain, rule = (*line.split(" ", 2), "", "")[:3]
+        if option == "-N" and chain in chains:
+            raise ForeignTableError
         if option == "-N":
             chains[chain] = []
         elif option == "-A":
             chains.setdefault(chain, []).append(rule)
+    if "incompatible base-chains" in listing:
+        # Such chains get in the way only if they have the name of one that we use.
+        for hook in ("INPUT", "FORWARD"):
+            is_present = shutil.which("nft") and _command_succeeds(
+                "nft", "list", "chain", *_table(program), hook
+            )
+            if is_present and f"hook {hook.lower()} priority filter;" not in _list_table(program, hook):
+                raise ForeignTableError
     return chains
 
 
-def allowed_ports(chains: Chains) -> set[str]:
-    """Return the incoming ports that the administrator's own rules allow for some sources."""
-    ports: set[str] = set()
-    pending_chains, visited = ["INPUT"], {"INPUT"}
-    while pending_chains:
-        for rule in chains[pending_chains.pop()]:
-            target = "".join(re.findall(r"(?:^| )-[jg] (\S+)", rule)[-1:])
-            if target.startswith(_GENERATED_CHAIN_PREFIXES):
-                continue
-            if target in chains and target not in visited:
-                visited.add(target)
-                pending_chains.append(target)
-            if (match := re.search(r"(?<!! )--dports? (\S+)", rule)) and "accept" in target.lower():
-                ports.update(match[1].replace(":", "-").split(","))
-    return ports
+def _table(program: str) -> tuple[str, str]:
+    return program.removesuffix("tables"), "filter"
+
+
+def _list_table(program: str, chain: str = "") -> str:
+    what = ("chain", *_table(program), chain) if chain else ("table", *_table(program))
+    return _run_command("nft", "--handle", "list", *what)
+
+
+def _has_source_sets(program: str) -> bool:
+    """Return whether rules select sources with nftables sets, which iptables omits when it lists them."""
+    with contextlib.suppress(subprocess.CalledProcessError, FileNotFoundError):
+        return bool(re.search(r"(?:saddr|iif|iifname) (?:!= )?(?:[{@.]|vmap)", _list_table(program)))
+    return False
+
+
+def _contains_ports(listed: str, ports: str) -> bool | None:
+    """Return whether a list of ports and ranges has all of the range `ports`, or None if it has some."""
+    wanted = [int(port) for port in ports.split("-")]
+    ranges = [[int(port) for port in re.split("[:-]", item)] for item in listed.split(",")]
+    if any(item[0] <= wanted[0] and wanted[-1] <= item[-1] for item in ranges):
+        return True
+    return None if any(item[0] <= wanted[-1] and wanted[0] <= item[-1] for item in ranges) else False
+
+
+def _parse_rule(text: str) -> tuple[list[tuple[bool, str, str]], str]:
+    """Return a rule's conditions, each as (is negated, option, value), and its target."""
+    words, conditions = [*re.findall(r'"(?:[^"\\]|\\.)*"|\S+', text), "-j", ""], []
+    index = 0
+    while words[index] not in ("-j", "-g"):
+        is_negated = words[index] == "!"
+        option = words[index + is_negated]
+        end = index = index + is_negated + 1
+        while (option == "--comment" and end == index) or not words[end].startswith(("-", "!")):
+            end += 1
+        conditions.append((is_negated, option, " ".join(words[index:end])))
+        index = end
+    return conditions, words[index + 1]
+
+
+def _condition_holds(option: str, value: str, wanted: Rule) -> bool | None:
+    """Return whether a condition holds for new connections to a public port, or None if that depends."""
+    if option in ("--dport", "--dports", "--ports"):
+        return _contains_ports(value, wanted.ports or "0-65535")
+    if option in ("--sport", "--sports"):
+        return _contains_ports(value, "32768-60999") is not False  # A rule for replies names low ports.
+    if option in ("--state", "--ctstate") and "NAT" not in value:
+        return "NEW" in value.split(",")
+    if option == "--tcp-flags":
+        return value.split()[-1] == "SYN"
+    if option == "--dst-type":
+        return "LOCAL" in value.split(",")
+    if option == "-p":
+        return value in (wanted.protocol, "all")
+    if option == "-i" and value == "lo":
+        return False
+    if option in ("-s", "-d") and value.startswith(("127.", "::1/")):
+        return False
+    return True if option in ("-m", "--comment") else None
+
+
+def restricting_rule(chains: Chains, wanted: Rule, chain: str = "INPUT", *, for_some: bool = False) -> str:
+    """Return a rule that may limit a public port to certain sources, or "" if there is provably none.
+
+    `for_some` says that only some of the port's connections get to `chain`.
+    """
+    has_exceptions = False
+    for text in chains[chain]:
+        conditions, target = _parse_rule(text)
+        if target.startswith(_GENERATED_CHAIN_PREFIXES) or "kubeforge-" in target or '"cali:' in text:
+            continue
+        results = {
+            None if (holds := _condition_holds(option, value, wanted)) is None else holds != is_negated
+            for is_negated, option, value in conditions
+        }
+        if False in results or target in _PASSING_TARGETS:
+            continue
+        is_certain = None not in results
+        is_for_some = for_some or has_exceptions or not is_certain
+        if target in chains:
+            if found := restricting_rule(chains, wanted, target, for_some=is_for_some):
+                return found
+        elif target == "RETURN" and chain != "INPUT":
+            if is_certain:
+                break
+            has_exceptions = True
+        elif target in ("DROP", "REJECT"):
+            # Denying some sources limits nothing. Denying all but some does, and so does denying the port.
+            spares_some = any(
+                is_negated and option in _SOURCE_OPTIONS and value != "lo"
+                for is_negated, option, value in conditions
+            )
+            if spares_some or (is_certain and (has_exceptions or ("--dport" in text and not for_some))):
+                return f"-A {chain} {text}"
+        elif is_for_some:
+            return f"-A {chain} {text}"
+    return ""
+
+
+def iptables_restrictions(configuration: Configuration, tables: dict[str, Chains | None]) -> dict[str, str]:
+    """Return the public ports that are not opened to everyone, each with the reason."""
+    reasons: dict[str, str] = {}
+    for program, chains in tables.items() if configuration.public_rules else ():
+        is_opaque = chains is None or _has_source_sets(program)
+        for rule in configuration.public_rules:
+            if is_opaque:
+                reasons.setdefault(rule.ports, f"the nftables table {' '.join(_table(program))}")
+            elif chains and (found := restricting_rule(chains, rule)):
+                reasons.setdefault(rule.ports, f"the rule `{program} {found}`")
+    return reasons
+
+
+def read_tables(configuration: Configuration) -> dict[str, Chains | None]:
+    """Return the filter tables by program. One that iptables cannot handle is None."""
+    tables: dict[str, Chains | None] = {}
+    for version, program in IPTABLES.items():
+        try:
+            if shutil.which(program):
+                tables[program] = read_chains(program)
+        except ForeignTableError:
+            tables[program] = None
+        except subprocess.CalledProcessError:
+            family = configuration.for_ip_version(version)
+            if family.rules or family.forward:  # Otherwise the kernel may lack this IP version.
+                raise
+    return tables
 
 
 def default_verdict(chains: Chains, chain: str) -> tuple[str, int] | None:
@@ -149,9 +292,11 @@ def default_verdict(chains: Chains, chain: str) -> tuple[str, int] | None:
     return None
 
 
-def build_desired_chains(family: Configuration, version: int, present: Chains) -> Chains:
-    """Return our chains. A port that the administrator allows for certain sources is never public."""
-    input_rules, restricted_ports = [], allowed_ports(present)
+def build_desired_chains(
+    family: Configuration, version: int, present: Chains, restricted_ports: Collection[str]
+) -> Chains:
+    """Return our chains, in which the `restricted_ports` are not public."""
+    input_rules = []
     for rule in family.rules:
         match = f"-p {_iptables_protocol(rule, version)} "
         match += f"--dport {rule.ports.replace('-', ':')} " if rule.ports else ""
@@ -193,11 +338,12 @@ def iptables_changes(chains: Chains, wanted: Chains) -> list[str]:
             desired_jumps.add(
                 (chain, index + sum(jump[0] == chain for jump in desired_jumps), f"-j {PREFIX}{hook}")
             )
-    # iptables prints rules in another spelling, so they are only counted.
-    sizes = [
-        {name: len(rules) for name, rules in chain_set.items()} for chain_set in (existing_chains, wanted)
+    # iptables prints rules in another spelling, so only their number and their ports are compared.
+    ports = [
+        {name: [re.findall(r"--dport (\S+)", rule) for rule in rules] for name, rules in chain_set.items()}
+        for chain_set in (existing_chains, wanted)
     ]
-    if jumps == desired_jumps and sizes[0] == sizes[1]:
+    if jumps == desired_jumps and ports[0] == ports[1]:
         return []
     return [
         *(f":{name} -" for name in existing_chains | wanted),
@@ -210,19 +356,19 @@ def iptables_changes(chains: Chains, wanted: Chains) -> list[str]:
 
 def apply_iptables(configuration: Configuration, *, force: bool) -> bool:
     """Return whether rules were written. Without `force`, that happens only if some are out of place."""
-    has_changed = False
+    if not (force or configuration.rules or configuration.forward):
+        return False
+    has_changed, tables = False, read_tables(configuration)
+    restricted_ports = iptables_restrictions(configuration, tables)
     for version, program in IPTABLES.items():
         family = configuration.for_ip_version(version)
         is_needed = bool(family.rules or family.forward)
-        if not shutil.which(program) or not (force or is_needed):
+        if program not in tables or not (force or is_needed):
             continue
-        try:
-            chains = read_chains(program)
-        except subprocess.CalledProcessError:
-            if is_needed:
-                raise
-            continue  # The kernel may lack this IP version.
-        desired_chains = build_desired_chains(family, version, chains)
+        if (chains := tables[program]) is None:
+            has_changed |= _withdraw_from_foreign_table(program, everything=not is_needed)
+            continue
+        desired_chains = build_desired_chains(family, version, chains, restricted_ports)
         if force:
             chains |= {name: [] for name in chains if name.startswith(PREFIX)}
         if lines := iptables_changes(chains, desired_chains):
@@ -231,6 +377,25 @@ def apply_iptables(configuration: Configuration, *, force: bool) -> bool:
             )
             has_changed = True
     return has_changed
+
+
+def _withdraw_from_foreign_table(program: str, *, everything: bool) -> bool:
+    """Delete our public rules, or all, from a table that iptables could handle when we added them."""
+    table, chain = " ".join(_table(program)), ""
+    rules, chains = [], []
+    for line in _list_table(program).splitlines() if shutil.which("nft") else ():
+        text, _, handle = line.strip().rpartition(" # handle ")
+        if text.startswith("chain "):
+            chain = text.split()[1]
+            chains += [chain] if everything and chain.startswith(PREFIX) else []
+        elif (
+            f"jump {PREFIX}" in text if everything else chain == f"{PREFIX}INPUT" and text.endswith("accept")
+        ):
+            rules.append(f"delete rule {table} {chain} handle {handle}")
+    commands = rules + [f"{verb} chain {table} {name}" for verb in ("flush", "delete") for name in chains]
+    if commands:
+        _run_command("nft", "--file", "-", text="\n".join(commands))
+    return bool(commands)
 
 
 # -- firewalld, which keeps its rules itself
@@ -284,14 +449,91 @@ def zone_options(listing: str) -> Iterator[tuple[str, str]]:
             yield from ((zone, f"{_ZONE_SETTINGS[key]}={value}") for value in values.split())
 
 
+def _service_has_port(name: str, wanted: Rule) -> bool:
+    """Return whether a firewalld service includes a port. One that cannot be read may."""
+    paths = (directory / "services" / f"{name}.xml" for directory in (FIREWALLD, FIREWALLD_DEFAULTS))
+    try:
+        service = ElementTree.parse(next(filter(Path.exists, paths))).getroot()
+    except (StopIteration, ElementTree.ParseError):
+        return True
+    return (
+        any(_has_port(port.get("port"), port.get("protocol"), wanted) for port in service.iter("port"))
+        or any(protocol.get("value") == wanted.protocol for protocol in service.iter("protocol"))
+        or any(_service_has_port(other.get("service", ""), wanted) for other in service.iter("include"))
+    )
+
+
+def _has_port(ports: str | None, protocol: str | None, wanted: Rule) -> bool:
+    if protocol != wanted.protocol:
+        return False
+    is_numeric = ports and re.fullmatch(r"\d+(-\d+)?", ports)
+    return not is_numeric or _contains_ports(str(ports), wanted.ports or "0-65535") is not False
+
+
+def _rich_rule_restricts(text: str, wanted: Rule) -> bool:
+    if not re.search(r" accept\b", text) and "source NOT" not in text:
+        return False
+    if match := re.search(r' port port="([^"]+)" protocol="(\w+)"', text):
+        return _has_port(match[1], match[2], wanted)
+    if match := re.search(r' service name="([^"]+)"', text):
+        return _service_has_port(match[1], wanted)
+    if match := re.search(r' protocol value="([^"]+)"', text):
+        return match[1] in (wanted.protocol, "6")
+    return " icmp-" not in text
+
+
+def firewalld_restrictions(configuration: Configuration, listing: str) -> dict[str, str]:
+    """Return the public ports that zones or policies allow for some sources, each with the reason."""
+    own_sources = {address for group in configuration.addresses.values() for address in group}
+    reasons: dict[str, str] = {}
+    for section in re.split(r"\n(?=\S)", listing.strip()):
+        name, *lines = (line.strip() for line in section.splitlines() or [""])
+        values = {key: value.split() for key, _, value in (line.partition(":") for line in lines)}
+        if name.startswith(_GENERATED_ZONES) or not {"HOST"} & {*values.get("egress-zones", ["HOST"])}:
+            continue
+        # Release 0.3 and earlier put the cluster's own addresses into the zone `trusted`.
+        sources = {*values.get("sources", ())} - own_sources
+        is_used = sources or {*values.get("interfaces", ())} - {"lo"} or values.get("ingress-zones")
+        for rule in configuration.public_rules:
+            allows_port = (
+                values.get("target") == ["ACCEPT"]
+                or rule.protocol in values.get("protocols", ())
+                or any(
+                    _has_port(port.split("/")[0], port.split("/")[-1], rule)
+                    for port in values.get("ports", ())
+                )
+                or any(_service_has_port(service, rule) for service in values.get("services", ()))
+            )
+            rich_rules = (line for line in lines if line.startswith("rule "))
+            if (is_used and allows_port) or any(_rich_rule_restricts(line, rule) for line in rich_rules):
+                reasons.setdefault(rule.ports, f"firewalld's zone or policy {name.split()[0]}")
+    return reasons
+
+
+def _is_firewalld_running() -> bool:
+    return bool(shutil.which("firewall-cmd")) and _command_succeeds("firewall-cmd", "--state")
+
+
+def read_firewalld_restrictions(configuration: Configuration) -> dict[str, str]:
+    """Our policies take effect as soon as a stopped firewalld starts, so its stored rules count too."""
+    program = "firewall-cmd" if _is_firewalld_running() else "firewall-offline-cmd"
+    if not configuration.public_rules or not shutil.which(program):
+        return {}
+    try:
+        listing = "\n".join(_run_command(program, f"--list-all-{kind}") for kind in ("zones", "policies"))
+    except subprocess.CalledProcessError:
+        return {rule.ports: "firewalld's unreadable configuration" for rule in configuration.public_rules}
+    return firewalld_restrictions(configuration, listing)
+
+
 def apply_firewalld(configuration: Configuration) -> None:
     """New policies need a reload, which would discard what was added only at runtime. That is put back."""
     existing_files = {
         str(path.relative_to(FIREWALLD)): path.read_text() for path in FIREWALLD.glob("*/kubeforge-*")
     }
-    is_running = shutil.which("firewall-cmd") and _command_succeeds("firewall-cmd", "--state")
+    is_running = _is_firewalld_running()
     zones = _run_command("firewall-cmd", "--list-all-zones") if is_running else ""
-    restricted_ports = set(re.findall(r'port port="([0-9-]+)" protocol="tcp".* accept', zones))
+    restricted_ports = set(read_firewalld_restrictions(configuration))
     desired_files = firewalld_files(configuration, restricted_ports) if FIREWALLD.is_dir() else {}
     if desired_files == existing_files:
         return
@@ -338,7 +580,44 @@ def _is_metadata_blocked() -> bool:
     return False
 
 
+def warnings(configuration: Configuration, directory: Path) -> Iterator[str]:
+    """Yield what the administrator has to know, because clients or the cluster may be locked out."""
+    if not configuration.rules:
+        return
+    tables = read_tables(configuration)
+    reasons = iptables_restrictions(configuration, tables)
+    denies = any(
+        chains is None
+        or default_verdict(chains, "INPUT")
+        or "-P INPUT DROP" in _run_command(program, "--wait", "-S", "INPUT")
+        for program, chains in tables.items()
+    )
+    if not denies:
+        reasons = {ports: text for ports, text in reasons.items() if re.search("-j (DROP|REJECT)", text)}
+    if is_firewalld_running := _is_firewalld_running():
+        reasons |= read_firewalld_restrictions(configuration)
+    for rule in configuration.public_rules:
+        if reason := reasons.pop(rule.ports, ""):
+            yield (
+                f"{rule.ports}/{rule.protocol} is open only to the cluster and to the sources that your own "
+                f"rules allow, because {reason} may be meant to restrict it; allow the admin host and all "
+                "other clients in your own rules"
+            )
+    for program in (program for program, chains in tables.items() if chains is None):
+        yield (
+            f"{program} cannot change your nftables table {' '.join(_table(program))}, so no ports are "
+            "opened there; if it drops by default, accept the cluster's traffic in it (see docs/ports.md)"
+        )
+    if (denies or is_firewalld_running) and (directory / "firewall.sh").exists():
+        yield (
+            "your firewall rules now take precedence, and the cluster's machines no longer reach all of each "
+            "other's ports; if you connect through one of them, allow SSH from it in your own rules"
+        )
+
+
 def start(configuration: Configuration, directory: Path) -> None:
+    for warning in warnings(configuration, directory):
+        print(warning, flush=True)
     apply_firewalld(configuration)
     # Release 0.3 and earlier have a script that put the cluster into firewalld's zone `trusted`.
     if (previous_script := directory / "firewall.sh").exists():
@@ -358,6 +637,8 @@ def watch(configuration: Configuration, seconds: float) -> None:
                 print("restored the rules that block the metadata service", flush=True)
             if apply_iptables(configuration, force=False):
                 print("another program changed the firewall; put the cluster's rules back", flush=True)
+                for warning in warnings(configuration, Path("/etc/kubeforge")):
+                    print(warning, flush=True)
         except subprocess.CalledProcessError as error:
             print(f"{error.cmd[0]} failed and will be retried: {error.stderr.strip()}", flush=True)
 
@@ -365,6 +646,12 @@ def watch(configuration: Configuration, seconds: float) -> None:
 def main(path: str, action: str, seconds: str = "5") -> None:
     os.environ["LC_ALL"] = "C"
     try:
+        if action == "check":
+            # `kubeforge plan` sends the configuration, which is not on the machine yet.
+            directory = Path("/etc/kubeforge") if path == "-" else Path(path).parent
+            for warning in warnings(Configuration.read(Path(path)), directory):
+                print(warning)
+            return
         if action == "watch":
             watch(Configuration.read(Path(path)), float(seconds))
         start(NOTHING if action == "remove" else Configuration.read(Path(path)), Path(path).parent)

@@ -12,10 +12,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import jinja2
+import msgspec
 import pytest
 import yaml
 
+from kubeforge.inventory import load
+from kubeforge.stages.plan import stage as plan
+from kubeforge.state import local as states
 from tests.component.netns import Namespace, Namespaces, query_server
+from tests.ssh_server import SshServer
 from tests.waiting import eventually
 
 _ROLE = Path(__file__).parents[3] / "roles/base"
@@ -74,7 +79,7 @@ class Machines:
             str(self._configuration),
         )
 
-    def firewall(self, action: str, **variables: object) -> None:
+    def firewall(self, action: str, **variables: object) -> str:
         settings = {
             **yaml.safe_load((_ROLE / "defaults/main.yml").read_text()),
             "base_firewall_groups": {"machines": ["198.51.100.9"], "pods": [_PODS, _PODS_IPV6]},
@@ -90,7 +95,7 @@ class Machines:
         }
         template = jinja2.Template((_ROLE / "templates/firewall.json.j2").read_text(), trim_blocks=True)
         self._configuration.write_text(template.render(settings))
-        self.node.exec(*self._command, action)
+        return self.node.exec(*self._command, action)
 
     def iptables(self, *rules: str) -> None:
         for rule in rules:
@@ -217,6 +222,150 @@ def test_firewall_keeps_api_port_restricted_to_administrators_allowed_sources(ma
     machines.iptables("-A INPUT -s 203.0.113.0/24 -p tcp --dport 6443 -j ACCEPT", "-A INPUT -j REJECT")
     machines.firewall("start")
     assert (machines.open_ports(machines.cloud), machines.open_ports(machines.pod)) == ([], [6443, 10250])
+
+
+def public_families(machines: Machines) -> list[str]:
+    """Returns the programs in which our rules open the API port to everyone."""
+    return [
+        program
+        for program in ("iptables", "ip6tables")
+        if "-A KUBEFORGE-INPUT -p tcp -m tcp --dport 6443 -j ACCEPT" in machines.node.exec(program, "-S")
+    ]
+
+
+def deny_by_default(machines: Machines) -> None:
+    for program in ("iptables", "ip6tables"):
+        machines.node.exec(program, "-A", "INPUT", "-p", "ipv6-icmp", "-j", "ACCEPT")
+        machines.node.exec(program, "-A", "INPUT", "-j", "REJECT")
+
+
+_OFFICE = "-s 203.0.113.0/24"
+_RESTRICTIONS = (
+    [f"-A INPUT {_OFFICE} -p tcp --dport 6440:6449 -j ACCEPT"],
+    [f"-A INPUT {_OFFICE} -p tcp -m multiport --dports 22,6000:7000 -j ACCEPT"],
+    [f"-A INPUT {_OFFICE} -p tcp -m multiport --ports 6443 -j ACCEPT"],
+    [f"-A INPUT {_OFFICE} -p tcp ! --dport 22 -j ACCEPT"],
+    [f"-A INPUT {_OFFICE} -j ACCEPT"],
+    [f"-A INPUT {_OFFICE} -j RETURN"],
+    ["-A INPUT -i wg0 -j ACCEPT"],
+    ["-A INPUT -m iprange --src-range 203.0.113.1-203.0.113.9 -j ACCEPT"],
+    ["-N office", "-A office -j ACCEPT", f"-A INPUT {_OFFICE} -g office"],
+    ["-N api", f"-A api {_OFFICE} -j ACCEPT", "-A INPUT -p tcp --dport 6443 -j api"],
+    ["-N api", f"-A api ! {_OFFICE} -j RETURN", "-A api -j ACCEPT", "-A INPUT -j api"],
+    ["-N api", f"-A api {_OFFICE} -j RETURN", f"-A api {_REJECT}", "-A INPUT -p tcp --dport 6443 -j api"],
+    [f"-A INPUT ! {_OFFICE} {_REJECT}"],
+)
+
+
+def test_api_port_is_public_in_neither_ip_family_if_any_rule_may_restrict_it(machines):
+    for rules in _RESTRICTIONS:
+        machines.node.exec("nft", "flush", "ruleset")
+        machines.iptables(*rules)
+        deny_by_default(machines)
+        assert "6443/tcp is open only to" in machines.firewall("start"), rules
+        assert public_families(machines) == [], rules
+        assert reachable_addresses(machines.cloud, "198.51.100.1", "fd00:9::1", port=6443) == [], rules
+
+
+def test_ipv6_rule_restricts_the_api_port_for_ipv4_when_added_later(machines):
+    deny_by_default(machines)
+    machines.firewall("start")
+    with machines.watching():
+        machines.node.exec("ip6tables", "-I", "INPUT", "-s", "2001:db8::/32", "-j", "ACCEPT")
+        eventually(lambda: public_families(machines) == [], "the port is restricted")
+    assert machines.open_ports(machines.pod) == [6443, 10250]
+
+
+def test_api_port_stays_public_beside_rules_that_cannot_restrict_it(machines):
+    machines.iptables(
+        "-A INPUT -i lo -j ACCEPT",
+        "-A INPUT -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT",
+        "-A INPUT -m state --state INVALID -j DROP",
+        "-A INPUT -p tcp ! --syn -j ACCEPT",
+        "-A INPUT -p tcp --sport 443 -j ACCEPT",
+        f"-A INPUT {_OFFICE} -p udp -j ACCEPT",
+        f"-A INPUT {_OFFICE} -p tcp -m multiport --dports 22,6444:7000 -j ACCEPT",
+        "-A INPUT -s 192.0.2.66 -j DROP",
+    )
+    deny_by_default(machines)
+    assert machines.firewall("check") == machines.firewall("start") == ""
+    assert public_families(machines) == ["iptables", "ip6tables"]
+
+
+def test_firewall_check_names_the_restricting_rule_and_changes_nothing(machines):
+    machines.iptables(f"-A INPUT {_OFFICE} -j ACCEPT")
+    assert machines.firewall("check") == "", "a firewall that accepts everything locks nobody out"
+    machines.iptables("-P INPUT DROP")
+    before = machines.node.exec("iptables", "-S")
+    assert f"iptables -A INPUT {_OFFICE} -j ACCEPT" in machines.firewall("check")
+    assert machines.node.exec("iptables", "-S") == before
+
+
+@pytest.mark.parametrize(
+    "chain",
+    [
+        "type filter hook input priority 0; policy drop; ct state established,related accept",
+        "type filter hook input priority 10; policy drop",
+        "ip saddr 203.0.113.1 accept",
+    ],
+    ids=["native-rules", "other-priority", "no-hook"],
+)
+def test_native_nftables_filter_table_is_left_alone(machines, chain):
+    machines.node.exec("nft", f"table ip filter {{ chain INPUT {{ {chain}; }}; }}")
+    before = machines.node.exec("nft", "list", "table", "ip", "filter")
+    assert "table ip filter" in machines.firewall("start")
+    assert machines.node.exec("nft", "list", "table", "ip", "filter") == before
+    assert "--dport 6443 -j ACCEPT" not in machines.node.exec("ip6tables", "-S")
+    machines.firewall("remove")
+
+
+@pytest.mark.parametrize(
+    "rule",
+    ["ip saddr { 203.0.113.1, 203.0.113.7 } accept", "ct state established,related accept"],
+    ids=["misread", "unreadable"],
+)
+def test_public_ports_close_when_iptables_can_no_longer_read_the_table(machines, rule):
+    deny_by_default(machines)
+    machines.firewall("start")
+    machines.node.exec("nft", f"insert rule ip filter INPUT {rule}")
+    machines.firewall("start")
+    assert (machines.open_ports(machines.cloud), machines.open_ports(machines.pod)) == ([], [6443, 10250])
+    machines.firewall("remove")
+    assert "KUBEFORGE" not in machines.node.exec("nft", "list", "ruleset")
+
+
+def test_ufw_rule_for_one_source_restricts_the_api_port(machines, tmp_path):
+    settings = tmp_path / "ufw"
+    shutil.copytree("/usr/share/ufw/iptables", settings)
+    shutil.copy("/usr/share/ufw/ufw.conf", settings)
+    (settings / "applications.d").mkdir()
+    (settings / "sysctl.conf").touch()
+
+    def ufw(arguments: str) -> None:
+        script = f"mount --bind {settings} /etc/ufw && ufw {arguments}"
+        machines.node.exec("unshare", "--mount", "sh", "-c", script)
+
+    ufw("logging off")
+    ufw("limit 22/tcp")
+    ufw("--force enable")
+    assert machines.firewall("start") == ""
+    assert public_families(machines) == ["iptables", "ip6tables"]
+    assert reachable_addresses(machines.cloud, "198.51.100.1", port=6443)
+    ufw("allow from 203.0.113.7")
+    assert "ufw-user-input -s 203.0.113.7/32" in machines.firewall("start")
+    assert reachable_addresses(machines.cloud, "198.51.100.1", "fd00:9::1", port=6443) == []
+    assert machines.open_ports(machines.pod) == [22, 6443, 10250]
+
+
+def test_plan_warns_about_a_lockout_through_ssh(machines, tmp_path):
+    machines.iptables(f"-A INPUT {_OFFICE} -j ACCEPT", "-P INPUT DROP")
+    inventory = load.load(_ROLE.parents[1] / "inventories/single.yml")
+    with contextlib.closing(SshServer({}, login=f"ip netns exec {machines.node.name} {{}}")) as server:
+        variables = {"ansible_host": "127.0.0.1", "ansible_port": server.port, "ansible_password": "secret"}
+        machine = msgspec.structs.replace(inventory.machines[0], variables=variables)
+        inventory = msgspec.structs.replace(inventory, machines=(machine,))
+        risk, *_ = plan._firewall_risks(inventory, states.ClusterState(tmp_path), machine)
+    assert risk.kind == "risk" and risk.text.startswith("6443/tcp is open only to") and _OFFICE in risk.text
 
 
 def test_unmanaged_firewall_is_not_changed(machines):
