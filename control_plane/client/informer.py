@@ -13,12 +13,14 @@ import builtins
 import contextlib
 import logging
 import random
+import weakref
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any, Generic, NamedTuple
 
 from control_plane.api.errors import StatusError, is_gone, is_not_found
 from control_plane.api.meta import ObjectKey, ObjectT, key_of, resource_version_of, uid_of
 from control_plane.api.resources import GroupVersionResource
+from control_plane.client import paused_namespaces
 from control_plane.client.rest import Client, Unavailable
 from control_plane.lib.backoff import exponential_delay
 from control_plane.lib.clock import Clock, RealClock
@@ -36,6 +38,15 @@ _PAGE_SIZE = 500
 
 IndexFunction = Callable[[ObjectT], Iterable[str]]
 Transform = Callable[[Any], Any]
+
+#: All informers of this process.
+INFORMERS: weakref.WeakSet[Informer[Any]] = weakref.WeakSet()
+
+
+def set_page_size(size: int) -> None:
+    """Sets the number of objects that all informers list at a time."""
+    global _PAGE_SIZE
+    _PAGE_SIZE = size
 
 
 def drop_managed_fields(obj: ObjectT) -> ObjectT:
@@ -164,6 +175,7 @@ class Informer(Generic[ObjectT]):
         self._handlers: list[Handler] = []
         self._synced_event = asyncio.Event()
         self._resource_version = ""
+        INFORMERS.add(self)
 
     def add_handler(
         self,
@@ -241,6 +253,8 @@ class Informer(Generic[ObjectT]):
     async def _relist(self) -> None:
         seen: set[ObjectKey] = set()
         continue_token = ""
+        # The list is newer than these, even if a restore of etcd has lowered their resourceVersions.
+        outdated = {key_of(obj): resource_version_of(obj) for obj in self.lister.list()}
         while True:
             page = await self._client.list(
                 self.resource,
@@ -254,7 +268,7 @@ class Informer(Generic[ObjectT]):
             for item in page.items:
                 obj = self._transform(item)
                 seen.add(key_of(obj))
-                self._store_and_notify(obj)
+                self._store_and_notify(obj, outdated.get(key_of(obj)))
             continue_token = page.continue_token
             if not continue_token:
                 break
@@ -282,12 +296,19 @@ class Informer(Generic[ObjectT]):
         if _is_newer(resource_version_of(obj), self._resource_version):
             self._store_and_notify(self._transform({**obj, "metadata": dict(obj["metadata"])}))
 
-    def _store_and_notify(self, obj: ObjectT) -> None:
+    def _store_and_notify(self, obj: ObjectT, outdated_version: str | None = None) -> None:
+        if paused_namespaces.reasons:
+            visible_part = paused_namespaces.visible_part(self.resource.resource, obj)
+            if visible_part is None:
+                self._remove_and_notify(key_of(obj))
+                return
+            obj = visible_part
         cached_obj = self.lister.get_by_key(key_of(obj))
         if cached_obj is not None:
             cached_version, version = resource_version_of(cached_obj), resource_version_of(obj)
             # The watch repeats what ``cache_own_write`` has stored.
-            if _is_newer(cached_version, version) or (cached_version == version and cached_obj == obj):
+            is_older = cached_version != outdated_version and _is_newer(cached_version, version)
+            if is_older or (cached_version == version and cached_obj == obj):
                 return
         old_obj = self.lister.put(obj)
         if old_obj is not None and uid_of(old_obj) != uid_of(obj):

@@ -5,7 +5,7 @@ decoding, so it is applied at once if it is the next revision and held otherwise
 gate's revision are already applied.
 
 If the backend has lost or skipped changes, after compaction or a restore, the cache is reloaded. Subscribers
-receive the differences, and watches end with 410.
+receive the differences, and watches end with 410. ``cache_consistency`` finds what the watch cannot show.
 
 Applying a change, notifying subscribers and watches, and advancing the gate form one synchronous step.
 """
@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
-from control_plane.apiserver.storage import paging, value
+from control_plane.apiserver.storage import cache_consistency, paging, value
 from control_plane.apiserver.storage.cache import ROOT, History, ResourceCache
 from control_plane.apiserver.storage.consistent_reads import RevisionGate
 from control_plane.apiserver.storage.interface import (
@@ -42,6 +42,7 @@ log = logging.getLogger(__name__)
 
 Subscriber = Callable[[Event], None]
 
+_REBUILDING = "the watch cache is being rebuilt"
 _PAGE_RETRIES = 3
 _RETRY_SECONDS = 0.5
 #: History expires after five rounds of a minute, which matches etcd's compaction.
@@ -107,6 +108,10 @@ class Replica:
         self._history_trim_task: asyncio.Task[None] | None = None
         self._retry_task: asyncio.Task[None] | None = None
         self._retry_requested_event = asyncio.Event()
+        self._consistency_checker = cache_consistency.ConsistencyChecker(
+            backend, self._snapshot, self._reload
+        )
+        self._consistency_task: asyncio.Task[None] | None = None
         self.unready_reason = "the watch cache is not loaded yet"
 
     # -- resources and subscribers
@@ -235,13 +240,40 @@ class Replica:
             await self._backend.close()
             raise
         self._reset_to_revision(revision)
-        self._watch_task = asyncio.create_task(self._watch_backend(), name="storage-watch")
-        self._watch_task.add_done_callback(self._on_watch_task_done)
+        self._start_watch_task(reload=False)
+        if not self._backend.has_local_revision:  # Nothing else can write to an embedded datastore.
+            self._consistency_task = asyncio.create_task(
+                self._consistency_checker.run(), name="storage-consistency"
+            )
         self._history_trim_task = asyncio.create_task(
             self._trim_history_periodically(), name="storage-history"
         )
 
+    def _start_watch_task(self, *, reload: bool) -> None:
+        self._watch_task = asyncio.create_task(self._watch_backend(reload), name="storage-watch")
+        self._watch_task.add_done_callback(self._on_watch_task_done)
+
+    def _snapshot(self) -> cache_consistency.Snapshot | None:
+        if self.unready_reason:
+            return None
+        revisions = {key: item.revision for key, item in self._unregistered_values.items()}
+        for resource in self.resources.values():
+            revisions.update((entry.key, entry.revision) for entry in resource.scan())
+            revisions.update(dict.fromkeys(resource.unreadable_reasons, 0))
+        return cache_consistency.Snapshot(self.revision_gate.revision, revisions)
+
+    async def _reload(self) -> None:
+        """Replaces the watch with one that begins by reloading the cache."""
+        assert self._watch_task is not None
+        self.unready_reason = _REBUILDING
+        self._watch_task.cancel()
+        await asyncio.gather(self._watch_task, return_exceptions=True)
+        self._start_watch_task(reload=True)
+
     async def close(self) -> None:
+        if self._consistency_task is not None:
+            self._consistency_task.cancel()
+            await asyncio.gather(self._consistency_task, return_exceptions=True)
         self.unready_reason = "the store is closed"
         if self._watch_task is not None:
             self._watch_task.cancel()
@@ -310,11 +342,15 @@ class Replica:
                 if entry.key not in present_keys:
                     self._remove_entry(resource, entry.namespace, entry.name, revision)
 
-    async def _watch_backend(self) -> None:
+    async def _watch_backend(self, reload: bool) -> None:
+        if reload:
+            await self._rebuild_cache()
         while True:
             try:
                 async with contextlib.aclosing(self._backend.watch(self.revision_gate.revision + 1)) as watch:  # type: ignore[type-var]
                     async for batch in watch:
+                        if not batch:
+                            self._consistency_checker.request_check()
                         if self._transformer is not None:
                             await self._transformer.prefetch_keys(
                                 (change.key, change.value) for change in batch
@@ -325,7 +361,7 @@ class Replica:
                 log.warning(
                     "reloading the watch cache at revision %d: %s", self.revision_gate.revision, error
                 )
-                self.unready_reason = "the watch cache is being rebuilt"
+                self.unready_reason = _REBUILDING
                 await self._rebuild_cache()
 
     async def _rebuild_cache(self) -> None:

@@ -99,9 +99,15 @@ class EtcdBackend:
         kvs = response.message.kvs
         return (_to_key_value(kvs[0]) if kvs else None), response.message.header.revision
 
-    async def list(self, prefix: str, *, start: str = "", limit: int = 0, revision: int = 0) -> BackendPage:
+    async def list(
+        self, prefix: str, *, start: str = "", limit: int = 0, revision: int = 0, keys_only: bool = False
+    ) -> BackendPage:
         request = pb.RangeRequest(
-            key=max(start, prefix).encode(), range_end=_prefix_end(prefix), limit=limit, revision=revision
+            key=max(start, prefix).encode(),
+            range_end=_prefix_end(prefix),
+            limit=limit,
+            revision=revision,
+            keys_only=keys_only,
         )
         while True:
             # etcd cannot limit a page in bytes, but a response announces its size before it is read.

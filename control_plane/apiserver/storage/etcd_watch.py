@@ -40,14 +40,19 @@ async def watch(
 ) -> AsyncIterator[Sequence[BackendEvent]]:
     """Yields batches of changes. Before each stream, ``confirm`` checks that the history is intact.
 
+    An empty batch precedes each resumed stream.
+
     Raises:
         RevisionCompacted: changes from ``start`` on were compacted, or an older backup was restored.
         EventsLost: etcd skipped a revision.
     """
-    failures = 0
+    failures, is_resuming = 0, False
     while True:
         try:
             await confirm(start)
+            if is_resuming:
+                yield ()
+            is_resuming = True
             async with contextlib.aclosing(_stream_events(members, start)) as stream:
                 async for batch in stream:
                     start = _next_revision(start, batch)

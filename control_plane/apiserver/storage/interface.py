@@ -119,10 +119,13 @@ class Backend(Protocol):
     async def get(self, key: str) -> tuple[KeyValue | None, int]:
         """The value (linearizable) and the store's revision."""
 
-    async def list(self, prefix: str, *, start: str = "", limit: int = 0, revision: int = 0) -> BackendPage:
+    async def list(
+        self, prefix: str, *, start: str = "", limit: int = 0, revision: int = 0, keys_only: bool = False
+    ) -> BackendPage:
         """Keys below ``prefix`` from ``start`` on (inclusive), at ``revision`` (0: newest).
 
-        With a ``limit``, the page has fewer keys if they would exceed ``PAGE_BYTES``.
+        With a ``limit``, the page has fewer keys if they would exceed ``PAGE_BYTES``. With ``keys_only``,
+        the values may be empty.
 
         Raises:
             RevisionCompacted: that revision is gone.
@@ -158,6 +161,8 @@ class Backend(Protocol):
 
     def watch(self, start: int) -> AsyncIterator[Sequence[BackendEvent]]:
         """Every change from revision ``start`` on, in order, in batches that never split a revision.
+
+        An empty batch means that the connection was lost, and that the data may have been replaced meanwhile.
 
         Raises:
             RevisionCompacted: changes since ``start`` are gone.

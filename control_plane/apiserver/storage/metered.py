@@ -111,8 +111,12 @@ class MeteredBackend:
     async def get(self, key: str) -> tuple[KeyValue | None, int]:
         return await self._record_timed_call("get", key, self._backend.get(key))
 
-    async def list(self, prefix: str, *, start: str = "", limit: int = 0, revision: int = 0) -> BackendPage:
-        backend_call = self._backend.list(prefix, start=start, limit=limit, revision=revision)
+    async def list(
+        self, prefix: str, *, start: str = "", limit: int = 0, revision: int = 0, keys_only: bool = False
+    ) -> BackendPage:
+        backend_call = self._backend.list(
+            prefix, start=start, limit=limit, revision=revision, keys_only=keys_only
+        )
         return await self._record_timed_call("list", prefix, backend_call)
 
     async def create(self, key: str, value: bytes, *, ttl: int = 0, guards: Sequence[Guard] = ()) -> int:

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import shutil
 import signal
 import uuid
 from collections import deque
 from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 
 from control_plane.api.errors import StatusError
+from control_plane.apiserver.storage import cache_consistency, factory, paging, staleness
 from control_plane.apiserver.storage import etcd as etcd_backend
-from control_plane.apiserver.storage import factory, staleness
+from control_plane.apiserver.storage.cache_sync import Replica
 from control_plane.apiserver.storage.interface import (
     BackendUnavailable,
     KeyExists,
@@ -401,3 +404,49 @@ async def test_store_reloads_after_etcd_restore_resets_revisions(etcd_cluster: A
         assert ("DELETED", "lost3") in received
         entry = await store.create("pods", "default", "new", pod("new"))
         assert store.peek("pods", "default", "new") == entry
+
+
+async def test_store_reloads_after_etcd_restore_whose_revision_has_caught_up(etcd_cluster: Any) -> None:
+    async def write_restored_data() -> None:
+        async with running_store(etcd_cluster) as other_store:
+            for name in ("restored", "new1", "new2", "new3"):
+                await other_store.create("pods", "default", name, pod(name))
+
+    async with running_store(etcd_cluster) as store:
+        await store.create("pods", "default", "lost", pod("lost"))
+        watch = store.watch("pods")
+        # Nothing is awaited until the new data is written, so this store cannot see the lower revision.
+        etcd_cluster.kill()
+        for member in etcd_cluster.members:
+            shutil.rmtree(member.folder / member.name)
+        etcd_cluster.start()
+        etcd_cluster.wait()
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(asyncio.run, write_restored_data()).result()
+        async with asyncio.timeout(30):
+            with pytest.raises(StatusError):
+                while True:
+                    await watch.next()
+        assert [entry.name for entry in store.scan("pods")] == ["new1", "new2", "new3", "restored"]
+        assert not store.not_ready_reason()
+
+
+async def test_cache_consistency_check_accepts_a_correct_cache(etcd: Any) -> None:
+    """It has cached, unregistered and unreadable values, on several pages."""
+    backend = connect(etcd)
+    replica = Replica(backend)
+    replica.register("pods", attributes, namespaced=True)
+    await replica.start()
+    try:
+        await backend.create(ROOT + "unreadable", b"\xff")
+        await backend.create(ROOT + "a", json.dumps(pod("a")).encode())
+        keys = [f"/registry/others/{number}" for number in range(paging.MAX_KEYS + 1)]
+        revisions = await asyncio.gather(*(backend.create(key, b"{}") for key in keys))
+        assert await replica.revision_gate.wait_for_revision(max(revisions), 30)
+        snapshot, altered = replica._snapshot(), replica._snapshot()
+        await backend.delete(keys[0], revisions[0])
+        assert await cache_consistency.find_difference(backend, snapshot) == ""
+        altered.revisions_by_key[ROOT + "a"] -= 1
+        assert (await cache_consistency.find_difference(backend, altered)).startswith(ROOT + "a ")
+    finally:
+        await replica.close()

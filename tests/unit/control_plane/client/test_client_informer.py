@@ -215,3 +215,11 @@ async def test_informer_treats_404_as_empty_list_only_for_newer_resources(resour
     with pytest.raises(asyncio.CancelledError):
         await task
     assert informer.has_synced == synced
+
+
+async def test_relist_after_a_restore_replaces_objects_with_newer_versions(running: RunningInformer) -> None:
+    running.informer.cache_own_write(pod("a", "900", state="lost"))
+    running.take_notifications()
+    await running.informer._relist()
+    assert running.informer.lister.get("a", "ns")["metadata"]["labels"] == {}
+    assert running.take_notifications() == ["~a"]
