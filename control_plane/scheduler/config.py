@@ -13,9 +13,10 @@ from typing import Any
 import msgspec
 import yaml
 
+from control_plane.api import nulls
 from control_plane.component_base import configfile, feature_gates, leader_process
 from control_plane.component_base.flag_tables.kube_scheduler import FLAG_SET
-from control_plane.component_base.flags import UsageError, Values
+from control_plane.component_base.flags import UsageError, Values, read_file
 from control_plane.lib.duration import parse_duration
 from control_plane.scheduler import custom_plugins
 from control_plane.scheduler.config_schema import (
@@ -174,9 +175,9 @@ def _decode_plugin_args(profile: Profile, ignored_resources: Sequence[str]) -> A
         if field in by_plugin:
             raise UsageError(f"{context}: given twice")
         args = {key: value for key, value in item.args.items() if key not in ("apiVersion", "kind")}
-        if item.args.get("kind", kind.__name__) != kind.__name__:
+        if item.args.get("kind") not in (None, kind.__name__):
             raise UsageError(f"{context}: the arguments are of kind {item.args['kind']}, not {kind.__name__}")
-        by_plugin[field] = configfile.decode(args, kind, context)
+        by_plugin[field] = configfile.decode(nulls.drop_null_fields(args, kind), kind, context)
         problem = by_plugin[field].problem()
         if problem:
             raise UsageError(f"{context}: {problem}")
@@ -238,13 +239,11 @@ def load_configuration(values: Values) -> KubeSchedulerConfiguration:
     Raises: UsageError.
     """
     config = KubeSchedulerConfiguration()
-    if values.get_string("config"):
-        config = configfile.load(
-            values.get_string("config"),
-            KubeSchedulerConfiguration,
-            api_version=API_VERSION,
-            name="KubeSchedulerConfiguration",
-        )
+    if path := values.get_string("config"):
+        document = configfile.parse_mapping(read_file(path, "config"), path)
+        body = configfile.strip_type_meta(document, path, (API_VERSION,), "KubeSchedulerConfiguration")
+        body = nulls.drop_null_fields(body, KubeSchedulerConfiguration)
+        config = configfile.decode(body, KubeSchedulerConfiguration, path)
     election: dict[str, Any] = {}
     for field in msgspec.structs.fields(LeaderElection):
         flag = "leader-elect-" + field.name.replace("_", "-")

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from control_plane.api import nulls
 from control_plane.apiserver import version
 from control_plane.apiserver.filters.exchange import Exchange
 from control_plane.apiserver.request import MASTERS_GROUP
@@ -55,7 +56,7 @@ def load(path: str) -> TracingConfiguration:
     """
     try:
         document = configfile.parse(read_file(path, "tracing-config-file"), path)
-        config = msgspec.convert(document, TracingConfiguration)
+        config = msgspec.convert(nulls.drop_null_fields(document, TracingConfiguration), TracingConfiguration)
     except msgspec.ValidationError as error:
         raise UsageError(f"--tracing-config-file {path}: {error}") from error
     if config.api_version not in _VERSIONS or config.kind != "TracingConfiguration":

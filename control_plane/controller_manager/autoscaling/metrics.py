@@ -20,7 +20,9 @@ from control_plane.controller_manager.autoscaling.replicas import NoProposal, Sa
 from control_plane.lib.duration import parse_duration
 
 _RESOURCE = "/apis/metrics.k8s.io/v1beta1"
-_CUSTOM = "/apis/custom.metrics.k8s.io/v1beta2"
+_CUSTOM = "/apis/custom.metrics.k8s.io"
+#: What the HPA reads is the same in both.
+_CUSTOM_VERSIONS = ("v1beta2", "v1beta1")
 _EXTERNAL = "/apis/external.metrics.k8s.io/v1beta1"
 #: The window in seconds for a custom metric that specifies none.
 _WINDOW = 60.0
@@ -57,6 +59,15 @@ class _MetricList(msgspec.Struct, Generic[T], frozen=True):
     items: list[T] | None = None
 
 
+class _Version(msgspec.Struct, frozen=True):
+    version: str = ""
+
+
+class _Group(msgspec.Struct, frozen=True, rename="camel"):
+    preferred_version: _Version = _Version()
+    versions: list[_Version] = []
+
+
 @contextlib.contextmanager
 def _translate_metrics_errors(api: str) -> Iterator[None]:
     """Treats a failed or malformed response as a missing metric, so that other metrics still apply.
@@ -84,6 +95,19 @@ class MetricsClient:
             raise NoProposal(f"no metrics returned from {api} metrics API")
         return response.items
 
+    async def _custom_api_path(self) -> str:
+        """Finds the version that the adapter has registered, which may change while this process runs."""
+        try:
+            group = msgspec.json.decode(await self._client.raw("GET", _CUSTOM, params={}), type=_Group)
+        except StatusError as error:
+            if error.code == 404:
+                raise ValueError("no custom metrics API (custom.metrics.k8s.io) registered") from error
+            raise
+        offered = (entry.version for entry in (group.preferred_version, *group.versions))
+        return (
+            f"{_CUSTOM}/{next((name for name in offered if name in _CUSTOM_VERSIONS), _CUSTOM_VERSIONS[0])}"
+        )
+
     async def get_resource_metric(
         self, resource: str, namespace: str, selector: str, container: str = ""
     ) -> dict[str, Sample]:
@@ -105,8 +129,8 @@ class MetricsClient:
     async def get_pods_metric(
         self, metric: str, namespace: str, selector: str, metric_selector: str
     ) -> dict[str, Sample]:
-        path = f"{_CUSTOM}/namespaces/{namespace}/pods/*/{metric}"
         with _translate_metrics_errors("custom"):
+            path = f"{await self._custom_api_path()}/namespaces/{namespace}/pods/*/{metric}"
             items = await self._fetch_items(
                 "custom", path, _Value, labelSelector=selector, metricLabelSelector=metric_selector
             )
@@ -127,8 +151,8 @@ class MetricsClient:
         object_path = f"namespaces/{namespace}/{resource}/{name}"
         if resource == "namespaces":
             object_path = f"namespaces/{namespace}/metrics"
-        path = f"{_CUSTOM}/{object_path}/{metric}"
         with _translate_metrics_errors("custom"):
+            path = f"{await self._custom_api_path()}/{object_path}/{metric}"
             items = await self._fetch_items("custom", path, _Value, metricLabelSelector=metric_selector)
             return quantity.milli_value(items[0].value)
 

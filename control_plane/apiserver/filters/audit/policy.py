@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
+from control_plane.api import nulls
 from control_plane.apiserver.request import RequestInfo, UserInfo
 from control_plane.component_base import configfile
 from control_plane.component_base.flags import UsageError, read_file
@@ -148,7 +149,7 @@ def load(path: str) -> Policy:
     if not document:
         raise UsageError(f"loading audit policy file: file was empty: {path}")
     try:
-        policy = msgspec.convert(document, Policy)
+        policy = msgspec.convert(nulls.drop_null_fields(document, Policy), Policy)
     except msgspec.ValidationError as error:
         raise UsageError(f"loading audit policy file: failed decoding file {path!r}: {error}") from error
     problems = validate(policy)

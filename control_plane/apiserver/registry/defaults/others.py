@@ -243,3 +243,8 @@ def default_resource_slice(obj: Object) -> None:
 
 def default_device_taint_rule(obj: Object) -> None:
     _default_device_taint((obj.get("spec") or {}).get("taint"))
+
+
+def default_pod_certificate_request(obj: Object) -> None:
+    if obj.get("spec") is not None:
+        _set_if_unset(obj["spec"], "maxExpirationSeconds", 86400)

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 
 from control_plane.api import meta
 from control_plane.api.meta import Object
+from control_plane.apiserver.registry.defaults.others import default_pod_certificate_request
 from control_plane.apiserver.registry.strategy import ALL_METADATA, Strategy, validate_path_segment_name
 from control_plane.apiserver.registry.validation import certificates as validation
 from control_plane.apiserver.registry.validation import pod_certificates
@@ -124,6 +125,7 @@ STRATEGIES: dict[tuple[str, str], Strategy] = {
         field_error="field label not supported: {}",
     ),
     (_CERTIFICATES, "podcertificaterequests"): Strategy(
+        default=default_pod_certificate_request,
         validate=pod_certificates.validate_pod_certificate_request,
         validate_update=pod_certificates.validate_request_update,
         unconditional_update=False,

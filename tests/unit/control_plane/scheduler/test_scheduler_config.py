@@ -310,3 +310,22 @@ profiles:
         if getattr(arguments, field) != getattr(defaults, field)
     ]
     assert changed == list(Arguments.__struct_fields__)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "profiles: null\nextenders: null\nclientConnection: null\nparallelism: null",
+        "leaderElection: {leaderElect: null}",
+        "profiles: [{plugins: {score: {enabled: null}, filter: null}, pluginConfig: null}]",
+        "profiles: [{pluginConfig: [{name: NodeResourcesFit, args: null}]}]",
+        "profiles: [{pluginConfig: [{name: NodeResourcesFit, args: {kind: null, scoringStrategy: null}}]}]",
+    ],
+)
+def test_null_field_gets_its_default(tmp_path: Path, text: str) -> None:
+    assert load(tmp_path, text) == load(tmp_path, "")
+
+
+def test_unknown_field_is_rejected_even_if_it_is_null(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match="did you mean 'profiles'"):
+        load(tmp_path, "profile: null")
