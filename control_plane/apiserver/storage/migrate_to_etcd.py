@@ -15,13 +15,25 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import closing
 
 from control_plane.apiserver.storage import compaction, factory, paging
-from control_plane.apiserver.storage.interface import Backend
+from control_plane.apiserver.storage.interface import Backend, ValueTooLarge
 
 _LIVE = """
 SELECT key, value, expires FROM changes JOIN (SELECT MAX(revision) AS newest FROM changes GROUP BY key)
 ON revision = newest WHERE deleted = 0
 """
 _CONCURRENCY = 32
+
+
+class ObjectsTooLarge(Exception):
+    """etcd rejected objects that an earlier release has stored in SQLite."""
+
+    def __init__(self, sizes: dict[str, int]) -> None:
+        objects = ", ".join(f"{key} ({size} bytes)" for key, size in sorted(sizes.items()))
+        super().__init__(
+            f"These objects are too large for etcd: {objects}. Shrink or delete them, or raise etcd's "
+            "max-request-bytes, and try again."
+        )
+        self.sizes = sizes
 
 
 async def _list_keys(backend: Backend) -> AsyncIterator[tuple[str, int]]:
@@ -31,11 +43,15 @@ async def _list_keys(backend: Backend) -> AsyncIterator[tuple[str, int]]:
 
 
 async def migrate_keys(database: sqlite3.Connection, target: Backend, now: float) -> int:
-    """Replaces the target's data with the live SQLite keys, and returns how many were copied."""
+    """Replaces the target's data with the live SQLite keys, and returns how many were copied.
+
+    Raises: ObjectsTooLarge.
+    """
     async for key, revision in _list_keys(target):
         await target.delete(key, revision)
     rows = database.execute(_LIVE)
     copied_count = 0
+    rejected_sizes: dict[str, int] = {}
 
     async def copy_pending_keys() -> None:
         nonlocal copied_count
@@ -43,12 +59,17 @@ async def migrate_keys(database: sqlite3.Connection, target: Backend, now: float
             # The compaction key holds a revision of the old store, which means nothing in etcd.
             if key == compaction.KEY or (expires and expires <= now):
                 continue
-            await target.create(key, bytes(value), ttl=max(1, int(expires - now)) if expires else 0)
+            try:
+                await target.create(key, bytes(value), ttl=max(1, int(expires - now)) if expires else 0)
+            except ValueTooLarge:
+                rejected_sizes[key] = len(value)
             copied_count += 1
 
     async with asyncio.TaskGroup() as group:
         for _ in range(_CONCURRENCY):
             group.create_task(copy_pending_keys())
+    if rejected_sizes:
+        raise ObjectsTooLarge(rejected_sizes)
     return copied_count
 
 
@@ -74,7 +95,10 @@ def main(arguments: Sequence[str] | None = None) -> None:
     # The copy of a killed run goes on after its SSH connection has closed: wait for it.
     with open(f"{parsed_args.file}.move.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        print(f"{asyncio.run(_run_migration(parsed_args))} objects copied")
+        try:
+            print(f"{asyncio.run(_run_migration(parsed_args))} objects copied")
+        except ObjectsTooLarge as error:
+            raise SystemExit(str(error)) from error
 
 
 if __name__ == "__main__":

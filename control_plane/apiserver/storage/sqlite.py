@@ -34,6 +34,7 @@ from control_plane.apiserver.storage.interface import (
     KeyValue,
     RevisionCompacted,
     RevisionMismatch,
+    ValueTooLarge,
 )
 from control_plane.lib import clock as clocks
 
@@ -46,7 +47,9 @@ _HISTORY_PAGE = 1000
 _COMPACT_STEP = 2000
 #: The URL parameters, spelled as in kine's driver.
 _SYNCHRONOUS = {"": "FULL", "_synchronous=FULL": "FULL", "_synchronous=OFF": "OFF"}
-_EXPECTED_ERRORS = (KeyExists, GuardFailed, RevisionMismatch, RevisionCompacted)
+#: etcd's default limit on a request, less the rest of the transaction. The data may move to etcd later.
+_MAX_WRITE_BYTES = 1536 * 1024 - 1024
+_EXPECTED_ERRORS = (KeyExists, GuardFailed, RevisionMismatch, RevisionCompacted, ValueTooLarge)
 
 
 class DatastoreLocked(Exception):
@@ -249,19 +252,23 @@ class SQLiteBackend:
     async def get(self, key: str) -> tuple[KeyValue | None, int]:
         return await self._submit_job(lambda table: (table.get(key), table.revision))
 
-    async def list(self, prefix: str, *, start: str = "", limit: int = 0, revision: int = 0) -> BackendPage:
+    async def list(
+        self, prefix: str, *, start: str = "", limit: int = 0, revision: int = 0, keys_only: bool = False
+    ) -> BackendPage:
         return await self._submit_job(lambda table: table.list_page(prefix, start, limit, revision))
 
     async def create(self, key: str, value: bytes, *, ttl: int = 0, guards: Sequence[Guard] = ()) -> int:
         expires = self._schedule_expiry(ttl)
-        return await self._submit_job(lambda table: _check_guards(table, guards).create(key, value, expires))
+        return await self._submit_job(
+            lambda table: _check_write(table, key, value, guards).create(key, value, expires)
+        )
 
     async def update(
         self, key: str, value: bytes, expected: int, *, ttl: int = 0, guards: Sequence[Guard] = ()
     ) -> int:
         expires = self._schedule_expiry(ttl)
         return await self._submit_job(
-            lambda table: _check_guards(table, guards).update(key, value, expected, expires)
+            lambda table: _check_write(table, key, value, guards).update(key, value, expected, expires)
         )
 
     async def delete(self, key: str, expected: int) -> int:
@@ -372,9 +379,18 @@ def open_backend(url: str, *, clock: clocks.Clock | None = None) -> SQLiteBacken
     return SQLiteBackend(path, clock=clock, synchronous=_SYNCHRONOUS[parameters])
 
 
-def _check_guards(table: sqlite_table.Table, revision_guards: Sequence[Guard]) -> sqlite_table.Table:
-    """Returns the table if all guards hold. Raises: GuardFailed."""
-    for key, revision in revision_guards:
-        if (item := table.get(key)) is not None and item.revision > revision:
+def _is_too_large(key: str, value: bytes) -> bool:
+    return 3 * len(key) + len(value) > _MAX_WRITE_BYTES  # etcd's transaction names the key three times.
+
+
+def _check_write(
+    table: sqlite_table.Table, key: str, value: bytes, revision_guards: Sequence[Guard]
+) -> sqlite_table.Table:
+    """Returns the table if the value fits and all guards hold. Raises: ValueTooLarge, GuardFailed."""
+    # An earlier release accepted larger values, which must remain writable.
+    if _is_too_large(key, value) and not ((stored := table.get(key)) and _is_too_large(key, stored.value)):
+        raise ValueTooLarge(500, "", "etcdserver: request is too large")  # Clients look for etcd's words.
+    for guard_key, revision in revision_guards:
+        if (item := table.get(guard_key)) is not None and item.revision > revision:
             raise GuardFailed
     return table

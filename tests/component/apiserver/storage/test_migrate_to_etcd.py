@@ -9,7 +9,10 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
-from control_plane.apiserver.storage import compaction, factory, migrate_to_etcd
+import pytest
+
+from control_plane.apiserver.storage import compaction, factory, migrate_to_etcd, sqlite_table
+from control_plane.apiserver.storage.interface import ValueTooLarge
 
 ROOT = "/registry/things/"
 
@@ -81,5 +84,51 @@ async def test_interrupted_sqlite_to_etcd_migration_completes_on_retry(etcd: Any
                     await migrate_to_etcd.migrate_keys(database, CrashingBackend(target, writes), time.time())
                 await migrate_to_etcd.migrate_keys(database, target, time.time())
                 assert {item.key: item.value for item in (await target.list(ROOT)).items} == expected
+    finally:
+        await target.close()
+
+
+async def test_whatever_sqlite_accepts_fits_into_etcd(etcd: Any, tmp_path: Path) -> None:
+    source = factory.create_backend(datastore_url=f"sqlite://{tmp_path}/store.db")
+    await source.start()
+    size = 1536 * 1024
+    try:
+        with pytest.raises(ValueTooLarge):
+            await source.create(ROOT + "a", bytes(size))
+        revision = await source.create(ROOT + "a", bytes(size - 1100))
+        with pytest.raises(ValueTooLarge):
+            await source.update(ROOT + "a", bytes(size), revision)
+    finally:
+        await source.close()
+    target = factory.create_backend(etcd.endpoints, etcd.pki.cafile, etcd.pki.certfile, etcd.pki.keyfile)
+    await target.start()
+    try:
+        with closing(sqlite3.connect(tmp_path / "store.db")) as database:
+            assert await migrate_to_etcd.migrate_keys(database, target, time.time()) == 1
+    finally:
+        await target.close()
+
+
+async def test_oversized_object_of_an_earlier_release_stays_writable_and_is_named_by_the_migration(
+    etcd: Any, tmp_path: Path
+) -> None:
+    table = sqlite_table.Table(tmp_path / "store.db", "OFF")
+    revision = table.create(ROOT + "big", bytes(2_000_000), 0)
+    table.commit()
+    table.close()
+    source = factory.create_backend(datastore_url=f"sqlite://{tmp_path}/store.db")
+    await source.start()
+    try:
+        await source.update(ROOT + "big", bytes(2_000_100), revision)
+    finally:
+        await source.close()
+    target = factory.create_backend(etcd.endpoints, etcd.pki.cafile, etcd.pki.certfile, etcd.pki.keyfile)
+    await target.start()
+    try:
+        with (
+            closing(sqlite3.connect(tmp_path / "store.db")) as database,
+            pytest.raises(migrate_to_etcd.ObjectsTooLarge, match=r"things/big \(2000100 bytes\)"),
+        ):
+            await migrate_to_etcd.migrate_keys(database, target, time.time())
     finally:
         await target.close()
