@@ -44,17 +44,18 @@ class Kinds:
         await self._synced_event.wait()
 
     async def run(self) -> None:
-        """Polls discovery until all kinds are served."""
+        """Polls discovery while a kind is missing, or its watch fails because its CRD may have changed."""
         pause_seconds = _FIRST
-        while len(self._informers_by_resource) < len(ALL):
-            if await self._discover_served_kinds():
+        while True:
+            informers = self._informers_by_resource.values()
+            needs_discovery = len(informers) < len(ALL) or any(source.may_be_stale for source in informers)
+            if needs_discovery and await self._discover_served_kinds():
                 self._synced_event.set()
                 pause_seconds = min(2 * pause_seconds, _LAST)
             await self._clock.sleep(pause_seconds)
-        await asyncio.Event().wait()
 
     async def _discover_served_kinds(self) -> bool:
-        """Starts watching newly served kinds, and returns whether that succeeded."""
+        """Watches each kind in a version that is served, and returns whether that succeeded."""
         try:
             served_resources = {
                 (version, resource)
@@ -67,15 +68,24 @@ class Kinds:
         for resource in ALL:
             # Older CRDs serve ReferenceGrants only as v1beta1, and newer ones may stop serving that version.
             version = "v1" if ("v1", resource.resource) in served_resources else resource.version
-            if (
-                resource in self._informers_by_resource
-                or (version, resource.resource) not in served_resources
+            is_served, current = (
+                (version, resource.resource) in served_resources,
+                self._informers_by_resource.get(resource),
+            )
+            if current is not None and (
+                not current.may_be_stale or (current.resource.version, resource.resource) in served_resources
             ):
                 continue
-            informer = self._informer_factory.informer(msgspec.structs.replace(resource, version=version))
-            await informer.wait_for_sync()
-            informer.on_change(self._on_change)
-            self._informers_by_resource[resource] = informer
+            if is_served:
+                informer = self._informer_factory.informer(msgspec.structs.replace(resource, version=version))
+                await informer.wait_for_sync()
+                informer.on_change(self._on_change)
+                self._informers_by_resource[resource] = informer
+            else:
+                self._informers_by_resource.pop(resource, None)
+            # A cache whose version is no longer served would keep deleted objects, such as a ReferenceGrant.
+            for item in current.lister.list() if current is not None else ():
+                self._on_change(item)
         return True
 
     async def _served_resources(self, version: str) -> set[str]:
@@ -93,7 +103,8 @@ class Kinds:
 
     def cache_own_write(self, resource: GroupVersionResource, item: Object) -> None:
         """Updates the cache with the result of a write."""
-        self._informers_by_resource[resource].cache_own_write(item)
+        if resource in self._informers_by_resource:
+            self._informers_by_resource[resource].cache_own_write(item)
 
     def objects_by_resource(self) -> Mapping[GroupVersionResource, list[Object]]:
         """Returns the cached objects of each served kind."""

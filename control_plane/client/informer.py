@@ -174,6 +174,7 @@ class Informer(Generic[ObjectT]):
         self._clock: Clock = clock or RealClock()
         self._handlers: list[Handler] = []
         self._synced_event = asyncio.Event()
+        self._may_be_stale = False
         self._resource_version = ""
         INFORMERS.add(self)
 
@@ -206,6 +207,11 @@ class Informer(Generic[ObjectT]):
         """The last resourceVersion that the cache has seen."""
         return self._resource_version
 
+    @property
+    def may_be_stale(self) -> bool:
+        """Whether a list or watch has failed, and nothing has arrived since."""
+        return self._may_be_stale
+
     async def wait_for_sync(self) -> None:
         await self._synced_event.wait()
 
@@ -216,6 +222,7 @@ class Informer(Generic[ObjectT]):
             try:
                 if not self._resource_version:
                     await self._relist()
+                    self._may_be_stale = False
                 started_at, no_events = self._clock.monotonic(), True
                 async for event in self._client.watch(
                     self.resource,
@@ -225,13 +232,14 @@ class Informer(Generic[ObjectT]):
                     field_selector=self._field_selector,
                     skip_routine=self._skip_routine_updates,
                 ):
-                    failures, has_relisted, no_events = 0, False, False
+                    failures, has_relisted, no_events, self._may_be_stale = 0, False, False, False
                     self._apply_event(event.type, event.object)
                 if not no_events or self._clock.monotonic() - started_at >= _SHORT_WATCH_SECONDS:
-                    failures, has_relisted = 0, False
+                    failures, has_relisted, self._may_be_stale = 0, False, False
                     continue
                 log.info("%s: the watch closed immediately; trying again", self.resource.resource)
             except StatusError as error:
+                self._may_be_stale = True
                 if is_gone(error):
                     log.info("%s: watch is too old, listing again: %s", self.resource.resource, error)
                     self._resource_version = ""
@@ -246,6 +254,7 @@ class Informer(Generic[ObjectT]):
                     log.warning("%s: list or watch was rejected: %s", self.resource.resource, error)
             except Unavailable as error:
                 log.info("%s: %s; trying again", self.resource.resource, error)
+            self._may_be_stale = True
             delay = exponential_delay(_FIRST_BACKOFF, _MAX_BACKOFF, failures)
             await self._clock.sleep(delay * random.uniform(0.8, 1.2))
             failures += 1

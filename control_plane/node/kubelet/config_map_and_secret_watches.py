@@ -1,7 +1,8 @@
 """Caches and watches the ConfigMaps and Secrets that this node's pods refer to.
 
-Each object has its own informer, because the Node authorizer allows only access by name. Unused informers
-stay for a minute, so that a series of similar pods does not cause a list request each.
+Each object has its own informer, because the Node authorizer allows only access by name. It allows that only
+while a pod on this node uses the object, so an informer ends with its last pod, and a pod never starts from
+an informer whose watch has failed.
 
 Source: kubernetes pkg/kubelet/util/manager/watch_based_manager.go.
 """
@@ -18,7 +19,6 @@ from control_plane.lib.clock import Clock
 from control_plane.node.kubelet.volumes import payload
 
 _RESOURCES: Final = {"ConfigMap": resources.CONFIG_MAPS, "Secret": resources.SECRETS}
-_LINGER_SECONDS: Final = 60.0
 _SYNC_SECONDS: Final = 10.0
 
 Reference = tuple[str, str, str]
@@ -34,7 +34,6 @@ class _Entry:
         self.informer = source
         self.informer_task = task
         self.pod_uids: set[str] = set()
-        self.idle_since: float | None = None
 
 
 class ObjectCache:
@@ -52,43 +51,53 @@ class ObjectCache:
         self._clock = clock
         self._on_change = on_change
         self._entries_by_reference: dict[Reference, _Entry] = {}
+        self._references_by_pod: dict[str, set[Reference]] = {}
 
     def register_pod(self, pod: v1.Pod) -> None:
         """Watches the objects that a pod refers to. Call it again when the pod changes."""
         uid, namespace = meta.uid_of(pod), meta.namespace_of(pod)
         references = {(kind, namespace, name) for kind, name in payload.referenced_objects(pod)}
         for reference in references:
-            self._get_or_create_entry(reference).pod_uids.add(uid)
-        for reference, entry in self._entries_by_reference.items():
-            if uid in entry.pod_uids and reference not in references:
-                self._remove_pod_reference(entry, uid)
+            self._entry_for_pod(reference, uid)
+        self._release(uid, keep=references)
 
     def unregister_pod(self, uid: str) -> None:
-        for entry in self._entries_by_reference.values():
-            if uid in entry.pod_uids:
-                self._remove_pod_reference(entry, uid)
+        self._release(uid, keep=set())
 
-    def _remove_pod_reference(self, entry: _Entry, uid: str) -> None:
-        entry.pod_uids.discard(uid)
-        if not entry.pod_uids:
-            entry.idle_since = self._clock.monotonic()
+    def _release(self, uid: str, keep: set[Reference]) -> None:
+        for reference in self._references_by_pod.get(uid, set()) - keep:
+            entry = self._entries_by_reference[reference]
+            entry.pod_uids.discard(uid)
+            if not entry.pod_uids:
+                self._entries_by_reference.pop(reference).informer_task.cancel()
+        if keep:
+            self._references_by_pod[uid] = keep
+        else:
+            self._references_by_pod.pop(uid, None)
 
-    def _get_or_create_entry(self, reference: Reference) -> _Entry:
+    def _entry_for_pod(self, reference: Reference, uid: str) -> _Entry:
         entry = self._entries_by_reference.get(reference)
         if entry is None:
-            kind, namespace, name = reference
-            source = informer.Informer(
-                self._client,
-                _RESOURCES[kind],
-                namespace=namespace,
-                field_selector=f"metadata.name={name}",
-                clock=self._clock,
-            )
-            task = self._task_group.create_task(source.run(), name=f"watch-{kind}-{namespace}/{name}")
-            entry = self._entries_by_reference[reference] = _Entry(source, task)
-            source.on_change(lambda _: self._notify_pods(reference))
-        entry.idle_since = None
+            entry = self._entries_by_reference[reference] = _Entry(*self._start_informer(reference))
+        elif uid not in entry.pod_uids and entry.informer.has_synced and entry.informer.may_be_stale:
+            entry.informer_task.cancel()
+            entry.informer, entry.informer_task = self._start_informer(reference)
+        if uid:
+            entry.pod_uids.add(uid)
+            self._references_by_pod.setdefault(uid, set()).add(reference)
         return entry
+
+    def _start_informer(self, reference: Reference) -> tuple[informer.Informer, asyncio.Task[None]]:
+        kind, namespace, name = reference
+        source: informer.Informer = informer.Informer(
+            self._client,
+            _RESOURCES[kind],
+            namespace=namespace,
+            field_selector=f"metadata.name={name}",
+            clock=self._clock,
+        )
+        source.on_change(lambda _: self._notify_pods(reference))
+        return source, self._task_group.create_task(source.run(), name=f"watch-{kind}-{namespace}/{name}")
 
     def _notify_pods(self, reference: Reference) -> None:
         entry = self._entries_by_reference.get(reference)
@@ -100,26 +109,18 @@ class ObjectCache:
 
         Raises: CacheTimeout.
         """
-        entry = self._get_or_create_entry((kind, namespace, name))
-        if uid:
-            entry.pod_uids.add(uid)
+        source = self._entry_for_pod((kind, namespace, name), uid).informer
         try:
             async with asyncio.timeout(_SYNC_SECONDS):
-                await entry.informer.wait_for_sync()
+                await source.wait_for_sync()
         except TimeoutError as error:
             raise CacheTimeout(
                 f"failed to sync {kind.lower()} cache: timed out waiting for the condition"
             ) from error
-        return entry.informer.lister.get(name, namespace)
+        return source.lister.get(name, namespace)
 
     def stop_idle_informers(self) -> None:
-        """Stops the informers that have been unused for a while."""
-        now = self._clock.monotonic()
+        """Stops the informers of objects that were read without naming a pod."""
         for reference, entry in list(self._entries_by_reference.items()):
-            if entry.pod_uids:
-                entry.idle_since = None
-            elif entry.idle_since is None:
-                entry.idle_since = now
-            elif now - entry.idle_since > _LINGER_SECONDS:
-                entry.informer_task.cancel()
-                del self._entries_by_reference[reference]
+            if not entry.pod_uids:
+                self._entries_by_reference.pop(reference).informer_task.cancel()
