@@ -221,7 +221,8 @@ def _validate_quantities(settings: KubeletSettings) -> Problems:
                 yield (setting, signal), f"{text!r} is neither a quantity such as 500Mi nor a percentage"
             elif problem := eviction_threshold_error(text):
                 yield (setting, signal), problem
-    for signal in settings.eviction_soft.keys() - settings.eviction_soft_grace_period.keys():
+    soft_signals = {signal for signal, text in settings.eviction_soft.items() if text not in ("0%", "100%")}
+    for signal in soft_signals - settings.eviction_soft_grace_period.keys():
         yield (
             ("eviction_soft", signal),
             "a soft threshold needs a grace period; set eviction_soft_grace_period",

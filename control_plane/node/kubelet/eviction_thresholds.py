@@ -32,6 +32,8 @@ SIGNALS: Final[Mapping[str, tuple[str, str]]] = {
     "pid.available": ("PIDPressure", "pids"),
 }
 """Maps each signal to its node condition and resource."""
+_DISABLED: Final = ("0%", "100%")
+"""These values turn a threshold off, so a soft one needs no grace period."""
 
 
 class Threshold(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,6 +79,8 @@ def parse(
         _parse_threshold(signal, text, reclaim, hard=True, grace=0.0) for signal, text in hard.items()
     ]
     for signal, text in soft.items():
+        if text in _DISABLED and signal in SIGNALS:
+            continue
         if signal not in soft_grace:
             raise UsageError(
                 f"evictionSoft: grace period must be specified for the soft eviction threshold {signal}"

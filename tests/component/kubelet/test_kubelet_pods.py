@@ -161,7 +161,9 @@ def test_container_creation_failure_is_reported_in_waiting_reason(
         ),
         reason,
     )
-    assert f"is waiting to start: {reason}" in node.server.kubectl("logs", name, check=False)
+    assert node.server.kubectl("logs", name, check=False).strip() == (
+        f'Error from server (BadRequest): container "c" in pod "{name}" is waiting to start: {reason}'
+    )
     node.delete(name)
     node.wait_until_deleted(name)
 

@@ -160,6 +160,12 @@ def test_invalid_kubelet_settings_are_rejected_with_line_number(
     assert message.startswith(f"{tmp_path}/my.yml:8: all.children.workers.hosts.w1.kubelet")
 
 
+def test_only_an_enabled_soft_eviction_threshold_needs_a_grace_period(tmp_path: Path) -> None:
+    settings = "eviction_soft: {nodefs.available: 0%, imagefs.available: 100%, memory.available: 5%}"
+    message = load_errors(write(tmp_path, "", TWO % settings))
+    assert "eviction_soft.memory.available" in message and "fs.available" not in message
+
+
 def test_global_kubelet_flag_conflicting_with_machine_setting_is_rejected(tmp_path: Path) -> None:
     message = load_errors(
         write(tmp_path, 'component_flags: {kubelet: {max-pods: "7"}}', TWO % "max_pods: 50")

@@ -15,7 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from control_plane.api import meta, v1
-from control_plane.api.errors import StatusError, bad_request, internal_error, not_found
+from control_plane.api.errors import StatusError, bad_request
 from control_plane.component_base import delegated_auth, metrics, slis, zpages
 from control_plane.component_base.flags import UsageError
 from control_plane.lib.clock import Clock
@@ -210,9 +210,8 @@ class Listener:
                 return http.text_response(_NOT_FOUND, 404)
             return await handler(request)
         except StatusError as error:
-            if error.code in (401, 403) or isinstance(error, delegated_auth.AuthorizationError):
-                return http.text_response(str(error), error.code)
-            return http.json_response(error.status, error.code)
+            # The API server puts this text into a Status of its own.
+            return http.text_response(str(error), error.code)
         except client.RuntimeCallError as error:
             return http.text_response(str(error), 500)
 
@@ -336,7 +335,7 @@ class Listener:
         if pod is None or (uid and meta.uid_of(pod) != uid):
             raise StatusError(404, "NotFound", f'pod "{name}" does not exist')
         if container and pod_util.find_container(pod, container) is None:
-            raise not_found("container", container)
+            raise StatusError(404, "NotFound", f'container "{container}" not found in pod "{name}"')
         return pod, container
 
     def _require_running_container(
@@ -373,7 +372,7 @@ class Listener:
 
         # The headers must not wait for the first line, which a followed log may never get.
         if not await asyncio.to_thread(os.path.exists, path):
-            raise internal_error(f"failed to open log file {path!r}: no such file or directory")
+            raise bad_request(f'failed to open log file "{path}": no such file or directory')
         return http.Response(logs.read(path, options, is_container_running), content_type="text/plain")
 
     def _select_log_container(self, pod: v1.Pod, name: str, want_previous: bool) -> state.ContainerStatus:

@@ -387,6 +387,11 @@ def test_eviction_percentages_are_rounded_as_in_upstream():
     assert threshold.threshold_quantity(10**11) == 10_000_000_149
 
 
+@pytest.mark.parametrize("text", ["0%", "100%"])
+def test_disabled_soft_eviction_threshold_needs_no_grace_period(text):
+    assert eviction_thresholds.parse({}, {"nodefs.available": text}, {}, {}) == ()
+
+
 def test_soft_eviction_threshold_without_grace_period_is_hard():
     (threshold,) = eviction_thresholds.parse({}, {"memory.available": "1Gi"}, {"memory.available": "0s"}, {})
     assert threshold.hard
