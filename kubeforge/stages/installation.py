@@ -10,6 +10,7 @@ import msgspec
 
 from kubeforge.inventory import members, model
 from kubeforge.operations.images import stage as archives
+from kubeforge.operations.membership import deleted_nodes
 from kubeforge.operations.membership import stage as membership
 from kubeforge.operations.upgrade import config_rollout as rollouts
 from kubeforge.operations.upgrade import draining, etcd, os_updates, upgrade
@@ -79,6 +80,7 @@ def upgrade_etcd(context: Context, outcome: Outcome) -> Outcome:
 def run_upgrade(context: Context, outcome: Outcome) -> Outcome:
     """Roll out this release to the machines that run another one."""
     assert outcome.upgrade is not None
+    _register_deleted_nodes(context, outcome)
     _publish_state(context, outcome)
     changed_by_machine = upgrade.run(
         outcome.inventory, context.state, outcome.bundles, outcome.upgrade, context.reporter, context.now
@@ -88,6 +90,7 @@ def run_upgrade(context: Context, outcome: Outcome) -> Outcome:
 
 def run_converge(context: Context, outcome: Outcome) -> Outcome:
     """Apply the roles. Built-in objects are applied once the API responds, because kubelets need them."""
+    _register_deleted_nodes(context, outcome)
     _publish_state(context, outcome)
     _migrate_datastore(context, outcome)
     stop = threading.Event()
@@ -101,6 +104,15 @@ def run_converge(context: Context, outcome: Outcome) -> Outcome:
         finally:
             stop.set()
     return update_outcome(outcome, converge=result, addons=early_apply.result())
+
+
+def _register_deleted_nodes(context: Context, outcome: Outcome) -> None:
+    step, limit = context.reporter.step, context.scope.limit
+    for name in deleted_nodes.register_again(outcome.inventory, context.state, step, limit):
+        context.reporter.note(
+            f"{name} had no Node, so its kubelet was restarted. A cordon, and labels or taints that are not "
+            "in the inventory, were lost with the old Node"
+        )
 
 
 def _roll_out_roles(context: Context, outcome: Outcome) -> converge.Result:

@@ -38,6 +38,7 @@ _SHARED_ORDER = (
     "test_node_storage",
     "test_csi_volumes",
     "test_addon_assumptions",
+    "test_deleted_node",
     "test_partition",
     "test_power_off",
     "test_shutdown",

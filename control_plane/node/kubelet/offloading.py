@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
@@ -55,3 +55,10 @@ async def run_in_thread(function: Callable[[], T], *, bulk: bool = False) -> T:
         await asyncio.gather(result, return_exceptions=True)
         raise
     return result.result()
+
+
+async def gather_then_raise(operations: Iterable[Awaitable[None]]) -> None:
+    """Runs operations in parallel, and raises the first error only after all of them have finished."""
+    for result in await asyncio.gather(*operations, return_exceptions=True):
+        if isinstance(result, BaseException):
+            raise result

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from control_plane.api import meta, v1
+from control_plane.api import meta, node_addresses, v1
 from control_plane.node.kubelet.assembly.base import ApiServer, Base
 from control_plane.node.kubelet.assembly.node import Node
 from control_plane.node.kubelet.certificates.rotation import Identity, Rotation, node_serving_identity
@@ -52,6 +52,10 @@ def build_node_registration(
         record=base.report.node,
     )
 
+    def wake_if_pod_cidrs_changed(old: v1.Node, new: v1.Node) -> None:
+        if node_addresses.pod_cidrs(old) != node_addresses.pod_cidrs(new):
+            base.workers.wake_all()
+
     def serving_identity() -> Identity | None:
         if not status_updater.registered:
             return None
@@ -63,6 +67,11 @@ def build_node_registration(
     api.informers.node.add_handler(
         on_add=status_updater.on_add, on_update=status_updater.on_update, on_delete=status_updater.on_delete
     )
+    # The garbage collector would delete each mirror pod that names a deleted Node as its owner.
+    api.informers.node.add_handler(on_delete=lambda _: base.mirrors.set_node_uid(""))
+    api.informers.node.add_handler(
+        on_add=lambda _: base.workers.wake_all(), on_update=wake_if_pod_cidrs_changed
+    )
     return Membership(
         api=api,
         csi=csi,
@@ -73,6 +82,7 @@ def build_node_registration(
             options.node_name,
             config.node_lease_duration_seconds,
             lambda: status_updater.uid,
+            lambda: status_updater.is_node_deleted,
         ),
         certificates=Rotation(
             api.client,

@@ -6,7 +6,7 @@ import glob
 
 import msgspec
 
-from control_plane.api import quantity
+from control_plane.api import node_addresses, quantity
 from control_plane.node.kubelet import swap
 from control_plane.node.kubelet.assembly.base import Base
 from control_plane.node.kubelet.assembly.node import Node
@@ -102,6 +102,7 @@ def build_pod_managers(base: Base, plugins: Plugins, storage: Storage, node: Nod
         handlers=lambda: base.health.features_by_handler,
         spans=base.host.spans,
         record_node=base.report.node,
+        pod_cidrs=lambda: node_addresses.pod_cidrs(base.cached_node() or {}),
     )
     manager = PodManager(base.workers, services, base.mirrors, base.group, node)
     if api:

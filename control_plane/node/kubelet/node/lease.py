@@ -27,13 +27,20 @@ class LeaseController:
     """Renews the Lease every quarter of its duration. ``node_uid`` returns the owner's UID once known."""
 
     def __init__(
-        self, client: rest.Client, clock: Clock, name: str, duration_seconds: int, node_uid: Callable[[], str]
+        self,
+        client: rest.Client,
+        clock: Clock,
+        name: str,
+        duration_seconds: int,
+        node_uid: Callable[[], str],
+        is_node_deleted: Callable[[], bool] = lambda: False,
     ) -> None:
         self._client = client
         self._clock = clock
         self._node_name = name
         self._duration_seconds = duration_seconds
         self._get_node_uid = node_uid
+        self._is_node_deleted = is_node_deleted
         self._lease: meta.Object | None = None
 
     async def run(self) -> None:
@@ -63,6 +70,9 @@ class LeaseController:
             await self._clock.sleep(next(delays))
 
     async def _write_lease(self) -> None:
+        if self._is_node_deleted():
+            self._lease = None
+            return
         if self._lease is None:
             try:
                 self._lease = await self._client.get(resources.LEASES, self._node_name, NAMESPACE)

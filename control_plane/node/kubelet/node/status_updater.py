@@ -56,6 +56,9 @@ class NodeStatusUpdater:
 
     ``compute`` collects the inputs, and setting ``changed`` triggers an update. ``provided_ips`` are the
     primary addresses for a cloud controller to use.
+
+    A process creates the Node at most once. An administrator who deletes it means to remove the node, and a
+    new Node would have another pod CIDR and no cordon.
     """
 
     def __init__(
@@ -98,10 +101,13 @@ class NodeStatusUpdater:
         self._annotations = _kubelet_annotations(provided_ips)
         self._status_changed_event = changed
         self.registered = False
+        self.is_node_deleted = False
         self.uid = ""
         """The Node's UID at the last registration."""
 
     def on_add(self, node: v1.Node) -> None:
+        if self.is_node_deleted:
+            self._status_changed_event.set()
         self.on_update(node, node)
 
     def on_update(self, old: v1.Node, new: v1.Node) -> None:
@@ -120,17 +126,19 @@ class NodeStatusUpdater:
             self._record_event("Normal", reason, f"Node {self._node_name} status is now: {reason}")
 
     def on_delete(self, _: v1.Node) -> None:
-        """Triggers a new registration after the Node was deleted."""
+        """Stops the status updates, unless another Node of this name has replaced the deleted one."""
         self.registered = False
         self._status_changed_event.set()
 
     async def run(self) -> None:
         while True:
             if not self.registered:
+                self._status_changed_event.clear()
                 await self._register_until_done()
-            self._status_changed_event.clear()
             try:
-                await self._sync_node_status()
+                if self.registered:
+                    self._status_changed_event.clear()
+                    await self._sync_node_status()
             except TimeoutError:
                 log.info("node status cannot be sent: the API server did not respond")
                 continue
@@ -166,6 +174,9 @@ class NodeStatusUpdater:
         except errors.StatusError as error:
             if not errors.is_not_found(error):
                 raise
+            if self.uid:
+                self._note_deletion()
+                return
             if not self._register_node:
                 raise
             status_input = await self._get_status_input(())
@@ -181,9 +192,14 @@ class NodeStatusUpdater:
             node = await self._reconcile_node_metadata(node)
         self._stored_node, self._last_status = node, node.get("status") or {}
         self._last_status_at = 0.0
-        self.registered = True
+        self.registered, self.is_node_deleted = True, False
         self.uid = meta.uid_of(node)
         self._on_registered(node)
+
+    def _note_deletion(self) -> None:
+        if not self.is_node_deleted:
+            log.error("the Node %s was deleted. Restart the kubelet to register it again", self._node_name)
+        self.is_node_deleted = True
 
     async def _reconcile_node_metadata(self, node: v1.Node) -> v1.Node:
         """Updates the kubelet's default labels and annotations on an existing Node, and returns it."""

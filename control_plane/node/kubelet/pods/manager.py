@@ -9,10 +9,11 @@ Source: kubernetes pkg/kubelet/kubelet.go (HandlePod*, HandlePodCleanups), pkg/k
 from __future__ import annotations
 
 import asyncio
+import functools
 import itertools
 import logging
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Protocol
 
 from control_plane.api import errors, meta, v1
@@ -32,6 +33,7 @@ log = logging.getLogger(__name__)
 
 HOUSEKEEPING_SECONDS: Final = 2.0
 _LOG_CLEANUP_ROUNDS: Final = 30
+_CLEANUP_POLL_SECONDS: Final = 0.1
 #: The original grace period of an orphaned pod is unknown.
 _ORPHANS_GRACE_SECONDS: Final = 1
 
@@ -64,6 +66,7 @@ class PodManager:
         self._static_pods: dict[str, v1.Pod] = {}
         self._unadmitted_workers: dict[str, PodWorker] = {}
         self._orphans_being_killed: set[str] = set()
+        self._running_cleanups: set[str] = set()
 
     # ---- the API
     def add_api_pod(self, pod: v1.Pod) -> None:
@@ -189,6 +192,9 @@ class PodManager:
         """Runs a worker. ``is_new`` means that the pod is new to the node and has no allocations yet."""
         try:
             self._admit_waiting_pods()
+            # A static pod can return with the same UID while its directory is being removed.
+            while f"orphan-volumes-{worker.uid}" in self._running_cleanups:
+                await self._pod_services.clock.sleep(_CLEANUP_POLL_SECONDS)
             for predecessor in predecessors:
                 await predecessor.stopped_event.wait()
             if is_new and not worker.is_terminating:
@@ -267,7 +273,7 @@ class PodManager:
     async def _run_housekeeping(self) -> None:
         services = self._pod_services
         services.references.prune_unused()
-        await services.volumes.clean_up_unused_volumes()
+        self._start_cleanup("unused-volumes", services.volumes.clean_up_unused_volumes)
         for uid in filter(self._is_orphan, services.claim_manager.pod_uids()):
             try:
                 await services.claim_manager.release(uid)
@@ -275,13 +281,28 @@ class PodManager:
                 log.info("orphaned pod %s: its ResourceClaims are not unprepared yet: %s", uid, error)
         for uid in services.volumes.pods_on_disk():
             if self._is_orphan(uid):
-                await self._unmount_orphan_volumes(uid)
+                self._start_cleanup(
+                    f"orphan-volumes-{uid}", functools.partial(self._unmount_orphan_volumes, uid)
+                )
         if services.cgroup_manager is None:
             return
         await services.update_qos_cgroups(services.cgroup_manager, self._workers.active_pods())
         for name, uid in services.cgroup_manager.list_pod_cgroups():
             if self._is_orphan(uid):
                 await services.cgroup_manager.remove(name)
+
+    def _start_cleanup(self, name: str, cleanup: Callable[[], Awaitable[None]]) -> None:
+        """Runs a cleanup beside the housekeeping, unless it still runs. A driver can take minutes."""
+
+        async def run_once() -> None:
+            try:
+                await cleanup()
+            finally:
+                self._running_cleanups.discard(name)
+
+        if name not in self._running_cleanups:
+            self._running_cleanups.add(name)
+            self._task_group.create_task(run_once(), name=name)
 
     def _remove_orphaned_logs(self) -> None:
         """Removes the logs of pods that vanished from the API and the runtime while the kubelet was down."""

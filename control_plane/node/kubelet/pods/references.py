@@ -104,10 +104,10 @@ class References:
             claim = await self._client.get(resources.PERSISTENT_VOLUME_CLAIMS, name, meta.namespace_of(pod))
             if meta.is_deleting(claim) and _IN_USE not in (meta.metadata(claim).get("finalizers") or ()):
                 # Without the protection finalizer, the volume can be deleted at any time.
-                raise payload.VolumeError(f'persistentvolumeclaim "{name}" is being deleted')
+                raise payload.VolumeError("PVC is being deleted")
             bound_pv_name = (claim.get("spec") or {}).get("volumeName") or ""
             if not bound_pv_name or (claim.get("status") or {}).get("phase") != "Bound":
-                raise payload.VolumeError(f'persistentvolumeclaim "{name}" is not bound')
+                raise payload.VolumeError("PVC is not bound")
             volume = await self._client.get(resources.PERSISTENT_VOLUMES, bound_pv_name)
             _check_claim_reference(volume, claim)
         except errors.StatusError as error:

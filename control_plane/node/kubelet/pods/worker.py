@@ -17,11 +17,12 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, TypeVar
 
 from control_plane.api import errors, meta, v1
-from control_plane.client import rest
+from control_plane.client import paused_namespaces, rest
 from control_plane.lib.backoff import exponential_delay, exponential_delays
 from control_plane.node.kubelet import config_map_and_secret_watches, metrics, pod_actions, pod_util
 from control_plane.node.kubelet.cri import client, state
 from control_plane.node.kubelet.pods import resize
+from control_plane.node.kubelet.pods.address_check import AddressCheck
 from control_plane.node.kubelet.pods.resizer import Resizer
 from control_plane.node.kubelet.pods.worker_dependencies import PodServices, SyncFailed
 from control_plane.node.kubelet.resource_claims.driver import ClaimError
@@ -86,6 +87,7 @@ class PodWorker:
         #: The runtime state from which the latest status was computed, and whether its phase is terminal.
         self._last_status_inputs: tuple[state.PodRuntimeStatus | None, bool] = None, False
         self._operation_type = "create"
+        self._address_check = AddressCheck(services.clock, services.get_pod_cidrs)
         services.probe_manager.restore_results(self.uid, services.status_manager.get(pod))
         self._pending_since = (
             None if pod_util.phase(pod) not in ("", "Pending") else services.clock.monotonic()
@@ -248,7 +250,7 @@ class PodWorker:
             manager.SandboxError,
             config_map_and_secret_watches.CacheTimeout,
         ) as error:
-            reason = "FailedMount" if isinstance(error, MountFailed) else ""
+            reason = error.event_reason if isinstance(error, MountFailed) else ""
             if isinstance(error, cgroups.CgroupError):
                 reason = "FailedCreatePodContainer"
             if reason:
@@ -267,7 +269,12 @@ class PodWorker:
         # An expired deadline needs no timer: this sync could not enforce it, and the retry will.
         return min(
             seconds
-            for seconds in (resync_seconds, retry, deadline if deadline and deadline > 0 else None)
+            for seconds in (
+                resync_seconds,
+                retry,
+                self._address_check.take_retry_seconds(),
+                deadline if deadline and deadline > 0 else None,
+            )
             if seconds is not None
         )
 
@@ -282,6 +289,8 @@ class PodWorker:
         status = self._publish_status()
         if self._stop_if_finished():
             return None
+        if cause := paused_namespaces.reasons.get(meta.namespace_of(pod)):
+            raise SyncFailed("NamespacePaused", f"The kubelet ran out of memory {cause}")
         deadline = self._seconds_to_deadline(status)
         if deadline is not None and deadline <= 0:
             self.failure = (
@@ -317,7 +326,7 @@ class PodWorker:
             health = pod_actions.ProbeResults(
                 services.probe_manager.liveness_results, services.probe_manager.startup_results, to_restart
             )
-            plan = pod_actions.compute_pod_actions(pod, runtime, health)
+            plan = pod_actions.compute_pod_actions(pod, self._address_check.usable_state(runtime), health)
             if plan.is_empty:
                 break
             if problem is not None and plan.has_pending_starts:

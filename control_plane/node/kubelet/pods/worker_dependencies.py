@@ -86,6 +86,7 @@ class PodServices:
         handlers: Callable[[], Mapping[str, cri.RuntimeHandlerFeatures]],
         spans: Spans,
         record_node: Callable[[str, str, str], None] = lambda *_: None,
+        pod_cidrs: Callable[[], Sequence[str]] = tuple,
     ) -> None:
         """Takes ``fits``, which admits a resize, and ``handlers``, which returns runtime handler features."""
         self.clock = clock
@@ -105,6 +106,7 @@ class PodServices:
         self.claim_manager = claims
         self.placement = placement
         self.spans = spans
+        self.get_pod_cidrs = pod_cidrs
         self._record_node_event = record_node
         self._node_info = node
         self._mirror_client = mirrors
@@ -171,7 +173,7 @@ class PodServices:
         except BaseExceptionGroup as failures:
             raise failures.exceptions[0] from None
         for failure in self.volumes.refresh_failures(uid):
-            self.record_event(pod, "Warning", "FailedMount", str(failure), "")
+            self.record_event(pod, "Warning", failure.event_reason, str(failure), "")
         objects = references_task.result()
         resolver, warnings = dns.pod_dns_config_with_warnings(
             pod, self._host_resolver(), self._config.cluster_dns, self._node_info.cluster_domain

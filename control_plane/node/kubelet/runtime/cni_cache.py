@@ -1,4 +1,4 @@
-"""Repairs the result cache of the runtime's CNI library after a power cut.
+"""Reads the result cache of the runtime's CNI library, and repairs it after a power cut.
 
 The library writes ``<network>-<sandbox ID>-<interface>`` without fsync. If that file is empty afterwards,
 every attempt to tear down the sandbox's network fails; without the file, teardown works.
@@ -9,14 +9,30 @@ Source: github.com/containernetworking/cni libcni/api.go (cacheAdd, getCachedRes
 from __future__ import annotations
 
 import glob
+import ipaddress
 import json
 import logging
 import os
+from collections.abc import Sequence
 from typing import Final
 
 log = logging.getLogger(__name__)
 
 DIRECTORY: Final = "/var/lib/cni/results"
+_OWN_NETWORK: Final = "kubeforge"
+
+
+def has_foreign_address(sandbox_id: str, addresses: Sequence[str], pod_cidrs: Sequence[str]) -> bool:
+    """Whether kube-network gave a sandbox an address that is no longer routed to this node.
+
+    That happens when a new Node object has another pod CIDR. Other networks may not use the pod CIDR at all.
+    """
+    networks = [ipaddress.ip_network(cidr, strict=False) for cidr in pod_cidrs]
+    if not networks or all(
+        any(ipaddress.ip_address(text) in network for network in networks) for text in addresses
+    ):
+        return False
+    return os.path.exists(os.path.join(DIRECTORY, f"{_OWN_NETWORK}-{sandbox_id}-eth0"))
 
 
 def remove_damaged_cache_files(sandbox_id: str) -> bool:

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 
 import msgspec
 
@@ -101,11 +101,15 @@ class RuntimeManager:
             if plan.create_sandbox and plan.sandbox_id:
                 text = "Pod sandbox changed, it will be killed and re-created."
                 self._record_event(pod, "Normal", "SandboxChanged", text, "")
-            await self.kill_pod(pod, self._pod_status_cache.get(uid))
+            try:
+                await self.kill_pod(pod, self._pod_status_cache.get(uid))
+            except client.RuntimeCallError as error:
+                self._record_event(pod, "Warning", "FailedKillPod", f"error killing pod: {error}", "")
+                raise
             if not plan.create_sandbox:
                 return outcome
         elif plan.to_kill:
-            await _gather_then_raise(
+            await offloading.gather_then_raise(
                 self._container_runner.execute_planned_kill(pod, kill_action) for kill_action in plan.to_kill
             )
         if not plan.has_pending_starts or context is None:
@@ -263,7 +267,7 @@ class RuntimeManager:
         running_containers = (
             container for container in status.running_containers if container.name not in ephemeral_names
         )
-        await _gather_then_raise(
+        await offloading.gather_then_raise(
             self._container_runner.kill(pod, container, "killing", grace_override=0)
             for container in running_containers
         )
@@ -297,7 +301,7 @@ class RuntimeManager:
         ) -> None:
             kill_container, grace = self._container_runner.kill, grace_override
             try:
-                await _gather_then_raise(
+                await offloading.gather_then_raise(
                     kill_container(pod, container, grace_override=grace, turn=may_stop) for container in group
                 )
                 await may_stop.wait()
@@ -307,7 +311,7 @@ class RuntimeManager:
         group_events = [asyncio.Event() for _ in range(len(groups) + 1)]
         group_events[0].set()
         try:
-            await _gather_then_raise(map(stop, groups, group_events, group_events[1:]))
+            await offloading.gather_then_raise(map(stop, groups, group_events, group_events[1:]))
         except client.RuntimeCallError:
             await self.stop_sandboxes(status)
             await self._pod_status_cache.refresh_pod_status(status.uid)  # The next attempt has less to stop.
@@ -315,18 +319,20 @@ class RuntimeManager:
         await self.stop_sandboxes(status)
 
     async def stop_sandboxes(self, status: state.PodRuntimeStatus) -> None:
-        """Stops all sandboxes. Even a dead one, as after a reboot, holds its IP address until it is
-        stopped.
+        """Stops all sandboxes. Even a dead one, as after a reboot, holds its IP address until it is stopped.
+
+        Raises: the first RuntimeCallError, after trying all of them.
         """
+        failures = []
         for sandbox in status.sandboxes:
             try:
                 await _tear_down_sandbox(self._runtime.stop_pod_sandbox, sandbox.id)
-            except client.RuntimeCallError as error:
                 if sandbox.ready:
-                    raise
-                log.warning("cannot release the network of dead sandbox %s: %s", sandbox.id, error)
-            if sandbox.ready:
-                await self._pod_status_cache.refresh_sandbox(status.uid, sandbox.id)
+                    await self._pod_status_cache.refresh_sandbox(status.uid, sandbox.id)
+            except client.RuntimeCallError as error:
+                failures.append(error)
+        if failures:
+            raise failures[0]
 
     async def remove_pod(self, uid: str) -> None:
         """Removes a terminated pod's containers and sandboxes."""
@@ -362,13 +368,6 @@ class RuntimeManager:
 
     def forget(self, uid: str) -> None:
         self._container_runner.forget(uid)
-
-
-async def _gather_then_raise(operations: Iterable[Awaitable[None]]) -> None:
-    """Runs operations in parallel, and raises the first error only after all of them have finished."""
-    for result in await asyncio.gather(*operations, return_exceptions=True):
-        if isinstance(result, BaseException):
-            raise result
 
 
 async def _tear_down_sandbox(call: Callable[[str], Awaitable[None]], sandbox_id: str) -> None:

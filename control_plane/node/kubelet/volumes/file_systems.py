@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from control_plane.component_base import subprocesses
+from control_plane.node.kubelet.volumes import mounts
 from control_plane.node.kubelet.volumes.payload import VolumeError
 
 log = logging.getLogger(__name__)
@@ -37,13 +38,36 @@ async def detect_filesystem(device: str, run: Run) -> str:
     return _PARTITIONS if "PTTYPE" in properties else properties.get("TYPE", "")
 
 
+def has_read_only_option(options: Sequence[str]) -> bool:
+    return "ro" in ",".join(options).split(",")
+
+
+def mount_options(options: Sequence[str], *, read_only: bool) -> list[str]:
+    """Returns the options for mount(8). ``read_only`` drops ``rw``, which would override it."""
+    if not read_only:
+        return list(options)
+    return ["ro", *(option for option in ",".join(options).split(",") if option not in ("", "ro", "rw"))]
+
+
+async def allow_writes(staged_path: str, options: Sequence[str], run: Run) -> None:
+    """Makes a shared mount writable if a reader came first. The readers' bind mounts stay read-only.
+
+    Raises: CommandError.
+    """
+    if mounts.was_mounted_read_only(staged_path) and not has_read_only_option(options):
+        await run("mount", "-o", "remount,rw", staged_path)
+
+
 async def mount_device(
     device: str, target: str, kind: str, options: Sequence[str], run: Run, *, read_only: bool
 ) -> None:
     """Mounts a device, after formatting it as ``kind`` if it is blank.
 
+    With ``read_only`` or the option ``ro``, it is neither formatted nor checked.
+
     Raises: VolumeError, CommandError.
     """
+    read_only = read_only or has_read_only_option(options)
     if not await detect_filesystem(device, run):
         if read_only:
             raise VolumeError(
@@ -54,7 +78,7 @@ async def mount_device(
         )
     elif not read_only:
         await _run_fsck(device, run)
-    option_text = ",".join([*(["ro"] if read_only else []), *options, "defaults"])
+    option_text = ",".join([*mount_options(options, read_only=read_only), "defaults"])
     await run("mount", "-t", kind, "-o", option_text, device, target)
 
 
@@ -74,7 +98,7 @@ async def bind_mount(source: str, target: str, options: Sequence[str], run: Run,
 
     Raises: CommandError.
     """
-    await run("mount", "-o", ",".join(["bind", *(["ro"] if read_only else []), *options]), source, target)
+    await run("mount", "-o", ",".join(["bind", *mount_options(options, read_only=read_only)]), source, target)
 
 
 async def expand_filesystem(device: str, target: str, run: Run) -> None:

@@ -21,7 +21,7 @@ from typing import Final
 
 from control_plane.api import meta, v1
 from control_plane.component_base import subprocesses
-from control_plane.node.kubelet import pod_util
+from control_plane.node.kubelet import offloading, pod_util
 from control_plane.node.kubelet.volumes import file_systems, fs_group, host_path, mounts
 from control_plane.node.kubelet.volumes.csi import expansion
 from control_plane.node.kubelet.volumes.csi.proto.csi_pb2 import VolumeUsage
@@ -66,7 +66,9 @@ class LocalVolumes:
                 os.makedirs(target, mode=0o750, exist_ok=True)
                 if target not in mounts.mount_points_below(target):
                     try:
-                        await self._mount_local_volume(pod, volume, target, read_only=read_only)
+                        await offloading.run_to_completion(
+                            self._mount_local_volume(pod, volume, target, read_only=read_only)
+                        )
                     except subprocesses.CommandError as error:
                         raise VolumeError(str(error)) from error
                 self._mounted_targets.add(target)
@@ -86,7 +88,9 @@ class LocalVolumes:
                 await file_systems.mount_device(
                     path, source, fs_type, options, self._run_command, read_only=read_only
                 )
-        if not read_only:
+            elif not read_only:
+                await file_systems.allow_writes(source, options, self._run_command)
+        if not read_only and not file_systems.has_read_only_option(options):
             await self._apply_fs_group(pod, name, source)
         await file_systems.bind_mount(source, target, options, self._run_command, read_only=read_only)
 
@@ -124,8 +128,10 @@ class LocalVolumes:
         spec, name = volume["spec"], meta.name_of(volume)
         if spec.get("volumeMode") != "Block" and is_block_device(spec["local"]["path"]):
             try:
-                await file_systems.expand_filesystem(
-                    spec["local"]["path"], self._staging_path(name), self._run_command
+                await offloading.run_to_completion(
+                    file_systems.expand_filesystem(
+                        spec["local"]["path"], self._staging_path(name), self._run_command
+                    )
                 )
             except subprocesses.CommandError as error:
                 raise VolumeError(str(error)) from error
@@ -147,7 +153,8 @@ class LocalVolumes:
                 for mount_point in mounts.mount_points_below(target):
                     mounts.unmount(mount_point, lazy=True)
                 if not self._pods_using_volume(name) - {uid}:
-                    self._unstage_volume(name)
+                    # The last unmount of a filesystem waits until its data is on the disk.
+                    await offloading.run_to_completion(asyncio.to_thread(self._unstage_volume, name))
                 os.rmdir(target)
 
     def _unstage_volume(self, name: str) -> None:

@@ -23,6 +23,7 @@ from control_plane.node.kubelet import environment, metrics, offloading, pod_uti
 from control_plane.node.kubelet.config_map_and_secret_watches import CacheTimeout
 from control_plane.node.kubelet.volumes import (
     atomic_writer,
+    block_devices,
     file_volumes,
     host_path,
     local_pv,
@@ -33,8 +34,10 @@ from control_plane.node.kubelet.volumes import (
 from control_plane.node.kubelet.volumes.csi import expansion
 from control_plane.node.kubelet.volumes.csi import plugin as csi_plugin
 from control_plane.node.kubelet.volumes.csi.proto.csi_pb2 import VolumeUsage
-from control_plane.node.kubelet.volumes.csi.volumes import AttachLimitExceeded, AttachTimeout
+from control_plane.node.kubelet.volumes.csi.volumes import AttachTimeout
 from control_plane.node.kubelet.volumes.csi.volumes import Mount as CsiMount
+from control_plane.node.kubelet.volumes.failures import MountFailed as MountFailed
+from control_plane.node.kubelet.volumes.failures import UnusableClaim
 from control_plane.node.kubelet.volumes.operations import VolumeOperations
 from control_plane.node.kubelet.volumes.remote import volumes as remote
 
@@ -48,28 +51,6 @@ _PLUGINS: Final = {
 }
 #: Metric labels of the other volume types.
 _OTHER_PLUGINS: Final = {"hostPath": "host-path", "persistentVolumeClaim": "csi", "ephemeral": "csi"}
-
-
-class MountFailed(Exception):
-    """A volume could not be set up. The text is that of the FailedMount event.
-
-    ``rejection_reason`` is the reason with which the pod fails, if waiting longer cannot help.
-    """
-
-    def __init__(self, volume: str, reason: Exception | str) -> None:
-        operation = getattr(reason, "operation", payload.VolumeError.operation)
-        text = f'{operation} failed for volume "{volume}" : {reason}'
-        self.rejection_reason = ""
-        if isinstance(reason, AttachTimeout):
-            prefix = "Unable to attach or mount volumes:"
-            if isinstance(reason, AttachLimitExceeded):
-                prefix = "Node has reached its volume attachment limit, rejecting pod."
-                self.rejection_reason = "VolumeAttachmentLimitExceeded"
-            text = (
-                f"{prefix} unmounted volumes=[{volume}], "
-                f"unattached volumes=[{volume}], failed to process volumes=[]: {reason}"
-            )
-        super().__init__(text)
 
 
 class MountedVolume(msgspec.Struct, frozen=True, kw_only=True):
@@ -88,6 +69,7 @@ class MountedVolume(msgspec.Struct, frozen=True, kw_only=True):
     image: v1.ImageVolumeSource | None = None
     relabel: bool = False
     group: int | None = None
+    pv_uid: str = ""
 
 
 class Sources(file_volumes.ContentSources, Protocol):
@@ -119,9 +101,11 @@ class VolumeManager:
         self._selinux_file_context = files_context
         self._kubelet_root_dir = root
         self._local_volumes = local_pv.LocalVolumes(root, record)
+        self._block_devices = block_devices.BlockDevices(root)
+        self._record_event = record
         self._expander = expander
         self._remote_volumes = remote.RemoteVolumes(
-            root, csi.secret_data if csi else remote.reject_secret_lookup
+            root, csi.secret_data if csi else remote.reject_secret_lookup, attachments=csi
         )
         self._volume_sources = sources
         self._memory_capacity_bytes = capacity_memory
@@ -161,7 +145,8 @@ class VolumeManager:
 
     def volumes_in_use(self) -> list[str]:
         """Returns the node's volumesInUse: the attachable volumes that are mounted or awaited."""
-        return self._csi_plugin.csi_volumes.volumes_in_use() if self._csi_plugin is not None else []
+        csi_names = self._csi_plugin.csi_volumes.volumes_in_use() if self._csi_plugin is not None else []
+        return sorted(self._remote_volumes.volumes_in_use().union(csi_names))
 
     async def mount(self, pod: v1.Pod, facts: environment.DownwardApiValues) -> Mapping[str, MountedVolume]:
         """Mounts a pod's volumes concurrently and returns them by name.
@@ -176,14 +161,21 @@ class VolumeManager:
             device["name"] for container in containers for device in container.get("volumeDevices") or ()
         }
         volumes = pod_util.spec_of(pod).get("volumes") or []
-        used_volumes = [volume for volume in volumes if volume["name"] in directories | devices]
+        used_volumes = [
+            volume for volume in volumes if volume["name"] in directories or volume["name"] in devices
+        ]
         uid = meta.uid_of(pod)
         files = file_volumes.FileVolumes(pod, facts, self._volume_sources, self._memory_capacity_bytes)
         operations = self._operations_by_pod.setdefault(uid, VolumeOperations())
         await operations.run(
             {
                 volume["name"]: functools.partial(
-                    self._mount_volume, pod, volume, files, device=volume["name"] in devices
+                    self._mount_volume,
+                    pod,
+                    volume,
+                    files,
+                    directory=volume["name"] in directories,
+                    device=volume["name"] in devices,
                 )
                 for volume in used_volumes
             }
@@ -225,12 +217,24 @@ class VolumeManager:
         )
 
     async def _mount_volume(
-        self, pod: v1.Pod, volume: v1.Volume, files: file_volumes.FileVolumes, *, device: bool
+        self,
+        pod: v1.Pod,
+        volume: v1.Volume,
+        files: file_volumes.FileVolumes,
+        *,
+        directory: bool,
+        device: bool,
     ) -> MountedVolume:
         volume_type = next((key for key in volume if key != "name"), "emptyDir")
         plugin = f"kubernetes.io/{_PLUGINS.get(volume_type) or _OTHER_PLUGINS.get(volume_type, volume_type)}"
         with metrics.measure_storage_operation("volume_mount", plugin):
-            mounted_volume = await self._mount_by_type(pod, volume, volume_type, files, device=device)
+            try:
+                if volume_type in ("persistentVolumeClaim", "ephemeral"):
+                    mounted_volume = await self._mount_pvc(pod, volume, directory=directory, device=device)
+                else:
+                    mounted_volume = await self._mount_inline(pod, volume, volume_type, files, device=device)
+            except (payload.VolumeError, atomic_writer.PathError, CacheTimeout, OSError) as error:
+                raise MountFailed(volume["name"], error) from error
         if self._selinux_file_context is not None:
             from control_plane.node.kubelet.volumes import selinux
 
@@ -250,7 +254,7 @@ class VolumeManager:
 
         return selinux.container_labels(self._selinux_file_context, pod, volume)
 
-    async def _mount_by_type(
+    async def _mount_inline(
         self,
         pod: v1.Pod,
         volume: v1.Volume,
@@ -260,38 +264,37 @@ class VolumeManager:
         device: bool,
     ) -> MountedVolume:
         name = volume["name"]
-        try:
-            if volume_type in ("persistentVolumeClaim", "ephemeral"):
-                return await self._mount_pvc(pod, volume, device=device)
-            by_kind: Mapping[str, Any] = volume
-            if volume_type in remote.KINDS:
-                path = await self._remote_volumes.mount(pod, name, volume, device=device)
-                return MountedVolume(path=path, read_only=bool(by_kind[volume_type].get("readOnly")))
-            if device:
-                raise payload.VolumeError(
-                    f"volume {name} has volumeMode Filesystem, but is specified in volumeDevices"
-                )
-            if volume_type == "csi":
-                return await self._mount_inline_csi(pod, name, volume["csi"])
-            if volume_type == "hostPath":
-                source = volume["hostPath"]
-                if not self._is_mounted(meta.uid_of(pod), name):
-                    host_path.ensure_path_type(source["path"], source.get("type") or "")
-                return MountedVolume(path=str(source["path"]))
-            if volume_type == "image":
-                return MountedVolume(path="", read_only=True, image=volume["image"])
-            if volume_type not in _PLUGINS:
-                raise MountFailed(name, f"volume plugin {volume_type!r} is not supported by this kubelet")
-            directory = os.path.join(
-                self.pod_dir(meta.uid_of(pod)), "volumes", f"kubernetes.io~{_PLUGINS[volume_type]}", name
+        by_kind: Mapping[str, Any] = volume
+        if volume_type in remote.KINDS:
+            path = await self._remote_volumes.mount(pod, name, volume, device=device)
+            return MountedVolume(
+                path=path,
+                plugin=f"kubernetes.io/{volume_type}",
+                read_only=bool(by_kind[volume_type].get("readOnly")),
             )
-            if volume_type == "emptyDir":
-                await files.set_up_empty_dir(directory, volume.get("emptyDir") or {})
-                return MountedVolume(path=directory)
-            await files.write(directory, name, volume_type, by_kind[volume_type])
-            return MountedVolume(path=directory, read_only=True)
-        except (payload.VolumeError, atomic_writer.PathError, CacheTimeout, OSError) as error:
-            raise MountFailed(name, error) from error
+        if device:
+            raise payload.VolumeError(
+                f"volume {name} has volumeMode Filesystem, but is specified in volumeDevices"
+            )
+        if volume_type == "csi":
+            return await self._mount_inline_csi(pod, name, volume["csi"])
+        if volume_type == "hostPath":
+            source = volume["hostPath"]
+            if not self._is_mounted(meta.uid_of(pod), name):
+                host_path.ensure_path_type(source["path"], source.get("type") or "")
+            return MountedVolume(path=str(source["path"]))
+        if volume_type == "image":
+            return MountedVolume(path="", read_only=True, image=volume["image"])
+        if volume_type not in _PLUGINS:
+            raise MountFailed(name, f"volume plugin {volume_type!r} is not supported by this kubelet")
+        directory = os.path.join(
+            self.pod_dir(meta.uid_of(pod)), "volumes", f"kubernetes.io~{_PLUGINS[volume_type]}", name
+        )
+        if volume_type == "emptyDir":
+            await files.set_up_empty_dir(directory, volume.get("emptyDir") or {})
+            return MountedVolume(path=directory)
+        await files.write(directory, name, volume_type, by_kind[volume_type])
+        return MountedVolume(path=directory, read_only=True)
 
     async def _mount_inline_csi(self, pod: v1.Pod, name: str, source: v1.CSIVolumeSource) -> MountedVolume:
         if self._csi_plugin is None:
@@ -299,56 +302,97 @@ class VolumeManager:
         mount = await self._csi_plugin.mount_inline(pod, name, source)
         return MountedVolume(path=mount.path, read_only=bool(source.get("readOnly")), csi=mount)
 
-    async def _mount_pvc(self, pod: v1.Pod, volume: v1.Volume, *, device: bool) -> MountedVolume:
+    async def _find_pv(
+        self, pod: v1.Pod, volume: v1.Volume, *, directory: bool, device: bool
+    ) -> tuple[meta.Object, meta.Object]:
+        """Returns a volume's PVC and PV, if containers can use it as they ask. Raises UnusableClaim."""
         pvc_source = volume.get("persistentVolumeClaim") or {}
         name = pvc_source.get("claimName") or f"{meta.name_of(pod)}-{volume['name']}"
-        claim, pv = await self._volume_sources.claim(pod, name)
+        pvc_key = f"{meta.namespace_of(pod)}/{name}"
+        try:
+            claim, pv = await self._volume_sources.claim(pod, name)
+        except payload.VolumeError as error:
+            raise UnusableClaim(f"error processing PVC {pvc_key}: {error}") from error
         if not pvc_source and not meta.is_controlled_by(claim, pod):
-            pvc_key = f"{meta.namespace_of(pod)}/{name}"
-            raise payload.VolumeError(
-                f"PVC {pvc_key} was not created for pod {pod_util.format_pod(pod)} (pod is not owner)"
-            )
+            pod_key = f"{meta.namespace_of(pod)}/{meta.name_of(pod)}"
+            raise UnusableClaim(f"PVC {pvc_key} was not created for pod {pod_key} (pod is not owner)")
         mode = pv["spec"].get("volumeMode") or "Filesystem"
-        if device != (mode == "Block"):
-            field = "volumeDevices" if device else "volumeMounts"
-            raise payload.VolumeError(
-                f"volume {volume['name']} has volumeMode {mode}, but is specified in {field}"
-            )
-        if not self._is_mounted(meta.uid_of(pod), volume["name"]):
-            try:
+        if directory if mode == "Block" else device:
+            field = "volumeMounts" if mode == "Block" else "volumeDevices"
+            raise UnusableClaim(f"volume {volume['name']} has volumeMode {mode}, but is specified in {field}")
+        return claim, pv
+
+    async def _mount_pvc(
+        self, pod: v1.Pod, volume: v1.Volume, *, directory: bool, device: bool
+    ) -> MountedVolume:
+        uid = meta.uid_of(pod)
+        current = self._operations_by_pod[uid].results.get(volume["name"])
+        try:
+            claim, pv = await self._find_pv(pod, volume, directory=directory, device=device)
+        except UnusableClaim:
+            if current is None:
+                raise
+            return current
+        if current is not None and current.pv_uid != meta.uid_of(pv):
+            return current  # The PV was replaced by force. The pod keeps the storage that it has.
+        try:
+            if current is None:
                 if node := self._cached_node():
                     pv_checks.check_node_affinity(pv, node)
-                self._read_write_once_pod_guard.acquire(pv, meta.uid_of(pod))
-            except payload.VolumeError as error:
-                raise MountFailed(meta.name_of(pv), error) from error
-        mounted_volume = await self._mount_pv(
-            pod, volume, claim, pv_checks.with_annotated_mount_options(pv), device=device
+                self._read_write_once_pod_guard.acquire(pv, uid)
+            mounted_volume = await self._mount_pv(
+                pod, volume, claim, pv_checks.with_annotated_mount_options(pv), device=device
+            )
+            if device and current is None:
+                await self._hold_device(pod, meta.name_of(pv), mounted_volume)
+        except (payload.VolumeError, OSError) as error:
+            name = volume["name"] if isinstance(error, AttachTimeout) else meta.name_of(pv)
+            is_map_failure = device and not isinstance(error, pv_checks.NodeAffinityMismatch)
+            raise MountFailed(name, error, device=is_map_failure) from error
+        return msgspec.structs.replace(
+            mounted_volume,
+            claim=meta.name_of(claim),
+            group=pv_checks.supplemental_group(pv),
+            pv_uid=meta.uid_of(pv),
         )
-        return msgspec.structs.replace(mounted_volume, claim=name, group=pv_checks.supplemental_group(pv))
+
+    async def _hold_device(self, pod: v1.Pod, name: str, mounted: MountedVolume) -> None:
+        plugin = mounted.plugin or ("kubernetes.io/csi" if mounted.csi else "kubernetes.io/host-path")
+        directory = await self._block_devices.hold(meta.uid_of(pod), plugin, name, mounted.path)
+        text = f'MapVolume.MapPodDevice succeeded for volume "{name}" volumeMapPath "{directory}"'
+        self._record_event(pod, "Normal", "SuccessfulMountVolume", text, "")
 
     async def _mount_pv(
         self, pod: v1.Pod, volume: v1.Volume, claim: meta.Object, pv: meta.Object, *, device: bool
     ) -> MountedVolume:
         read_only = bool((volume.get("persistentVolumeClaim") or {}).get("readOnly"))
+        is_first_mount = not self._is_mounted(meta.uid_of(pod), volume["name"])
         if pv["spec"].get("csi"):
             if self._csi_plugin is None:
                 raise payload.VolumeError("no API server is configured")
-            try:
-                mount = await self._csi_plugin.mount_pvc(
-                    pod,
-                    claim,
-                    pv,
-                    read_only=read_only,
-                    labels=self._selinux_labels(pod, volume["name"]) or (),
-                )
-            except payload.VolumeError as error:
-                display_name = volume["name"] if isinstance(error, AttachTimeout) else meta.name_of(pv)
-                raise MountFailed(display_name, error) from error
+            mount = await self._csi_plugin.mount_pvc(
+                pod,
+                claim,
+                pv,
+                read_only=read_only,
+                labels=self._selinux_labels(pod, volume["name"]) or (),
+                is_first_mount=is_first_mount,
+            )
             return MountedVolume(path=mount.path, read_only=read_only, device=device, csi=mount)
         if pv["spec"].get("local"):
-            path = await self._mount_local(pod, claim, pv, read_only=read_only)
+            path = str(pv["spec"]["local"]["path"])
+            if not device:
+                path = await self._local_volumes.mount(pod, pv, read_only=read_only)
+            elif not local_pv.is_block_device(path):
+                raise payload.VolumeError(f"{path} is not a block device")
+            if self._expander is not None and not read_only:
+                target = self._local_volumes.expansion_target(pod, pv)
+                await self._expander.expand(
+                    pod, claim, pv, msgspec.structs.replace(target, is_first_mount=is_first_mount)
+                )
             return MountedVolume(path=path, read_only=read_only, device=device, plugin=local_pv.PLUGIN)
         if plugin := next((f"kubernetes.io/{kind}" for kind in remote.KINDS if pv["spec"].get(kind)), ""):
+            read_only = read_only or remote.is_read_only(pv["spec"])
             path = await self._remote_volumes.mount(
                 pod,
                 meta.name_of(pv),
@@ -359,20 +403,6 @@ class VolumeManager:
             )
             return MountedVolume(path=path, read_only=read_only, device=device, plugin=plugin)
         return MountedVolume(path=_prepare_host_path(pv["spec"]), read_only=read_only, device=device)
-
-    async def _mount_local(
-        self, pod: v1.Pod, claim: meta.Object, volume: meta.Object, *, read_only: bool
-    ) -> str:
-        """Sets up a local volume and returns its host path."""
-        path = str(volume["spec"]["local"]["path"])
-        if volume["spec"].get("volumeMode") != "Block":
-            path = await self._local_volumes.mount(pod, volume, read_only=read_only)
-        elif not local_pv.is_block_device(path):
-            raise payload.VolumeError(f"{path} is not a block device")
-        if self._expander is not None and not read_only:
-            target = self._local_volumes.expansion_target(pod, volume)
-            await self._expander.expand(pod, claim, volume, target)
-        return path
 
     async def stop_mounting(self, uid: str) -> None:
         """Ends a pod's mounts and refreshes. It waits for driver calls and commands that have begun."""
@@ -390,10 +420,11 @@ class VolumeManager:
         await _unmount_all_below(os.path.join(directory, "volume-subpaths"))
         if self._expander is not None:
             self._expander.forget(uid)
-        if self._csi_plugin is not None:
-            await self._csi_plugin.unmount_pod(uid)
-        await self._local_volumes.unmount_pod(uid)
-        await self._remote_volumes.unmount_pod(uid)
+        await self._block_devices.release(uid)
+        plugins = (self._csi_plugin, self._local_volumes, self._remote_volumes)
+        await offloading.gather_then_raise(
+            plugin.unmount_pod(uid) for plugin in plugins if plugin is not None
+        )
         await _unmount_all_below(directory)
         remaining_mounts = mounts.mount_points_below(directory)
         if remaining_mounts:

@@ -140,6 +140,26 @@ def options_at(path: str) -> frozenset[str]:
     return options
 
 
+def was_mounted_read_only(path: str) -> bool:
+    """Whether the mount itself is read-only, and not just its filesystem after an error."""
+    real_path = _resolve_for_mount_table(path)
+    flags = [fields[5] for fields in _table() if _mount_point_of(fields) == real_path]
+    return bool(flags) and "ro" in flags[-1].split(",")
+
+
+def other_mounts_of(path: str) -> list[str]:
+    """Returns where else the same directory of the same filesystem is mounted as at ``path``.
+
+    Source: k8s.io/mount-utils (GetMountRefs), kubernetes pkg/volume/util/util.go (HasMountRefs).
+    """
+    real_path, table = _resolve_for_mount_table(path), list(_table())
+    sources = [fields[2:4] for fields in table if _mount_point_of(fields) == real_path]
+    # A root directory that is itself a bind mount shows each mount under two paths.
+    same_mount = real_path[max(real_path.find("/plugins/kubernetes.io/"), 0) :]
+    mount_points = (_mount_point_of(fields) for fields in table if [fields[2:4]] == sources[-1:])
+    return [mount_point for mount_point in mount_points if not mount_point.endswith(same_mount)]
+
+
 def is_mount_point(path: str) -> bool:
     try:
         return os.lstat(path).st_dev != os.lstat(os.path.dirname(path)).st_dev

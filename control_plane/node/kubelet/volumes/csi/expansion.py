@@ -39,7 +39,7 @@ class Target(msgspec.Struct, frozen=True):
     """A mounted volume to expand. Every operation on it holds ``lock``.
 
     ``grow`` takes the new size, and returns False if the driver does not support node expansion. It raises
-    VolumeError or DriverError.
+    VolumeError or DriverError. With ``is_first_mount``, the pod must not start unless the expansion works.
     """
 
     name: str
@@ -47,6 +47,13 @@ class Target(msgspec.Struct, frozen=True):
     lock: asyncio.Lock
     grow: Callable[[str], Awaitable[bool]]
     read_only: bool = False
+    is_first_mount: bool = False
+
+
+class ExpansionFailed(VolumeError):
+    """The volume is smaller than its PVC says, so a pod that does not use it yet has to wait."""
+
+    operation = "MountVolume.Setup"
 
 
 def _storage_quantity(amounts: meta.Object | None) -> str:
@@ -115,6 +122,7 @@ class Expander:
             self._not_in_use_paths.discard(path)
 
     async def expand(self, pod: v1.Pod, claim: meta.Object, volume: meta.Object, target: Target) -> None:
+        """Raises ExpansionFailed, but only at the first mount."""
         size = _storage_quantity(volume["spec"].get("capacity"))
         current_size = _storage_quantity((claim.get("status") or {}).get("capacity"))
         needs_expand = needs_node_expansion(
@@ -143,6 +151,8 @@ class Expander:
                         size = allocated_size
                     await self._expand_and_update_status(pod, claim, target, size)
             except (errors.StatusError, rest.Unavailable) as error:
+                if target.is_first_mount:
+                    raise ExpansionFailed(error) from error
                 # The volume can be used as it is; the next sync tries again.
                 log.warning("cannot expand %s: %s", target.path, error)
 
@@ -156,13 +166,19 @@ class Expander:
             )
         try:
             was_expanded = await target.grow(size)
+            if not was_expanded and has_resize_status:
+                raise VolumeError("NodeExpand is not supported by the CSI driver")
         except (client.DriverError, VolumeError) as error:
+            if isinstance(error, client.DriverError) and error.is_final:
+                await self._record_expansion_failure(claim, target, size, error)
+            if target.path in self._not_in_use_paths:
+                return  # The driver expands only unused volumes, which must not keep the pod from starting.
+            if target.is_first_mount:
+                raise ExpansionFailed(error) from error
             text = f'NodeExpandVolume.NodeExpandVolume failed for volume "{target.name}" : {error}'
             self._record_event(
                 {"apiVersion": "v1", "kind": "Pod", **pod}, "Warning", "VolumeResizeFailed", text
             )
-            if isinstance(error, client.DriverError) and error.is_final:
-                await self._record_expansion_failure(claim, target, size, error)
             return
         if was_expanded:
             text = f'MountVolume.NodeExpandVolume succeeded for volume "{target.name}" {self._node_name}'

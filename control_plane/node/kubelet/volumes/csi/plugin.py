@@ -62,6 +62,7 @@ class CsiPlugin:
         self.csi_volumes = volumes.CsiVolumes(
             volume_layout, self.driver_registry, self._cluster_client, clock, on_in_use_change, record
         )
+        self._on_in_use_change = on_in_use_change
         self._expander = expander
         self._clock = clock
         self._registered_node_queue: asyncio.Queue[v1.Node] = asyncio.Queue()
@@ -74,6 +75,13 @@ class CsiPlugin:
     def on_node_registered(self, node: v1.Node) -> None:
         """Handles the Node's registration, at startup or after it was deleted."""
         self._registered_node_queue.put_nowait(node)
+
+    def report_volumes_in_use(self) -> None:
+        self._on_in_use_change()
+
+    async def wait_for_attach(self, unique_name: str) -> None:
+        """Waits for an attachable volume that has no CSI driver."""
+        await self._cluster_client.wait_for_attach(unique_name, "")
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
@@ -106,6 +114,7 @@ class CsiPlugin:
         *,
         read_only: bool,
         labels: Sequence[str] = (),
+        is_first_mount: bool = False,
     ) -> volumes.Mount:
         """Mounts a PVC's volume and expands it if due. ``labels`` are the containers' SELinux labels."""
         with _as_volume_error():
@@ -116,6 +125,7 @@ class CsiPlugin:
                 self.csi_volumes.volume_lock(mount.source),
                 lambda size: self.csi_volumes.grow(mount, size),
                 read_only=read_only,
+                is_first_mount=is_first_mount,
             )
             await self._expander.expand(pod, claim, volume, target)
         return mount

@@ -28,12 +28,15 @@ from control_plane.node.kubelet.volumes.csi.cluster import Cluster
 from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
 from control_plane.node.kubelet.volumes.csi.registration import Drivers
 from control_plane.node.kubelet.volumes.payload import VolumeError
+from control_plane.node.kubelet.volumes.remote import host
 
 log = logging.getLogger(__name__)
 
 ATTACH_SECONDS: Final = 123.0
 _INITIAL_BACKOFF: Final = 0.5
 _MAX_BACKOFF: Final = 120.0
+#: A node that shuts down should unstage before it stops the driver, but a slow call must not hold a pod.
+_UNSTAGE_WAIT_SECONDS: Final = 5.0
 NodeCapability = csi.NodeServiceCapability.RPC
 
 
@@ -64,6 +67,7 @@ class _Volume:
         self.is_stage_confirmed = False
         self.backoff_seconds = 0.0
         self.next_unstage_at = 0.0
+        self.unstage_task: asyncio.Task[None] | None = None
         #: The SELinux mount label that all its pods share.
         self.selinux_label = ""
 
@@ -181,6 +185,10 @@ class CsiVolumes:
             label=volume.selinux_label,
         )
         async with volume.lock:
+            # A pod can name one PVC in several volumes.
+            existing_mount = self._mounts.get(target.path)
+            if existing_mount is not None and not rules.republish:
+                return existing_mount
             staging_path = ""
             if source.lifecycle == sources.PERSISTENT:
                 staging_path = await self._stage_volume(driver, source, volume, capability, context)
@@ -197,8 +205,7 @@ class CsiVolumes:
             await offloading.run_to_completion(
                 self._publish_volume(driver, request, target, is_republish=is_republish)
             )
-            if existing_mount is not None:
-                return existing_mount
+            # A republish can add files, which need the group too.
             if group is not None and delegated_group is None and sources.should_apply_fs_group(source, rules):
                 await fs_group.apply_pod_fs_group(pod, target.path, int(group), self._record_event)
             path = self._layout.link_device(target) if target.block else target.path
@@ -239,6 +246,9 @@ class CsiVolumes:
             self._layout.staging_location(source),
             await driver.can(NodeCapability.STAGE_UNSTAGE_VOLUME),
         )
+        # Block volumes are staged under their PV's name, and two PVs can name one volume.
+        if source.block and volume.staging_location is not None and volume.staging_location.block:
+            location = volume.staging_location
         location = msgspec.structs.replace(location, label=volume.selinux_label)
         # Unstaging failed after the last pod left, so the mount still has the old label.
         if (
@@ -250,7 +260,7 @@ class CsiVolumes:
                 f"the volume is still mounted with the SELinux label {volume.staging_location.label!r}"
             )
         if volume.staging_location is not None and volume.is_stage_confirmed:
-            return location.path if needs_staging else ""
+            return volume.staging_location.path if needs_staging else ""
         request = csi.NodeStageVolumeRequest(
             volume_id=source.handle,
             publish_context=context,
@@ -286,7 +296,7 @@ class CsiVolumes:
         request.volume_context.update(source.attributes)
         if rules.pod_info:
             request.volume_context.update(sources.pod_info_attributes(pod, source.lifecycle))
-        tokens = await self._cluster_client.pod_tokens(pod, rules.tokens)
+        tokens = await self._cluster_client.pod_tokens(pod, () if source.block else rules.tokens)
         (request.secrets if rules.tokens_in_secrets else request.volume_context).update(tokens)
 
     async def _publish_volume(
@@ -337,16 +347,27 @@ class CsiVolumes:
         Raises: VolumeError, DriverError or OSError if one stays mounted.
         """
         failures: dict[str, Exception] = {}
-        for location in self._layout.published_volumes(uid, strict=True):
+
+        async def unpublish(location: layout.VolumeLocation) -> None:
             try:
                 await self._unpublish_volume(location)
             except (VolumeError, client.DriverError, OSError) as error:
-                # One volume must not keep the pod's other volumes attached to this node.
                 failures[location.unique_volume_name] = error
-        for name, volume in list(self._volumes.items()):
-            if uid in volume.pod_uids and name not in failures:
+
+        async def release(name: str, locations: Sequence[layout.VolumeLocation]) -> None:
+            for location in locations:
+                await unpublish(location)
+            if name not in failures and (volume := self._volumes.get(name)) is not None:
                 volume.pod_uids.discard(uid)
-                await self._unstage_if_unused(name, volume)
+                await asyncio.wait([self._start_unstage(name, volume)], timeout=_UNSTAGE_WAIT_SECONDS)
+
+        by_volume: dict[str, list[layout.VolumeLocation]] = {
+            name: [] for name, volume in self._volumes.items() if uid in volume.pod_uids
+        }
+        for location in self._layout.published_volumes(uid, strict=True):
+            by_volume.setdefault(location.unique_volume_name, []).append(location)
+        # One slow or failing volume must not keep the pod's other volumes attached to this node.
+        await offloading.gather_then_raise(map(release, by_volume, by_volume.values()))
         for failure in failures.values():
             raise failure
 
@@ -362,9 +383,20 @@ class CsiVolumes:
 
     async def clean_up_unused_volumes(self) -> None:
         """Retries unstaging the volumes that no pod uses."""
-        for name, volume in list(self._volumes.items()):
-            if not volume.pod_uids and not volume.lock.locked():
-                await self._unstage_if_unused(name, volume)
+        if unstages := [
+            self._start_unstage(name, volume)
+            for name, volume in self._volumes.items()
+            if not volume.pod_uids and not volume.lock.locked()
+        ]:
+            await asyncio.wait(unstages, timeout=_UNSTAGE_WAIT_SECONDS)
+
+    def _start_unstage(self, name: str, volume: _Volume) -> asyncio.Task[None]:
+        """Unstages a volume if it is unused. It stays in volumesInUse until then, so nobody has to wait."""
+        if volume.unstage_task is None or volume.unstage_task.done():
+            volume.unstage_task = asyncio.create_task(
+                self._unstage_if_unused(name, volume), name=f"unstage-{name}"
+            )
+        return volume.unstage_task
 
     async def _unstage_if_unused(self, name: str, volume: _Volume) -> None:
         """Unstages an unused volume. ``clean_up_unused_volumes`` retries a failure."""
@@ -388,6 +420,7 @@ class CsiVolumes:
         # Even if this call fails, the volume must be staged again before its next use.
         volume.is_stage_confirmed = False
         try:
+            host.check_unreferenced(location.path)
             driver = await self.require_driver(location.driver)
             if await driver.can(NodeCapability.STAGE_UNSTAGE_VOLUME):
                 await driver.unstage(location.handle, location.path)

@@ -27,8 +27,10 @@ from typing import Final
 
 import msgspec
 
+from control_plane.api import volume_names
 from control_plane.component_base import subprocesses
 from control_plane.lib.files import atomic_write, safe_remove
+from control_plane.node.kubelet import offloading
 from control_plane.node.kubelet.volumes import file_systems, fs_group, mounts
 from control_plane.node.kubelet.volumes.payload import VolumeError
 from control_plane.node.kubelet.volumes.remote import host, initiator
@@ -46,19 +48,29 @@ _PLUGIN: Final = "kubernetes.io/iscsi"
 
 class DiskState(msgspec.Struct, frozen=True, kw_only=True):
     """A disk's state file. ``ours`` maps the portals that the kubelet logged in to onto their ifaces, and
-    ``label`` is the SELinux label.
+    ``label`` is the SELinux label. ``names`` are its unique volume names, which older releases did not store.
     """
 
     disk: initiator.Disk
     ours: dict[str, str] = {}
     label: str = ""
+    names: tuple[str, ...] = ()
+
+    @property
+    def unique_names(self) -> tuple[str, ...]:
+        """The names for volumesInUse. If unknown, the portal may have been written without its port."""
+        portal = self.disk.portals[0]
+        return self.names or tuple(
+            volume_names.unique_iscsi_name({"targetPortal": text, "iqn": self.disk.iqn, "lun": self.disk.lun})
+            for text in dict.fromkeys((portal, portal.removesuffix(":3260")))
+        )
 
 
 class MountSettings(msgspec.Struct, frozen=True, kw_only=True):
     """A pod's mount settings for a disk.
 
     ``group`` is the fsGroup, ``device`` selects raw block mode, ``labels`` are the containers' SELinux
-    labels, and ``modes`` are the access modes.
+    labels, and ``modes`` are the access modes. ``unique_name`` is the disk's name in the Node's status.
     """
 
     kind: str = "ext4"
@@ -69,6 +81,7 @@ class MountSettings(msgspec.Struct, frozen=True, kw_only=True):
     group_on_root_mismatch: bool = False
     labels: Sequence[str] | None = None
     modes: Sequence[str] = ()
+    unique_name: str = ""
 
 
 class IscsiVolumes:
@@ -89,6 +102,37 @@ class IscsiVolumes:
     def _pod_mount_path(self, uid: str, name: str) -> str:
         return os.path.join(self._kubelet_root_dir, "pods", uid, "volumes", ESCAPED_PLUGIN_NAME, name)
 
+    def unique_names(self) -> set[str]:
+        """Returns the unique volume names of the disks that are, or may be, attached."""
+        return {name for _, state in self._readable_disk_states() for name in state.unique_names}
+
+    async def is_in_use(self, uid: str, name: str, disk: initiator.Disk, *, device: bool) -> bool:
+        """Whether a pod has the disk already. That survives a kubelet restart, but not a reboot."""
+        target = self._pod_mount_path(uid, name)
+        if target in self._path_by_mounted_target:
+            return True
+        if not device:
+            return target in mounts.mount_points_below(target)
+        if not os.path.exists(os.path.join(self._disk_directory(disk), "pods", f"{uid}~{name}")):
+            return False
+        try:
+            return not (await self._iscsi_initiator.portals_in_use(disk.iqn)).isdisjoint(disk.portals)
+        except subprocesses.CommandError as error:
+            raise VolumeError(str(error)) from error
+
+    def _disk_directory(self, disk: initiator.Disk) -> str:
+        """Returns a disk's directory. Separate servers may use the same IQN, so the portals count too."""
+        states, key = self._readable_disk_states(), f"{disk.session_iface}/{disk.iqn}/{disk.lun}"
+        for directory, state in states:
+            other = state.disk
+            if f"{other.session_iface}/{other.iqn}/{other.lun}" == key and {*other.portals} & {*disk.portals}:
+                return directory
+        usual, separate = (
+            os.path.join(self._plugin_dir, hashlib.sha256(text.encode()).hexdigest()[:32])
+            for text in (key, f"{key}/{disk.portals[0]}")
+        )
+        return separate if usual in dict(states) else usual
+
     async def mount(
         self, uid: str, name: str, disk: initiator.Disk, get_chap: ChapLoader, settings: MountSettings
     ) -> str:
@@ -101,8 +145,8 @@ class IscsiVolumes:
             if target not in self._path_by_mounted_target:
                 host.need("iscsiadm")
                 try:
-                    self._path_by_mounted_target[target] = await self._attach_and_mount_disk(
-                        uid, name, disk, get_chap, settings
+                    self._path_by_mounted_target[target] = await offloading.run_to_completion(
+                        self._attach_and_mount_disk(uid, name, disk, get_chap, settings)
                     )
                 except subprocesses.CommandError as error:
                     raise VolumeError(str(error)) from error
@@ -111,17 +155,20 @@ class IscsiVolumes:
     async def _attach_and_mount_disk(
         self, uid: str, name: str, disk: initiator.Disk, get_chap: ChapLoader, settings: MountSettings
     ) -> str:
-        digest = hashlib.sha256(f"{disk.session_iface}/{disk.iqn}/{disk.lun}".encode()).hexdigest()[:32]
-        directory = os.path.join(self._plugin_dir, digest)
+        directory, names = self._disk_directory(disk), {settings.unique_name} - {""}
         active_portals = await self._iscsi_initiator.portals_in_use(disk.iqn)
         new_sessions = {portal: disk.session_iface for portal in disk.portals if portal not in active_portals}
-        for _, state in self._readable_disk_states():
+        for other_directory, state in self._readable_disk_states():
             if state.disk.iqn == disk.iqn:
                 new_sessions = state.ours | new_sessions
+            if other_directory == directory:
+                names.update(state.names)
         selinux_label = self._resolve_selinux_label(directory, f"{uid}~{name}", name, settings)
         os.makedirs(os.path.join(directory, "pods"), mode=0o700, exist_ok=True)
         _write_disk_state(
-            directory, DiskState(disk=disk, ours=new_sessions, label=selinux_label), f"{uid}~{name}"
+            directory,
+            DiskState(disk=disk, ours=new_sessions, label=selinux_label, names=tuple(sorted(names))),
+            f"{uid}~{name}",
         )
         device = await self._iscsi_initiator.attach(disk, await get_chap(), active_portals)
         if settings.device:
@@ -132,9 +179,11 @@ class IscsiVolumes:
         if staged_path not in mounts.mount_points_below(staged_path):
             options = [*settings.options, *([f'context="{selinux_label}"'] if selinux_label else [])]
             await file_systems.mount_device(
-                device, staged_path, settings.kind, options, self._run_command, read_only=False
+                device, staged_path, settings.kind, options, self._run_command, read_only=settings.read_only
             )
         if target not in mounts.mount_points_below(target):
+            if not settings.read_only:
+                await file_systems.allow_writes(staged_path, settings.options, self._run_command)
             # The bind mount comes last, so that the files are not walked again after a kubelet restart.
             if settings.group is not None and not settings.read_only:
                 on_root_mismatch = settings.group_on_root_mismatch
@@ -148,7 +197,8 @@ class IscsiVolumes:
 
     def _staging_path(self, directory: str, disk: initiator.Disk) -> str:
         """Returns where the disk's filesystem is mounted. One that upstream's kubelet mounted stays there."""
-        upstream = f"{glob.escape(self._plugin_dir)}/iface-*/*-{glob.escape(disk.iqn)}-lun-{disk.lun}"
+        name = glob.escape(f"{disk.portals[0]}-{disk.iqn}-lun-{disk.lun}")
+        upstream = f"{glob.escape(self._plugin_dir)}/iface-*/{name}"
         mounted_paths = fnmatch.filter(mounts.mount_points_below(self._plugin_dir), upstream)
         return mounted_paths[0] if mounted_paths else os.path.join(directory, "mount")
 
@@ -201,12 +251,14 @@ class IscsiVolumes:
         Raises: VolumeError.
         """
         staged_path = os.path.join(directory, "mount")
+        host.check_unreferenced(staged_path)
         await host.unmount(staged_path, self._run_command)
         states = self._read_disk_states()
         state = states.pop(directory)
         if state is None:
             raise VolumeError(f"{directory}/disk.json is damaged")
         if (inherited_path := self._staging_path(directory, state.disk)) != staged_path:
+            host.check_unreferenced(inherited_path)
             await host.unmount(inherited_path, self._run_command)
             pathlib.Path(inherited_path, "iscsi.json").unlink(missing_ok=True)
             os.rmdir(inherited_path)

@@ -44,7 +44,7 @@ async def mount(
         return
     host.need("mount.nfs")
     os.makedirs(target, mode=0o750, exist_ok=True)
-    option_text = ",".join([*(["ro"] if read_only else []), *options])
+    option_text = ",".join(file_systems.mount_options(options, read_only=read_only))
     try:
         await run(
             *(

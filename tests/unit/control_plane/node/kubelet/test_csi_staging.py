@@ -10,10 +10,12 @@ from pathlib import Path
 from typing import Any, cast
 from unittest import mock
 
+import msgspec
 import pytest
 
 from control_plane.lib.clock import FakeClock
 from control_plane.lib.grpc.status import Code, RpcError
+from control_plane.node.kubelet.volumes import mounts
 from control_plane.node.kubelet.volumes.csi import client, cluster, expansion, layout, source, volumes
 from control_plane.node.kubelet.volumes.manager import MountFailed
 from control_plane.node.kubelet.volumes.payload import VolumeError
@@ -275,16 +277,22 @@ async def test_unpublish_failure_does_not_block_other_volumes(tmp_path: Path) ->
     assert node.driver.calls[2:] == ["unpublish", "unpublish", "unstage"]
 
 
-async def test_deleting_a_pod_waits_for_the_stage_call_before_unstaging(tmp_path: Path) -> None:
+@pytest.mark.parametrize("earlier_failures", [0, 1])
+async def test_deleting_a_pod_waits_for_the_stage_call_before_unstaging(
+    tmp_path: Path, earlier_failures: int
+) -> None:
     started, formatted = asyncio.Event(), asyncio.Event()
 
     class Slow(Driver):
         async def stage(self, request: object) -> None:
-            started.set()
-            await formatted.wait()
+            if len(self.calls) == earlier_failures:
+                started.set()
+                await formatted.wait()
             await super().stage(request)
 
-    node = Node(tmp_path, Slow())
+    node = Node(tmp_path, Slow(stage=[TRANSIENT] * earlier_failures))
+    for _ in range(earlier_failures):
+        assert not await node.start("u-1")
     mounting = asyncio.create_task(node.start("u-1"))
     await started.wait()
     mounting.cancel()
@@ -292,7 +300,60 @@ async def test_deleting_a_pod_waits_for_the_stage_call_before_unstaging(tmp_path
     formatted.set()
     await asyncio.wait([mounting])
     await node.volumes.unmount_pod("u-1")
+    assert node.driver.calls == ["stage"] * (earlier_failures + 1) + ["unstage"]
+
+
+async def test_slow_unstage_delays_neither_the_pod_nor_its_other_volumes(tmp_path, monkeypatch) -> None:
+    may_finish, unstaged = asyncio.Event(), []
+
+    class Slow(Driver):
+        async def unstage(self, handle: str, _: str) -> None:
+            if handle == "h":
+                await may_finish.wait()
+            unstaged.append(handle)
+
+    monkeypatch.setattr(volumes, "_UNSTAGE_WAIT_SECONDS", 0, raising=False)
+    node = Node(tmp_path, Slow())
+    for volume in (SOURCE, msgspec.structs.replace(SOURCE, name="other", handle="other")):
+        await node.volumes.mount(POD, volume)
+    await asyncio.wait_for(node.volumes.unmount_pod("u-1"), 20)
+    await node.clock.settle()
+    assert (unstaged, list(node.volumes._volumes)) == (["other"], [SOURCE.unique_volume_name])
+    may_finish.set()
+    await node.clock.settle()
+    assert not node.volumes._volumes
+
+
+async def test_volume_is_not_unstaged_while_it_is_mounted_elsewhere(tmp_path, monkeypatch) -> None:
+    node, references = Node(tmp_path, Driver()), ["/mnt/rescue"]
+    monkeypatch.setattr(mounts, "other_mounts_of", lambda _: references, raising=False)
+    assert await node.start("u-1")
+    await node.volumes.unmount_pod("u-1")
+    assert node.driver.calls == ["stage"]
+    references.clear()
+    await node.clock.advance(1)
+    await node.volumes.clean_up_unused_volumes()
     assert node.driver.calls == ["stage", "unstage"]
+
+
+async def test_second_pv_of_a_block_volume_is_published_from_where_it_was_staged(tmp_path: Path) -> None:
+    node = Node(tmp_path, Driver())
+    first = await node.volumes.mount(POD, BLOCK)
+    second = await node.volumes.mount(POD, msgspec.structs.replace(BLOCK, name="twin"))
+    assert (second.staging, node.driver.calls) == (first.staging, ["stage"])
+
+
+async def test_failed_expansion_keeps_only_a_new_pod_from_starting() -> None:
+    volume = ExpandingVolume(Code.INTERNAL)
+    assert await volume.sync() == "NodeResizeInProgress"
+    volume.target = msgspec.structs.replace(volume.target, is_first_mount=True)
+    with pytest.raises(VolumeError) as caught:
+        await volume.sync()
+    assert str(MountFailed("pv", caught.value)).startswith(
+        'MountVolume.Setup failed while expanding volume for volume "pv"'
+    )
+    volume.fault = Code.FAILED_PRECONDITION
+    assert await volume.sync() == "NodeResizeInProgress"
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 import os
 import re
 import threading
@@ -13,83 +15,11 @@ import pytest
 
 from control_plane.api.meta import Object
 from control_plane.component_base.subprocesses import CommandError
+from control_plane.lib.clock import FakeClock
 from control_plane.node.kubelet.volumes import mounts
 from control_plane.node.kubelet.volumes.payload import VolumeError
 from control_plane.node.kubelet.volumes.remote import host, initiator, iscsi, nfs, volumes
-
-IQN = "iqn.2026-01.test:disk"
-PORTALS = ("10.0.0.1:3260", "10.0.0.2:3260")
-SECRET = {
-    "node.session.auth.username": "node",
-    "node.session.auth.password": "very secret",
-    "discovery.sendtargets.auth.username": "finder",
-    "discovery.sendtargets.auth.password": "quite secret",
-}
-
-
-class Machine:
-    """Records commands and imitates open-iscsi, mount and udev.
-
-    The portals in ``dead_portals`` do not respond. ``finders`` has the passwords used for target discovery.
-    """
-
-    def __init__(self, root: Path) -> None:
-        self.root = root
-        self.commands: list[str] = []
-        self.mounted: set[str] = set()
-        self.sessions: set[str] = set()
-        self.dead_portals: set[str] = set()
-        self.finders: set[str] = set()
-        (root / "dev/disk/by-path").mkdir(parents=True)
-        (root / "etc/iscsi").mkdir(parents=True)
-
-    async def __call__(self, *command: str, timeout: float = 0) -> bytes:
-        self.commands.append(" ".join(command).replace(str(self.root), ""))
-        if command[0] == "mount":
-            self.mounted.add(command[-1])
-        elif command[0] == "umount":
-            self.mounted.discard(command[-1])
-        elif command[0] == "blkid":
-            return b"TYPE=ext4\n"
-        elif command[0] == "iscsiadm":
-            return self._iscsiadm(command)
-        return b""
-
-    def _iscsiadm(self, command: tuple[str, ...]) -> bytes:
-        if command[1:] == ("-m", "session"):
-            if not self.sessions:
-                raise CommandError(command, 21, "iscsiadm: No active sessions.")
-            rows = sorted(f"tcp: [1] {portal},1 {IQN} (non-flash)\n" for portal in self.sessions)
-            return "".join(rows).encode()
-        if command[2] == "iface":
-            return b"# BEGIN RECORD\niface.iscsi_ifacename = default\niface.transport_name = tcp\n"
-        portal = command[command.index("-p") + 1]
-        address, _, port = portal.rpartition(":")
-        if "--discover" in command:
-            text = (self.root / f"etc/iscsi/send_targets/{address},{port}/st_config").read_text()
-            self.finders.update(re.findall(r"discovery.sendtargets.auth.password = (.*)", text))
-            if portal in self.dead_portals:
-                raise CommandError(command, 4, "connection timed out")
-            self._write_iscsi_record(
-                f"nodes/{IQN}/{address},{port},1/{command[command.index('-I') + 1]}", "node"
-            )
-        elif command[2] == "discoverydb" and command[-1] == "new":
-            self._write_iscsi_record(f"send_targets/{address},{port}/st_config", "discovery")
-        elif "--login" in command:
-            self.sessions.add(portal)
-            (self.root / f"dev/disk/by-path/ip-{portal}-iscsi-{IQN}-lun-7").touch()
-        elif "--logout" in command:
-            if portal not in self.sessions:
-                raise CommandError(command, 21, "No matching sessions found")
-            self.sessions.discard(portal)
-            (self.root / f"dev/disk/by-path/ip-{portal}-iscsi-{IQN}-lun-7").unlink()
-        return b""
-
-    def _write_iscsi_record(self, name: str, kind: str) -> None:
-        path = self.root / "etc/iscsi" / name
-        path.parent.mkdir(parents=True, exist_ok=True)
-        settings = f"{kind}.name = x\nnode.session.auth.authmethod = None\n"
-        path.write_text(f"# BEGIN RECORD 2.1\n{settings}# END RECORD\n")
+from tests.unit.control_plane.node.kubelet.iscsi_machine import IQN, PORTALS, SECRET, Machine
 
 
 @pytest.fixture
@@ -315,3 +245,117 @@ async def test_logout_of_a_lost_iscsi_session_does_not_block_the_unmount() -> No
     disk = initiator.Disk(portals=(), iqn=IQN, lun=7)
     await initiator.Initiator(run).detach(disk, {PORTALS[0]: "default"})
     assert commands == ["--logout", "delete"]
+
+
+def _commands_that_write(machine: Machine) -> list[str]:
+    return [
+        command
+        for command in machine.commands
+        if command.startswith(("fsck", "mkfs"))
+        or (command.startswith("mount ") and not re.search(r"[ ,]ro[ ,](?!.*\brw\b)", command))
+    ]
+
+
+@pytest.mark.parametrize(
+    ("spec", "read_only"),
+    [
+        pytest.param(_iscsi_volume(), True, id="pod"),
+        pytest.param(_iscsi_volume(readOnly=True), False, id="source"),
+        pytest.param({**_iscsi_volume(), "mountOptions": ["noatime,ro"]}, False, id="option"),
+        pytest.param({**_iscsi_volume(), "mountOptions": ["rw"]}, True, id="conflicting-option"),
+    ],
+)
+async def test_read_only_iscsi_disk_is_never_checked_formatted_or_mounted_writable(
+    machine, remote, spec, read_only
+):
+    machine.blkid_output = b""
+    with pytest.raises(VolumeError, match="cannot mount unformatted disk"):
+        await remote.mount(_pod("a"), "pv", spec, read_only=read_only)
+    machine.blkid_output = b"TYPE=ext4\n"
+    assert await remote.mount(_pod("a"), "pv", spec, read_only=read_only) in machine.mounted
+    assert not _commands_that_write(machine)
+
+
+async def test_mount_option_cannot_make_a_read_only_nfs_volume_writable(machine, remote):
+    spec = {"nfs": {"server": "files", "path": "/"}, "mountOptions": ["rw", "hard"]}
+    assert await remote.mount(_pod("a"), "pv", spec, read_only=True) in machine.mounted
+    assert not _commands_that_write(machine)
+
+
+async def test_servers_that_use_the_same_iqn_have_separate_disks(machine, remote):
+    for uid, portal in zip("ab", PORTALS, strict=True):
+        await remote.mount(_pod(uid), "pv", {"iscsi": {"targetPortal": portal, "iqn": IQN, "lun": 7}})
+    devices = [command.split()[-2] for command in machine.commands if command.startswith("mount -t ext4")]
+    assert devices == [f"/dev/disk/by-path/ip-{portal}-iscsi-{IQN}-lun-7" for portal in PORTALS]
+    for uid in "ab":
+        await remote.unmount_pod(uid)
+    assert not machine.sessions and not machine.mounted
+
+
+class NodeStatus:
+    """The kubelet's side of a Node. The test acts as the attach/detach controller."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.attached = asyncio.Event()
+        self.volumes = volumes.RemoteVolumes(str(machine.root), volumes.reject_secret_lookup, machine, self)
+        self.volumes._iscsi_volumes = iscsi.IscsiVolumes(
+            str(machine.root), machine, initiator.Initiator(machine, str(machine.root), pause=0)
+        )
+        self.in_use = self.volumes.volumes_in_use()
+
+    def report_volumes_in_use(self) -> None:
+        self.in_use = self.volumes.volumes_in_use()
+
+    async def wait_for_attach(self, unique_name: str) -> None:
+        assert unique_name in self.in_use
+        await self.attached.wait()
+
+
+UNIQUE_NAME = f"kubernetes.io/iscsi/10.0.0.1:{IQN}:7"
+
+
+async def test_iscsi_disk_is_in_use_from_before_its_attachment_until_it_is_unmounted(machine):
+    node = NodeStatus(machine)
+    mounting = asyncio.create_task(node.volumes.mount(_pod("a"), "pv", _iscsi_volume()))
+    await FakeClock.settle()
+    assert (node.in_use, machine.commands) == ({UNIQUE_NAME}, [])
+    node.attached.set()
+    await mounting
+    assert NodeStatus(machine).in_use == {UNIQUE_NAME}
+    await node.volumes.unmount_pod("a")
+    assert not node.in_use
+
+
+async def test_iscsi_disk_stays_in_use_while_its_filesystem_is_mounted_elsewhere(machine, monkeypatch):
+    node = NodeStatus(machine)
+    node.attached.set()
+    await node.volumes.mount(_pod("a"), "pv", _iscsi_volume())
+    monkeypatch.setattr(mounts, "other_mounts_of", lambda _: ["/mnt/rescue"])
+    with pytest.raises(VolumeError, match=r"still mounted by other references \[/mnt/rescue\]"):
+        await node.volumes.unmount_pod("a")
+    assert node.volumes.volumes_in_use() == {UNIQUE_NAME} and machine.sessions
+
+
+@pytest.mark.parametrize("device", [False, True], ids=["filesystem", "block"])
+async def test_pod_keeps_its_iscsi_disk_in_an_upgrade_but_waits_for_it_after_a_reboot(
+    machine, remote, device
+):
+    path = await remote.mount(_pod("a"), "pv", _iscsi_volume(), device=device)
+    (state_file,) = machine.root.glob("plugins/kubernetes.io/iscsi/*/disk.json")
+    state_file.write_text(
+        json.dumps({k: v for k, v in json.loads(state_file.read_text()).items() if k != "names"})
+    )
+
+    upgraded = NodeStatus(machine)
+    assert UNIQUE_NAME in upgraded.in_use
+    assert await upgraded.volumes.mount(_pod("a"), "pv", _iscsi_volume(), device=device) == path
+    assert upgraded.volumes.volumes_in_use() == {UNIQUE_NAME}
+
+    machine.mounted.clear()
+    machine.sessions.clear()
+    rebooted = NodeStatus(machine)
+    mounting = asyncio.create_task(rebooted.volumes.mount(_pod("a"), "pv", _iscsi_volume(), device=device))
+    await FakeClock.settle()
+    assert not machine.sessions
+    rebooted.attached.set()
+    assert await mounting == path

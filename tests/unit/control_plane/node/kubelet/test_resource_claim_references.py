@@ -30,7 +30,7 @@ async def test_terminating_pvc_is_usable_only_with_protection_finalizer() -> Non
     """The PVC remains while a pod uses it. Without the finalizer, the volume may vanish at any time."""
     protected = references(deletionTimestamp="now", finalizers=["kubernetes.io/pvc-protection"])
     assert (await protected.claim(POD, "c"))[1]["metadata"] == {"name": "v"}
-    with pytest.raises(VolumeError, match='persistentvolumeclaim "c" is being deleted'):
+    with pytest.raises(VolumeError, match="PVC is being deleted"):
         await references(deletionTimestamp="now", finalizers=["a/b"]).claim(POD, "c")
 
 

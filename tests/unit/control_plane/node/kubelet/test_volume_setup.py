@@ -140,3 +140,31 @@ async def test_slow_fs_group_ownership_change_emits_event(monkeypatch: pytest.Mo
     monkeypatch.setattr(fs_group, "apply_fs_group", lambda *_, **__: reported.wait(30))
     await fs_group.apply_pod_fs_group({"spec": {}}, "/volume", 1, record)
     assert events == ["VolumePermissionChangeInProgress"]
+
+
+async def test_pod_keeps_its_storage_when_its_pv_is_replaced_or_unreadable(tmp_path: Path) -> None:
+    sources = Sources()
+    volumes = manager(tmp_path, sources)
+    await volumes.mount(pod("a", data=CLAIM), FACTS)
+    sources.volume = {"metadata": {"name": "pv", "uid": "new"}, "spec": {"hostPath": {"path": "/other"}}}
+    assert (await volumes.mount(pod("a", data=CLAIM), FACTS))["data"].path == "/data"
+
+
+async def test_block_volume_cannot_also_be_mounted_as_a_directory(tmp_path: Path) -> None:
+    both = pod("a", data=CLAIM)
+    both["spec"]["containers"].append(
+        {"name": "d", "volumeDevices": [{"name": "data", "devicePath": "/dev/x"}]}
+    )
+    with pytest.raises(
+        MountFailed, match=r"process volumes=\[data\]: .* Block, but is specified in volumeMounts"
+    ):
+        await manager(tmp_path, Sources(volumeMode="Block")).mount(both, FACTS)
+
+
+async def test_block_volume_failure_has_its_own_event_reason(tmp_path: Path) -> None:
+    raw = pod("a", data=CLAIM)
+    raw["spec"]["containers"] = [{"name": "c", "volumeDevices": [{"name": "data", "devicePath": "/dev/x"}]}]
+    sources = Sources(volumeMode="Block", local={"path": str(tmp_path / "missing")})
+    with pytest.raises(MountFailed, match=r'^MapVolume\.MapPodDevice failed for volume "pv"') as caught:
+        await manager(tmp_path, sources).mount(raw, FACTS)
+    assert caught.value.event_reason == "FailedMapVolume"

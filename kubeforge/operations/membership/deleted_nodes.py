@@ -1,0 +1,95 @@
+"""Brings back members whose Node object was deleted. A kubelet registers only when it starts."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Collection, Sequence
+
+from control_plane.api import errors as api_errors
+from control_plane.api import meta
+from control_plane.api.resources import PODS
+from control_plane.client import rest
+from kubeforge import errors
+from kubeforge.inventory import members, model
+from kubeforge.ssh import client as ssh
+from kubeforge.stages.builtin_objects import admin_client
+from kubeforge.stages.verify import stage as verify
+from kubeforge.state import local as states
+
+Progress = Callable[[str, str], None]
+_LIST_SECONDS = 10.0
+_READY_SECONDS = 60.0
+_POLL_SECONDS = 0.5
+#: A kubelet that is stopped or not installed is left to the roles.
+_RESTART = "if systemctl is-active --quiet kubelet; then systemctl restart kubelet && echo restarted; fi"
+
+
+def register_again(
+    inventory: model.Inventory,
+    state: states.ClusterState,
+    progress: Progress,
+    limit: Collection[str] | None = None,
+) -> list[str]:
+    """Restart the kubelets of the members, or of those in `limit`, that have no Node. Return their names.
+
+    Nothing happens while the API is unavailable. The later stages report a node that does not join.
+
+    Raises: errors.VerifyError if a machine cannot be reached.
+    """
+    if state.uninitialized_marker.exists() or not state.super_admin_kubeconfig.exists():
+        return []
+    current_members = members.read(state)
+    machines = [
+        machine
+        for machine in inventory.cluster
+        if machine.name in current_members and (limit is None or machine.name in limit)
+    ]
+    return asyncio.run(_register_again(machines, state, progress)) if machines else []
+
+
+async def _register_again(
+    machines: Sequence[model.Machine], state: states.ClusterState, progress: Progress
+) -> list[str]:
+    restarted_names: list[str] = []
+    async with admin_client.client(state) as api:
+        with contextlib.suppress(TimeoutError, rest.Unavailable, api_errors.StatusError):
+            async with asyncio.timeout(_LIST_SECONDS):
+                node_names = {node.name for node in await verify.list_nodes(api)}
+            for machine in [machine for machine in machines if machine.name not in node_names]:
+                progress(machine.name, "registering its deleted Node again")
+                old_pods = (await api.list(PODS, field_selector=f"spec.nodeName={machine.name}")).items
+                if await asyncio.to_thread(_restart_kubelet, machine, state):
+                    restarted_names.append(machine.name)
+                    await _delete_pods_with_addresses(api, old_pods)
+            # A rollout's health gate would count these nodes as failed.
+            async with asyncio.timeout(_READY_SECONDS):
+                while restarted_names and not await _are_ready(api, restarted_names):  # noqa: ASYNC110
+                    await asyncio.sleep(_POLL_SECONDS)
+    return restarted_names
+
+
+async def _are_ready(api: rest.Client, names: Collection[str]) -> bool:
+    return {node.name for node in await verify.list_nodes(api) if node.ready}.issuperset(names)
+
+
+async def _delete_pods_with_addresses(api: rest.Client, pods: Sequence[meta.Object]) -> None:
+    """Delete what the pod garbage collector would within a minute. The new Node gets another pod CIDR."""
+    for pod in pods:
+        if (pod.get("status") or {}).get("podIP") and not pod["spec"].get("hostNetwork"):
+            try:
+                await api.delete(PODS, meta.name_of(pod), meta.namespace_of(pod), uid=meta.uid_of(pod))
+            except api_errors.StatusError as error:
+                if not api_errors.is_not_found(error) and not api_errors.is_conflict(error):
+                    raise
+
+
+def _restart_kubelet(machine: model.Machine, state: states.ClusterState) -> bool:
+    try:
+        with ssh.connect(machine, state.known_hosts) as client:
+            return "restarted" in ssh.run_as_root(client, machine, _RESTART)
+    except ssh.Unreachable as error:
+        raise errors.VerifyError(
+            f"the Node of {machine.name} was deleted, and its kubelet cannot be restarted: {error}",
+            hint=f"restart it there, or remove the machine: kubeforge remove {machine.name}",
+        ) from error
