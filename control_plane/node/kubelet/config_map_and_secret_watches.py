@@ -25,7 +25,7 @@ Reference = tuple[str, str, str]
 """kind, namespace, name"""
 
 
-class CacheTimeout(Exception):
+class CacheTimeout(payload.VolumeError):
     """The object could not be read in time."""
 
 

@@ -58,6 +58,13 @@ async def allow_writes(staged_path: str, options: Sequence[str], run: Run) -> No
         await run("mount", "-o", "remount,rw", staged_path)
 
 
+def check_unreferenced(staged_path: str) -> None:
+    """Raises VolumeError if a volume's filesystem is still mounted elsewhere, so that it is not detached."""
+    if references := mounts.other_mounts_of(staged_path):
+        text = f'the device mount path "{staged_path}" is still mounted by other references'
+        raise VolumeError(f"{text} [{' '.join(references)}]")
+
+
 async def mount_device(
     device: str, target: str, kind: str, options: Sequence[str], run: Run, *, read_only: bool
 ) -> None:

@@ -20,7 +20,6 @@ import msgspec
 from control_plane.api import meta, v1
 from control_plane.lib.files import safe_remove
 from control_plane.node.kubelet import environment, metrics, offloading, pod_util
-from control_plane.node.kubelet.config_map_and_secret_watches import CacheTimeout
 from control_plane.node.kubelet.volumes import (
     atomic_writer,
     block_devices,
@@ -233,7 +232,7 @@ class VolumeManager:
                     mounted_volume = await self._mount_pvc(pod, volume, directory=directory, device=device)
                 else:
                     mounted_volume = await self._mount_inline(pod, volume, volume_type, files, device=device)
-            except (payload.VolumeError, atomic_writer.PathError, CacheTimeout, OSError) as error:
+            except (payload.VolumeError, atomic_writer.PathError, OSError) as error:
                 raise MountFailed(volume["name"], error) from error
         if self._selinux_file_context is not None:
             from control_plane.node.kubelet.volumes import selinux

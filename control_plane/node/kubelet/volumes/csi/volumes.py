@@ -21,14 +21,13 @@ import msgspec
 from control_plane.api import meta, quantity, v1
 from control_plane.lib.clock import Clock
 from control_plane.node.kubelet import offloading, pod_util
-from control_plane.node.kubelet.volumes import fs_group
+from control_plane.node.kubelet.volumes import file_systems, fs_group
 from control_plane.node.kubelet.volumes.csi import client, layout
 from control_plane.node.kubelet.volumes.csi import source as sources
 from control_plane.node.kubelet.volumes.csi.cluster import Cluster
 from control_plane.node.kubelet.volumes.csi.proto import csi_pb2 as csi
 from control_plane.node.kubelet.volumes.csi.registration import Drivers
 from control_plane.node.kubelet.volumes.payload import VolumeError
-from control_plane.node.kubelet.volumes.remote import host
 
 log = logging.getLogger(__name__)
 
@@ -420,7 +419,7 @@ class CsiVolumes:
         # Even if this call fails, the volume must be staged again before its next use.
         volume.is_stage_confirmed = False
         try:
-            host.check_unreferenced(location.path)
+            file_systems.check_unreferenced(location.path)
             driver = await self.require_driver(location.driver)
             if await driver.can(NodeCapability.STAGE_UNSTAGE_VOLUME):
                 await driver.unstage(location.handle, location.path)

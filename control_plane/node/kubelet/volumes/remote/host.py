@@ -82,13 +82,6 @@ BLOCKING_CALLS: Final = BlockingCalls()
 """The process-wide instance."""
 
 
-def check_unreferenced(staged_path: str) -> None:
-    """Raises VolumeError if a volume's filesystem is still mounted elsewhere, so that it is not detached."""
-    if references := mounts.other_mounts_of(staged_path):
-        text = f'the device mount path "{staged_path}" is still mounted by other references'
-        raise VolumeError(f"{text} [{' '.join(references)}]")
-
-
 async def unmount(target: str, run: file_systems.Run) -> None:
     """Unmounts in a subprocess, because the call can hang, and retries with force.
 

@@ -251,14 +251,14 @@ class IscsiVolumes:
         Raises: VolumeError.
         """
         staged_path = os.path.join(directory, "mount")
-        host.check_unreferenced(staged_path)
+        file_systems.check_unreferenced(staged_path)
         await host.unmount(staged_path, self._run_command)
         states = self._read_disk_states()
         state = states.pop(directory)
         if state is None:
             raise VolumeError(f"{directory}/disk.json is damaged")
         if (inherited_path := self._staging_path(directory, state.disk)) != staged_path:
-            host.check_unreferenced(inherited_path)
+            file_systems.check_unreferenced(inherited_path)
             await host.unmount(inherited_path, self._run_command)
             pathlib.Path(inherited_path, "iscsi.json").unlink(missing_ok=True)
             os.rmdir(inherited_path)
