@@ -114,12 +114,16 @@ class Limits(msgspec.Struct, frozen=True):
     highest: int
 
 
+def round_half_up(seats: float) -> int:
+    return math.floor(seats + 0.5)
+
+
 def seat_limits(
     total: int, shares: int, all_shares: int, lendable_percent: int, borrowing_percent: int | None
 ) -> Limits:
     nominal_seats = math.ceil(total * shares / all_shares) if all_shares else 0
-    lendable_seats = round(nominal_seats * lendable_percent / 100)
+    lendable_seats = round_half_up(nominal_seats * lendable_percent / 100)
     max_seats = nominal_seats + total
     if borrowing_percent is not None:
-        max_seats = nominal_seats + round(nominal_seats * borrowing_percent / 100)
+        max_seats = nominal_seats + round_half_up(nominal_seats * borrowing_percent / 100)
     return Limits(nominal_seats, nominal_seats - lendable_seats, max_seats)

@@ -256,7 +256,11 @@ class Controller:
             is_new = not level.limits.nominal
             has_changed = new_limits.nominal != level.limits.nominal
             level.limits = new_limits
-            level.most_seats = work_estimator.max_seats_per_request(new_limits.nominal)
+            level.most_seats = (
+                work_estimator.max_seats_per_request(new_limits.nominal, level.queues.hand_size)
+                if level.queues.queues
+                else work_estimator.MAXIMUM_SEATS
+            )
             if is_new or has_changed:
                 level.queues.set_seat_limit(new_limits.nominal)
             else:
@@ -266,8 +270,10 @@ class Controller:
 
     def rebalance_seats(self) -> None:
         """Moves seats to where the past period's demand was."""
+        if any(level.quiescing and level.queues.is_idle for level in self.priority_levels.values()):
+            self.apply_configuration()
         now = self._clock.monotonic()
-        remaining_seats = sum(level.limits.nominal for level in self.priority_levels.values())
+        remaining_seats = all_seats = sum(level.limits.nominal for level in self.priority_levels.values())
         claims: list[allocation.SeatClaim] = []
         limited_levels: list[Level] = []
         for level in self.priority_levels.values():
@@ -277,14 +283,25 @@ class Controller:
             min_seats = max(level.limits.lowest, min(level.limits.nominal, seat_demand.high))
             level.target = max(float(min_seats), level.smoothed)
             if level.queues.is_exempt:
-                level.queues.seat_limit = min_seats
-                remaining_seats -= min_seats
+                level.queues.seat_limit = max(level.limits.lowest, seat_demand.high)
+                remaining_seats -= level.queues.seat_limit
                 continue
             claims.append(allocation.SeatClaim(min_seats, level.limits.highest, level.target))
             limited_levels.append(level)
-        seat_shares, self.fair_fraction = allocation.allocate_seats(remaining_seats, claims)
+        guaranteed_seats = sum(level.limits.lowest for level in limited_levels)
+        claimed_seats = sum(claim.lowest for claim in claims)
+        if remaining_seats > claimed_seats:
+            seat_shares, self.fair_fraction = allocation.allocate_seats(all_seats, claims)
+        else:
+            # Exempt requests have taken seats that the levels need, so all lose the same part of them.
+            part = max(remaining_seats - guaranteed_seats, 0) / max(claimed_seats - guaranteed_seats, 1)
+            seat_shares = [
+                level.limits.lowest + (claim.lowest - level.limits.lowest) * part
+                for level, claim in zip(limited_levels, claims, strict=True)
+            ]
+            self.fair_fraction = 0.0
         for level, seat_share in zip(limited_levels, seat_shares, strict=True):
-            level.queues.set_seat_limit(round(seat_share))
+            level.queues.set_seat_limit(allocation.round_half_up(seat_share))
 
     # -- upkeep
 

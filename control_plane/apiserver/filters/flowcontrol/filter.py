@@ -20,6 +20,7 @@ from control_plane.apiserver.filters.flowcontrol.work_estimator import Estimator
 _READ_ONLY_VERBS = frozenset(("get", "list", "watch"))
 #: The fraction of the request timeout that may be spent in a queue.
 MAX_WAIT_FRACTION = 0.25
+_MAX_WAIT_SECONDS = 60.0
 
 
 class InFlightCounts(Mapping[str, int]):
@@ -71,7 +72,11 @@ class PriorityAndFairness:
         except queueset.Rejected as rejection:
             raise self._reject_request(flow, rejection.reason, 0.0) from None
         if ticket.waiter is not None and not ticket.started_at:
-            await self._wait_for_seats(flow, ticket)
+            timeout = request.deadline - request.started_at if verb != "watch" else 0.0
+            # Even a write is abandoned if its client leaves before it has started.
+            was_cancellable, request.cancel_on_disconnect = request.cancel_on_disconnect, True
+            await self._wait_for_seats(flow, ticket, timeout * MAX_WAIT_FRACTION or self._max_wait_seconds)
+            request.cancel_on_disconnect = was_cancellable
             exchange.queue_wait_seconds = ticket.started_at - ticket.arrived_at
         if verb == "watch":
             self._release_seats_on_watch_start(exchange, ticket)
@@ -82,13 +87,13 @@ class PriorityAndFairness:
             flow.statistics.mutating_count += 1
             exchange.release.append(ticket.finish_mutation)
 
-    async def _wait_for_seats(self, flow: Flow, ticket: queueset.Ticket) -> None:
+    async def _wait_for_seats(self, flow: Flow, ticket: queueset.Ticket, max_seconds: float) -> None:
         queues = flow.level.queues
         waiter = ticket.waiter
         assert waiter is not None
         reason = queueset.CANCELLED
         try:
-            async with asyncio.timeout(self._max_wait_seconds):
+            async with asyncio.timeout(min(max_seconds, _MAX_WAIT_SECONDS)):
                 await waiter
             return
         except TimeoutError:

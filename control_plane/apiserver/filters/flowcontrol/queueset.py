@@ -196,7 +196,8 @@ class QueueSet:
         self._advance_virtual_time(now)
         has_seats = not self.waiting_count and self._can_accommodate_seats(seats)
         if not self.queues:
-            if not has_seats:
+            # One request may always run. Otherwise a level that has lent all seats would show no demand.
+            if not has_seats and (self.executing_count or self.waiting_count):
                 raise Rejected(CONCURRENCY_LIMIT)
             self._start_executing(ticket, now)
             return ticket
@@ -289,8 +290,10 @@ class QueueSet:
         if self._active_queue_count:
             self._advance_virtual_time(now)
         if queue is not None:
-            # Replace the estimated duration with the actual one.
-            queue.next_dispatch_virtual_time += (elapsed - SERVICE_SECONDS) * seats
+            # Replace the estimated duration with the actual one. A write's final seats are charged already.
+            queue.next_dispatch_virtual_time += (elapsed - SERVICE_SECONDS) * (
+                1 if ticket.final_seats else seats
+            )
             if queue.waiting_tickets:
                 oldest_ticket = next(iter(queue.waiting_tickets))
                 queue.next_dispatch_virtual_time = max(

@@ -13,20 +13,19 @@ class DroppedRequests:
 
     def __init__(self) -> None:
         self.retry_after_seconds = MINIMUM
-        self._current_second = 0
-        self._dropped_count = 0
+        self._raised_at = -MAXIMUM
+        #: The rejections in each recent second.
+        self._counts: dict[int, int] = {}
 
     def record_rejection(self, now: float) -> int:
         """Counts a rejection and returns its Retry-After in seconds."""
-        current_second = int(now)
-        if not self._current_second:
-            self._current_second = current_second
-        elapsed = current_second - self._current_second
-        if elapsed >= self.retry_after_seconds:
-            if self._dropped_count >= 3 * elapsed:
-                self.retry_after_seconds = min(self.retry_after_seconds * 2, MAXIMUM)
-            elif self._dropped_count < elapsed:
-                self.retry_after_seconds = max(self.retry_after_seconds // 2, MINIMUM)
-            self._current_second, self._dropped_count = current_second, 0
-        self._dropped_count += 1
+        second, delay = int(now), self.retry_after_seconds
+        if second not in self._counts:
+            self._counts = {past: count for past, count in self._counts.items() if second - past <= MAXIMUM}
+            recent_count = sum(count for past, count in self._counts.items() if second - past <= delay)
+            if recent_count >= 3 * delay and second - self._raised_at >= delay:
+                self.retry_after_seconds, self._raised_at = min(delay * 2, MAXIMUM), second
+            elif recent_count < delay:
+                self.retry_after_seconds = max(delay - 1, MINIMUM)
+        self._counts[second] = self._counts.get(second, 0) + 1
         return self.retry_after_seconds

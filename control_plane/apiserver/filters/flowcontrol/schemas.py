@@ -103,6 +103,7 @@ def _matches_non_resource_rule(rule: Object, info: RequestInfo) -> bool:
     for url in rule.get("nonResourceURLs") or ():
         if url in ("*", info.path):
             return True
-        if url.endswith("/*") and info.path.startswith(url[:-1]):
+        # Unlike in RBAC, a URL also covers the paths below it without a wildcard.
+        if info.path.startswith(url.removesuffix("*").removesuffix("/") + "/"):
             return True
     return False

@@ -6,6 +6,7 @@ Source: k8s.io/apiserver/pkg/util/flowcontrol/request (list_work_estimator.go, m
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Callable
 
 from control_plane.api import go_numbers
@@ -27,9 +28,14 @@ ObjectCounter = Callable[[str, str, str], int | None]
 _MINIMUM_ESTIMATE = (MINIMUM_SEATS, 0, 0.0)
 
 
-def max_seats_per_request(nominal: int) -> int:
-    """Returns the seat limit for a single request in a level."""
-    return max(MINIMUM_SEATS, min(MAXIMUM_SEATS, round(nominal * MAX_LEVEL_FRACTION)))
+def max_seats_per_request(nominal: int, hand_size: int = 1) -> int:
+    """Returns the seat limit for a single request in a level with queues.
+
+    A flow can be served from every queue of its hand at once, and must not fill the level that way.
+    """
+    return max(
+        MINIMUM_SEATS, min(MAXIMUM_SEATS, math.ceil(nominal * MAX_LEVEL_FRACTION), nominal // hand_size)
+    )
 
 
 class WatchCounts:
@@ -116,6 +122,7 @@ class Estimator:
     def _estimate_watch_seats(self, exchange: Exchange, max_seats: int) -> int:
         """A watch that begins with a list costs that list; one that resumes takes one seat."""
         version = exchange.query.get("resourceVersion")
-        if version and version[0] not in ("", "0"):
+        is_watch_list = exchange.query.get("sendInitialEvents", ("false",))[0].lower() not in ("false", "0")
+        if version and version[0] not in ("", "0") and not is_watch_list:
             return MINIMUM_SEATS
         return self._estimate_list_seats(exchange, max_seats)

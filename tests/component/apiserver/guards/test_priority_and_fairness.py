@@ -21,7 +21,8 @@ def _wait_until(condition: Callable[[], bool]) -> None:
 
 
 def _priority_level(name: str, shares: int) -> dict[str, Any]:
-    limited = {"nominalConcurrencyShares": shares, "limitResponse": {"type": "Reject"}}
+    response = {"type": "Queue", "queuing": {"queues": 1, "handSize": 1, "queueLengthLimit": 5}}
+    limited = {"nominalConcurrencyShares": shares, "borrowingLimitPercent": 0, "limitResponse": response}
     return {"metadata": {"name": name}, "spec": {"type": "Limited", "limited": limited}}
 
 
@@ -60,7 +61,7 @@ def test_priority_level_without_seats_rejects_only_its_flow(apiserver: RunningSe
     # The exempt schema has precedence 1, so that administrators can always undo a mistake.
     assert response.status == 200
     jailed = apiserver.user("jailed")
-    response = jailed.get("/api/v1/pods")
+    response = jailed.get("/api/v1/pods?timeout=4s")
     assert (response.status, response.body) == (429, b"Too many requests, please try again later.\n")
     assert response.headers["Retry-After"] == "1"
     assert response.headers["Content-Type"] == "text/plain; charset=utf-8"
@@ -69,13 +70,29 @@ def test_priority_level_without_seats_rejects_only_its_flow(apiserver: RunningSe
     assert admin.get("/api/v1/pods").status == 200
     metrics = admin.get("/metrics").body.decode()
     name = "apiserver_flowcontrol_rejected_requests_total"
-    labels = 'flow_schema="jailed",priority_level="jail",reason="concurrency-limit"'
+    labels = 'flow_schema="jailed",priority_level="jail",reason="time-out"'
     assert f"{name}{{{labels}}} 1.0" in metrics
     dump = admin.get("/debug/api_priority_and_fairness/dump_priority_levels").body.decode()
     assert any(line.startswith("jail,") for line in dump.splitlines())
     admin.request("DELETE", f"{_GROUP}/flowschemas/jailed")
     admin.request("DELETE", f"{_GROUP}/prioritylevelconfigurations/jail")
     assert jailed.get("/api/v1/pods").status == 403
+
+
+def test_queued_write_is_abandoned_when_its_client_leaves(apiserver: RunningServer) -> None:
+    admin = apiserver.admin
+    admin.post(f"{_GROUP}/prioritylevelconfigurations", _priority_level("full", 0))
+    admin.post(f"{_GROUP}/flowschemas", _flow_schema("impatient", "full", "impatient"))
+    labels = 'flow_schema="impatient",priority_level="full"'
+    connection = http.client.HTTPSConnection(
+        "127.0.0.1", apiserver.port, context=apiserver.user("impatient").context
+    )
+    connection.request("DELETE", "/api/v1/namespaces/default/pods/p")
+    _wait_until(lambda: f"current_inqueue_requests{{{labels}}} 1.0" in admin.get("/metrics").body.decode())
+    connection.close()
+    _wait_until(lambda: f'{{{labels},reason="cancelled"}} 1.0' in admin.get("/metrics").body.decode())
+    admin.request("DELETE", f"{_GROUP}/flowschemas/impatient")
+    admin.request("DELETE", f"{_GROUP}/prioritylevelconfigurations/full")
 
 
 def test_flow_schema_without_priority_level_is_dangling_and_unused(apiserver: RunningServer) -> None:

@@ -154,3 +154,15 @@ def test_mandatory_apf_objects_are_restored_and_suggested_follow_annotation() ->
     mandatory = flow_control_objects.MANDATORY_LEVELS[1]
     changed = flow_control.reconcile_mandatory({**mandatory, "spec": {"type": "Limited"}}, mandatory)
     assert changed is not None and changed["spec"] == mandatory["spec"]
+
+
+def test_half_a_lendable_seat_is_rounded_up() -> None:
+    assert allocation.seat_limits(5, 1, 1, 50, 50) == allocation.Limits(5, 2, 8)
+
+
+def test_retry_after_falls_by_a_second_with_each_rare_rejection() -> None:
+    dropped = DroppedRequests()
+    for tick in range(10_000):
+        delay = dropped.record_rejection(1 + tick / 100)
+    assert delay == 32
+    assert [dropped.record_rejection(1000.0 + second) for second in range(3)] == [31, 30, 29]

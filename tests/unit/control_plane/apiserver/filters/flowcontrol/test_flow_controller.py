@@ -124,3 +124,41 @@ def test_deleted_priority_level_is_kept_until_its_requests_finish() -> None:
     ticket.finish()
     controller.apply_configuration()
     assert "global-default" not in controller.priority_levels
+
+
+def test_exempt_requests_take_lendable_seats_from_the_other_levels() -> None:
+    clock = FakeClock()
+    controller = _controller(Store(), clock)
+    busy = controller.priority_levels["workload-low"]
+    busy.queues.seat_demand.add(400, clock.monotonic())
+    controller.priority_levels["exempt"].queues.seat_demand.add(500, clock.monotonic())
+    clock._elapsed_seconds += 10
+    controller.rebalance_seats()
+    assert busy.queues.seat_limit == busy.limits.lowest
+
+
+def test_deleted_priority_level_returns_its_seats_once_it_is_idle() -> None:
+    store = Store()
+    controller = _controller(store, FakeClock())
+    flow = controller.classify_request(_ALICE, _request_info())
+    ticket = flow.level.queues.start_request(flow.statistics, (1, 0, 0.0), flow.hand, None, 1.0)
+    store.objects["prioritylevelconfigurations"].pop()
+    controller.apply_configuration()
+    assert flow.level.quiescing
+    ticket.finish()
+    controller.rebalance_seats()
+    assert flow.level.name not in controller.priority_levels
+
+
+def test_one_request_takes_at_most_its_share_of_a_hand() -> None:
+    store = Store()
+    queuing = {"queues": 64, "handSize": 8, "queueLengthLimit": 50}
+    limited = {"nominalConcurrencyShares": 10, "limitResponse": {"type": "Queue", "queuing": queuing}}
+    spec = {"type": "Limited", "limited": limited}
+    store.add("prioritylevelconfigurations", {"metadata": {"name": "wide"}, "spec": spec})
+    levels = _controller(store, FakeClock()).priority_levels
+    assert {name: levels[name].most_seats for name in ("wide", "leader-election", "catch-all")} == {
+        "wide": 3,
+        "leader-election": 4,
+        "catch-all": 10,
+    }

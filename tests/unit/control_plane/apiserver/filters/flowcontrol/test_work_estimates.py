@@ -42,6 +42,12 @@ def _estimate(
         pytest.param(_exchange("list"), None, 1, id="unknown-resource"),
         pytest.param(_exchange("watch", {"resourceVersion": ["7"]}), 5000, 1, id="watch-that-resumes"),
         pytest.param(_exchange("watch", {"resourceVersion": ["0"]}), 5000, 10, id="watch-that-lists"),
+        pytest.param(
+            _exchange("watch", {"resourceVersion": ["7"], "sendInitialEvents": ["true"]}),
+            5000,
+            10,
+            id="watch-list",
+        ),
     ],
 )
 def test_apf_read_seats_scale_with_object_count(exchange: Exchange, stored: int | None, seats: int) -> None:
@@ -73,7 +79,7 @@ def test_apf_work_estimator_counts_watches_by_scope() -> None:
 
 
 def test_max_seats_per_request_is_fraction_of_priority_level() -> None:
-    assert [work_estimator.max_seats_per_request(nominal) for nominal in (1, 13, 49, 245)] == [1, 2, 7, 10]
+    assert [work_estimator.max_seats_per_request(nominal) for nominal in (1, 13, 49, 245)] == [1, 2, 8, 10]
 
 
 @pytest.mark.parametrize("limit", ["²", "9" * 5000, "-1"], ids=["superscript", "huge", "negative"])
