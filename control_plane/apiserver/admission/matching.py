@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from control_plane.api import errors, meta, selectors
+from control_plane.api import errors, meta, scheme, selectors
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.apiserver.admission.interface import AdmissionAttributes
 from control_plane.apiserver.admission.objects import Objects
@@ -64,6 +64,12 @@ class MatchedResource(msgspec.Struct, frozen=True):
     resource: str
     subresource: str
     kind: GroupVersionKind
+
+
+def is_other_custom_version(matched: MatchedResource, requested: MatchedResource) -> bool:
+    """Whether a request for a custom resource was matched through another of its versions."""
+    kind = matched.kind
+    return kind != requested.kind and scheme.resource_for_kind(kind.group, kind.version, kind.kind) is None
 
 
 class Versions(Protocol):

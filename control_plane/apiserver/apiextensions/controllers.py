@@ -19,9 +19,10 @@ from control_plane.api import errors, meta
 from control_plane.api.errors import StatusError
 from control_plane.api.meta import Object
 from control_plane.apiserver.apiextensions import conditions, crd_info
-from control_plane.apiserver.registry import managed_fields
+from control_plane.apiserver.registry import deletion, managed_fields
 from control_plane.apiserver.registry.catalog import Catalog
 from control_plane.apiserver.registry.interface import DeleteOptions, ListOptions, Validating
+from control_plane.apiserver.registry.strategy import Strategy
 from control_plane.apiserver.registry.subresources.base import no_validation
 from control_plane.apiserver.request import RequestContext, RequestInfo, UserInfo
 from control_plane.apiserver.storage.interface import BackendUnavailable, Event, Store
@@ -195,7 +196,6 @@ class Controllers:
         version = next(
             (version for version in parsed_crd.versions if version.storage and version.served), None
         )
-        version = version or next((version for version in parsed_crd.versions if version.served), None)
         if version is None:
             remaining_count = await self._delete_unserved_instances(parsed_crd)
         else:
@@ -225,14 +225,25 @@ class Controllers:
         return self._store.count(parsed_crd.prefix) if self._store.is_registered(parsed_crd.prefix) else 0
 
     async def _delete_unserved_instances(self, parsed_crd: crd_info.CrdInfo) -> int:
-        """Deletes objects directly when no version is served, because no client can finalize them."""
+        """Deletes objects directly when their storage version is not served, so that no webhook is needed.
+
+        Finalizers are ignored if no version is served, because no client could remove them.
+        """
         if not self._store.is_registered(parsed_crd.prefix):
             return 0
+        can_be_finalized = any(version.served for version in parsed_crd.versions)
+
+        async def mark_terminating(obj: Object | None, revision: int) -> Object:
+            assert obj is not None
+            plan = deletion.plan_deletion(obj, DeleteOptions(), Strategy(), self._clock.now())
+            return plan.object if isinstance(plan, deletion.Keep) else obj
+
         for entry in self._store.scan(parsed_crd.prefix):
-            try:
-                await self._store.delete(parsed_crd.prefix, entry.namespace, entry.name)
-            except KeyError:
-                continue
+            with contextlib.suppress(KeyError):
+                if can_be_finalized and entry.decode()["metadata"].get("finalizers"):
+                    await self._store.update(parsed_crd.prefix, entry.namespace, entry.name, mark_terminating)
+                else:
+                    await self._store.delete(parsed_crd.prefix, entry.namespace, entry.name)
         return self._store.count(parsed_crd.prefix)
 
     async def _remove_finalizer(self, name: str) -> None:

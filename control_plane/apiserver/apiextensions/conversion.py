@@ -10,6 +10,7 @@ metrics.go).
 from __future__ import annotations
 
 import base64
+import functools
 import time
 import uuid
 from collections.abc import Callable, Mapping
@@ -17,11 +18,13 @@ from typing import Protocol
 
 from prometheus_client import Histogram
 
-from control_plane.api.errors import StatusError
+from control_plane.api.errors import FieldError, StatusError
 from control_plane.api.meta import Object
+from control_plane.api.structured.values import go_type_name
 from control_plane.apiserver import offloading
 from control_plane.apiserver.apiextensions.compiled import CompiledSchema
 from control_plane.apiserver.apiextensions.crd_info import CrdInfo
+from control_plane.apiserver.registry.validation import objectmeta
 from control_plane.apiserver.webhook import client
 from control_plane.apiserver.webhook.error_messages import CallFailed
 
@@ -68,8 +71,10 @@ ErrorFactory = Callable[[str], StatusError]
 class Converter(Protocol):
     """A CRD's conversion strategy."""
 
-    async def convert(self, objects: list[Object], version: str) -> list[Object]:
+    async def convert(self, objects: list[Object], version: str, *, prune: bool = True) -> list[Object]:
         """Converts the objects to ``version``, possibly in place. Those already in it are unchanged.
+
+        Without ``prune``, they keep the fields that this version lacks, for a conversion back.
 
         Raises: StatusError.
         """
@@ -92,13 +97,15 @@ class NoneConverter:
         self._crd = crd
         self._compiled_schemas = compiled
 
-    async def convert(self, objects: list[Object], version: str) -> list[Object]:
+    async def convert(self, objects: list[Object], version: str, *, prune: bool = True) -> list[Object]:
         api_version = self._crd.api_version(version)
         pacer = offloading.Pacer()
         for obj in objects:
             if pacer.is_pause_due:
                 await pacer.pause()
-            if obj.get("apiVersion") != api_version:
+            if not prune:
+                obj["apiVersion"] = api_version
+            elif obj.get("apiVersion") != api_version:
                 await offloading.run(
                     convert_without_webhook, obj, api_version, self._compiled_schemas[version]
                 )
@@ -125,10 +132,10 @@ class WebhookConverter:
         self._client_manager = clients
 
     def _error_factory(self, source: str) -> ErrorFactory:
-        prefix = f"conversion webhook for {source}, Kind={self._crd.kind} failed: "
+        prefix = f"conversion webhook for {source}, Kind={self._crd.kind} "
         return lambda text: StatusError(500, "", prefix + text)
 
-    async def convert(self, objects: list[Object], version: str) -> list[Object]:
+    async def convert(self, objects: list[Object], version: str, *, prune: bool = True) -> list[Object]:
         api_version = self._crd.api_version(version)
         indexes = [index for index, obj in enumerate(objects) if obj.get("apiVersion") != api_version]
         if not indexes:
@@ -149,7 +156,8 @@ class WebhookConverter:
                 if pacer.is_pause_due:
                     await pacer.pause()
                 objects[index] = _restore_object_meta(original_obj, converted_obj, api_version, make_error)
-                await offloading.run(self._compiled_schemas[version].prune, objects[index])
+                if prune:
+                    await offloading.run(self._compiled_schemas[version].prune, objects[index])
             succeeded = True
         finally:
             seconds = time.perf_counter() - start
@@ -172,30 +180,30 @@ class WebhookConverter:
         try:
             reply = await self._client_manager(self._client_config).post(review, TIMEOUT)
         except (CallFailed, StatusError, ValueError) as error:
-            raise make_error(str(error)) from error
+            raise make_error(f"failed: {error}") from error
         expected_version = f"apiextensions.k8s.io/{self._review_version}"
-        if reply.get("kind") != "ConversionReview" or reply.get("apiVersion") != expected_version:
-            actual_gvk = f"{reply.get('apiVersion')}, Kind={reply.get('kind')}"
+        is_v1 = self._review_version == "v1"  # The type and UID of a v1beta1 response are not checked.
+        if is_v1 and (reply.get("kind") != "ConversionReview" or reply.get("apiVersion") != expected_version):
+            actual_gvk = f"{reply.get('apiVersion') or '/'}, Kind={reply.get('kind') or ''}"
             raise make_error(
-                f"expected webhook response of {expected_version}, Kind=ConversionReview, got {actual_gvk}"
+                f"failed: expected webhook response of {expected_version}, Kind=ConversionReview, "
+                f"got {actual_gvk}"
             )
         response = reply.get("response")
         if not isinstance(response, dict):
-            raise make_error("no response provided")
-        if self._review_version == "v1" and response.get("uid") != uid:
-            raise make_error(f'expected response.uid="{uid}", got "{response.get("uid") or ""}"')
+            raise make_error("failed: no response provided")
+        if is_v1 and response.get("uid") != uid:
+            raise make_error(f'failed: expected response.uid="{uid}", got "{response.get("uid") or ""}"')
         result = response.get("result")
-        status = result.get("status") if isinstance(result, dict) else ""
-        if status != "Success":
-            message = (result.get("message") if isinstance(result, dict) else "") or ""
-            if status == "Failure":
-                raise make_error(message)
-            raise make_error(f"response.result.status was '{status or ''}', not 'Success'")
+        result = result if isinstance(result, dict) else {}
+        if result.get("status") != "Success":
+            unexplained = f"response.result.status was '{result.get('status') or ''}', not 'Success'"
+            raise make_error(f"failed: {result.get('message') or unexplained}")
         converted_objects = response.get("convertedObjects")
         if not isinstance(converted_objects, list):
             converted_objects = []
         if len(converted_objects) != len(to_convert):
-            raise make_error(f"webhook returned {len(converted_objects)} objects, expected {len(to_convert)}")
+            raise make_error(f"returned {len(converted_objects)} objects, expected {len(to_convert)}")
         return converted_objects
 
 
@@ -203,43 +211,59 @@ def _restore_object_meta(
     original_obj: Object, converted_obj: object, api_version: str, make_error: ErrorFactory
 ) -> Object:
     """Validates a converted object and restores the metadata that a webhook must not change."""
+    invalid = functools.partial(_invalid_object_error, original_obj=original_obj, make_error=make_error)
     if not isinstance(converted_obj, dict):
-        raise make_error("the converted object is not a JSON object")
-    if converted_obj.get("apiVersion") != api_version:
-        raise _invalid_object_error(
-            f"expected {api_version}, got {converted_obj.get('apiVersion')}", original_obj, make_error
-        )
-    if converted_obj.get("kind") != original_obj.get("kind"):
-        raise _invalid_object_error(f"kind changed to {converted_obj.get('kind')}", original_obj, make_error)
+        raise invalid("object: it is not a JSON object")
+    for field, name, expected in (
+        ("apiVersion", "groupVersion", api_version),
+        ("kind", "kind", original_obj.get("kind")),
+    ):
+        if converted_obj.get(field) != expected:
+            raise invalid(
+                f"object at index 0: invalid {name} "
+                f"(expected {expected}, received {converted_obj.get(field) or ''})"
+            )
     metadata, old_metadata = converted_obj.get("metadata"), original_obj.get("metadata") or {}
     if not isinstance(metadata, dict):
-        raise _invalid_object_error("metadata is missing", original_obj, make_error)
+        raise invalid("metadata: missing metadata in converted object")
     for field in _IMMUTABLE_FIELDS:
         if (metadata.get(field) or "") != (old_metadata.get(field) or ""):
-            raise _invalid_object_error(
-                f"must have the same {'UID' if field == 'uid' else field}: "
-                f"{metadata.get(field) or ''} != {old_metadata.get(field) or ''}",
-                original_obj,
-                make_error,
+            raise invalid(
+                f"object: must have the same {'UID' if field == 'uid' else field}: "
+                f"{old_metadata.get(field) or ''} != {metadata.get(field) or ''}"
             )
     preserved_metadata = {
         key: value for key, value in old_metadata.items() if key not in _MUTABLE_METADATA_FIELDS
     }
     for field in _MUTABLE_METADATA_FIELDS:
         string_map = metadata.get(field)
-        if string_map is None:
-            continue
-        if not isinstance(string_map, dict) or not all(isinstance(text, str) for text in string_map.values()):
-            raise _invalid_object_error(f"{field} must be a map of strings", original_obj, make_error)
+        if string_map not in (None, old_metadata.get(field)) and (problem := _map_problem(field, string_map)):
+            raise invalid(f"metadata: {problem}")
         if string_map:
             preserved_metadata[field] = string_map
     return {**converted_obj, "metadata": preserved_metadata}
 
 
 def _invalid_object_error(text: str, original_obj: Object, make_error: ErrorFactory) -> StatusError:
-    metadata = original_obj.get("metadata") or {}
-    name = "/".join(part for part in (metadata.get("namespace"), metadata.get("name")) if part)
-    return make_error(f"invalid converted object for {name}: {text}")
+    return make_error(f"returned invalid {text}")
+
+
+def _map_problem(field: str, value: object) -> str:
+    """Returns what is wrong with the labels or annotations that a webhook has set, or an empty string."""
+    if not isinstance(value, dict):
+        return f"invalid metadata.{field} of type {go_type_name(value)} in converted object"
+    for key, text in value.items():
+        if not isinstance(text, str):
+            return (
+                f"metadata.{field}[{key}] must be a string, but is {go_type_name(text)} in converted object"
+            )
+    field_errors: list[FieldError] = []
+    if field == "labels":
+        objectmeta.validate_labels(value, "metadata.labels", field_errors)
+    else:
+        objectmeta.validate_annotations(value, "metadata.annotation", field_errors)
+    text = ", ".join(map(str, field_errors))
+    return f"[{text}]" if len(field_errors) > 1 else text
 
 
 def _parse_client_config(config: Object) -> client.ClientConfig:
@@ -252,7 +276,8 @@ def _parse_client_config(config: Object) -> client.ClientConfig:
             path=service.get("path") or "",
             port=service.get("port") or 443,
         )
-    bundle = config.get("caBundle") or ""
+    # Many charts ship a line break as a placeholder, which means the system's CAs.
+    bundle = base64.b64decode(config.get("caBundle") or "")
     return client.ClientConfig(
-        url=config.get("url") or "", service=reference, ca_bundle=base64.b64decode(bundle)
+        url=config.get("url") or "", service=reference, ca_bundle=bundle if bundle.strip() else b""
     )

@@ -9,8 +9,7 @@ pkg/apiserver/customresource_handler.go (crdConversionRESTOptionsGetter).
 
 from __future__ import annotations
 
-import builtins
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 
 import msgspec
 
@@ -23,7 +22,7 @@ from control_plane.apiserver.apiextensions.compiled import CompiledSchema
 from control_plane.apiserver.apiextensions.conversion import Converter
 from control_plane.apiserver.apiextensions.evaluation import TooExpensiveError, deferred, ratcheted_warnings
 from control_plane.apiserver.apiextensions.version_store import ConvertedWatch, VersionStore
-from control_plane.apiserver.registry import selection
+from control_plane.apiserver.registry import continue_tokens, selection
 from control_plane.apiserver.registry.generic import Finish, GenericRegistry
 from control_plane.apiserver.registry.interface import (
     ListOptions,
@@ -36,7 +35,10 @@ from control_plane.apiserver.registry.interface import (
 )
 from control_plane.apiserver.registry.status import StatusRegistry
 from control_plane.apiserver.request import RequestContext
-from control_plane.apiserver.storage.interface import Attributes, Entry
+from control_plane.apiserver.storage.interface import Attributes, Entry, Page
+
+#: How many objects are converted at a time while a page is filled with those that match a selector.
+_SELECTION_STEP = 500
 
 
 class CrdVersions(msgspec.Struct, frozen=True):
@@ -67,16 +69,16 @@ class _CustomResourceMixin:
 
     async def convert_to_version(self, obj: Object, version: str) -> tuple[Object, structured.Type] | None:
         group, _, name = version.rpartition("/")
-        if group != self.crd_versions.group or name not in self.crd_versions.served:
+        if group != self.crd_versions.group or name not in self.crd_versions.compiled:
             return None
         merge_type = self.crd_versions.compiled[name].field_type
-        if not obj:
+        if not any(value for field, value in obj.items() if field not in ("apiVersion", "kind")):
             return obj, merge_type
         # Conversion prunes in place, and the original still has to be written.
         copied_obj: Object = defaulting.copy_json(obj)
-        return (await offloading.await_on_loop(self.crd_versions.converter.convert([copied_obj], name)))[
-            0
-        ], merge_type
+        copied_obj["metadata"] = copied_obj.get("metadata") or {}  # An apply may have pruned it.
+        conversion = self.crd_versions.converter.convert([copied_obj], name, prune=name == self.kind.version)
+        return (await offloading.await_on_loop(conversion))[0], merge_type
 
 
 class _RuleValidatingRegistry(_CustomResourceMixin, GenericRegistry):
@@ -159,34 +161,39 @@ class CustomRegistry(_RuleValidatingRegistry):
     async def list(self, context: RequestContext, namespace: str, options: ListOptions) -> ListResult:
         if self.versions is None:
             return await super().list(context, namespace, options)
-        store_options = options
-        filter_converted = self.select_converted and bool(options.field_selector or options.label_selector)
-        if filter_converted:
-            # Selectors apply to the webhook's output, so all objects are converted first.
-            selection.parse_selectors(options.label_selector, options.field_selector, self.strategy)
-            store_options = msgspec.structs.replace(options, label_selector="", field_selector="", limit=0)
-        result = await super().list(context, namespace, store_options)
-        entries = await self.versions.convert_entries(result.page.entries)
-        if filter_converted:
-            indexed_entries = await offloading.paced_map(
-                lambda entry: self._reindex_entries((entry,))[0], entries
+        if not self._selects_converted_objects(options):
+            result = await super().list(context, namespace, options)
+            entries = await self.versions.convert_entries(result.page.entries)
+            return ListResult(msgspec.structs.replace(result.page, entries=entries), result.continue_token)
+        matches = self._selector_predicate(options)
+        store_options = msgspec.structs.replace(options, label_selector="", field_selector="", limit=0)
+        page = (await super().list(context, namespace, store_options)).page
+        entries = []
+        for start in range(0, len(page.entries), _SELECTION_STEP):
+            converted_entries = await self.versions.convert_entries(
+                page.entries[start : start + _SELECTION_STEP]
             )
-            entries = [*filter(self._selector_predicate(options), indexed_entries)]
-        page = msgspec.structs.replace(result.page, entries=entries)
-        return ListResult(page, result.continue_token)
+            entries += filter(matches, converted_entries)
+            if 0 < options.limit < len(entries):
+                next_key = entries[options.limit - 1].key + "\0"
+                key_prefix = (
+                    f"/registry/{self.prefix}/{namespace}/" if namespace else f"/registry/{self.prefix}/"
+                )
+                token = continue_tokens.encode_token(next_key, key_prefix, page.revision)
+                return ListResult(Page(entries[: options.limit], page.revision, next_key), token)
+        return ListResult(Page(entries, page.revision))
+
+    def _selects_converted_objects(self, options: ListOptions | WatchOptions) -> bool:
+        """Whether the selectors apply to a webhook's output. It can change labels, but not names."""
+        if not self.select_converted:
+            return False
+        return bool(options.label_selector) or any(
+            field in options.field_selector for field in self.strategy.field_names
+        )
 
     def _selector_predicate(self, options: ListOptions | WatchOptions) -> Callable[[Entry], bool]:
         selector = selection.parse_selectors(options.label_selector, options.field_selector, self.strategy)
         return selector.matches or (lambda entry: True)
-
-    def _reindex_entries(self, entries: Sequence[Entry]) -> builtins.list[Entry]:
-        """Converted entries with the labels and fields that they have now."""
-        assert self.attributes is not None
-        indexed_entries = []
-        for entry in entries:
-            labels, fields = self.attributes(entry.decode())
-            indexed_entries.append(msgspec.structs.replace(entry, labels=labels, fields=fields))
-        return indexed_entries
 
     #: Extracts labels and selectable fields from objects of this version.
     attributes: Attributes | None = None
@@ -194,7 +201,7 @@ class CustomRegistry(_RuleValidatingRegistry):
     async def watch(self, context: RequestContext, namespace: str, options: WatchOptions) -> OpenWatch:
         if self.versions is None:
             return await super().watch(context, namespace, options)
-        filter_converted = self.select_converted and bool(options.field_selector or options.label_selector)
+        filter_converted = self._selects_converted_objects(options)
         store_options = options
         if filter_converted:
             selection.parse_selectors(options.label_selector, options.field_selector, self.strategy)
@@ -207,11 +214,7 @@ class CustomRegistry(_RuleValidatingRegistry):
             raise
         matches = open_watch.matches
         if filter_converted:
-            matches_selector = self._selector_predicate(options)
-
-            def matches(entry: Entry) -> bool:
-                return matches_selector(self._reindex_entries((entry,))[0])
-
+            matches = self._selector_predicate(options)
             initial_entries = [entry for entry in initial_entries if matches(entry)]
         return msgspec.structs.replace(
             open_watch,
@@ -224,7 +227,14 @@ class CustomRegistry(_RuleValidatingRegistry):
         self, context: RequestContext, namespace: str, name: str, obj: Object, validating: Validating
     ) -> Reply:
         self._check_not_terminating(meta.name_of(obj))
-        return await super().create(context, namespace, name, obj, self._with_status_defaulting(validating))
+        reply = await super().create(context, namespace, name, obj, self._with_status_defaulting(validating))
+        return await self._as_if_stored(reply) if context.dry_run else reply
+
+    async def _as_if_stored(self, reply: Reply) -> Reply:
+        """Converts the result of a dry run to the storage version and back, which may fail or lose fields."""
+        if self.versions is None or isinstance(reply, Entry):
+            return reply
+        return await self.versions.round_trip(reply)
 
     def _check_not_terminating(self, name: str) -> None:
         if self.terminating:
@@ -249,7 +259,10 @@ class CustomRegistry(_RuleValidatingRegistry):
     ) -> tuple[Reply, bool]:
         validating = self._with_status_defaulting(validating) if allow_create else validating
         base_update = super().update
-        return await base_update(context, namespace, name, transform, validating, allow_create=allow_create)
+        reply, was_created = await base_update(
+            context, namespace, name, transform, validating, allow_create=allow_create
+        )
+        return await self._as_if_stored(reply) if context.dry_run else reply, was_created
 
     def _with_status_defaulting(self, validate_admission: Validating) -> Validating:
         """Defaults the status of a new object after validation.
@@ -286,4 +299,6 @@ class CustomStatusRegistry(_RuleValidatingRegistry, StatusRegistry):
         metadata = {**old["metadata"], "resourceVersion": new["metadata"]["resourceVersion"]}
         if "managedFields" in new["metadata"]:
             metadata["managedFields"] = new["metadata"]["managedFields"]
+        else:
+            metadata.pop("managedFields", None)
         new["metadata"] = metadata

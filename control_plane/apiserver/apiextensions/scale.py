@@ -16,6 +16,9 @@ from control_plane.apiserver.registry.subresources import scale as scales
 from control_plane.apiserver.registry.subresources.base import BaseRegistry
 from control_plane.apiserver.request import RequestContext
 
+#: Stands for a missing replica count, so that a patch of something else does not scale to zero.
+_UNSET = -(2**31)
+
 
 class CustomScaleRegistry(BaseRegistry):
     """Reads and writes the replica count at the paths that the CRD specifies."""
@@ -72,11 +75,18 @@ class CustomScaleRegistry(BaseRegistry):
             if current_obj is None:
                 raise self._main_registry.not_found_error(name)
             old_scale = self._scale_of(_with_replicas(current_obj, self._scale_paths.replicas, None))
+            is_unset = strategies.value_at_path(current_obj, self._scale_paths.replicas)[0] is None
             entries = current_obj["metadata"].get("managedFields") or []
             scale_entries = scale_fields.to_scale_managed_fields(entries, self._replicas_paths)
             if scale_entries:
                 old_scale["metadata"]["managedFields"] = scale_entries
-            new_scale = await transform(old_scale)
+            new_scale = await transform(
+                {**old_scale, "spec": {"replicas": _UNSET}} if is_unset else old_scale
+            )
+            if (new_scale.get("spec") or {}).get("replicas") == _UNSET:
+                raise errors.bad_request(
+                    f'the spec replicas field ".{self._scale_paths.replicas}" cannot be empty'
+                )
             scales.check(new_scale, name)
             scale_objects["old"], scale_objects["new"] = old_scale, new_scale
             result = _with_replicas(

@@ -9,6 +9,7 @@ Source: kubernetes/apiextensions-apiserver pkg/apiserver/customresource_handler.
 
 from __future__ import annotations
 
+import functools
 import logging
 from collections.abc import Callable, Mapping
 from datetime import datetime
@@ -114,10 +115,16 @@ class CrdPublisher:
             converter = conversion.WebhookConverter(crd, compiled_schemas, self._client_manager.get_client)
         else:
             converter = conversion.NoneConverter(crd, compiled_schemas)
-        served_versions = [version for version in crd.versions if version.served]
+        entries = [
+            (
+                version.served,
+                self._build_served_version(crd, version, compiled_schemas, converter, uses_webhook),
+            )
+            for version in crd.versions
+        ]
+        unserved = tuple(entry for is_served, entry in entries if not is_served)
         return [
-            self._build_served_version(crd, version, compiled_schemas, converter, uses_webhook)
-            for version in served_versions
+            msgspec.structs.replace(entry, unserved=unserved) for is_served, entry in entries if is_served
         ]
 
     def _build_served_version(
@@ -132,8 +139,7 @@ class CrdPublisher:
         version_schema = compiled_schemas[version.name]
         versions = None
         store = self._store
-        # Without a webhook the cache holds everything in the storage version.
-        if len(crd.versions) > 1 and (uses_webhook or not version.storage):
+        if uses_webhook or len(crd.versions) > 1:
             api_version = crd.api_version(version.name)
             storage_schema = compiled_schemas[crd.storage_version]
             versions = version_store.VersionStore(
@@ -144,6 +150,7 @@ class CrdPublisher:
                 storage_schema,
                 lambda: not uses_webhook and version_schema.schema == storage_schema.schema,
             )
+            versions.attributes = strategy.build_attributes_getter(crd)
             store = version_store.as_store(versions)
         main_registry = registry.CustomRegistry(
             resource, strategy.build_strategy(version, version_schema), store, self._options.clock
@@ -185,11 +192,16 @@ class CrdPublisher:
 def build_normalizer(crd: CrdInfo, compiled: Mapping[str, CompiledSchema]) -> Normalize:
     """Returns a function that prunes and defaults a stored object for readers.
 
-    Without a conversion webhook, it also converts the object to the storage version.
+    Without a conversion webhook, it also converts the object to the storage version, unless that could hide
+    fields from readers of the version in which it is stored.
     """
     storage, group = crd.storage_version, crd.group
     api_version = crd.api_version(storage)
     only_renames = crd.conversion.get("strategy") != "Webhook"
+
+    @functools.cache
+    def has_storage_schema(version: str) -> bool:
+        return version not in compiled or compiled[version].schema == compiled[storage].schema
 
     def normalize(obj: Object) -> Object | None:
         original_json = _encode(obj)
@@ -199,7 +211,7 @@ def build_normalizer(crd: CrdInfo, compiled: Mapping[str, CompiledSchema]) -> No
         schema = compiled.get(version) or compiled[storage]
         try:
             schema.normalize_stored_object(obj)
-            if only_renames and obj["apiVersion"] != api_version:
+            if only_renames and obj["apiVersion"] != api_version and has_storage_schema(version):
                 conversion.convert_without_webhook(obj, api_version, compiled[storage])
         except RecursionError as error:
             raise ValueError("is nested too deeply") from error

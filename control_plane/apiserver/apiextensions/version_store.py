@@ -6,32 +6,62 @@ Source: kubernetes/apiextensions-apiserver pkg/apiserver/customresource_handler.
 
 from __future__ import annotations
 
+import operator
 import re
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, cast
 
 import msgspec
 
+from control_plane.api import limits
 from control_plane.api.meta import Object
 from control_plane.apiserver import offloading
 from control_plane.apiserver.apiextensions.compiled import CompiledSchema
 from control_plane.apiserver.apiextensions.conversion import Converter
-from control_plane.apiserver.storage.interface import Entry, Event, Guard, Store, Transform, Validate, Watch
+from control_plane.apiserver.apiextensions.defaulting import copy_json
+from control_plane.apiserver.storage.interface import (
+    Attributes,
+    Entry,
+    Event,
+    Guard,
+    Store,
+    Transform,
+    Validate,
+    Watch,
+)
 
 _API_VERSION = re.compile(rb'"apiVersion":"([^"\\]*)"')
 _API_VERSION_SEARCH_BYTES = 512
 #: The conversion cache's limits, in objects and bytes.
 _MAX_CACHED_ENTRIES = 4096
 _MAX_CACHED_BYTES = 16 << 20
+#: The size of one ConversionReview. It leaves room for objects to grow within the limit on the response.
+_BATCH_BYTES = limits.WEBHOOK_RESPONSE_BYTES // 8
 _encode = msgspec.json.Encoder().encode
+
+
+def _batches(indexes: Sequence[int], entries: Sequence[Entry]) -> Iterator[list[int]]:
+    batch: list[int] = []
+    size = 0
+    for index in indexes:
+        if batch and size + len(entries[index].data) > _BATCH_BYTES:
+            yield batch
+            batch, size = [], 0
+        batch.append(index)
+        size += len(entries[index].data)
+    if batch:
+        yield batch
 
 
 class VersionStore:
     """Wraps the store to convert objects on their way in and out.
 
-    Lists and watches use the store directly, and convert their results with ``entries``.
+    Lists and watches use the store directly, and convert their results with ``convert_entries``.
     """
+
+    #: Extracts the labels and selectable fields of a converted object, which a webhook may have changed.
+    attributes: Attributes | None = None
 
     def __init__(
         self,
@@ -53,6 +83,7 @@ class VersionStore:
         self._api_version = api_version.encode()
         self._served_version = api_version.rpartition("/")[2]
         self._storage_version = stored
+        self._storage_api_version = f"{api_version.rpartition('/')[0]}/{stored}".encode()
         self._converter = converter
         self._converted_cache: OrderedDict[tuple[str, int], Entry] = OrderedDict()
         self._cache_bytes = 0
@@ -65,12 +96,15 @@ class VersionStore:
         return match is not None and match[1] == self._api_version
 
     async def convert_entries(self, entries: Sequence[Entry]) -> list[Entry]:
-        """Converts entries in one batch, and caches the results by key and revision."""
+        """Converts entries in batches, and caches the results by key and revision."""
         if self._is_rename_only is None:
             self._is_rename_only = self._is_rename_only_fn()
-        if self._is_rename_only:
-            return await offloading.paced_map(self._rewrite_api_version, entries)
-        result = list(entries)
+        needs_renaming = self._is_rename_only and self._api_version != self._storage_api_version
+        result = (
+            await offloading.paced_map(self._rewrite_api_version, entries)
+            if needs_renaming
+            else list(entries)
+        )
         uncached_indexes: list[int] = []
         for index, entry in enumerate(result):
             if self._has_api_version(entry):
@@ -80,23 +114,26 @@ class VersionStore:
                 uncached_indexes.append(index)
             else:
                 result[index] = cached_entry
-        if uncached_indexes:
-            objects = await offloading.paced_map(lambda index: result[index].decode(), uncached_indexes)
+        for indexes in _batches(uncached_indexes, result):
+            objects = await offloading.paced_map(lambda index: result[index].decode(), indexes)
             converted_objects = await self._converter.convert(objects, self._served_version)
             pacer = offloading.Pacer()
-            for index, obj in zip(uncached_indexes, converted_objects, strict=True):
+            for index, obj in zip(indexes, converted_objects, strict=True):
                 if pacer.is_pause_due:
                     await pacer.pause()
                 entry = result[index]
                 ordered_obj = {"kind": obj["kind"], "apiVersion": obj["apiVersion"], "metadata": None, **obj}
-                result[index] = msgspec.structs.replace(entry, data=_encode(ordered_obj))
+                labels, fields = self.attributes(obj) if self.attributes else (entry.labels, entry.fields)
+                result[index] = msgspec.structs.replace(
+                    entry, data=_encode(ordered_obj), labels=labels, fields=fields
+                )
                 self._cache_entry(result[index])
         return result
 
     def _rewrite_api_version(self, entry: Entry) -> Entry:
         match = _API_VERSION.search(entry.data, 0, _API_VERSION_SEARCH_BYTES)
         assert match is not None
-        if match[1] == self._api_version:
+        if match[1] != self._storage_api_version:
             return entry
         data = entry.data[: match.start(1)] + self._api_version + entry.data[match.end(1) :]
         return msgspec.structs.replace(entry, data=data)
@@ -121,6 +158,10 @@ class VersionStore:
 
     async def _from_storage_version(self, obj: Object) -> Object:
         return (await self._converter.convert([obj], self._served_version))[0]
+
+    async def round_trip(self, obj: Object) -> Object:
+        """Returns the object as it would be read after it has been stored."""
+        return await self._from_storage_version(await self._to_storage_version(copy_json(obj)))
 
     # -- the store's methods for single objects
 
@@ -191,6 +232,8 @@ class ConvertedWatch:
         self._converting_revision = events[0].entry.revision
         entries = await self._store.convert_entries([*(event.entry for event in events), *previous_entries])
         self._converting_revision = 0
+        if all(map(operator.is_, entries, (*(event.entry for event in events), *previous_entries))):
+            return events  # Watchers share an event's encodings.
         converted_previous = iter(entries[len(events) :])
         return [
             Event(event.type, entry, None if event.previous is None else next(converted_previous))

@@ -15,7 +15,8 @@ from control_plane.api.errors import StatusError
 from control_plane.api.meta import GroupVersionKind, Object
 from control_plane.api.structured import schema as structured
 from control_plane.apiserver.admission.matching import MatchedResource
-from control_plane.apiserver.registry.catalog import Catalog
+from control_plane.apiserver.registry.catalog import Catalog, ServedResource
+from control_plane.apiserver.registry.interface import Registry
 
 Key = tuple[str, str, str, str]
 
@@ -46,38 +47,57 @@ class Versions:
         requested_resource = self._catalog.find_resource(group, version, resource)
         if requested_resource is None or not requested_resource.is_stored:
             return ()
+        candidates = [
+            candidate
+            for other_group, other_version in self._catalog.group_versions()
+            for candidate in self._catalog.resources_in_group_version(other_group, other_version)
+            if candidate is not requested_resource
+            and candidate.storage_prefix == requested_resource.storage_prefix
+        ]
+        if custom_entry := self._catalog.custom_resource_entry(group, version, resource):
+            candidates += (item.resource for item in custom_entry.unserved)
         result = []
-        for other_group, other_version in self._catalog.group_versions():
-            for candidate in self._catalog.resources_in_group_version(other_group, other_version):
-                if (
-                    candidate is requested_resource
-                    or candidate.storage_prefix != requested_resource.storage_prefix
-                ):
+        for candidate in candidates:
+            kind = candidate.gvk
+            if subresource:
+                entry = candidate.subresource(subresource)
+                if entry is None:
                     continue
-                kind = candidate.gvk
-                if subresource:
-                    entry = candidate.subresource(subresource)
-                    if entry is None:
-                        continue
-                    kind = entry.kind
-                result.append(
-                    MatchedResource(candidate.group, candidate.version, candidate.resource, subresource, kind)
-                )
+                kind = entry.kind
+            result.append(
+                MatchedResource(candidate.group, candidate.version, candidate.resource, subresource, kind)
+            )
         return tuple(result)
+
+    def _custom_entry(self, matched: MatchedResource) -> ServedResource | None:
+        """Returns that version of a custom resource, even if it is not served."""
+        if entry := self._catalog.custom_resource_entry(matched.group, matched.version, matched.resource):
+            return entry
+        for version in self._catalog.served_versions(matched.group):
+            if entry := self._catalog.custom_resource_entry(matched.group, version, matched.resource):
+                return next(
+                    (item for item in entry.unserved if item.resource.version == matched.version), None
+                )
+        return None
+
+    def _registry(self, matched: MatchedResource) -> Registry | None:
+        registry = self._catalog.lookup_registry(
+            matched.group, matched.version, matched.resource, matched.subresource
+        )
+        if registry is None and (entry := self._custom_entry(matched)):
+            return entry.registries.get(matched.subresource)
+        return registry
 
     async def convert(self, obj: Object, source: MatchedResource, target: MatchedResource) -> Object:
         if source.kind == target.kind:
             return obj
-        source_resource = self._lookup_resource(source)
-        target_resource = self._lookup_resource(target)
-        if self._catalog.custom_resource_entry(source.group, source.version, source.resource) is not None:
-            registry = self._catalog.lookup_registry(source.group, source.version, source.resource)
-            converted_obj = registry and await registry.convert_to_version(obj, target.kind.api_version)
+        if entry := self._custom_entry(source):
+            converted_obj = await entry.registries[""].convert_to_version(obj, target.kind.api_version)
             if not converted_obj:
                 raise _unknown_kind_error(target.kind)
             return converted_obj[0]
         return conversion.from_storage_version(
-            conversion.to_storage_version(obj, source_resource), target_resource
+            conversion.to_storage_version(obj, self._lookup_resource(source)), self._lookup_resource(target)
         )
 
     def _lookup_resource(self, matched_resource: MatchedResource) -> scheme.Resource:
@@ -89,18 +109,14 @@ class Versions:
         return resource
 
     def check(self, obj: Object, matched: MatchedResource) -> Object:
-        registry = self._catalog.lookup_registry(
-            matched.group, matched.version, matched.resource, matched.subresource
-        )
+        registry = self._registry(matched)
         if registry is None:
             # Connect options have no registry.
             return codec.check(obj, matched.kind).obj
         return registry.check(obj).obj
 
     def default(self, obj: Object, matched: MatchedResource) -> None:
-        registry = self._catalog.lookup_registry(
-            matched.group, matched.version, matched.resource, matched.subresource
-        )
+        registry = self._registry(matched)
         if registry is not None:
             registry.apply_defaults(obj)
 
@@ -123,9 +139,7 @@ class Versions:
 
     def field_manager_type(self, matched: MatchedResource) -> structured.Type | None:
         """How the fields of such objects are merged; None where that is not known."""
-        registry = self._catalog.lookup_registry(
-            matched.group, matched.version, matched.resource, matched.subresource
-        )
+        registry = self._registry(matched)
         return structured.builtin_type(matched.kind) if registry is None else registry.field_type
 
 

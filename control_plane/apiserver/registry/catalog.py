@@ -40,7 +40,8 @@ class ServedResource(msgspec.Struct, frozen=True, kw_only=True):
     """One served version of a resource. ``registries`` is keyed by subresource, or "" for the main one.
 
     ``definitions`` builds the OpenAPI v3 schemas on demand, and ``fingerprint`` changes with them.
-    ``deprecation`` is the warning for each request.
+    ``deprecation`` is the warning for each request. ``unserved`` has the CRD's versions that no request can
+    reach, but for which admission webhooks and policies may still be registered.
     """
 
     resource: scheme.Resource
@@ -49,6 +50,7 @@ class ServedResource(msgspec.Struct, frozen=True, kw_only=True):
     definitions: Callable[[], Mapping[str, Object]] | None = None
     fingerprint: str = ""
     deprecation: str = ""
+    unserved: tuple[ServedResource, ...] = ()
 
 
 class Catalog:

@@ -124,18 +124,22 @@ class FieldManager:
             # Only an apply starts tracking an untracked object.
             metadata.pop("managedFields", None)
             return
-        old_obj = _EMPTY_OBJECT if live is None else _without_unowned_fields(live)
+        # A conversion webhook needs whole objects, with their apiVersion, kind and name.
+        needs_conversion = any(owner.version != self._api_version for owner in managed_fields.owners.values())
+        strip = without_managed_fields if needs_conversion else _without_unowned_fields
+        old_obj = _EMPTY_OBJECT if live is None else strip(live)
         # A custom resource may not match its schema. Validation reports that later.
         try:
-            owners, changed_fields = await self._updater.update(
-                old_obj, _without_unowned_fields(new), managed_fields.owners
-            )
+            owners, changed_fields = await self._updater.update(old_obj, strip(new), managed_fields.owners)
+            if needs_conversion:
+                changed_fields = fieldset.difference(changed_fields, _STRIPPED_FIELDS)
         except types.BadElement:
             # A list item without its key cannot be owned, so ownership stays unchanged.
             owners, changed_fields = managed_fields.owners, fieldset.EMPTY
-        except RecursionError:
-            # As upstream does, drop the managed fields rather than keep wrong ones.
-            _LOG.warning("managed fields of %s are dropped: it is nested too deeply", meta.name_of(new))
+        except (RecursionError, errors.StatusError) as error:
+            # As upstream does, drop the managed fields rather than keep wrong ones or fail the write.
+            reason = "it is nested too deeply" if isinstance(error, RecursionError) else error
+            _LOG.warning("managed fields of %s are dropped: %s", meta.name_of(new), reason)
             metadata.pop("managedFields", None)
             return
         if not changed_fields and owners == managed_fields.owners:

@@ -37,15 +37,25 @@ async def apply_mutation(
     if patched_obj is None:
         return
     matched_resource = inputs.matched
-    try:
-        result = await offloading.run(kinds.check, patched_obj, matched_resource)
-    except errors.StatusError as error:
-        raise errors.internal_error(error.message) from error
-    await offloading.run(kinds.default, result, matched_resource)
     requested_resource = matching.requested_resource(attributes)
+    result = patched_obj
+    # Checking prunes, and this version of a custom resource may lack fields of the requested one.
+    is_checked_later = matching.is_other_custom_version(matched_resource, requested_resource) and (
+        result.get("apiVersion") == inputs.obj.get("apiVersion")
+    )
+    if not is_checked_later:
+        result = await _check(kinds, result, matched_resource)
+    await offloading.run(kinds.default, result, matched_resource)
     if matched_resource.kind != requested_resource.kind:
         result = await kinds.convert(result, matched_resource, requested_resource)
-    attributes.object = result
+    attributes.object = await _check(kinds, result, requested_resource) if is_checked_later else result
+
+
+async def _check(kinds: Kinds, obj: Object, matched: matching.MatchedResource) -> Object:
+    try:
+        return await offloading.run(kinds.check, obj, matched)
+    except errors.StatusError as error:
+        raise errors.internal_error(error.message) from error
 
 
 def _apply_json_patch(obj: Object, operations: list[Any]) -> Object | None:

@@ -129,10 +129,15 @@ class MutatingAdmissionWebhook(plugin.Plugin):
         if webhook_result.patch_type != review.JSON_PATCH:
             raise call.CallingFailed(name, f'unsupported patch type "{webhook_result.patch_type}"', 400)
         patched_obj = await offloading.run(_apply_json_patch, new, operations)
-        try:
-            result = await offloading.run(versions.check, patched_obj, matched)
-        except errors.StatusError as error:
-            raise errors.internal_error(error.message) from error
+        # Checking prunes, and this version of a custom resource may lack fields of the requested one.
+        is_checked_later = (
+            matching.is_other_custom_version(matched, requested_resource)
+            and isinstance(patched_obj, dict)
+            and patched_obj.get("apiVersion") == new.get("apiVersion")
+        )
+        result = (
+            patched_obj if is_checked_later else await _check_patched_object(versions, patched_obj, matched)
+        )
         has_changed = result != new
         if attributes.context.audit_level in _AUDIT_LEVELS_WITH_OBJECTS:
             # A patch can contain secrets, so it is only logged at audit levels that log objects.
@@ -141,8 +146,19 @@ class MutatingAdmissionWebhook(plugin.Plugin):
         await offloading.run(versions.default, result, matched)
         if matched.kind != requested_resource.kind:
             result = await versions.convert(result, matched, requested_resource)
+        if is_checked_later:
+            result = await _check_patched_object(versions, result, requested_resource)
         attributes.object = result
         return has_changed
+
+
+async def _check_patched_object(
+    versions: matching.Versions, obj: Object, matched: matching.MatchedResource
+) -> Object:
+    try:
+        return await offloading.run(versions.check, obj, matched)
+    except errors.StatusError as error:
+        raise errors.internal_error(error.message) from error
 
 
 def deep_copy(obj: Object | None) -> Any:

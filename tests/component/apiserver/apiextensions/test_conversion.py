@@ -253,16 +253,18 @@ def test_conversion_webhook_converts_objects_lists_and_watches(
         ),
         pytest.param(
             lambda response: response.update(convertedObjects=[]),
-            "webhook returned 0 objects, expected 1",
+            "returned 0 objects, expected 1",
             id="too-few",
         ),
         pytest.param(
             lambda response: response["convertedObjects"][0]["metadata"].update(name="z"),
-            "must have the same name: z != a",
+            "must have the same name: a != z",
             id="renamed",
         ),
         pytest.param(
-            lambda response: response["convertedObjects"][0].update(apiVersion="v1"), "got v1", id="version"
+            lambda response: response["convertedObjects"][0].update(apiVersion="v1"),
+            "received v1",
+            id="version",
         ),
     ],
 )
@@ -278,8 +280,38 @@ def test_invalid_conversion_webhook_response_returns_500(
     failed = admin.get(f"/apis/{group}/v2/{path}/a")
     assert failed.status == 500
     message = failed.json["message"]
-    assert message.startswith(f"conversion webhook for {group}/v1, Kind=CronTab failed: ")
+    assert message.startswith(f"conversion webhook for {group}/v1, Kind=CronTab ")
     assert text in message
     webhook.close()
     assert admin.get(f"/apis/{group}/v2/{path}/a").status == 500
     assert admin.get(f"/apis/{group}/v1/{path}/a").status == 200
+
+
+def test_large_list_is_converted_in_several_reviews(
+    admin: Client, namespace: str, webhook: ConversionWebhook
+) -> None:
+    crd_object = crds.crd(crds.crd_version(), second_version(), conversion=webhook.conversion_spec())
+    crds.create(admin, crd_object)
+    group = crd_object["spec"]["group"]
+    v1_path, v2_path = (f"/apis/{group}/{name}/namespaces/{namespace}/crontabs" for name in ("v1", "v2"))
+    for number in range(18):
+        body = crds.crontab(f"c{number}", f"{group}/v1", image="x" * 1_000_000)
+        assert admin.post(v1_path, body).status == 201
+    assert len(admin.get(f"{v2_path}?fieldSelector=metadata.name%3Dc7").json["items"]) == 1
+    assert [len(review["request"]["objects"]) for review in webhook.reviews] == [1]
+    assert len(admin.get(v2_path).json["items"]) == 18
+    assert admin.request("DELETE", v2_path).status == 200
+
+
+def test_apply_in_a_new_version_keeps_fields_that_the_previous_version_lacks(
+    admin: Client, namespace: str
+) -> None:
+    older = copy.deepcopy(crds.crd_version("v1alpha1", storage=False))
+    del older["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["color"]
+    crd_object = crds.crd(crds.crd_version(), older)
+    crds.create(admin, crd_object)
+    group = crd_object["spec"]["group"]
+    for version, spec in ("v1alpha1", {"note": "old"}), ("v1", {"color": "red"}):
+        url = f"/apis/{group}/{version}/namespaces/{namespace}/crontabs/a?fieldManager=me"
+        applied = admin.request("PATCH", url, crds.crontab("a", f"{group}/{version}", **spec), APPLY).json
+    assert (applied["spec"].get("color"), applied["spec"].get("note")) == ("red", None)
