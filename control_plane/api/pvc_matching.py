@@ -131,7 +131,7 @@ def find_best_match(claim: Mapping[str, Any], volumes: Iterable[ObjectT]) -> Obj
 def volume_with_claim_ref(volume: ObjectT, claim: Mapping[str, Any]) -> ObjectT:
     """The volume with its reference to the claim complete."""
     claim_ref = volume["spec"].get("claimRef") or {}
-    if claim_ref.get("uid") == uid_of(claim):
+    if claim_ref.get("uid") == uid_of(claim) and is_claimed_by(volume, claim):
         return volume
     reference = {
         **claim_ref,

@@ -16,7 +16,6 @@ from control_plane.api.meta import (
     ObjectKey,
     ObjectT,
     annotations_of,
-    is_deleting,
     is_equivalent,
     key_of,
     name_of,
@@ -31,7 +30,7 @@ from control_plane.api.resources import (
 from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.controller_manager.context import ControllerContext
-from control_plane.controller_manager.volume import binder_updates
+from control_plane.controller_manager.volume import binder_updates, recycler
 from control_plane.controller_manager.volume.attach_detach_rules import is_pod_terminated
 from control_plane.controller_manager.volume.protection import CLAIM_INDEX, index_by_claim
 
@@ -70,6 +69,9 @@ class VolumeBinder:
         self._pod_informer.add_index(CLAIM_INDEX, index_by_claim)
         self._pvc_informer.add_index(_BY_VOLUME_NAME, lambda claim: [claim["spec"].get("volumeName") or ""])
         self._pv_informer.add_index(_BY_CLAIM_REF, _index_by_claim_ref)
+        self._recycler = recycler.Recycler(
+            context, lambda name: self._controller.enqueue(ObjectKey("", name))
+        )
         self._pvc_informer.on_change(self._on_pvc_event)
         self._pv_informer.on_change(self._on_pv_event)
 
@@ -106,6 +108,8 @@ class VolumeBinder:
     async def reconcile(self, key: ObjectKey) -> float | None:
         if not key.namespace:
             volume = self._pv_informer.lister.get_by_key(key)
+            if volume is None or not binder_updates.awaits_recycling(volume):
+                await self._recycler.cancel(key.name)
             if volume is not None:
                 await self._sync_volume(volume)
             return None
@@ -157,7 +161,7 @@ class VolumeBinder:
             claim = await self._client.update(PERSISTENT_VOLUME_CLAIMS, {**claim, "spec": spec})
             self._pvc_informer.cache_own_write(claim)
             return await self._sync_unbound_claim(claim)
-        if first_consumer and not annotations_of(claim).get(pvc_matching.SELECTED_NODE):
+        if first_consumer and pvc_matching.SELECTED_NODE not in annotations_of(claim):
             pods = self._pod_informer.lister.by_index(CLAIM_INDEX, str(key_of(claim)))
             unscheduled_pods = [
                 name_of(pod) for pod in pods if not pod["spec"].get("nodeName") and not is_pod_terminated(pod)
@@ -243,8 +247,6 @@ class VolumeBinder:
 
     async def _bind_pvc_to_pv(self, claim: v1.PersistentVolumeClaim, volume: v1.PersistentVolume) -> None:
         """Binds a PVC and a PV in four idempotent writes, so that an interrupted binding can resume."""
-        if is_deleting(claim) and not volume["spec"].get("claimRef"):
-            return
         updated_pv = pvc_matching.volume_with_claim_ref(volume, claim)
         if updated_pv is not volume:
             volume = await self._client.update(PERSISTENT_VOLUMES, updated_pv)
@@ -286,11 +288,14 @@ class VolumeBinder:
             # The PVC was bound to another PV, and this one was provisioned only for it.
             await self._reclaim_volume(volume)
         else:
-            updated_pv: v1.PersistentVolume = await self._client.update(
-                PERSISTENT_VOLUMES, binder_updates.unbind_volume(volume)
-            )
-            self._pv_informer.cache_own_write(updated_pv)
-            await self._set_volume_phase(updated_pv, "Available")
+            await self._unbind_volume(volume)
+
+    async def _unbind_volume(self, volume: v1.PersistentVolume) -> None:
+        updated_pv: v1.PersistentVolume = await self._client.update(
+            PERSISTENT_VOLUMES, binder_updates.unbind_volume(volume)
+        )
+        self._pv_informer.cache_own_write(updated_pv)
+        await self._set_volume_phase(updated_pv, "Available")
 
     async def _get_uncached(self, informer: Informer[ObjectT], key: ObjectKey) -> ObjectT | None:
         try:
@@ -305,18 +310,40 @@ class VolumeBinder:
         if (volume.get("status") or {}).get("phase") not in ("Released", "Failed"):
             volume = await self._set_volume_phase(volume, "Released")
         policy = volume["spec"].get("persistentVolumeReclaimPolicy") or "Retain"
-        if policy == "Delete" and binder_updates.has_external_provisioner(volume):
-            # Its provisioner watches for released volumes and deletes them.
-            return
-        if policy == "Retain" or (volume.get("status") or {}).get("phase") == "Failed":
-            return
         if policy == "Recycle":
-            reason, message = "VolumeFailedRecycle", "No recycler plugin found for the volume!"
-        else:
-            reason = "VolumeFailedDelete"
-            message = f"no volume plugin matched: the reclaim policy {policy} needs a provisioner"
-        self._recorder.event(volume, "Warning", reason, message)
-        await self._set_volume_phase(volume, "Failed", message)
+            await self._recycle_volume(volume)
+        elif policy == "Delete" and (problem := binder_updates.deletion_problem(volume)):
+            await self._fail_volume(volume, "VolumeFailedDelete", problem)
+
+    async def _recycle_volume(self, volume: v1.PersistentVolume) -> None:
+        if not recycler.is_recyclable(volume):
+            await self._fail_volume(volume, "VolumeFailedRecycle", "No recycler plugin found for the volume!")
+            return
+        if not binder_updates.awaits_recycling(volume):
+            return
+        self._controller.queue.add_after(key_of(volume), _RESYNC)
+        (claim_key,) = _index_by_claim_ref(volume)
+        pods = self._pod_informer.lister.by_index(CLAIM_INDEX, claim_key)
+        users = sorted(str(key_of(pod)) for pod in pods if not is_pod_terminated(pod))
+        # The pods of a new PVC with the same name do not use this PV.
+        if users and self._pvc_informer.lister.get_by_key(ObjectKey(*claim_key.split("/", 1))) is None:
+            self._recorder.event(
+                volume, "Normal", "VolumeFailedRecycle", f"Volume is used by pods: {','.join(users)}"
+            )
+            return
+        try:
+            is_empty = await self._recycler.recycle(volume)
+        except recycler.RecycleFailed as error:
+            await self._fail_volume(volume, "VolumeFailedRecycle", f"{binder_updates.RECYCLE_FAILED}{error}")
+            return
+        if is_empty:
+            self._recorder.event(volume, "Normal", "VolumeRecycled", "Volume recycled")
+            await self._unbind_volume(volume)
+
+    async def _fail_volume(self, volume: v1.PersistentVolume, reason: str, message: str) -> None:
+        if (volume.get("status") or {}).get("phase") != "Failed":
+            await self._set_volume_phase(volume, "Failed", message)
+            self._recorder.event(volume, "Warning", reason, message)
 
     async def _set_volume_phase(
         self, volume: v1.PersistentVolume, phase: str, message: str = ""

@@ -17,6 +17,17 @@ from control_plane.api.meta import (
 PROVISIONED_BY = "pv.kubernetes.io/provisioned-by"
 PROVISIONER = "volume.kubernetes.io/storage-provisioner"
 BETA_PROVISIONER = "volume.beta.kubernetes.io/storage-provisioner"
+RECYCLE_FAILED = "Recycle failed: "
+#: In-tree provisioners whose volumes a CSI driver's provisioner may delete.
+_MIGRATED_PLUGINS = (
+    "aws-ebs",
+    "azure-disk",
+    "azure-file",
+    "cinder",
+    "gce-pd",
+    "portworx-volume",
+    "vsphere-volume",
+)
 _PRE_RESIZE_CAPACITY = "volume.alpha.kubernetes.io/pre-resize-capacity"
 
 
@@ -106,3 +117,28 @@ def has_external_provisioner(volume: v1.PersistentVolume) -> bool:
     annotations = annotations_of(volume)
     is_migrated = annotations.get("pv.kubernetes.io/migrated-to")
     return bool(annotations.get(PROVISIONED_BY) or is_migrated or volume["spec"].get("csi"))
+
+
+def deletion_problem(volume: v1.PersistentVolume) -> str:
+    """Returns why nothing will delete a released PV, or an empty string if its provisioner will."""
+    annotations = annotations_of(volume)
+    provisioner = annotations.get(PROVISIONED_BY) or ""
+    plugin = provisioner.removeprefix("kubernetes.io/")
+    if plugin not in (provisioner, *_MIGRATED_PLUGINS) and not annotations.get(
+        "pv.kubernetes.io/migrated-to"
+    ):
+        return f"no volume plugin matched name: {provisioner}"
+    if has_external_provisioner(volume):
+        return ""
+    problem = "no deletable volume plugin matched"
+    return f'error getting deleter volume plugin for volume "{name_of(volume)}": {problem}'
+
+
+def awaits_recycling(volume: v1.PersistentVolume) -> bool:
+    """Whether the PV is to be emptied. One that failed because an earlier release had no recycler is not."""
+    status = volume.get("status") or {}
+    is_due = status.get("phase") == "Released" or (
+        status.get("phase") == "Failed" and (status.get("message") or "").startswith(RECYCLE_FAILED)
+    )
+    is_released = bool((volume["spec"].get("claimRef") or {}).get("uid"))
+    return is_due and is_released and volume["spec"].get("persistentVolumeReclaimPolicy") == "Recycle"

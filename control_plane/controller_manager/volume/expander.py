@@ -41,7 +41,10 @@ class VolumeExpander:
             self._controller.enqueue(key_of(claim))
 
     def _on_update(self, old: v1.PersistentVolumeClaim, new: v1.PersistentVolumeClaim) -> None:
-        if pvc_matching.requested_storage(old) != pvc_matching.requested_storage(new):
+        def sizes(claim: v1.PersistentVolumeClaim) -> object:
+            return pvc_matching.requested_storage(claim), (claim.get("status") or {}).get("capacity")
+
+        if sizes(old) != sizes(new):
             self._on_pvc_event(new)
 
     async def run(self) -> None:

@@ -33,6 +33,7 @@ from control_plane.client.controller import Controller
 from control_plane.client.informer import Informer
 from control_plane.client.rest import Client
 from control_plane.controller_manager.context import ControllerContext
+from control_plane.controller_manager.volume.attach_detach_rules import is_pod_terminated
 
 CLAIM_FINALIZER = "kubernetes.io/pvc-protection"
 VOLUME_FINALIZER = "kubernetes.io/pv-protection"
@@ -83,9 +84,7 @@ def blocks_pvc_deletion(pod: v1.Pod, claim: v1.PersistentVolumeClaim) -> bool:
 
 def references_pvc(pod: v1.Pod, claim: v1.PersistentVolumeClaim) -> bool:
     """Returns whether a non-terminated pod references the PVC, scheduled or not (KEP-5541)."""
-    return (pod.get("status") or {}).get("phase") not in ("Succeeded", "Failed") and bool(
-        pvc_reference_type(pod, claim)
-    )
+    return not is_pod_terminated(pod) and bool(pvc_reference_type(pod, claim))
 
 
 def unused_condition(used: bool, now: datetime) -> v1.PersistentVolumeClaimCondition:
