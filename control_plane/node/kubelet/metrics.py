@@ -28,6 +28,13 @@ _START_BUCKETS: Final = (
 )
 
 NODE_NAME: Final = Gauge("kubelet_node_name", "The node's name. The count is always 1.", ["node"])
+SHUTDOWN_TIMES: Final = {
+    f"{edge}Time": Gauge(
+        f"kubelet_graceful_shutdown_{edge}_time_seconds",
+        f"Last graceful shutdown {edge} time since unix epoch in seconds",
+    )
+    for edge in ("start", "end")
+}
 RUNNING_PODS: Final = Gauge("kubelet_running_pods", "Number of pods that have a running pod sandbox")
 RUNNING_CONTAINERS: Final = Gauge(
     "kubelet_running_containers", "Number of containers currently running", ["container_state"]

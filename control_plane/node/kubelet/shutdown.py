@@ -5,14 +5,19 @@ Source: kubernetes pkg/kubelet/nodeshutdown/nodeshutdown_manager_linux.go, KEP-2
 
 from __future__ import annotations
 
+import json
 import logging
 from collections.abc import Callable, Collection, Sequence
+from datetime import datetime
 from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from control_plane.api import meta, v1
 from control_plane.component_base.kubelet_configuration import KubeletConfiguration, ShutdownPeriod
 from control_plane.lib.clock import Clock
-from control_plane.node.kubelet import pod_util
+from control_plane.lib.files import atomic_write
+from control_plane.node.kubelet import metrics, pod_util
 
 if TYPE_CHECKING:
     from control_plane.node.kubelet.node.logind import Logind
@@ -63,11 +68,17 @@ def _connect_logind(clock: Clock) -> Logind:
     return logind.Logind(clock)
 
 
+def _set_gauges(times: dict[str, str]) -> None:
+    """Raises ValueError. Upstream's kubelet stores the year 1 for a shutdown that has not ended."""
+    for key, gauge in metrics.SHUTDOWN_TIMES.items():
+        gauge.set(max(datetime.fromisoformat(times[key]).timestamp(), 0) if key in times else 0)
+
+
 class Shutdown:
     """Delays a system shutdown until the ``active`` pods have terminated.
 
     ``gone`` returns whether pods have stopped and unmounted their volumes. ``changed`` is called when the
-    node's readiness changes.
+    node's readiness changes. ``state_file`` keeps the times of the last shutdown for the metrics.
     """
 
     def __init__(
@@ -81,7 +92,9 @@ class Shutdown:
         changed: Callable[[], None],
         record: Callable[[str, str, str], None],
         connect: Callable[[Clock], Logind] = _connect_logind,
+        state_file: str = "",
     ) -> None:
+        self._state_file = state_file
         self._grace_periods, self._clock = grace_periods, clock
         self._list_active_pods, self._terminate_pod, self._are_pods_stopped = active, end, gone
         self._on_change, self._record_event, self._logind_factory = changed, record, connect
@@ -100,6 +113,7 @@ class Shutdown:
         return [_NOT_READY_MESSAGE] if self.is_shutting_down else []
 
     async def run(self) -> None:
+        self._report_last_shutdown()
         while True:
             logind = self._logind_factory(self._clock)
             try:
@@ -141,12 +155,32 @@ class Shutdown:
         self.is_shutting_down = is_shutting_down
         self._on_change()
         if is_shutting_down:
+            times = {"startTime": meta.format_time(self._clock.now())}
             try:
+                self._save_times(times)
                 await self._terminate_pods()
+                self._save_times(times | {"endTime": meta.format_time(self._clock.now())})
             finally:
                 logind.release_inhibitor()
         else:
             await logind.acquire_inhibitor()
+
+    def _save_times(self, times: dict[str, str]) -> None:
+        _set_gauges(times)
+        try:
+            if self._state_file:
+                atomic_write.write(self._state_file, json.dumps(times).encode())
+        except OSError as error:
+            log.warning("cannot save the times of this shutdown: %s", error)
+
+    def _report_last_shutdown(self) -> None:
+        try:
+            with open(self._state_file, "rb") as stream:
+                _set_gauges(msgspec.json.decode(stream.read(), type=dict[str, str]))
+        except FileNotFoundError:
+            return
+        except (OSError, ValueError) as error:
+            log.warning("cannot read the times of the last shutdown from %s: %s", self._state_file, error)
 
     async def _terminate_pods(self) -> None:
         for configured_seconds, pods in group_pods_by_priority(self._grace_periods, self._list_active_pods()):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Sequence
 from typing import Final
 
@@ -176,6 +177,7 @@ def build_node_managers(base: Base, plugins: Plugins, storage: Storage) -> Node:
         gone=workers.are_pods_released,
         changed=base.node_changed.set,
         record=base.report.node,
+        state_file=os.path.join(options.root_dir, "graceful_node_shutdown_state"),
     )
     return Node(
         base=base,

@@ -21,6 +21,7 @@ import hashlib
 import logging
 import os
 import pathlib
+import re
 import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
@@ -44,6 +45,7 @@ Raises: VolumeError.
 """
 ESCAPED_PLUGIN_NAME: Final = "kubernetes.io~iscsi"
 _PLUGIN: Final = "kubernetes.io/iscsi"
+_UPSTREAM_MOUNT: Final = re.compile(r"/iface-([^/]+)/([^/]+?)-((?:iqn|eui|naa)\.[^/]+)-lun-(\d+)\Z")
 
 
 class DiskState(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,6 +103,25 @@ class IscsiVolumes:
 
     def _pod_mount_path(self, uid: str, name: str) -> str:
         return os.path.join(self._kubelet_root_dir, "pods", uid, "volumes", ESCAPED_PLUGIN_NAME, name)
+
+    def adopt_upstream_mounts(self) -> None:
+        """Records the disks that upstream's kubelet has mounted for pods, which may never be synced again.
+
+        Raises: OSError.
+        """
+        for path in mounts.mount_points_below(self._plugin_dir):
+            if not (match := _UPSTREAM_MOUNT.search(path)):
+                continue
+            # An iface with a colon was cloned for an initiator name. The pod's next sync adopts that disk.
+            disk = initiator.Disk(portals=(match[2],), iqn=match[3], lun=int(match[4]), face=match[1])
+            directory = self._disk_directory(disk)
+            if ":" in disk.face or os.path.exists(os.path.join(directory, "disk.json")):
+                continue
+            for reference in mounts.other_mounts_of(path):
+                match reference.split("/")[-5:]:
+                    case ["pods", uid, "volumes", plugin, name] if plugin == ESCAPED_PLUGIN_NAME:
+                        os.makedirs(os.path.join(directory, "pods"), mode=0o700, exist_ok=True)
+                        _write_disk_state(directory, DiskState(disk=disk), f"{uid}~{name}")
 
     def unique_names(self) -> set[str]:
         """Returns the unique volume names of the disks that are, or may be, attached."""

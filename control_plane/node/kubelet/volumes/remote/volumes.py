@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final, Protocol
@@ -14,6 +15,8 @@ from control_plane.node.kubelet.volumes import file_systems
 from control_plane.node.kubelet.volumes.csi import volumes as csi_volumes
 from control_plane.node.kubelet.volumes.payload import VolumeError
 from control_plane.node.kubelet.volumes.remote import host, initiator, iscsi, nfs
+
+log = logging.getLogger(__name__)
 
 KINDS: Final = ("nfs", "iscsi")
 PLUGINS: Final = tuple(f"kubernetes.io/{kind}" for kind in KINDS)
@@ -61,6 +64,10 @@ class RemoteVolumes:
         self._get_secret_data = secret
         self._run_command = run
         self._iscsi_volumes = iscsi.IscsiVolumes(root, run, initiator.Initiator(run))
+        try:
+            self._iscsi_volumes.adopt_upstream_mounts()
+        except OSError as error:
+            log.warning("cannot record the iSCSI disks that another kubelet has mounted: %s", error)
 
     async def mount(
         self,

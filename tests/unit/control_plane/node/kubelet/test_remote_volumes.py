@@ -359,3 +359,20 @@ async def test_pod_keeps_its_iscsi_disk_in_an_upgrade_but_waits_for_it_after_a_r
     assert not machine.sessions
     rebooted.attached.set()
     assert await mounting == path
+
+
+async def test_disk_of_a_pod_that_was_deleted_under_upstreams_kubelet_is_in_use_until_unmounted(
+    machine, monkeypatch
+):
+    staged = machine.root / f"plugins/kubernetes.io/iscsi/iface-default/{PORTALS[0]}-{IQN}-lun-7"
+    staged.mkdir(parents=True)
+    machine.mounted |= {str(staged), f"{machine.root}/pods/a/volumes/kubernetes.io~iscsi/pv"}
+    monkeypatch.setattr(
+        mounts,
+        "other_mounts_of",
+        lambda path: sorted(machine.mounted - {path}) if path in machine.mounted else [],
+    )
+    node = NodeStatus(machine)
+    assert UNIQUE_NAME in node.in_use
+    await node.volumes.unmount_pod("a")
+    assert not node.in_use and not machine.mounted

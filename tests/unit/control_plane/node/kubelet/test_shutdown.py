@@ -8,11 +8,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from prometheus_client import REGISTRY
 
 from control_plane.api import meta
 from control_plane.component_base import kubelet_configuration
 from control_plane.lib.clock import Clock, FakeClock, RealClock
-from control_plane.node.kubelet import shutdown
+from control_plane.node.kubelet import metrics, shutdown
 from control_plane.node.kubelet.node import dbus, logind
 from tests.login_manager import FakeLogind
 
@@ -216,3 +217,32 @@ async def test_shorter_logind_inhibit_delay_is_reported_and_used(monkeypatch: py
 
 def test_logind_drop_in_sorts_after_that_of_unattended_upgrades() -> None:
     assert Path(logind._DROP_IN).name > "unattended-upgrades-logind-maxdelay.conf"
+
+
+async def test_times_of_the_last_shutdown_are_reported_after_the_reboot(tmp_path) -> None:
+    clock, reported = FakeClock(), []
+    for shuts_down in (True, False):
+        machine = Machine()
+        manager = shutdown.Shutdown(
+            [kubelet_configuration.ShutdownPeriod(0, 10)],
+            clock,
+            active=tuple,
+            end=machine.end,
+            gone=machine.are_pods_gone,
+            changed=lambda: None,
+            record=lambda *_: None,
+            connect=machine,
+            state_file=str(tmp_path / "state"),
+        )
+        for gauge in metrics.SHUTDOWN_TIMES.values():
+            gauge.set(0)
+        if shuts_down:
+            machine.events.put_nowait(True)
+        task = asyncio.create_task(manager.run())
+        await clock.settle()
+        task.cancel()
+        reported += [
+            REGISTRY.get_sample_value(f"kubelet_graceful_shutdown_{edge}_time_seconds")
+            for edge in ("start", "end")
+        ]
+    assert reported == [int(clock.now().timestamp())] * 4
