@@ -136,7 +136,7 @@ class EtcdBackend:
         return int(response.message.dbSize)
 
     def watch(self, start: int) -> AsyncIterator[Sequence[BackendEvent]]:
-        return etcd_watch.watch(self._members, start, self._check_history_intact)
+        return etcd_watch.watch(self._members, start, self._check_history_intact, announce_resume=True)
 
     async def _check_history_intact(self, start: int) -> None:
         """Checks that etcd's data has not been replaced by an older copy.

@@ -36,11 +36,11 @@ class _StreamInterrupted(Exception):
 
 
 async def watch(
-    members: Members, start: int, confirm: Callable[[int], Awaitable[None]]
+    members: Members, start: int, confirm: Callable[[int], Awaitable[None]], *, announce_resume: bool = False
 ) -> AsyncIterator[Sequence[BackendEvent]]:
     """Yields batches of changes. Before each stream, ``confirm`` checks that the history is intact.
 
-    An empty batch precedes each resumed stream.
+    With ``announce_resume``, an empty batch precedes each resumed stream.
 
     Raises:
         RevisionCompacted: changes from ``start`` on were compacted, or an older backup was restored.
@@ -52,7 +52,7 @@ async def watch(
             await confirm(start)
             if is_resuming:
                 yield ()
-            is_resuming = True
+            is_resuming = announce_resume
             async with contextlib.aclosing(_stream_events(members, start)) as stream:
                 async for batch in stream:
                     start = _next_revision(start, batch)

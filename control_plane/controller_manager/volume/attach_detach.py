@@ -399,14 +399,14 @@ class AttachDetachController:
 
     async def _find_attachment(self, name: str) -> v1.VolumeAttachment | None:
         """Only the API server can prove that an attachment is gone: the cache may lack a new one."""
-        try:
-            return self._attachment_informer.lister.get(name) or await self._client.get(
-                VOLUME_ATTACHMENTS, name
-            )
-        except StatusError as error:
-            if is_not_found(error):
-                return None
-            raise
+        attachment = self._attachment_informer.lister.get(name)
+        if attachment is None:
+            try:
+                attachment = await self._client.get(VOLUME_ATTACHMENTS, name)
+            except StatusError as error:
+                if not is_not_found(error):
+                    raise
+        return attachment
 
     # ---- the nodes' status
     async def _update_volumes_attached(self, node_name: str, *, always: bool = False) -> v1.Node | None:
