@@ -144,8 +144,12 @@ class Bucket:
 
         self._retry(download)
 
-    def delete(self, name: str) -> None:
-        self._request_with_retries("DELETE", self._prefix + name)
+    def delete(self, name: str) -> bool:
+        """Deletes an object, and returns whether a versioned bucket keeps its data as an older version."""
+        headers, _ = self._request_with_retries("DELETE", self._prefix + name)
+        return (
+            headers.get("x-amz-delete-marker") == "true" or headers.get("x-amz-version-id", "null") != "null"
+        )
 
     def _request_xml(
         self, method: str, key: str, query: Mapping[str, str], body: bytes = b""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from pathlib import Path
 from typing import Protocol
 
@@ -9,6 +10,8 @@ import msgspec
 
 from control_plane.lib.datastore_files import archive
 from control_plane.lib.s3 import bucket, credentials, signature
+
+log = logging.getLogger(__name__)
 
 
 class TargetError(Exception):
@@ -62,7 +65,13 @@ class BucketTarget:
         return self._bucket.list_names()
 
     def remove(self, name: str) -> None:
-        self._bucket.delete(name)
+        # Old versions are the administrator's protection against stolen credentials, so they stay.
+        if self._bucket.delete(name):
+            log.warning(
+                "%s still uses storage, because the bucket is versioned; a lifecycle rule that expires "
+                "noncurrent versions frees it",
+                self._bucket.url(name),
+            )
 
 
 def create_target(target: str, store: Path, machine: str) -> Target:

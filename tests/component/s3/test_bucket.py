@@ -11,6 +11,7 @@ import msgspec
 import pytest
 
 from control_plane.lib.s3 import bucket, credentials, signature
+from control_plane.services.backup import targets
 from tests.component.cloud_controller_manager.aws_world import REGION, AwsServer
 
 PART = 5 << 20
@@ -64,6 +65,21 @@ def test_s3_listing_pages_through_only_files_under_prefix(
         s3_client.put_object(Bucket="backups", Key=key, Body=b"")
     assert bucket.Bucket(bucket_location).list_names() == names
     assert "other" in bucket.Bucket(msgspec.structs.replace(bucket_location, url="s3://backups")).list_names()
+
+
+@pytest.mark.parametrize("is_versioned", [True, False])
+def test_pruning_reports_that_a_versioned_bucket_keeps_the_data(
+    bucket_location, server, caplog, is_versioned
+):
+    s3_client, name = server.client("s3"), f"versioned-{is_versioned}".lower()
+    s3_client.create_bucket(Bucket=name, CreateBucketConfiguration={"LocationConstraint": REGION})
+    if is_versioned:
+        s3_client.put_bucket_versioning(Bucket=name, VersioningConfiguration={"Status": "Enabled"})
+    s3_client.put_object(Bucket=name, Key="old.tar", Body=b"data")
+    target = targets.BucketTarget(msgspec.structs.replace(bucket_location, url=f"s3://{name}"))
+    target.remove("old.tar")
+    assert target.list_backup_names() == []
+    assert ("old.tar still uses storage" in caplog.text) == is_versioned
 
 
 def test_s3_errors_are_reported_in_one_line(bucket_location: bucket.Location, tmp_path: Path) -> None:
