@@ -9,17 +9,18 @@ from tests.parity.controllers.steps import Sequence
 
 #: Each generator, and its number of sequences in a hundred.
 GENERATORS = {
-    "deployment": (workloads.deployment_sequence, 11),
+    "deployment": (workloads.deployment_sequence, 10),
     "replicaset": (workloads.replica_set_sequence, 7),
     "statefulset": (workloads.stateful_set_sequence, 11),
     "daemonset": (workloads.daemon_set_sequence, 8),
-    "job": (workloads.job_sequence, 16),
+    "job": (workloads.job_sequence, 14),
     "cronjob": (workloads.cron_job_sequence, 5),
     "pdb": (workloads.pdb_sequence, 5),
     "garbage": (workloads.garbage_collection_sequence, 4),
     "binding": (volumes.volume_binding_sequence, 9),
     "ephemeral": (volumes.ephemeral_volume_sequence, 2),
     "attachment": (volumes.attach_detach_sequence, 4),
+    "disk": (volumes.shared_disk_sequence, 3),
     "node": (nodes.life_cycle, 7),
     "endpoints": (endpoints.selected_pods, 7),
     "mirroring": (endpoints.mirroring, 4),

@@ -19,7 +19,7 @@ SAMPLE = """
 deployment-0 deployment-16 replicaset-1 replicaset-11 statefulset-18 statefulset-25 daemonset-23
 daemonset-10 job-2 job-11 cronjob-1 cronjob-6 pdb-8 pdb-0 garbage-0 garbage-1 binding-4 binding-15
 ephemeral-2 ephemeral-0 attachment-2 attachment-6 node-9 node-3 endpoints-11 endpoints-6 mirroring-1
-mirroring-0
+mirroring-0 disk-1 disk-0
 """.split()  # noqa: SIM905
 _BATCH_SIZE = 250
 _ATTEMPTS = 4

@@ -157,3 +157,46 @@ def attach_detach_sequence(rng: random.Random) -> Sequence:
         lambda: [patch_spec("Node", any_node(), taints=out_of_service)]: 1,
     }
     return random_sequence(rng, setup, choices, ())
+
+
+def shared_disk_sequence(rng: random.Random) -> Sequence:
+    """Two PVs, and for iSCSI also inline volumes, name one disk. A PV may be deleted by force."""
+    managed = {"volumes.kubernetes.io/controller-managed-attach-detach": "true"}
+    source: dict[str, Any] = {"csi": {"driver": _DRIVER, "volumeHandle": "disk"}}
+    unique_name = f"kubernetes.io/csi/{_DRIVER}^disk"
+    if is_iscsi := rng.random() < 0.6:
+        iqn = f"iqn.2026-01.com.example:{PREFIX}"
+        source = {"iscsi": {"targetPortal": "192.0.2.7", "iqn": iqn, "lun": 1}}
+        unique_name = f"kubernetes.io/iscsi/192.0.2.7:{iqn}:1"
+    modes = rng.choice(_MODES)
+    setup = [create("CSIDriver", _DRIVER, spec={})]
+    for number in range(2):
+        name = f"{PREFIX}-pv-{number}"
+        spec = {"accessModes": modes, "capacity": {"storage": "1Gi"}, "storageClassName": _CLASS, **source}
+        setup += [
+            nodes.node(number, annotations=managed),
+            create("CSINode", nodes.name(number), spec={"drivers": [{"name": _DRIVER, "nodeID": name}]}),
+            create(PV, name, spec=spec),
+            create(PVC, f"pvc-{number}", spec=_pvc_spec(modes, volumeName=name)),
+        ]
+
+    def pod() -> Step:
+        number = rng.randrange(2)
+        name, node = f"pod-{number}", nodes.name(number)
+        if is_iscsi and "ReadWriteMany" in modes and rng.random() < 0.5:
+            return [create("Pod", name, spec=pod_spec(volumes=[{"name": "data", **source}], nodeName=node))]
+        return [_create_pod_with_pvc(name, f"pvc-{number}", nodeName=node)]
+
+    def any_node() -> str:
+        return nodes.name(rng.randrange(2))
+
+    out_of_service = [nodes.taint("node.kubernetes.io/out-of-service", "NoSchedule")]
+    choices = {
+        pod: 8,
+        lambda: [delete("Pod", rng.randrange(9))]: 3,
+        lambda: [PODS_STOP]: 2,
+        lambda: [patch_status("Node", any_node(), volumesInUse=rng.choice(([unique_name], None)))]: 4,
+        lambda: [patch_spec("Node", any_node(), taints=out_of_service)]: 1,
+        lambda: [delete(PV, f"{PREFIX}-pv-0"), patch_metadata(PV, f"{PREFIX}-pv-0", finalizers=None)]: 2,
+    }
+    return random_sequence(rng, setup, choices, ())
